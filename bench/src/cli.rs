@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use bytesize::ByteSize;
 use clap::Parser;
-use duramen_client::{Client, ConnectOptions};
+use duramen_client::{Client, ConnectOptions, Credentials};
 use duramen_types::batch::MAX_BATCH_BYTES;
 use duramen_types::{Acknowledgement, Choice as _};
 
@@ -32,6 +32,15 @@ pub struct Cli {
     /// The process of that node, if it is on this machine: for its processor time and memory
     #[arg(long, value_name = "PID", requires = "node")]
     pub pid: Option<u32>,
+    /// A file with a token for that node, to append, read and administer in the tenant default [env: DURAMEN_TOKEN_FILE, DURAMEN_TOKEN]
+    #[arg(long, value_name = "FILE", requires = "node")]
+    token_file: Option<PathBuf>,
+    /// The authority of that node's certificate [env: DURAMEN_CA]
+    #[arg(long, value_name = "FILE", requires = "node")]
+    ca: Option<PathBuf>,
+    /// Gives our own nodes TLS on all ports, and has them require tokens; needs openssl
+    #[arg(long, conflicts_with = "node")]
+    pub secure: bool,
     /// Lists the workloads
     #[arg(long)]
     pub list: bool,
@@ -115,6 +124,11 @@ fn duration(text: &str) -> Result<Duration, String> {
 }
 
 impl Cli {
+    /// For the node that runs already.
+    pub fn credentials(&self) -> Result<Credentials, duramen_client::Error> {
+        Credentials::from_files_or_environment(self.token_file.as_deref(), self.ca.as_deref())
+    }
+
     /// Where our own nodes keep their files.
     pub fn directory(&self) -> PathBuf {
         self.directory.clone().unwrap_or_else(std::env::temp_dir)
@@ -127,7 +141,9 @@ impl Cli {
                 bail!("{} starts and stops nodes of its own: leave --node out", own.name());
             }
             let once = ConnectOptions { retry_for: Duration::ZERO, ..ConnectOptions::default() };
-            let answer = async { Client::connect_with(url, once).await?.list_streams("", 1, None).await };
+            let answer = async {
+                Client::connect_as(url, &self.credentials()?, once).await?.list_streams("", 1, None).await
+            };
             answer.await.with_context(|| {
                 format!("{url} doesn't answer as a node does to its clients (by default on port 7700, not on the operators')")
             })?;

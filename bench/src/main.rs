@@ -10,6 +10,7 @@ mod plot;
 mod produce;
 mod report;
 mod restore;
+mod secure;
 mod usage;
 mod workload;
 
@@ -27,6 +28,9 @@ use crate::cli::Cli;
 use crate::node::{Archive, Maker, Target};
 use crate::report::{Machine, Report};
 use crate::workload::{Bench, Workload};
+
+#[global_allocator]
+static ALLOCATOR: duramen::profile::Allocator = duramen::profile::Allocator;
 
 fn main() -> ExitCode {
     // The processes that it starts are this program too, so that one build measures what it was built with.
@@ -100,6 +104,7 @@ async fn run(cli: &Cli, workloads: &[Workload]) -> Result<()> {
         program: cli.program.clone(),
         settings: cli.set.clone(),
         ack: cli.ack,
+        secure: cli.secure.then(secure::Secure::new).transpose()?,
     };
     let mut report = Report {
         version: duramen::cli::VERSION,
@@ -121,8 +126,16 @@ async fn run(cli: &Cli, workloads: &[Workload]) -> Result<()> {
         }
         report.ceilings = Some(ceilings);
     }
+    let credentials = cli.credentials()?;
     let bench = Bench {
-        target: cli.node.clone().map(|url| Target { url, admin: None, pid: cli.pid, ack: cli.ack }),
+        target: cli.node.clone().map(|url| Target {
+            url,
+            admin: None,
+            pid: cli.pid,
+            ack: cli.ack,
+            tenant: None,
+            credentials,
+        }),
         maker,
         ceilings: report.ceilings.clone().unwrap_or_default(),
         archive: cli.archive,

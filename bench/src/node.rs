@@ -3,15 +3,17 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use duramen_client::{AppenderOptions, Client};
+use duramen_client::{AppenderOptions, Client, ConnectOptions, Credentials};
 use duramen_tests::{Bucket, Deadline, Process, S3Server, ServerKind, Signal, s3_server};
-use duramen_types::{Acknowledgement, Clock as _, SystemClock};
+use duramen_types::{Acknowledgement, Clock as _, SystemClock, TenantName};
 use duramen_wal::{Disk as _, RealDisk};
 use tempfile::TempDir;
 
+use crate::secure::Secure;
 use crate::usage;
 
 /// How long a node may take to start or to stop.
@@ -28,6 +30,9 @@ pub struct Target {
     pub pid: Option<u32>,
     /// What its producers ask for.
     pub ack: Option<Acknowledgement>,
+    pub credentials: Credentials,
+    /// `None`: the default one.
+    pub tenant: Option<TenantName>,
 }
 
 /// How our own nodes are made.
@@ -41,6 +46,7 @@ pub struct Maker {
     pub settings: Vec<String>,
     /// What their producers ask for.
     pub ack: Option<Acknowledgement>,
+    pub secure: Option<Arc<Secure>>,
 }
 
 /// A node of our own. Its files go when it is dropped.
@@ -70,7 +76,7 @@ pub struct Archive {
 impl Archive {
     /// A fresh bucket on a MinIO, or on the server that `DURAMEN_TEST_S3_ENDPOINT` names.
     pub fn new() -> Result<Self> {
-        let server: std::sync::Arc<S3Server> = s3_server()?;
+        let server: Arc<S3Server> = s3_server()?;
         if server.kind() == ServerKind::InProcess {
             bail!(
                 "no MinIO can be had ({}); name a server by DURAMEN_TEST_S3_ENDPOINT, or leave the workloads with an archive out",
@@ -125,7 +131,7 @@ impl Maker {
             directory.with_context(|| format!("{} takes no directory", self.directory.display()))?;
         Ok(OwnNode {
             maker: self.clone(),
-            settings: Vec::new(),
+            settings: self.secure.iter().flat_map(|secure| secure.settings.clone()).collect(),
             environment: Vec::new(),
             running: None,
             directory,
@@ -212,9 +218,13 @@ impl OwnNode {
 
     pub fn target(&self) -> Result<Target> {
         let running = self.running.as_ref().context("the node is not running")?;
+        let secure = self.maker.secure.as_ref();
+        let scheme = if secure.is_some() { "https" } else { "http" };
         Ok(Target {
-            url: format!("http://{}", running.clients),
-            admin: Some(format!("http://{}", running.admin)),
+            credentials: secure.map(|secure| secure.credentials.clone()).unwrap_or_default(),
+            tenant: None,
+            url: format!("{scheme}://{}", running.clients),
+            admin: Some(format!("{scheme}://{}", running.admin)),
             pid: Some(running.process.id()),
             ack: self.maker.ack,
         })
@@ -224,7 +234,8 @@ impl OwnNode {
 impl Target {
     /// A connection of its own.
     pub async fn connect(&self) -> Result<Client> {
-        Ok(Client::connect(&self.url).await?)
+        let client = Client::connect_as(&self.url, &self.credentials, ConnectOptions::default()).await?;
+        Ok(self.tenant.clone().map(|tenant| client.with_tenant(tenant)).unwrap_or(client))
     }
 
     /// `options` with the acknowledgement that is asked for.
@@ -244,7 +255,20 @@ impl Target {
     /// What a page of the operators' port says.
     pub fn page(&self, path: &str) -> Result<serde_json::Value> {
         let admin = self.admin.as_ref().context("the operators' address is not known")?;
-        Ok(serde_json::from_str(&get(&format!("{admin}{path}"))?)?)
+        let url = format!("{admin}{path}");
+        let Some(token) = self.credentials.token() else { return Ok(serde_json::from_str(&get(&url)?)?) };
+        let ask = async {
+            let client = reqwest::Client::builder()
+                .no_proxy()
+                .tls_backend_preconfigured(self.credentials.tls()?)
+                .build()?;
+            let answer =
+                client.get(url).bearer_auth(token.expose()).timeout(Duration::from_secs(30)).send().await?;
+            Ok(answer.error_for_status()?.json().await?)
+        };
+        // The caller may be on a runtime, or on none.
+        let apart = || tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(ask);
+        std::thread::scope(|scope| scope.spawn(apart).join().expect("a request doesn't panic"))
     }
 
     /// Bytes that were acknowledged and are not in the archive.

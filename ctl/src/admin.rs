@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::cli::ArchiveCommand;
 use crate::connection::Connection;
-use crate::failure::{FAILED, Failure, USAGE};
+use crate::failure::{FAILED, Failure, USAGE, about_tls};
 use crate::output;
 use crate::wait::Awaited;
 
@@ -24,7 +24,7 @@ const CHECK: &str = "/admin/archive/check";
 
 pub struct Answer {
     status: StatusCode,
-    body: String,
+    pub body: String,
 }
 
 /// Shows the document at `path`.
@@ -94,14 +94,11 @@ fn outcome(outcome: &Value) -> (String, String) {
 
 /// Prints the metrics: as they are, or each sample as a line of JSON.
 pub async fn metrics(to: &Connection, as_json: bool) -> Result<(), Failure> {
-    let answer = call(to, Method::GET, "/metrics", TIMEOUT).await?;
-    if !answer.status.is_success() {
-        return Err(answer.refused("/metrics"));
-    }
+    let text = call(to, Method::GET, "/metrics", TIMEOUT).await?.text("/metrics")?;
     if !as_json {
-        return output::line(answer.body.trim_end());
+        return output::line(text.trim_end());
     }
-    for line in answer.body.lines().filter(|line| !line.starts_with('#')) {
+    for line in text.lines().filter(|line| !line.starts_with('#')) {
         if let Some((series, value)) = line.rsplit_once(' ') {
             let number = value.parse::<f64>().map_or_else(|_| value.into(), Value::from);
             output::json(&output::object([("series", series.into()), ("value", number)]))?;
@@ -144,7 +141,13 @@ struct Health {
 
 async fn ask_health(to: &Connection, degraded_ok: bool) -> Result<Health, Failure> {
     let unhealthy = |failure: Failure| failure.with_exit(USAGE);
-    let answer = call(to, Method::GET, "/health", TIMEOUT).await.map_err(unhealthy)?;
+    let mut answer = call(to, Method::GET, "/health", TIMEOUT).await;
+    // A probe must not fail while the certificate's file is being replaced.
+    if answer.is_err() && to.has_found_tls {
+        let plain = Connection { admin: to.admin.replacen("https", "http", 1), ..to.clone() };
+        answer = call(&plain, Method::GET, "/health", TIMEOUT).await;
+    }
+    let answer = answer.map_err(unhealthy)?;
     // An unhealthy node may answer with an error status, and still says why.
     let Ok(document) = serde_json::from_str::<Value>(&answer.body) else {
         return Err(unhealthy(answer.refused("/health")));
@@ -175,6 +178,21 @@ fn print(document: &Value, as_json: bool) -> Result<(), Failure> {
 }
 
 pub async fn call(to: &Connection, method: Method, path: &str, usual: Duration) -> Result<Answer, Failure> {
+    send(to, method, path, None, usual).await
+}
+
+/// The answer to a change with a body.
+pub async fn post(to: &Connection, path: &str, body: &Value) -> Result<Value, Failure> {
+    send(to, Method::POST, path, Some(body), LONG_TIMEOUT).await?.document(path)
+}
+
+async fn send(
+    to: &Connection,
+    method: Method,
+    path: &str,
+    body: Option<&Value>,
+    usual: Duration,
+) -> Result<Answer, Failure> {
     let admin = &to.admin;
     let url = format!("{}{path}", admin.trim_end_matches('/'));
     let failed = |error: reqwest::Error| {
@@ -188,7 +206,8 @@ pub async fn call(to: &Connection, method: Method, path: &str, usual: Duration) 
         Failure::failed(
             "unreachable",
             what,
-            "start the node, or name its admin address with --admin or DURAMEN_ADMIN",
+            about_tls(&reason)
+                .unwrap_or("start the node, or name its admin address with --admin or DURAMEN_ADMIN"),
         )
     };
     // A check leaves nothing that anybody asked for.
@@ -197,19 +216,40 @@ pub async fn call(to: &Connection, method: Method, path: &str, usual: Duration) 
     let answer = async {
         // What the client needs to be made; one that is there already stays.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let client = reqwest::Client::builder().no_proxy().build().map_err(failed)?;
-        let response = client.request(method, &url).send().await.map_err(failed)?;
+        let client = reqwest::Client::builder().no_proxy();
+        let client = if url.starts_with("https://") {
+            client.tls_backend_preconfigured(to.credentials.tls()?)
+        } else {
+            client.tls_certs_only([])
+        };
+        let mut request = client.build().map_err(failed)?.request(method, &url);
+        if let Some(token) = to.credentials.token_for(&url)? {
+            request = request.bearer_auth(token.expose());
+        }
+        if let Some(body) = body {
+            request = request.json(body);
+        }
+        let response = request.send().await.map_err(failed)?;
         let status = response.status();
         let body = response.text().await.map_err(failed)?;
         Ok(Answer { status, body })
     };
-    let why = if is_action { "it waits for the archive" } else { "the node is busy, or can't be reached" };
+    let why = match path.split('/').nth(2) {
+        _ if !is_action => "the node is busy, or can't be reached",
+        Some("profile") => "the profile is being taken",
+        Some("tokens" | "tenants") => "it waits for other nodes, or for the archive",
+        _ => "it waits for the archive",
+    };
     let what = || format!("the answer to {path} of the admin interface at {admin}");
     let awaited = Awaited { what: &what, why: &|| why.to_owned(), is_change };
     to.patience(usual).wait(awaited, answer).await?
 }
 
 impl Answer {
+    pub fn text(self, path: &str) -> Result<String, Failure> {
+        if self.status.is_success() { Ok(self.body) } else { Err(self.refused(path)) }
+    }
+
     pub fn document(&self, path: &str) -> Result<Value, Failure> {
         match serde_json::from_str(&self.body) {
             Ok(document) if self.status.is_success() => Ok(document),

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 
 use bytesize::ByteSize;
 use duramen_client::{AckFuture, Appended, Client, Error};
+use duramen_types::access::is_reserved;
 use duramen_types::batch::Record;
 use duramen_types::{Acknowledgement, Clock as _, SystemClock, counted};
 use futures::{FutureExt as _, StreamExt as _};
@@ -77,6 +78,8 @@ struct Run<'a> {
     has_inner_cr: bool,
     /// Of the plain lines, those that keep a carriage return at their end.
     ends_in_cr: usize,
+    /// Lines of reserved streams, which are passed over.
+    reserved: u64,
     records: u64,
     bytes: u64,
 }
@@ -100,6 +103,7 @@ pub async fn run(client: &Client, plan: Plan, patience: Patience, as_json: bool)
         read: 0,
         has_inner_cr: false,
         ends_in_cr: 0,
+        reserved: 0,
         records: 0,
         bytes: 0,
     };
@@ -118,6 +122,9 @@ pub async fn run(client: &Client, plan: Plan, patience: Patience, as_json: bool)
             "note: the carriage return at the end of a line stays in its record ({} times in {}); `tr -d '\\r'` removes them all",
             run.ends_in_cr, run.input
         );
+    }
+    if run.reserved > 0 && !as_json {
+        eprintln!("note: tokens and the audit trail are not imported ({} of the lines)", run.reserved);
     }
     run.summarise(as_json)?;
     run.fates.verdict((!is_end).then_some(run.line + 1))
@@ -194,13 +201,16 @@ impl Run<'_> {
     }
 
     /// What a line stands for, and where it goes; `None` for a blank one.
-    fn record(&self, text: Vec<u8>) -> Result<Option<Next>, Failure> {
+    fn record(&mut self, text: Vec<u8>) -> Result<Option<Next>, Failure> {
         let bytes = text.len() as u64 + 1;
         let now = i64::try_from(self.clock.now().as_micros() / 1000).unwrap_or(i64::MAX);
         let record = self.plan.shape.record(text, now);
         let record = record.map_err(|reason| Failure::failed("input", reason, "correct the line"))?;
         let Some((named, record)) = record else { return Ok(None) };
-        Ok(Some(Next { bytes, to: self.plan.destination(named, self.client.tenant())?, record }))
+        let to = self.plan.destination(named, self.client.tenant())?;
+        let is_skipped = to.as_ref().is_some_and(|(tenant, stream)| is_reserved(tenant, stream));
+        self.reserved += u64::from(is_skipped);
+        Ok((!is_skipped).then_some(Next { bytes, to, record }))
     }
 
     /// Creates streams, and their tenants, that lines name for the first time; gives the first line whose stream could not be.

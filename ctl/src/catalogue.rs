@@ -7,7 +7,7 @@ use duramen_client::{
 use duramen_types::{HybridTime, StreamConfig};
 use serde_json::{Value, json};
 
-use crate::cli::{AsOfArg, CursorCommand, RestorePointCommand, StreamCommand, TenantCommand};
+use crate::cli::{AsOfArg, CursorCommand, RestorePointCommand, StreamCommand};
 use crate::failure::Failure;
 use crate::{output, read};
 
@@ -117,12 +117,15 @@ pub async fn cursor(client: &Client, command: &CursorCommand, as_json: bool) -> 
     output::table(&headings, cursors.iter().map(row).collect())
 }
 
-pub async fn tenant(client: &Client, command: &TenantCommand, as_json: bool) -> Result<(), Failure> {
-    let tenants = match command {
-        TenantCommand::Create { name } => vec![client.create_tenant(name).await?],
-        TenantCommand::List => {
-            all(async |page: Option<String>| client.list_tenants(PAGE, page.as_deref()).await).await?
-        }
+/// Creates a tenant, or lists them all.
+pub async fn tenant(
+    client: &Client,
+    new: Option<&duramen_types::TenantName>,
+    as_json: bool,
+) -> Result<(), Failure> {
+    let tenants = match new {
+        Some(name) => vec![client.create_tenant(name).await?],
+        None => all(async |page: Option<String>| client.list_tenants(PAGE, page.as_deref()).await).await?,
     };
     if as_json {
         let tenant =

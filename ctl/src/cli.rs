@@ -11,6 +11,7 @@ use duramen_types::{Acknowledgement, CursorName, Offset, RestorePointName, Strea
 
 use self::config::one_of;
 pub use self::config::{ChangeArgs, ConfigArgs};
+use crate::access::{AuditArgs, LimitArgs, TokenCommand};
 use crate::connection::{AdminArg, BeforeArgs, EndpointArg, HEADING, TenantArg, timeout};
 
 const EXIT_CODES: &str = "Exit codes:
@@ -28,6 +29,12 @@ pub struct Cli {
     /// Print JSON: one document, or one a line where there are many.
     #[arg(long, global = true, help_heading = HEADING)]
     pub json: bool,
+    /// A file with your token [env: DURAMEN_TOKEN_FILE, or the token itself in DURAMEN_TOKEN].
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
+    pub token_file: Option<PathBuf>,
+    /// A PEM file with the authority of the node's certificate, for https:// [env: DURAMEN_CA] [default: the machine's].
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
+    pub ca: Option<PathBuf>,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -70,12 +77,28 @@ pub enum Command {
         #[command(subcommand)]
         command: CursorCommand,
     },
-    /// Create and list tenants.
+    /// Create, list and limit tenants.
     Tenant {
         #[command(flatten)]
         endpoint: EndpointArg,
         #[command(subcommand)]
         command: TenantCommand,
+    },
+    /// Create, list and revoke access tokens.
+    Token {
+        #[command(flatten)]
+        admin: AdminArg,
+        #[command(subcommand)]
+        command: TokenCommand,
+    },
+    /// Show who did what; of all tenants, unless --tenant names one.
+    Audit {
+        #[command(flatten)]
+        endpoint: EndpointArg,
+        #[command(flatten)]
+        tenant: TenantArg,
+        #[command(flatten)]
+        args: AuditArgs,
     },
     /// Name instants that a restore can go back to.
     RestorePoint {
@@ -143,6 +166,26 @@ pub enum Command {
     Snapshot {
         #[command(flatten)]
         admin: AdminArg,
+    },
+    /// Write the node's health, status, metrics and settings to one JSON file. It has no secrets, but names tenants, streams and hosts.
+    Diagnostics {
+        #[command(flatten)]
+        admin: AdminArg,
+        /// The file to write; `-` is standard output.
+        file: PathBuf,
+    },
+    /// Write a profile of the node as folded stacks, for speedscope or flamegraph.pl.
+    Profile {
+        #[command(flatten)]
+        admin: AdminArg,
+        /// Where processor time goes, or where the memory was allocated that stays.
+        #[arg(value_parser = ["cpu", "heap"])]
+        kind: String,
+        /// The file to write; `-` is standard output.
+        file: PathBuf,
+        /// How long to watch.
+        #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
+        seconds: u64,
     },
     /// Print a completion script for a shell.
     Completions {
@@ -340,6 +383,15 @@ pub enum TenantCommand {
     },
     /// List the tenants.
     List,
+    /// Show a tenant's limits, or change them: at once, also with a full disk or without a majority.
+    ///
+    /// Each takes a number, `none` for no limit, or `default` for the node's own. In an emergency, `--calls 0` shuts the tenant out.
+    Limit {
+        #[command(flatten)]
+        admin: AdminArg,
+        #[command(flatten)]
+        args: Box<LimitArgs>,
+    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -393,12 +445,6 @@ impl StreamCommand {
 impl CursorCommand {
     pub const fn is_change(&self) -> bool {
         !matches!(self, Self::List { .. } | Self::Get { .. })
-    }
-}
-
-impl TenantCommand {
-    pub const fn is_change(&self) -> bool {
-        !matches!(self, Self::List)
     }
 }
 

@@ -157,8 +157,9 @@ pub async fn wait_until_healthy(to: &Connection, longest: Duration, as_json: boo
             }
             cluster
         });
+        let is_refused = cluster.as_ref().is_err_and(Failure::is_of_access);
         let is_healthy = cluster.as_ref().is_ok_and(|cluster| cluster["healthy"].as_bool() == Some(true));
-        if is_healthy || Instant::now() + ASK_EVERY >= until {
+        if is_healthy || is_refused || Instant::now() + ASK_EVERY >= until {
             show(&cluster?, as_json)?;
             return if is_healthy {
                 Ok(())

@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _};
+use duramen_client::{Credentials, is_on_this_machine};
 use duramen_types::TenantName;
 
-use crate::cli::{Cli, Command};
+use crate::cli::{Cli, Command, TenantCommand};
+use crate::failure::Failure;
+use crate::local::LocalNode;
 use crate::wait::Patience;
 
 const ENDPOINT: &str = "http://127.0.0.1:7700";
@@ -52,7 +55,7 @@ pub struct BeforeArgs {
     /// Where the node serves clients, for commands of clients [env: DURAMEN_ENDPOINT] [default: http://127.0.0.1:7700].
     #[arg(long, help_heading = HEADING, value_name = "URL")]
     endpoint: Option<String>,
-    /// Where the node serves operators, for status, metrics, health, archive and snapshot [env: DURAMEN_ADMIN] [default:
+    /// Where the node serves operators, for commands of operators [env: DURAMEN_ADMIN] [default:
     /// http://127.0.0.1:7702].
     #[arg(long, help_heading = HEADING, value_name = "URL")]
     admin: Option<String>,
@@ -71,8 +74,11 @@ pub fn timeout(text: &str) -> Result<Duration, String> {
 }
 
 /// What a command is to talk to.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Connection {
+    pub credentials: Credentials,
+    /// Nobody asked for TLS: this machine's node has a certificate.
+    pub has_found_tls: bool,
     pub endpoint: String,
     pub admin: String,
     pub tenant: Option<TenantName>,
@@ -92,14 +98,19 @@ impl Connection {
     /// the command is wrong usage.
     pub fn new(cli: &Cli, variable: impl Fn(&str) -> Option<String>) -> Result<Self, clap::Error> {
         let (endpoint, tenant, admin) = cli.command.connection();
+        let is_of_tenant =
+            matches!(&cli.command, Command::Tenant { endpoint, .. } if endpoint.endpoint.is_some());
         let useless = [
-            ("--endpoint", cli.before.endpoint.is_some() && endpoint.is_none()),
+            ("--endpoint", (cli.before.endpoint.is_some() || is_of_tenant) && endpoint.is_none()),
             ("--tenant", cli.before.tenant.is_some() && tenant.is_none()),
             ("--admin", cli.before.admin.is_some() && admin.is_none()),
             ("--timeout", cli.before.timeout.is_some() && endpoint.is_none() && admin.is_none()),
         ];
         if let Some((option, _)) = useless.into_iter().find(|(_, is_useless)| *is_useless) {
             let what = format!("{option} does nothing for this command: leave it out");
+            // Without it the token would be for all tenants.
+            let is_misplaced = option == "--tenant" && matches!(cli.command, Command::Token { .. });
+            let what = if is_misplaced { "write --tenant behind `token create`".to_owned() } else { what };
             return Err(Cli::command().error(ErrorKind::ArgumentConflict, what));
         }
         let url = |after: Option<&Option<String>>, before: &Option<String>, name: &str, usual: &str| {
@@ -130,7 +141,34 @@ impl Connection {
                 .or_else(|| admin.and_then(|arg| arg.timeout))
                 .or(cli.before.timeout),
             as_json: cli.json,
+            credentials: Credentials::default(),
+            has_found_tls: false,
         })
+    }
+
+    /// Adds the credentials that were given and, for a node on this machine, those that its own files have.
+    pub fn with_credentials(mut self, cli: &Cli) -> Result<Self, Failure> {
+        let url = match cli.command.connection() {
+            (_, _, Some(_)) => &mut self.admin,
+            (Some(_), ..) => &mut self.endpoint,
+            _ => return Ok(self),
+        };
+        let mut credentials =
+            Credentials::from_files_or_environment(cli.token_file.as_deref(), cli.ca.as_deref())?;
+        if url.split(',').all(is_on_this_machine) {
+            let node = LocalNode::find();
+            if credentials.token().is_none() {
+                credentials = credentials.clone().with_token_file(&node.token).unwrap_or(credentials);
+            }
+            if let Some(trusting) = node.certificate.and_then(|file| credentials.clone().trusting(&file).ok())
+            {
+                credentials = trusting;
+                if [ENDPOINT, ADMIN].contains(&url.as_str()) {
+                    (*url, self.has_found_tls) = (url.replacen("http", "https", 1), true);
+                }
+            }
+        }
+        Ok(Self { credentials, ..self })
     }
 }
 
@@ -168,8 +206,10 @@ impl Command {
         match self {
             Self::Stream { endpoint, tenant, .. }
             | Self::Append { endpoint, tenant, .. }
+            | Self::Audit { endpoint, tenant, .. }
             | Self::Read { endpoint, tenant, .. }
             | Self::Cursor { endpoint, tenant, .. } => (Some(endpoint), Some(tenant), None),
+            Self::Tenant { command: TenantCommand::Limit { admin, .. }, .. } => (None, None, Some(admin)),
             Self::Tenant { endpoint, .. } | Self::RestorePoint { endpoint, .. } => {
                 (Some(endpoint), None, None)
             }
@@ -181,6 +221,9 @@ impl Command {
             | Self::Replicas { admin }
             | Self::Rescued { admin, .. }
             | Self::Node { admin, .. }
+            | Self::Token { admin, .. }
+            | Self::Diagnostics { admin, .. }
+            | Self::Profile { admin, .. }
             | Self::Snapshot { admin } => (None, None, Some(admin)),
             Self::Completions { .. } => (None, None, None),
         }

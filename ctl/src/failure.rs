@@ -12,6 +12,10 @@ pub const FAILED: u8 = 1;
 pub const USAGE: u8 = 2;
 pub const UNKNOWN_OUTCOME: u8 = 3;
 
+const NO_TOKEN: &str = "give a valid token with --token-file or DURAMEN_TOKEN_FILE; the first one is admin.token in the node's data directory";
+const NO_RIGHT: &str =
+    "name the token's tenant with --tenant, or use another token; `duramenctl token whoami` shows its rights";
+
 /// Why a command ends without success.
 #[derive(Debug)]
 pub struct Failure {
@@ -47,7 +51,12 @@ impl Failure {
     /// The same with what the node's own error says of itself.
     pub fn of_node(self, code: ErrorCode, retryable: bool, may_have_had_effect: bool) -> Self {
         let exit = if may_have_had_effect { UNKNOWN_OUTCOME } else { self.exit };
-        Self { code: code.as_str(), retryable, may_have_had_effect, exit, ..self }
+        let advice = match code {
+            ErrorCode::Unauthenticated => NO_TOKEN.to_owned(),
+            ErrorCode::PermissionDenied => "use a token with that right".to_owned(),
+            _ => self.advice,
+        };
+        Self { code: code.as_str(), advice, retryable, may_have_had_effect, exit, ..self }
     }
 
     /// Nothing was heard for as long as one would wait.
@@ -86,6 +95,11 @@ impl Failure {
             return Self::verdict(0);
         }
         Self::failed("output", format!("the output can't be written: {error}"), "check where it goes to")
+    }
+
+    /// Whether it takes another token.
+    pub fn is_of_access(&self) -> bool {
+        matches!(self.code.parse(), Ok(ErrorCode::Unauthenticated | ErrorCode::PermissionDenied))
     }
 
     /// The same with the place where it happened.
@@ -176,12 +190,28 @@ impl From<Error> for Failure {
     }
 }
 
+/// What to do about a connection that failed in its handshake.
+pub fn about_tls(reason: &str) -> Option<&'static str> {
+    let known = [
+        ("not valid for name", "use a name that is in the node's certificate"),
+        ("certificate expired", "renew the node's certificate"),
+        ("peer certificate", "name the authority that signed the node's certificate with --ca or DURAMEN_CA"),
+        (
+            "corrupt message",
+            "that port does not speak TLS: use http://, or set listen.certificate on the node",
+        ),
+    ];
+    known.into_iter().find(|(sign, _)| reason.contains(sign)).map(|(_, advice)| advice)
+}
+
 fn advice(error: &Error) -> String {
     let known = |what: &str, position: Option<duramen_types::Offset>| {
         position.map(|position| format!("; {what} is {position}")).unwrap_or_default()
     };
-    if let Error::Unreachable { .. } = error {
-        return "start the node, or name its address with --endpoint or DURAMEN_ENDPOINT".to_owned();
+    if let Error::Unreachable { reason, .. } = error {
+        return about_tls(reason)
+            .unwrap_or("start the node, or name its address with --endpoint or DURAMEN_ENDPOINT")
+            .to_owned();
     }
     if error.is_appended() {
         return "see `duramenctl archive status` for what the archive waits for".to_owned();
@@ -239,6 +269,11 @@ fn advice(error: &Error) -> String {
             "run `duramen doctor` on the node's data and `duramen-restore verify` on the archive".to_owned()
         }
         ErrorCode::Unimplemented => "use a client and a node of the same release".to_owned(),
+        ErrorCode::Unauthenticated => NO_TOKEN.to_owned(),
+        ErrorCode::PermissionDenied => NO_RIGHT.to_owned(),
+        ErrorCode::RateLimited => {
+            "try again later; `duramenctl tenant limit TENANT` shows the limits".to_owned()
+        }
         ErrorCode::Internal => "look into the node's log".to_owned(),
     }
 }

@@ -1,13 +1,16 @@
 //! `duramenctl`: a client of a node's public and admin interfaces.
 
+mod access;
 mod admin;
 mod append;
 mod catalogue;
 mod cli;
 mod cluster;
 mod connection;
+mod diagnostics;
 mod failure;
 mod input;
+mod local;
 mod output;
 mod read;
 mod rescued;
@@ -19,7 +22,7 @@ use std::time::Duration;
 use clap::{CommandFactory as _, Parser as _};
 use duramen_client::{Client, ConnectOptions};
 
-use crate::cli::{Cli, ClusterCommand, Command, NodeCommand};
+use crate::cli::{Cli, ClusterCommand, Command, NodeCommand, TenantCommand};
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::wait::{Awaited, Patience};
@@ -49,7 +52,7 @@ fn main() -> ExitCode {
             return failure.exit.into();
         }
     };
-    let (as_json, outcome) = (cli.json, runtime.block_on(run(cli, &to)));
+    let (as_json, outcome) = (cli.json, runtime.block_on(run(cli, to)));
     // A thread that waits for standard input must not hold the program.
     runtime.shutdown_background();
     match outcome {
@@ -61,7 +64,8 @@ fn main() -> ExitCode {
     }
 }
 
-async fn run(cli: Cli, to: &Connection) -> Result<(), Failure> {
+async fn run(cli: Cli, to: Connection) -> Result<(), Failure> {
+    let to = &to.with_credentials(&cli)?;
     let json = cli.json;
     let patience = to.patience(TIMEOUT);
     match &cli.command {
@@ -82,9 +86,17 @@ async fn run(cli: Cli, to: &Connection) -> Result<(), Failure> {
             one_answer(patience, is_change, catalogue::cursor(&client, command, json)).await
         }
         Command::Tenant { command, .. } => {
-            let (client, is_change) = (connect(to).await?, command.is_change());
-            one_answer(patience, is_change, catalogue::tenant(&client, command, json)).await
+            let new = match command {
+                TenantCommand::Create { name } => Some(name),
+                TenantCommand::List => None,
+                TenantCommand::Limit { args, .. } => return access::limit(to, args).await,
+            };
+            one_answer(patience, new.is_some(), catalogue::tenant(&connect(to).await?, new, json)).await
         }
+        Command::Token { command, .. } => access::token(to, command).await,
+        Command::Audit { args, .. } => access::audit(&connect(to).await?, to, args).await,
+        Command::Diagnostics { file, .. } => diagnostics::collect(to, file).await,
+        Command::Profile { kind, file, seconds, .. } => diagnostics::profile(to, kind, *seconds, file).await,
         Command::RestorePoint { command, .. } => {
             let (client, is_change) = (connect(to).await?, command.is_change());
             one_answer(patience, is_change, catalogue::restore_point(&client, command, json)).await
@@ -136,7 +148,7 @@ async fn connect(to: &Connection) -> Result<Client, Failure> {
         retry_for: RETRY_FOR.min(timeout / 2),
         ..defaults
     };
-    let client = Client::connect_with(&to.endpoint, options).await?;
+    let client = Client::connect_as(&to.endpoint, &to.credentials, options).await?;
     Ok(match &to.tenant {
         Some(tenant) => client.with_tenant(tenant.clone()),
         None => client,

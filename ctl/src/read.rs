@@ -34,7 +34,7 @@ pub fn instant(as_of: &str) -> Result<HybridTime, Failure> {
         .map_err(|error| Failure::usage(format!("--as-of: {error}"), "name an instant of the past"))
 }
 
-fn from(text: &str, now: HybridTime) -> Result<ReadFrom, Failure> {
+pub fn from(text: &str, now: HybridTime) -> Result<ReadFrom, Failure> {
     match text {
         "earliest" => return Ok(ReadFrom::Earliest),
         "tail" => return Ok(ReadFrom::Tail),

@@ -229,3 +229,41 @@ groups:
           summary: "The archive of {{ $labels.instance }} has not been verified in full for {{ $value | humanizeDuration }}"
           description: "`duramen-restore verify --full --since` counts, which the packaged timers run weekly; a quick `verify` does not."
           runbook_url: docs/operations/RUNBOOK.md#verification-failed
+
+  - name: duramen-access
+    rules:
+      - alert: DuramenCertificateExpires
+        expr: duramen_certificate_expires_seconds < 14 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} for {{ $labels.port }} expires in {{ $value | humanizeDuration }}"
+          runbook_url: docs/operations/RUNBOOK.md#certificate-renewal
+
+      - alert: DuramenCertificateUnusable
+        expr: increase(duramen_certificate_reload_failures_total[3m]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} could not start with its certificate files for {{ $labels.port }}"
+          runbook_url: docs/operations/RUNBOOK.md#certificate-renewal
+
+      - alert: DuramenTokenExpires
+        expr: duramen_token_expires_seconds < 14 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Token {{ $labels.token }} is in use and expires in {{ $value | humanizeDuration }}"
+          runbook_url: docs/operations/RUNBOOK.md#token-leaked-or-expiring
+
+      - alert: DuramenAuditFailing
+        expr: increase(duramen_audit_failures_total[10m]) > 10
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} fails to write its audit trail"
+          runbook_url: docs/operations/RUNBOOK.md#audit-failing

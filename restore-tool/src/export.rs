@@ -6,6 +6,7 @@ use std::ops::Range;
 use duramen_archive::{BranchView, History, ShardView, Store};
 use duramen_client::jsonl;
 use duramen_state::{ShardState, Stream};
+use duramen_types::access::{ACCESS_STREAM, is_reserved};
 use duramen_types::batch::{Batch, RecordRef};
 use duramen_types::{
     BranchName, HybridTime, Index, Offset, ShardId, StreamId, StreamName, TenantName, shard_of,
@@ -19,7 +20,7 @@ use crate::{Error, Observer, Result, Step, Target, plan};
 /// What is exported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Streams {
-    /// Every stream of every tenant; each line also says whose record it is.
+    /// Every stream of every tenant, except the reserved ones; each line also says whose record it is.
     All,
     /// Every stream of one tenant, in the same lines.
     Tenant(TenantName),
@@ -165,6 +166,7 @@ impl Export<'_> {
         match wanted {
             Streams::All | Streams::Tenant(_) => {
                 let is_wanted = |stream: &Stream| match wanted {
+                    _ if is_reserved(&stream.tenant, &stream.name) => false,
                     Streams::Tenant(tenant) => stream.tenant == *tenant,
                     _ => true,
                 };
@@ -174,7 +176,8 @@ impl Export<'_> {
                 Ok(())
             }
             Streams::One { tenant, stream } => {
-                let id = state.stream_id(tenant, stream);
+                let is_table = is_reserved(tenant, stream) && stream.as_str() == ACCESS_STREAM;
+                let id = state.stream_id(tenant, stream).filter(|_| !is_table);
                 match id.and_then(|id| Some((id, state.stream(id)?))) {
                     Some((id, found)) => self.stream(&rows, id, found, out).await,
                     None => Err(self.unknown(&state, tenant, stream)),
@@ -204,6 +207,9 @@ impl Export<'_> {
         let similar: Vec<_> =
             state.list(tenant, &near, None).take(5).map(|(_, stream)| stream.name.to_string()).collect();
         let hint = match similar.as_slice() {
+            _ if is_reserved(tenant, stream) && stream.as_str() == ACCESS_STREAM => {
+                "tokens are never exported".to_owned()
+            }
             [] => "names are case-sensitive, and the tenant is part of them (--tenant)".to_owned(),
             names => format!("its shard has {}", names.join(", ")),
         };

@@ -18,6 +18,7 @@ use crate::reload::Reload;
 use crate::server::{self, Listeners};
 use crate::service_manager;
 use crate::telemetry::{self, LogLevel};
+use crate::tls::Certificate;
 
 /// The version with the commit that it was built from.
 pub const VERSION: &str = env!("DURAMEN_VERSION");
@@ -109,6 +110,9 @@ struct ServeArgs {
     /// Permits addresses that other machines can reach, without TLS and tokens (listen.allow_insecure)
     #[arg(long)]
     allow_insecure_listen: bool,
+    /// After a restore: takes over the newest tokens and limits of the parent branch (access.accept_restored)
+    #[arg(long)]
+    accept_restored: bool,
     /// What is logged: error, warn, info, debug, trace, or directives like info,duramen=debug (telemetry.log_level)
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
@@ -161,12 +165,13 @@ fn serve(args: &ServeArgs) -> ExitCode {
     let loaded = match loaded {
         Ok(loaded) => loaded,
         Err(problems) => {
+            let said = duramen_types::access::redacted(&problems.to_string());
             let mistakes = match problems.0.len() {
                 1 => "1 mistake".to_owned(),
                 count => format!("{count} mistakes"),
             };
             telemetry::print_error(&format!(
-                "{problems}\n{mistakes}: nothing was started. docs/CONFIGURATION.md has every setting"
+                "{said}\n{mistakes}: nothing was started. docs/CONFIGURATION.md has every setting"
             ));
             return ExitCode::from(EXIT_USAGE);
         }
@@ -176,6 +181,11 @@ fn serve(args: &ServeArgs) -> ExitCode {
             let instead =
                 unread.instead().map_or_else(String::new, |instead| format!(": it may be {instead}"));
             eprintln!("warning: {} is no setting, and not read{instead}", unread.name);
+        }
+        let config = &loaded.config;
+        for loaded in [Certificate::of_listeners(&config.listen), Certificate::of_peers(&config.peers)] {
+            // The files may be for another machine or user.
+            loaded.err().iter().for_each(|reason| eprintln!("warning: {reason}"));
         }
         return print(loaded.show().as_bytes());
     }
@@ -238,9 +248,11 @@ fn layers(
     for (flag, key, value) in dedicated {
         flags.extend(value.iter().map(|value| (flag.to_owned(), key.to_owned(), value.clone())));
     }
-    if args.allow_insecure_listen {
-        let flag = "--allow-insecure-listen";
-        flags.push((flag.to_owned(), "listen.allow_insecure".to_owned(), "true".to_owned()));
+    for (flag, key, is_given) in [
+        ("--allow-insecure-listen", "listen.allow_insecure", args.allow_insecure_listen),
+        ("--accept-restored", "access.accept_restored", args.accept_restored),
+    ] {
+        flags.extend(is_given.then(|| (flag.to_owned(), key.to_owned(), "true".to_owned())));
     }
     // Names that aren't UTF-8 are none of ours; values that aren't will not parse and are reported.
     let environment = environment

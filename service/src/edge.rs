@@ -1,5 +1,6 @@
 //! What gRPC and HTTP share: the node behind them, time limits, errors as they travel, records out of batches.
 
+mod door;
 mod records;
 
 use std::future::Future;
@@ -7,22 +8,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use duramen_types::HybridTime;
 use tokio_util::sync::CancellationToken;
 
 use crate::Node;
-use crate::api::{Code, Error, Result};
+use crate::api::{Code, Error, Result, StreamRef};
 use crate::config::Config;
 use crate::telemetry::Metrics;
 
+pub(crate) use door::{Origin, guarded};
 pub(crate) use records::{Decompressed, Pieces, size};
-
-/// Bytes of a request's id that a client may choose; a longer one is replaced. A session keeps it for as long as it is open.
-pub(crate) const LONGEST_REQUEST_ID: usize = 128;
 
 /// A node as its interfaces see it. Shared by all connections.
 #[derive(Debug)]
 pub(crate) struct Edge {
-    pub(crate) node: Node,
+    /// Private: a request reaches it through its guard alone.
+    node: Node,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) config: Arc<Config>,
     /// Cancelled when the node is to stop: long-running calls then end.
@@ -50,8 +51,28 @@ impl Edge {
         }
     }
 
+    pub(crate) fn wall_time(&self) -> HybridTime {
+        self.node.wall_time()
+    }
+
+    pub(crate) fn latest_time(&self) -> HybridTime {
+        self.node.latest_time()
+    }
+
+    pub(crate) fn observe_time(&self, seen: HybridTime) -> Result<()> {
+        self.node.observe_time(seen)
+    }
+
+    pub(crate) fn uptime(&self) -> Duration {
+        self.node.uptime()
+    }
+
+    pub(crate) fn leads(&self, stream: &StreamRef) -> bool {
+        self.node.leads(stream)
+    }
+
     /// An id for a request that brought none: unique in this process, and unlikely to be another's.
-    pub(crate) fn request_id(&self) -> String {
+    fn request_id(&self) -> String {
         let number = self.requests.fetch_add(1, Ordering::Relaxed);
         format!("{:x}-{number:x}", self.started & 0xffff_ffff)
     }
@@ -96,8 +117,9 @@ pub(crate) fn unknown_outcome(limit: Duration) -> Error {
 }
 
 /// How long a client should wait before it tries again; `None` where trying again makes no sense, or can be done at once.
-pub(crate) const fn retry_after(code: Code) -> Option<Duration> {
-    match code {
+pub(crate) fn retry_after(error: &Error) -> Option<Duration> {
+    match error.code {
+        Code::RateLimited => error.more().retry_after,
         // Freed as soon as what is in flight is acknowledged.
         Code::ResourceExhausted => Some(Duration::from_millis(100)),
         Code::DiskFull => Some(Duration::from_secs(1)),
@@ -126,6 +148,8 @@ pub(crate) const fn retry_after(code: Code) -> Option<Duration> {
         | Code::FutureTime
         | Code::Corruption
         | Code::Unimplemented
+        | Code::Unauthenticated
+        | Code::PermissionDenied
         | Code::Internal => None,
     }
 }

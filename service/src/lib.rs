@@ -8,6 +8,7 @@ mod doctor;
 mod edge;
 mod grpc;
 mod http;
+pub mod profile;
 mod reload;
 pub mod server;
 mod service_manager;
@@ -16,4 +17,4 @@ pub use duramen_node::{
     Encoder, Environment, Extent, Failure, LogDriver, NO_TIMESTAMP, Node, PendingAppend, ReadSession,
     StartError, api, config, status, telemetry,
 };
-use duramen_node::{archive, audit, call, index, shard, shell, time};
+use duramen_node::{access, archive, call, index, shard, shell, time, tls};

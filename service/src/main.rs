@@ -1,5 +1,8 @@
 //! The `duramen` program.
 
+#[global_allocator]
+static ALLOCATOR: duramen::profile::Allocator = duramen::profile::Allocator;
+
 fn main() -> std::process::ExitCode {
     duramen::cli::run()
 }

@@ -1,12 +1,11 @@
 //! What SIGHUP does: the configuration is read again, and what can change while the node runs is changed.
 
 use crate::Node;
-use crate::audit;
 use crate::config::{Loaded, Problems};
 use crate::telemetry::LogLevel;
 
 /// The settings that take effect without a restart.
-const RELOADABLE: [&str; 2] = ["telemetry.log_level", "archive.snapshot_schedule"];
+const RELOADABLE: [&str; 3] = ["limits.", "telemetry.log_level", "archive.snapshot_schedule"];
 
 /// Applies new configurations to a running node.
 #[derive(Debug)]
@@ -23,11 +22,11 @@ impl Reload {
         Self { running, node, level }
     }
 
-    /// Changes the log level and schedules to those of `newer`, and logs what else differs and waits for a restart.
+    /// Changes the log level, limits and schedules to those of `newer`, and logs what else differs and waits for a restart.
     /// With mistakes in it nothing is changed.
     pub fn apply(&mut self, newer: Result<Loaded, Problems>) {
         let is_taken = self.take(newer);
-        audit::reloaded(is_taken);
+        self.node.reload(is_taken.then_some(&self.running.config));
     }
 
     fn take(&mut self, newer: Result<Loaded, Problems>) -> bool {
@@ -40,13 +39,14 @@ impl Reload {
         };
         let differing = self.running.differences(&newer);
         let (changed, waiting): (Vec<_>, Vec<_>) =
-            differing.into_iter().partition(|key| RELOADABLE.contains(key));
+            differing.into_iter().partition(|key| RELOADABLE.iter().any(|start| key.starts_with(start)));
         if let Err(error) = self.level.set(&newer.config.telemetry.log_level) {
             tracing::error!(%error, "the log level stays as it is");
             return false;
         }
         self.node.reschedule_snapshots(&newer.config.archive.snapshot_schedule);
         let running = &mut self.running.config;
+        running.limits = newer.config.limits;
         running.telemetry.log_level = newer.config.telemetry.log_level;
         running.archive.snapshot_schedule = newer.config.archive.snapshot_schedule;
         let changed = if changed.is_empty() { "nothing".to_owned() } else { changed.join(", ") };

@@ -3,6 +3,7 @@
 mod accept;
 mod body;
 mod counted;
+mod crowd;
 mod files;
 mod sending;
 
@@ -18,10 +19,11 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::Node;
-use crate::config::{Config, Listen};
-use crate::edge::Edge;
+use crate::config::{Config, Listen, Tokens};
+use crate::edge::{Edge, guarded};
 use crate::telemetry::{Metrics, Port, Protocol};
-use accept::{Acceptor, Routers};
+use crate::tls::Certificate;
+use accept::{Acceptor, Routers, Terms};
 use body::Receiving;
 pub(crate) use body::{Cut, PREFIX, Room};
 use counted::counted;
@@ -49,6 +51,8 @@ pub enum Error {
     },
     #[error("the reflection service can't be set up")]
     Reflection(#[from] tonic_reflection::server::Error),
+    #[error("{0}")]
+    Certificate(String),
 }
 
 /// Both ports, bound but not served yet: connections wait in the kernel.
@@ -56,12 +60,14 @@ pub enum Error {
 pub struct Listeners {
     clients: (TcpListener, SocketAddr),
     admin: (TcpListener, SocketAddr),
+    certificate: Option<Arc<Certificate>>,
 }
 
 impl Listeners {
     /// Binds both addresses, or neither.
     pub async fn bind(listen: &Listen) -> Result<Self, Error> {
         Ok(Self {
+            certificate: Certificate::of_listeners(listen).map_err(Error::Certificate)?,
             clients: bind(listen.clients, "listen.clients", "--listen").await?,
             admin: bind(listen.admin, "listen.admin", "--admin-listen").await?,
         })
@@ -90,6 +96,7 @@ impl Listeners {
         let stopping = CancellationToken::new();
         let closing = CancellationToken::new();
         let span = tracing::error_span!("node", node = node.number());
+        self.certificate.iter().for_each(|certificate| Arc::clone(certificate).watch(&node));
         let edge = Arc::new(Edge::new(node, Arc::clone(&config), Arc::clone(&metrics), stopping.clone()));
         let receiving = Receiving::new(
             usize::try_from(config.log.byte_budget.as_u64()).unwrap_or(usize::MAX),
@@ -97,31 +104,37 @@ impl Listeners {
             Arc::clone(&metrics),
         );
         let [clients_limits, admin_limits] = files::fit(&config.listen);
+        let served =
+            |router, port, protocol| counted(guarded(router, port, protocol, &edge), protocol, &metrics);
         let clients = Acceptor {
             listener: self.clients.0,
             routers: Routers {
-                http: counted(crate::http::router(&edge), Protocol::Http, &metrics),
-                grpc: Some(counted(crate::grpc::router(&edge).await?, Protocol::Grpc, &metrics)),
+                http: served(crate::http::router(&edge), Port::Clients, Protocol::Http),
+                grpc: Some(served(crate::grpc::router(&edge).await?, Port::Clients, Protocol::Grpc)),
                 receiving: receiving.clone(),
                 unwritten: Unwritten::default(),
             },
             port: Port::Clients,
             metrics: Arc::clone(&metrics),
-            limits: clients_limits,
+            terms: Terms {
+                limits: clients_limits,
+                certificate: self.certificate.clone(),
+                has_tokens: config.access.tokens == Some(Tokens::Require),
+            },
             stop: stopping.clone(),
             span: span.clone(),
         };
         let admin = Acceptor {
             listener: self.admin.0,
             routers: Routers {
-                http: counted(crate::admin::router(&edge), Protocol::Http, &metrics),
+                http: served(crate::admin::router(&edge), Port::Admin, Protocol::Http),
                 grpc: None,
                 receiving,
                 unwritten: Unwritten::default(),
             },
             port: Port::Admin,
             metrics: Arc::clone(&metrics),
-            limits: admin_limits,
+            terms: Terms { limits: admin_limits, certificate: self.certificate, has_tokens: false },
             stop: closing.clone(),
             span,
         };

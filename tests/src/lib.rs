@@ -10,6 +10,7 @@
 //! - [`copy_directory()`] copies what it leaves.
 //! - [`Load`] appends numbered records until it is told to stop, and knows which must be there then.
 //! - [`OtherHost`] is a network namespace, from which connections can be left half open.
+//! - [`Authority`] signs certificates.
 //! - [`SmallDisk`] is a file system of its own, to be filled.
 //! - [`setting()`] is what the environment says of a test.
 //! - [`tool()`] finds programs that checks of files need, and [`run()`] runs one; [`pass_over()`] says what this machine can't test.
@@ -17,6 +18,7 @@
 //! Everything here is synchronous and may be called from an async test as well. Nothing sleeps: waiting is for a
 //! condition, under a [`Deadline`]. What is started here ends when its handle is dropped, also in a test that fails.
 
+mod authority;
 mod copy;
 mod deadline;
 mod external;
@@ -36,6 +38,7 @@ mod shell;
 mod small_disk;
 mod tool;
 
+pub use authority::{Authority, Pair};
 pub use copy::copy_directory;
 pub use deadline::Deadline;
 pub use external::{pass_over, python, run, tool};

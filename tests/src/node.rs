@@ -141,9 +141,19 @@ impl NodeProcess {
         &mut self.running.process
     }
 
-    /// The status and body of a GET on the operators' port.
+    /// Changes a setting for its next start.
+    pub fn set(&mut self, key: &str, value: &str) {
+        self.settings = self.settings.clone().set(key, value);
+    }
+
+    /// The first token that it made; empty without one.
+    pub fn first_token(&self) -> String {
+        std::fs::read_to_string(self.data().join("admin.token")).unwrap_or_default().trim().to_owned()
+    }
+
+    /// The status and body of a GET on the operators' port, with its first token.
     pub fn admin_get(&self, path: &str) -> Result<(u16, String)> {
-        get(&format!("{}{path}", self.admin_url()))
+        get(&format!("{}{path}", self.admin_url()), &self.first_token())
     }
 
     /// What a GET on the operators' port gives as JSON.
@@ -164,7 +174,7 @@ impl NodeProcess {
     /// Waits until `/ready` answers 200.
     pub fn wait_until_ready(&mut self, deadline: Deadline) -> Result<()> {
         let url = format!("{}/ready", self.admin_url());
-        self.running.process.wait_until(deadline, || match get(&url)? {
+        self.running.process.wait_until(deadline, || match get(&url, "")? {
             (200, _) => Ok(()),
             (status, body) => bail!("/ready answers {status}: {body}"),
         })
@@ -192,8 +202,11 @@ impl NodeProcess {
     }
 }
 
-fn get(url: &str) -> Result<(u16, String)> {
-    let request = ureq::get(url).config().http_status_as_error(false);
+fn get(url: &str, token: &str) -> Result<(u16, String)> {
+    let request = ureq::get(url)
+        .header("authorization", format!("Bearer {token}"))
+        .config()
+        .http_status_as_error(false);
     let mut response = request.timeout_global(Some(Duration::from_secs(30))).build().call()?;
     let body = response.body_mut().read_to_string().with_context(|| format!("{url} answers no text"))?;
     Ok((response.status().as_u16(), body))

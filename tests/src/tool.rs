@@ -43,9 +43,9 @@ impl Tool {
         Ok(Self::at(&programs()?.duramen))
     }
 
-    /// `duramenctl`, with the addresses of `node`.
+    /// `duramenctl`, with the addresses of `node` and its first token.
     pub fn ctl(node: &NodeProcess) -> Result<Self> {
-        let tool = Self::at(&programs()?.duramenctl);
+        let tool = Self::at(&programs()?.duramenctl).variable("DURAMEN_TOKEN", &node.first_token());
         Ok(tool.variable("DURAMEN_ENDPOINT", &node.client_url()).variable("DURAMEN_ADMIN", &node.admin_url()))
     }
 

@@ -12,6 +12,7 @@ mod dependencies;
 mod deploy;
 mod disk_full;
 mod documents;
+mod doors;
 mod embedded;
 mod emf;
 mod export_import;

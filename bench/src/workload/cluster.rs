@@ -247,7 +247,7 @@ fn leader(nodes: &[OwnNode], stream: &StreamName) -> Result<usize> {
 /// Appends one record after the other, and notes the longest time between two answers.
 async fn produce(target: Target, record_bytes: usize, seen: Arc<Mutex<Seen>>) -> Result<()> {
     let options = ConnectOptions { connect_timeout: Duration::from_secs(1), ..ConnectOptions::default() };
-    let client = Client::connect_with(&target.url, options).await?;
+    let client = Client::connect_as(&target.url, &target.credentials, options).await?;
     // Idempotent whatever is asked for: else each kill would fail an append.
     let options = AppenderOptions { acknowledgement: target.ack, ..AppenderOptions::default() };
     let appender = client.appender(&StreamName::parse(STREAM)?, options);

@@ -3,6 +3,7 @@
 mod archive;
 mod cluster;
 mod local;
+mod noisy;
 mod resources;
 mod soak;
 
@@ -46,6 +47,8 @@ pub enum Workload {
     CatchUp,
     /// The same of batches of one record
     CatchUpSingle,
+    /// 1,000 records/s of one tenant: alone, beside a tenant that takes what it can, and beside one that is limited
+    NoisyTenant,
     /// Starts with an empty directory, and with --local-bytes in it
     Restart,
     /// Memory and processor time of a node that does nothing
@@ -199,6 +202,7 @@ impl Workload {
             Self::CatchUp => local::catch_up(bench, self, 100).await,
             Self::CatchUpSingle => local::catch_up(bench, self, 1).await,
             Self::Restart => resources::restart(bench, self).await,
+            Self::NoisyTenant => noisy::run(bench, self).await,
             Self::Idle => resources::idle(bench, self).await,
             Self::Streams => resources::streams(bench, self).await,
             Self::Connections => resources::connections(bench, self).await,

@@ -115,7 +115,13 @@ pub async fn connections(bench: &Bench, workload: Workload) -> Result<Vec<Measur
         open.extend(more);
     }
     tokio::time::sleep(REST).await;
+    let at_first = target.memory().unwrap_or_default();
+    tokio::time::sleep(bench.seconds).await;
     let setting = format!("{CONNECTIONS} connections that made one call and idle");
     let measured = running.end(&workload.name(), setting, Counted::default());
-    Ok(vec![measured.with("rss before mib", before.resident as f64 / 1_048_576.0)])
+    Ok(vec![
+        measured
+            .with("rss at first mib", at_first.resident as f64 / 1_048_576.0)
+            .with("rss before mib", before.resident as f64 / 1_048_576.0),
+    ])
 }

@@ -8,11 +8,12 @@ use backon::Retryable as _;
 use duramen_proto::v1::log_client::LogClient;
 use duramen_proto::{ErrorCode, SEEN_HEADER, TIME_HEADER};
 use duramen_types::{Clock, HybridTime, StreamName, SystemClock, TenantName};
-use tonic::metadata::MetadataMap;
-use tonic::transport::{Channel, Endpoint};
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
+use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Response, Status};
 
 use crate::connections::{Connections, Place};
+use crate::credentials::Credentials;
 use crate::error::{Error, chain};
 use crate::leaders::Leaders;
 use crate::nodes::Nodes;
@@ -66,6 +67,7 @@ pub struct Client {
 #[derive(Debug)]
 struct Shared {
     endpoint: String,
+    authorization: Option<AsciiMetadataValue>,
     connections: Arc<Connections>,
     leaders: Leaders,
     producers: Producers,
@@ -85,10 +87,23 @@ impl Client {
 
     /// Connects to the node at `url`, for the tenant `default`; makes one attempt.
     pub async fn connect_with(url: &str, options: ConnectOptions) -> Result<Self, Error> {
-        let urls: Vec<String> = url.split(',').map(|url| url.trim().to_owned()).collect();
-        let endpoints = urls.iter().map(|url| endpoint(url, &options)).collect::<Result<Vec<_>, _>>()?;
-        let first = endpoints.into_iter().next().expect("a split text has a part");
-        let nodes = Nodes::new(first, &urls, options.connect_timeout);
+        Self::connect_as(url, &Credentials::default(), options).await
+    }
+
+    /// The same with a token, or with an authority of your own for `https://`.
+    pub async fn connect_as(
+        url: &str,
+        credentials: &Credentials,
+        options: ConnectOptions,
+    ) -> Result<Self, Error> {
+        let urls =
+            url.split(',').map(|url| address(url.trim(), credentials)).collect::<Result<Vec<_>, _>>()?;
+        let first = endpoint(urls.first().expect("a split text has a part"), &options);
+        let nodes = Nodes::new(first, &urls, credentials, options.connect_timeout)?;
+        let mut authorization = credentials
+            .token()
+            .and_then(|token| AsciiMetadataValue::try_from(format!("Bearer {}", token.expose())).ok());
+        authorization.iter_mut().for_each(|value| value.set_sensitive(true));
         let channel = nodes.connect().await.map_err(|error| Error::Unreachable {
             endpoint: url.to_owned(),
             reason: match std::error::Error::source(&error) {
@@ -100,6 +115,7 @@ impl Client {
         let connections = Connections::new(nodes, channel);
         let shared = Shared {
             endpoint: url.to_owned(),
+            authorization,
             connections,
             leaders,
             producers: Producers::default(),
@@ -192,6 +208,9 @@ impl Client {
         if let Some(timeout) = timeout {
             request.set_timeout(timeout);
         }
+        if let Some(authorization) = &self.shared.authorization {
+            request.metadata_mut().insert("authorization", authorization.clone());
+        }
         let seen = self.shared.seen.load(Ordering::Acquire);
         if seen > 0 {
             request.metadata_mut().insert(SEEN_HEADER, seen.into());
@@ -269,19 +288,26 @@ fn is_of_one_node(error: &Error) -> bool {
     matches!(code, Some(ErrorCode::Unavailable | ErrorCode::UnknownOutcome | ErrorCode::DiskFull))
 }
 
-fn endpoint(url: &str, options: &ConnectOptions) -> Result<Endpoint, Error> {
-    if !url.starts_with("http://") {
-        let reason = "is not of the form http://HOST:PORT; this client speaks plain HTTP/2 only";
-        return Err(Error::Invalid(format!("the endpoint {url:?} {reason}")));
+fn address(url: &str, credentials: &Credentials) -> Result<Uri, Error> {
+    if !url.starts_with("http://") && !url.starts_with("https://") {
+        return Err(Error::Invalid(format!(
+            "the endpoint {url:?} is not of the form http://HOST:PORT or https://HOST:PORT"
+        )));
     }
-    let endpoint = Endpoint::from_shared(url.to_owned())
-        .map_err(|error| Error::Invalid(format!("the endpoint {url:?} is not a URL: {}", chain(&error))))?;
-    Ok(endpoint
+    credentials.token_for(url)?;
+    url.parse().map_err(|error| Error::Invalid(format!("the endpoint {url:?} is not a URL: {error}")))
+}
+
+fn endpoint(url: &Uri, options: &ConnectOptions) -> Endpoint {
+    // `Nodes` speaks TLS. The library must not try it too, whatever features a program gives it.
+    let plain = url.to_string().replacen("https://", "http://", 1).parse().unwrap_or_else(|_| url.clone());
+    Endpoint::from(plain)
+        .origin(url.clone())
         .connect_timeout(options.connect_timeout)
         .tcp_nodelay(true)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(FRAME)
         .http2_keep_alive_interval(Duration::from_secs(10))
-        .keep_alive_timeout(Duration::from_secs(10)))
+        .keep_alive_timeout(Duration::from_secs(10))
 }

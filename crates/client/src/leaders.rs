@@ -93,7 +93,10 @@ impl Client {
                 as_of: None,
             };
             let mut log = self.leaders().connections(node).log();
-            let answer = tokio::time::timeout(ASKED, log.describe_stream(message)).await.ok()?.ok()?;
+            let answer = tokio::time::timeout(ASKED, log.describe_stream(self.request(message, None)))
+                .await
+                .ok()?
+                .ok()?;
             answer.metadata().contains_key(LEADS_HEADER).then_some(node)
         };
         let mut answers: FuturesUnordered<_> = (0..self.leaders().nodes.len()).map(ask).collect();

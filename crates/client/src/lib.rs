@@ -14,6 +14,7 @@ mod append;
 mod appender;
 mod client;
 mod connections;
+mod credentials;
 mod cursors;
 mod error;
 mod leaders;
@@ -33,6 +34,7 @@ pub mod when;
 pub use append::{AppendOptions, Appended};
 pub use appender::{AckFuture, Appender, AppenderOptions};
 pub use client::{Client, ConnectOptions};
+pub use credentials::{Credentials, is_on_this_machine};
 pub use duramen_proto::ErrorCode;
 /// What this crate's functions take and give: names, offsets, records, times.
 pub use duramen_types as types;

@@ -1,54 +1,95 @@
 //! Where a node is, or the nodes of a cluster: any of them takes any request.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
 use tonic::transport::{Channel, Endpoint, Uri};
+
+use crate::{Credentials, Error};
 
 /// With other nodes to go to, a silent one is given up after a fifth of the time to connect, but no sooner than this.
 const LEAST_PATIENCE: Duration = Duration::from_secs(1);
+
+type Connected = io::Result<TokioIo<Either<TcpStream, Box<TlsStream<TcpStream>>>>>;
 
 /// How to connect to whichever node answers.
 #[derive(Debug, Clone)]
 pub(crate) struct Nodes {
     endpoint: Endpoint,
-    /// None where there is but one node.
-    hosts: Arc<[String]>,
+    hosts: Arc<[Host]>,
+    are_several: bool,
     /// The one to begin with: another one after each connection, as the last may have been the trouble.
     next: Arc<AtomicUsize>,
     patience: Duration,
 }
 
-impl Nodes {
-    /// `endpoint` is that of the first URL.
-    pub(crate) fn new(endpoint: Endpoint, urls: &[String], connect_timeout: Duration) -> Self {
-        let host = |url: &String| url.trim_start_matches("http://").trim_end_matches('/').to_owned();
-        let patience = (connect_timeout / 5).max(LEAST_PATIENCE);
-        if urls.len() == 1 {
-            return Self { endpoint, hosts: Arc::default(), next: Arc::default(), patience };
-        }
-        let for_all = patience.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX));
-        let endpoint = endpoint
-            .connect_timeout(for_all)
-            .http2_keep_alive_interval(patience / 2)
-            .keep_alive_timeout(patience);
-        Self { endpoint, hosts: urls.iter().map(host).collect(), next: Arc::default(), patience }
+#[derive(Debug, Clone)]
+struct Host {
+    name: String,
+    port: u16,
+    tls: Option<Arc<ClientConfig>>,
+}
+
+impl Host {
+    fn new(url: &Uri, credentials: &Credentials) -> Result<Self, Error> {
+        let mut tls = (url.scheme_str() == Some("https")).then(|| credentials.tls()).transpose()?;
+        tls.iter_mut().for_each(|tls| tls.alpn_protocols = vec![b"h2".to_vec()]);
+        let port = url.port_u16().unwrap_or(if tls.is_some() { 443 } else { 80 });
+        Ok(Self {
+            name: url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned(),
+            port,
+            tls: tls.map(Arc::new),
+        })
     }
 
-    pub(crate) fn are_several(&self) -> bool {
-        !self.hosts.is_empty()
+    async fn connect(&self) -> Connected {
+        let stream = TcpStream::connect((self.name.as_str(), self.port)).await?;
+        stream.set_nodelay(true)?;
+        let Some(tls) = self.tls.clone() else { return Ok(TokioIo::new(Either::Left(stream))) };
+        let name = self.name.clone().try_into().map_err(io::Error::other)?;
+        Ok(TokioIo::new(Either::Right(Box::new(TlsConnector::from(tls).connect(name, stream).await?))))
+    }
+}
+
+impl Nodes {
+    /// `endpoint` is that of the first URL.
+    pub(crate) fn new(
+        mut endpoint: Endpoint,
+        urls: &[Uri],
+        credentials: &Credentials,
+        connect_timeout: Duration,
+    ) -> Result<Self, Error> {
+        let hosts = urls.iter().map(|url| Host::new(url, credentials)).collect::<Result<_, _>>()?;
+        let (are_several, mut patience) = (urls.len() > 1, connect_timeout);
+        if are_several {
+            patience = (connect_timeout / 5).max(LEAST_PATIENCE);
+            let for_all = patience.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX));
+            endpoint = endpoint
+                .connect_timeout(for_all)
+                .http2_keep_alive_interval(patience / 2)
+                .keep_alive_timeout(patience);
+        }
+        Ok(Self { endpoint, hosts, are_several, next: Arc::default(), patience })
+    }
+
+    pub(crate) const fn are_several(&self) -> bool {
+        self.are_several
     }
 
     /// Each of several nodes by itself.
     pub(crate) fn each(&self) -> impl Iterator<Item = Self> {
-        self.hosts.iter().map(|host| Self {
-            hosts: [host.clone()].into(),
-            next: Arc::default(),
-            ..self.clone()
-        })
+        let hosts = self.hosts.iter().filter(|_| self.are_several);
+        hosts.map(|host| Self { hosts: [host.clone()].into(), next: Arc::default(), ..self.clone() })
     }
 
     /// Has the next connection try this node last.
@@ -56,53 +97,47 @@ impl Nodes {
         self.next.store(node + 1, Ordering::Relaxed);
     }
 
+    /// The library connects to one plain node itself, and tries IPv4 and IPv6 side by side.
+    fn is_simple(&self) -> bool {
+        !self.are_several && self.hosts.iter().all(|host| host.tls.is_none())
+    }
+
     pub(crate) async fn connect(&self) -> Result<Channel, tonic::transport::Error> {
-        if self.hosts.is_empty() {
+        if self.is_simple() {
             return self.endpoint.connect().await;
         }
-        self.endpoint.connect_with_connector(self.connector()).await
+        self.endpoint.connect_with_connector(tower::service_fn(self.connector())).await
     }
 
     pub(crate) fn connect_lazy(&self) -> Channel {
-        if self.hosts.is_empty() {
+        if self.is_simple() {
             return self.endpoint.connect_lazy();
         }
-        self.endpoint.connect_with_connector_lazy(self.connector())
+        self.endpoint.connect_with_connector_lazy(tower::service_fn(self.connector()))
     }
 
-    fn connector(
-        &self,
-    ) -> impl tower_service::Service<
-        Uri,
-        Response = TokioIo<TcpStream>,
-        Error = std::io::Error,
-        Future = impl Future<Output = std::io::Result<TokioIo<TcpStream>>> + Send + use<>,
-    > + Send
-    + use<> {
-        let (hosts, next, patience) = (Arc::clone(&self.hosts), Arc::clone(&self.next), self.patience);
-        tower::service_fn(move |_: Uri| {
-            let (hosts, next, first) = (Arc::clone(&hosts), Arc::clone(&next), next.load(Ordering::Relaxed));
-            async move {
-                let mut failed = None;
-                for at in 0..hosts.len() {
-                    let host = &hosts[(first + at) % hosts.len()];
-                    match tokio::time::timeout(patience, TcpStream::connect(host)).await {
-                        Ok(Ok(stream)) => {
-                            next.store((first + at + 1) % hosts.len(), Ordering::Relaxed);
-                            stream.set_nodelay(true)?;
-                            return Ok(TokioIo::new(stream));
-                        }
-                        Ok(Err(error)) => {
-                            failed = Some(std::io::Error::new(error.kind(), format!("{host}: {error}")))
-                        }
-                        Err(_) => {
-                            let reason = format!("{host} did not answer within {patience:?}");
-                            failed = Some(std::io::Error::new(std::io::ErrorKind::TimedOut, reason));
-                        }
-                    }
+    fn connector(&self) -> impl Fn(Uri) -> BoxFuture<'static, Connected> + Send + use<> {
+        let nodes = self.clone();
+        move |_| nodes.clone().any().boxed()
+    }
+
+    async fn any(self) -> Connected {
+        let (first, patience, mut failed) =
+            (self.next.load(Ordering::Relaxed), self.patience, io::Error::other("there is no address"));
+        for at in first..first + self.hosts.len() {
+            let host = &self.hosts[at % self.hosts.len()];
+            let late =
+                |_| Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {patience:?}")));
+            match tokio::time::timeout(patience, host.connect()).await.unwrap_or_else(late) {
+                Ok(stream) => {
+                    self.next.store((at + 1) % self.hosts.len(), Ordering::Relaxed);
+                    return Ok(stream);
                 }
-                Err(failed.unwrap_or_else(|| std::io::Error::other("there is no address")))
+                Err(error) => {
+                    failed = io::Error::new(error.kind(), format!("{}:{}: {error}", host.name, host.port))
+                }
             }
-        })
+        }
+        Err(failed)
     }
 }

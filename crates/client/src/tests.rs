@@ -181,7 +181,7 @@ async fn no_node_is_an_error_that_had_no_effect() {
     let error = appender.append(&record(1)).await.unwrap().await.unwrap_err();
     assert!(!error.may_have_had_effect(), "{error:?}");
     assert!(
-        Client::connect("https://127.0.0.1:1").await.unwrap_err().to_string().contains("http://HOST:PORT")
+        Client::connect("grpc://127.0.0.1:1").await.unwrap_err().to_string().contains("http://HOST:PORT")
     );
 }
 

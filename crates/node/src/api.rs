@@ -77,6 +77,24 @@ pub enum AppendPayload {
     Encoder(crate::Encoder),
 }
 
+impl AppendPayload {
+    /// About how large its batch is.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Encoded(bytes) => bytes.len(),
+            Self::Records(records) => records.iter().map(record_bytes).sum(),
+            Self::Encoder(encoder) => encoder.bytes(),
+        }
+    }
+}
+
+/// About what a record takes in a batch.
+pub(crate) fn record_bytes(record: &duramen_types::batch::Record) -> usize {
+    let length = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
+    let headers: usize = record.headers.iter().map(|(name, value)| 2 + name.len() + length(value)).sum();
+    8 + length(&record.key) + length(&record.value) + headers
+}
+
 /// One append to one stream.
 #[derive(Debug, Clone)]
 pub struct AppendRequest {
@@ -226,6 +244,8 @@ pub struct More {
     pub ahead: Option<Duration>,
     /// The offsets of an append that is committed, though it was not acknowledged as it was to be.
     pub appended: Option<Range<Offset>>,
+    /// How long to wait before trying again.
+    pub retry_after: Option<Duration>,
 }
 
 impl Error {

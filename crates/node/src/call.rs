@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_types::TenantName;
 use futures::future::{AbortHandle, Abortable, abortable};
 use parking_lot::Mutex;
 use tokio::task::futures::TaskLocalFuture;
@@ -22,12 +23,17 @@ pub struct Call {
     client: SocketAddr,
     end: AbortHandle,
     went_on: Mutex<Instant>,
+    /// The tenant of its token.
+    pub(crate) tenant: Mutex<Option<TenantName>>,
 }
 
 /// Makes what serves a client's call, answer and all, end with [`Call::end`]. Whoever awaits it learns so.
 pub fn interruptible<F: Future>(client: SocketAddr, serve: F) -> TaskLocalFuture<Arc<Call>, Abortable<F>> {
     let (serve, end) = abortable(serve);
-    CURRENT.scope(Arc::new(Call { client, end, went_on: Mutex::new(Instant::now()) }), serve)
+    CURRENT.scope(
+        Arc::new(Call { client, end, went_on: Mutex::new(Instant::now()), tenant: Mutex::default() }),
+        serve,
+    )
 }
 
 /// Does what the client has to wait for: meanwhile the call goes on, as long as somebody polls it.

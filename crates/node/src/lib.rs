@@ -1,8 +1,8 @@
 //! A node without its interfaces: what these call, and what a node is configured by and tells of itself.
 
+pub mod access;
 pub mod api;
 pub mod archive;
-pub mod audit;
 pub mod call;
 pub mod config;
 mod cron;
@@ -14,6 +14,7 @@ pub mod shell;
 pub mod status;
 pub mod telemetry;
 pub mod time;
+pub mod tls;
 
 pub use node::{
     Encoder, Environment, Extent, Failure, LogDriver, NO_TIMESTAMP, Node, PendingAppend, Position,

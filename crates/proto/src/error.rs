@@ -100,6 +100,12 @@ codes! {
     Unimplemented = "unimplemented", Unimplemented, false, false;
     /// A defect of the node; what it did before it noticed is not known.
     Internal = "internal", Internal, false, true;
+    /// The request has no token, or one that is unknown, revoked or expired.
+    Unauthenticated = "unauthenticated", Unauthenticated, false, false;
+    /// The token does not allow this.
+    PermissionDenied = "permission_denied", PermissionDenied, false, false;
+    /// Over a limit of the tenant; the error says how long to wait.
+    RateLimited = "rate_limited", ResourceExhausted, true, false;
 }
 
 impl ErrorCode {

@@ -182,6 +182,11 @@ impl ShardState {
             .filter_map(|(_, id)| self.streams.get(id).map(|stream| (*id, stream)))
     }
 
+    /// How many streams the tenant has in this shard.
+    pub fn count_streams(&self, tenant: &TenantName) -> usize {
+        self.names.get(tenant).map_or(0, |names| names.len())
+    }
+
     /// The tenants of a meta shard and when they were created.
     pub fn tenants(&self) -> impl ExactSizeIterator<Item = (&TenantName, HybridTime)> {
         self.tenants.iter().map(|(name, created)| (name, *created))

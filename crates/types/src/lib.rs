@@ -14,6 +14,7 @@ mod names;
 mod op;
 mod time;
 
+pub mod access;
 pub mod batch;
 
 pub use chain::{ChainValue, Hash, genesis, leaf};
@@ -27,7 +28,8 @@ pub use ids::{
     StreamId, Term,
 };
 pub use names::{
-    BranchName, CursorName, FencingToken, NameError, RestorePointName, StreamName, TenantName, shard_of,
+    BranchName, CursorName, FencingToken, NameError, RestorePointName, StreamName, TenantName, TokenName,
+    shard_of,
 };
 pub use op::{
     Acknowledgement, Compression, ControlOp, RescuePolicy, RetentionPolicy, StreamConfig, TimestampPolicy,

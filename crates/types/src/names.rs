@@ -20,6 +20,7 @@ impl NameError {
     fn new(kind: &'static str, name: &str, reason: impl Into<String>) -> Self {
         // A hostile name may be long; the error shows its beginning.
         let shown: String = name.chars().take(80).collect();
+        let shown = crate::access::redacted(&shown);
         Self { kind, name: shown, reason: reason.into() }
     }
 }
@@ -112,6 +113,11 @@ name!(
     /// A named restore point: the rule of stream names.
     RestorePointName,
     |name| check_kafka_like("restore point", name)
+);
+name!(
+    /// An access token's name: 1 to 63 of `[A-Za-z0-9._-]`.
+    TokenName,
+    |name| check("token", name, 63, "", |_| true).and_then(|()| check_kafka_like("token", name))
 );
 name!(
     /// A consumer's cursor: 1 to 255 bytes of UTF-8 without control characters.

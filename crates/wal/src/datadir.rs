@@ -13,6 +13,8 @@
 //! archive.url       where the archive was when it was last used, for messages
 //! archived.json     the node's note of how far it is archived, for what it shows; means nothing else
 //! peers.json        what a node of a cluster remembers of the others
+//! admin.token       the first token; only the node's user can read it
+//! access.json       a copy of the table of tokens and limits, and what is still to get into it
 //! ```
 
 mod others;
@@ -43,6 +45,10 @@ const RESTORE: &str = "restore.json";
 const ACTIVATED: &str = "activated.json";
 const ARCHIVE_URL: &str = "archive.url";
 const PEERS: &str = "peers.json";
+/// The file with the first token.
+pub const ADMIN_TOKEN: &str = "admin.token";
+/// The node's copy of the table of tokens and limits.
+pub const ACCESS: &str = "access.json";
 const ARCHIVED: &str = "archived.json";
 /// No description comes near this: a larger file is not one.
 const MAX_JSON_BYTES: u64 = 16 * 1024 * 1024;

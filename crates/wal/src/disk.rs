@@ -24,6 +24,11 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Creates an empty file for reading and writing; fails if one exists.
     fn create(&self, path: &Path) -> io::Result<File>;
 
+    /// Like [`Disk::create`], for a file that only its owner may read.
+    fn create_private(&self, path: &Path) -> io::Result<File> {
+        self.create(path)
+    }
+
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<File>;
 

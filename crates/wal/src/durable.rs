@@ -26,6 +26,16 @@ pub fn write_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> 
     publish(disk, &temporary, path)
 }
 
+/// Like [`write_file`], for a secret: nobody but its owner can open the file at any moment.
+pub fn write_private(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let temporary = temporary_path(path);
+    remove_file(disk, &temporary)?;
+    let file = disk.create_private(&temporary)?;
+    file.write_all_at(bytes, 0)?;
+    file.sync_data()?;
+    publish(disk, &temporary, path)
+}
+
 /// Reads a whole file of at most `limit` bytes; [`io::ErrorKind::InvalidData`] if it is longer.
 pub fn read_file(disk: &dyn Disk, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     let file = disk.open_read(path)?;

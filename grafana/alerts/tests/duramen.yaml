@@ -860,3 +860,91 @@ tests:
       - eval_time: 4m30s
         alertname: DuramenRecordsPossiblyLost
         exp_alerts: []
+  - name: DuramenCertificateExpires fires
+    interval: 30s
+    input_series:
+      - series: 'duramen_certificate_expires_seconds{instance="n1", port="peers"}'
+        values: '86400x20'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: DuramenCertificateExpires
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: n1, port: peers }
+            exp_annotations:
+              summary: "The certificate of n1 for peers expires in 1d 0h 0m 0s"
+              runbook_url: docs/operations/RUNBOOK.md#certificate-renewal
+  - name: DuramenCertificateExpires is silent
+    interval: 30s
+    input_series:
+      - series: 'duramen_certificate_expires_seconds{instance="n1", port="peers"}'
+        values: '1300000x20'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: DuramenCertificateExpires
+        exp_alerts: []
+  - name: DuramenCertificateUnusable fires
+    interval: 30s
+    input_series:
+      - series: 'duramen_certificate_reload_failures_total{instance="n1", port="peers"}'
+        values: '0+3x20'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: DuramenCertificateUnusable
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: n1, port: peers }
+            exp_annotations:
+              summary: "n1 could not start with its certificate files for peers"
+              runbook_url: docs/operations/RUNBOOK.md#certificate-renewal
+  - name: DuramenCertificateUnusable is silent
+    interval: 30s
+    input_series:
+      - series: 'duramen_certificate_reload_failures_total{instance="n1", port="peers"}'
+        values: '0 1x20'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: DuramenCertificateUnusable
+        exp_alerts: []
+  - name: DuramenTokenExpires fires
+    interval: 30s
+    input_series:
+      - series: 'duramen_token_expires_seconds{instance="n1", token="shop"}'
+        values: '86400x20'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: DuramenTokenExpires
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: n1, token: shop }
+            exp_annotations:
+              summary: "Token shop is in use and expires in 1d 0h 0m 0s"
+              runbook_url: docs/operations/RUNBOOK.md#token-leaked-or-expiring
+  - name: DuramenTokenExpires is silent
+    interval: 30s
+    input_series:
+      - series: 'duramen_token_expires_seconds{instance="n1", token="shop"}'
+        values: '1300000x20'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: DuramenTokenExpires
+        exp_alerts: []
+  - name: DuramenAuditFailing fires
+    interval: 30s
+    input_series:
+      - series: 'duramen_audit_failures_total{instance="n1"}'
+        values: '0+30x20'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: DuramenAuditFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: n1 }
+            exp_annotations:
+              summary: "n1 fails to write its audit trail"
+              runbook_url: docs/operations/RUNBOOK.md#audit-failing
+  - name: DuramenAuditFailing is silent
+    interval: 30s
+    input_series:
+      - series: 'duramen_audit_failures_total{instance="n1"}'
+        values: '0 1x20'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: DuramenAuditFailing
+        exp_alerts: []

@@ -1,4 +1,6 @@
-//! HTTP for operators, on a port of its own: health, metrics, status, and work on the archive.
+//! HTTP for operators, on a port of its own: health, metrics, status, tokens, and work on the archive.
+
+mod access;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,12 +8,13 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::from_fn_with_state;
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::access::Guard;
 use crate::edge::Edge;
 use crate::http::{Failure, Known, nothing_at, observe, only_known, unknown_method};
 use crate::status::{ArchiveStatus, ClusterStatus, Condition, Health, Status, WindowStatus};
@@ -36,6 +39,9 @@ pub(crate) fn router(edge: &Arc<Edge>) -> Router {
         .route("/admin/archive/status", get(archive_status))
         .route("/admin/archive/flush", post(archive_flush))
         .route("/admin/archive/check", post(archive_check))
+        .route("/admin/config", get(config))
+        .route("/admin/profile/{kind}/{seconds}", post(profile))
+        .merge(access::routes())
         .fallback(unknown_path)
         .method_not_allowed_fallback(unknown_method)
         // None of them takes a parameter.
@@ -71,67 +77,83 @@ struct Page {
     health: Option<Health>,
 }
 
-impl Page {
-    fn of(edge: &Edge, health: Option<Health>) -> Json<Self> {
-        let status = health.as_ref().map_or(Condition::Ok, |health| health.condition);
-        let uptime_seconds = edge.node.uptime().as_secs_f64();
-        Json(Self { status, version: env!("DURAMEN_VERSION"), uptime_seconds, health })
+/// Strangers get the condition alone.
+fn page(edge: &Edge, guard: &Guard, health: Option<Health>) -> Response {
+    let status = health.as_ref().map_or(Condition::Ok, |health| health.condition);
+    if !guard.observes() {
+        return Json(Health { condition: status, checks: Vec::new() }).into_response();
     }
+    let uptime_seconds = edge.uptime().as_secs_f64();
+    Json(Page { status, version: env!("DURAMEN_VERSION"), uptime_seconds, health }).into_response()
 }
 
 /// That the process answers. Nothing is looked at: what a new start doesn't mend, like a disk that is full or read-only, is no reason
 /// to end it.
-async fn live(State(edge): State<Arc<Edge>>) -> Json<Page> {
-    Page::of(&edge, None)
+async fn live(State(edge): State<Arc<Edge>>, Extension(guard): Extension<Guard>) -> Response {
+    page(&edge, &guard, None)
 }
 
 /// The node's checks; 503 only when it is unhealthy.
-async fn health(State(edge): State<Arc<Edge>>) -> (StatusCode, Json<Page>) {
-    let health = edge.node.health().await;
-    (verdict(health.condition), Page::of(&edge, Some(health)))
+async fn health(State(edge): State<Arc<Edge>>, Extension(guard): Extension<Guard>) -> (StatusCode, Response) {
+    let health = guard.health().await;
+    (verdict(health.condition), page(&edge, &guard, Some(health)))
 }
 
 /// The same, and 503 as soon as the node is stopping: it is to get no new work.
-async fn ready(State(edge): State<Arc<Edge>>) -> (StatusCode, Json<Page>) {
-    let health = edge.node.health().await;
+async fn ready(State(edge): State<Arc<Edge>>, Extension(guard): Extension<Guard>) -> (StatusCode, Response) {
+    let health = guard.health().await;
     let status = if edge.stopping.is_cancelled() {
         StatusCode::SERVICE_UNAVAILABLE
     } else {
         verdict(health.condition)
     };
-    (status, Page::of(&edge, Some(health)))
+    (status, page(&edge, &guard, Some(health)))
 }
 
-async fn metrics(State(edge): State<Arc<Edge>>) -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, PROMETHEUS)], edge.metrics.render())
+async fn metrics(Extension(guard): Extension<Guard>) -> Result<impl IntoResponse, Failure> {
+    Ok(([(header::CONTENT_TYPE, PROMETHEUS)], guard.metrics()?))
 }
 
-async fn status(State(edge): State<Arc<Edge>>) -> Json<Status> {
-    Json(edge.node.status().await)
+async fn status(Extension(guard): Extension<Guard>) -> Result<Json<Status>, Failure> {
+    Ok(Json(guard.status().await?))
 }
 
-async fn cluster(State(edge): State<Arc<Edge>>) -> Json<ClusterStatus> {
-    Json(edge.node.cluster())
+async fn cluster(Extension(guard): Extension<Guard>) -> Result<Json<ClusterStatus>, Failure> {
+    Ok(Json(guard.cluster()?))
 }
 
-async fn leave(State(edge): State<Arc<Edge>>, Path(node): Path<u64>) -> Result<Json<ClusterStatus>, Failure> {
-    Ok(Json(edge.node.audited().remove_node(node).await?))
+async fn config(Extension(guard): Extension<Guard>) -> Result<impl IntoResponse, Failure> {
+    Ok(Json(guard.config()?))
 }
 
-async fn rescued(State(edge): State<Arc<Edge>>) -> Result<Json<Vec<WindowStatus>>, Failure> {
-    Ok(Json(edge.node.rescued().await?))
+async fn profile(
+    Extension(guard): Extension<Guard>,
+    Path((kind, seconds)): Path<(String, u64)>,
+) -> Result<String, Failure> {
+    Ok(guard.profile(crate::profile::take(&kind, seconds)).await?)
+}
+
+async fn leave(
+    Extension(guard): Extension<Guard>,
+    Path(node): Path<u64>,
+) -> Result<Json<ClusterStatus>, Failure> {
+    Ok(Json(guard.remove_node(node).await?))
+}
+
+async fn rescued(Extension(guard): Extension<Guard>) -> Result<Json<Vec<WindowStatus>>, Failure> {
+    Ok(Json(guard.rescued().await?))
 }
 
 async fn give_up(
-    State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
     Path(node): Path<u64>,
 ) -> Result<Json<Vec<WindowStatus>>, Failure> {
-    Ok(Json(edge.node.audited().give_up_on(node).await?))
+    Ok(Json(guard.give_up_on(node).await?))
 }
 
 /// The metrics as JSON for people and scripts: each series with its value.
-async fn stats(State(edge): State<Arc<Edge>>) -> Json<BTreeMap<String, f64>> {
-    Json(series(&edge.metrics.render()))
+async fn stats(Extension(guard): Extension<Guard>) -> Result<Json<BTreeMap<String, f64>>, Failure> {
+    Ok(Json(series(&guard.metrics()?)))
 }
 
 /// The series of Prometheus' text format, buckets left out.
@@ -143,20 +165,20 @@ fn series(text: &str) -> BTreeMap<String, f64> {
         .collect()
 }
 
-async fn snapshot(State(edge): State<Arc<Edge>>) -> Result<Json<Value>, Failure> {
-    Ok(Json(edge.node.audited().snapshot().await?))
+async fn snapshot(Extension(guard): Extension<Guard>) -> Result<Json<Value>, Failure> {
+    Ok(Json(guard.snapshot().await?))
 }
 
-async fn archive_status(State(edge): State<Arc<Edge>>) -> Result<Json<ArchiveStatus>, Failure> {
-    Ok(Json(edge.node.archive_status().await?))
+async fn archive_status(Extension(guard): Extension<Guard>) -> Result<Json<ArchiveStatus>, Failure> {
+    Ok(Json(guard.archive_status().await?))
 }
 
-async fn archive_flush(State(edge): State<Arc<Edge>>) -> Result<Json<ArchiveStatus>, Failure> {
-    Ok(Json(edge.node.audited().archive_flush().await?))
+async fn archive_flush(Extension(guard): Extension<Guard>) -> Result<Json<ArchiveStatus>, Failure> {
+    Ok(Json(guard.archive_flush().await?))
 }
 
-async fn archive_check(State(edge): State<Arc<Edge>>) -> Result<Json<Value>, Failure> {
-    Ok(Json(edge.node.audited().archive_check().await?))
+async fn archive_check(Extension(guard): Extension<Guard>) -> Result<Json<Value>, Failure> {
+    Ok(Json(guard.archive_check().await?))
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use tonic_health::ServingStatus;
 
 use self::framing::Incoming;
 use self::service::LogService;
+use crate::access::Guard;
 use crate::api::Error;
 use crate::edge::{Edge, retry_after};
 
@@ -77,7 +78,7 @@ fn wire_error(error: &Error) -> v1::Error {
         time: more.time.map(duramen_types::HybridTime::as_micros),
         first_offset: more.appended.as_ref().map(|appended| appended.start.get()),
         next_offset: more.appended.as_ref().map(|appended| appended.end.get()),
-        retry_after_ms: retry_after(error.code).and_then(|wait| u32::try_from(wait.as_millis()).ok()),
+        retry_after_ms: retry_after(error).and_then(|wait| u32::try_from(wait.as_millis()).ok()),
         ..v1::Error::from_code(error.code, error.message.clone())
     }
 }
@@ -88,9 +89,10 @@ pub(crate) fn status(error: &Error) -> Status {
 }
 
 /// The status of a failed call, with the error in its details; the error is counted.
-fn refuse(edge: &Edge, error: &Error) -> Status {
-    edge.metrics.failed(error);
-    let mut status = status(error);
+fn refuse(edge: &Edge, guard: &Guard, error: Error) -> Status {
+    let error = guard.disclose(error);
+    edge.metrics.failed(&error);
+    let mut status = status(&error);
     service::stamp(edge, status.metadata_mut());
     tracing::debug!(code = error.code.as_str(), "a call failed");
     status

@@ -13,6 +13,7 @@ use tonic::Status;
 
 use super::framing::{APART, Outgoing};
 use super::refuse;
+use crate::access::Guard;
 use crate::api::{Code, Error, ReadBatch, Result};
 use crate::edge::{Edge, Pieces};
 use crate::{Extent, ReadSession};
@@ -25,6 +26,7 @@ const TOGETHER_BYTES: usize = 256 << 10;
 /// The messages of a read; ends with the read, when the client goes, or when the node stops.
 pub(super) fn messages(
     edge: Arc<Edge>,
+    guard: Guard,
     mut session: ReadSession,
     format: ReadFormat,
     follow: bool,
@@ -78,7 +80,7 @@ pub(super) fn messages(
             }
         }
     };
-    messages.map_err(move |error: Error| refuse(&refusing, &error))
+    messages.map_err(move |error: Error| refuse(&refusing, &guard, error))
 }
 
 /// A message without records.
@@ -90,7 +92,7 @@ fn position(edge: &Edge, extent: &Extent, next: Offset) -> Result<v1::ReadRespon
         next_offset: next.get(),
         tail: tail.get(),
         first_readable: first.get(),
-        time: edge.node.latest_time().as_micros(),
+        time: edge.latest_time().as_micros(),
     })
 }
 

@@ -16,9 +16,9 @@ use tracing::{Instrument as _, Span, field};
 
 use super::framing::Incoming;
 use super::{calls, convert, read, refuse, session};
-use crate::Node;
+use crate::access::Guard;
 use crate::api::Result;
-use crate::edge::{Edge, LONGEST_REQUEST_ID, changing, looking};
+use crate::edge::{Edge, changing, looking};
 use crate::telemetry::continue_trace;
 
 type Answer<T> = std::result::Result<Response<T>, Status>;
@@ -37,7 +37,7 @@ enum Effect {
 
 /// Writes the node's latest hybrid time into an answer's headers or an error's trailers.
 pub(super) fn stamp(edge: &Edge, metadata: &mut MetadataMap) {
-    metadata.insert(TIME_HEADER, MetadataValue::from(edge.node.latest_time().as_micros()));
+    metadata.insert(TIME_HEADER, MetadataValue::from(edge.latest_time().as_micros()));
 }
 
 /// The client's deadline as gRPC sends it: up to eight digits and a unit. One that isn't understood is none.
@@ -68,11 +68,12 @@ fn seen(metadata: &MetadataMap) -> Result<HybridTime> {
     })
 }
 
+fn guard_of<M>(request: &Request<M>) -> Guard {
+    request.extensions().get().cloned().expect("every request has passed the door")
+}
+
 /// The span of a call.
-fn span(edge: &Edge, call: &'static str, metadata: &MetadataMap) -> Span {
-    let id = metadata.get("x-request-id").and_then(|id| id.to_str().ok());
-    let id = id.filter(|id| id.len() <= LONGEST_REQUEST_ID).map(ToOwned::to_owned);
-    let request_id = id.unwrap_or_else(|| edge.request_id());
+fn span(request_id: &str, call: &'static str, metadata: &MetadataMap) -> Span {
     // Lines of any level name their request.
     let span = tracing::error_span!(
         "request",
@@ -91,25 +92,26 @@ async fn unary<M, T, F>(
     call: &'static str,
     effect: Effect,
     request: Request<M>,
-    operation: impl FnOnce(Node, M) -> F + Send,
+    operation: impl FnOnce(Guard, M) -> F + Send,
 ) -> Answer<T>
 where
     M: Send,
     F: Future<Output = Result<T>> + Send,
 {
-    let span = span(&edge, call, request.metadata());
+    let guard = guard_of(&request);
+    let span = span(guard.request_id(), call, request.metadata());
     let (metadata, _, message) = request.into_parts();
     let limit = deadline(&metadata);
     let run = async {
-        edge.node.observe_time(seen(&metadata)?)?;
-        operation(edge.node.clone(), message).await
+        edge.observe_time(seen(&metadata)?)?;
+        operation(guard.clone(), message).await
     };
     async {
         let result = match effect {
             Effect::Changes => changing(limit, run).await,
             Effect::Looks => looking(limit, run).await,
         };
-        let mut response = Response::new(result.map_err(|error| refuse(&edge, &error))?);
+        let mut response = Response::new(result.map_err(|error| refuse(&edge, &guard, error))?);
         stamp(&edge, response.metadata_mut());
         Ok(response)
     }
@@ -128,12 +130,16 @@ impl LogService {
         request: Request<Incoming<v1::AppendSessionRequest>>,
     ) -> Answer<impl Stream<Item = std::result::Result<v1::AppendSessionResponse, Status>> + Send + use<>>
     {
-        let span = span(&self.edge, "AppendSession", request.metadata());
-        seen(request.metadata())
-            .and_then(|seen| self.edge.node.observe_time(seen))
-            .map_err(|error| refuse(&self.edge, &error))?;
+        let guard = guard_of(&request);
+        let span = span(guard.request_id(), "AppendSession", request.metadata());
+        let session = seen(request.metadata())
+            .and_then(|seen| self.edge.observe_time(seen))
+            .and_then(|()| guard.session())
+            .map_err(|error| refuse(&self.edge, &guard, error))?;
         let room = request.extensions().get().cloned().unwrap_or_default();
-        let answers = span.in_scope(|| session::answers(Arc::clone(&self.edge), request.into_inner(), room));
+        let answers = span.in_scope(|| {
+            session::answers(Arc::clone(&self.edge), guard, session, request.into_inner(), room)
+        });
         let mut response = Response::new(answers);
         stamp(&self.edge, response.metadata_mut());
         Ok(response)
@@ -146,12 +152,13 @@ impl LogService {
     ) -> Answer<impl Stream<Item = std::result::Result<v1::ReadResponse, Status>> + Send + use<>> {
         let edge = Arc::clone(&self.edge);
         let follow = request.get_ref().follow;
-        let seen = seen(request.metadata()).map_err(|error| refuse(&self.edge, &error))?;
-        unary(Arc::clone(&self.edge), "Read", Effect::Looks, request, |node, message| async move {
+        let seen =
+            seen(request.metadata()).map_err(|error| refuse(&self.edge, &guard_of(&request), error))?;
+        unary(Arc::clone(&self.edge), "Read", Effect::Looks, request, |guard, message| async move {
             calls::on(&message.tenant, &message.stream)?;
             let (read, format) = convert::read(message, seen)?;
-            let session = node.read(read).await?;
-            Ok(read::messages(edge, session, format, follow))
+            let session = guard.read(read).await?;
+            Ok(read::messages(edge, guard, session, format, follow))
         })
         .await
     }
@@ -162,9 +169,9 @@ fn say_who_leads<T>(
     edge: &Arc<Edge>,
     request: &v1::DescribeStreamRequest,
 ) -> impl FnOnce(Response<T>) -> Response<T> + use<T> {
-    let (node, stream) = (edge.node.clone(), convert::stream_ref(&request.tenant, &request.stream));
+    let (edge, stream) = (Arc::clone(edge), convert::stream_ref(&request.tenant, &request.stream));
     move |mut response| {
-        if stream.is_ok_and(|stream| node.leads(&stream)) {
+        if stream.is_ok_and(|stream| edge.leads(&stream)) {
             response.metadata_mut().insert(LEADS_HEADER, MetadataValue::from_static("true"));
         }
         response

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderName};
+use axum::{Extension, Json};
 use duramen_proto::{COMMITTED_HEADER, SEEN_HEADER, TIME_HEADER};
 use duramen_types::{Acknowledgement, Choice as _, FencingToken, HybridTime, Offset, Producer, ProducerId};
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,7 @@ use super::json::{RecordIn, RecordsIn};
 use super::query::Query;
 use super::receive::{Limit, receive};
 use super::streams::stream_ref;
+use crate::access::Guard;
 use crate::api::{AppendPayload, AppendRequest, Appended};
 use crate::edge::Edge;
 
@@ -99,22 +100,24 @@ impl From<Appended> for AppendedJson {
         (status = 408, description = "`unavailable`: the body stopped coming", body = ErrorBody),
         (status = 412, description = "`offset_mismatch` with the actual `tail`, or `fenced`", body = ErrorBody),
         (status = 413, description = "`record_too_large` or `batch_too_large`", body = ErrorBody),
-        (status = 429, description = "`resource_exhausted`: try again later", body = ErrorBody),
+        (status = 429, description = "`resource_exhausted` or `rate_limited`: try again after `Retry-After`", body = ErrorBody),
         (status = 504, description = "`unknown_outcome`: it may have been appended", body = ErrorBody),
         (status = "default", description = "Any other error", body = ErrorBody),
     )
 )]
 pub(super) async fn append_records(
     State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
     Path((tenant, stream)): Path<(String, String)>,
     Query(query): Query<AppendQuery>,
     request: Request,
 ) -> Result<Json<AppendedJson>, Failure> {
     let stream = stream_ref(&tenant, &stream)?;
+    guard.may_append(&stream)?;
     let (head, body) = request.into_parts();
     let options = Options::of(&query, &head.headers)?;
     let body = receive(&head, body, Limit::of_appends(&edge), &edge).await?;
-    let mut encoder = edge.node.encoder(stream.clone());
+    let mut encoder = guard.encoder(stream.clone());
     let key = query.key.as_deref().or(text(&head.headers, KEY)?);
     let beside = Beside {
         key,
@@ -134,8 +137,7 @@ pub(super) async fn append_records(
         // The middleware has merged what the client has seen.
         seen: HybridTime::ZERO,
     };
-    let pending = edge.node.admit_or_refuse(request).await?;
-    Ok(Json(pending.acknowledged().await?.into()))
+    Ok(Json(guard.append(request).await?.into()))
 }
 
 /// What may be in the query or in headers; the query wins.

@@ -1,19 +1,16 @@
 //! What isn't inside a stream: tenants, producers, restore points.
 
-use std::sync::Arc;
-
-use axum::Json;
-use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
+use axum::{Extension, Json};
 use duramen_types::{RestorePointName, TenantName};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::error::{ErrorBody, Failure, JsonBody};
 use super::mistakes::{Example, example};
+use crate::access::Guard;
 use crate::api::{RestorePointInfo, TenantInfo};
-use crate::edge::Edge;
 
 /// A tenant to create.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -59,10 +56,10 @@ pub(crate) struct TenantsJson {
     )
 )]
 pub(super) async fn create_tenant(
-    State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
     JsonBody(tenant): JsonBody<NewTenantJson>,
 ) -> Result<impl IntoResponse, Failure> {
-    let info = edge.node.audited().create_tenant(TenantName::parse(&tenant.name)?).await?;
+    let info = guard.create_tenant(TenantName::parse(&tenant.name)?).await?;
     Ok((StatusCode::CREATED, Json(TenantJson::from(info))))
 }
 
@@ -74,8 +71,8 @@ pub(super) async fn create_tenant(
         (status = "default", description = "Any error", body = ErrorBody),
     )
 )]
-pub(super) async fn list_tenants(State(edge): State<Arc<Edge>>) -> Result<Json<TenantsJson>, Failure> {
-    let tenants = edge.node.tenants().await?;
+pub(super) async fn list_tenants(Extension(guard): Extension<Guard>) -> Result<Json<TenantsJson>, Failure> {
+    let tenants = guard.tenants().await?;
     Ok(Json(TenantsJson { tenants: tenants.into_iter().map(Into::into).collect() }))
 }
 
@@ -94,8 +91,10 @@ pub(crate) struct ProducerJson {
         (status = "default", description = "Any error", body = ErrorBody),
     )
 )]
-pub(super) async fn allocate_producer(State(edge): State<Arc<Edge>>) -> Result<impl IntoResponse, Failure> {
-    let producer = edge.node.allocate_producer().await?;
+pub(super) async fn allocate_producer(
+    Extension(guard): Extension<Guard>,
+) -> Result<impl IntoResponse, Failure> {
+    let producer = guard.allocate_producer().await?;
     Ok((StatusCode::CREATED, Json(ProducerJson { producer_id: producer.get() })))
 }
 
@@ -143,10 +142,10 @@ pub(crate) struct RestorePointsJson {
     )
 )]
 pub(super) async fn create_restore_point(
-    State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
     JsonBody(point): JsonBody<NewRestorePointJson>,
 ) -> Result<impl IntoResponse, Failure> {
-    let info = edge.node.audited().create_restore_point(RestorePointName::parse(&point.name)?).await?;
+    let info = guard.create_restore_point(RestorePointName::parse(&point.name)?).await?;
     Ok((StatusCode::CREATED, Json(RestorePointJson::from(info))))
 }
 
@@ -159,8 +158,8 @@ pub(super) async fn create_restore_point(
     )
 )]
 pub(super) async fn list_restore_points(
-    State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
 ) -> Result<Json<RestorePointsJson>, Failure> {
-    let points = edge.node.restore_points().await?;
+    let points = guard.restore_points().await?;
     Ok(Json(RestorePointsJson { restore_points: points.into_iter().map(Into::into).collect() }))
 }

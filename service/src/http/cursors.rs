@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::State;
+use axum::{Extension, Json};
 use duramen_types::{CursorName, Offset};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -13,6 +13,7 @@ use super::error::{ErrorBody, Failure, JsonBody, Path};
 use super::mistakes::{Example, example};
 use super::query::Query;
 use super::streams::{WhenQuery, stream_ref};
+use crate::access::Guard;
 use crate::api::CursorInfo;
 use crate::edge::Edge;
 
@@ -72,14 +73,12 @@ impl Example for PositionJson {
 )]
 pub(super) async fn list_cursors(
     State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
     Path((tenant, stream)): Path<(String, String)>,
     Query(when): Query<WhenQuery>,
 ) -> Result<Json<CursorsJson>, Failure> {
     let stream = stream_ref(&tenant, &stream)?;
-    let cursors = match when.time(&edge)? {
-        None => edge.node.cursors(&stream).await?,
-        Some(time) => edge.node.cursors_as_of(&stream, "", usize::MAX, time).await?,
-    };
+    let cursors = guard.cursors(&stream, "", usize::MAX, when.time(&edge)?).await?;
     Ok(Json(CursorsJson { cursors: cursors.into_iter().map(Into::into).collect() }))
 }
 
@@ -95,14 +94,12 @@ pub(super) async fn list_cursors(
 )]
 pub(super) async fn get_cursor(
     State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
     Path((tenant, stream, cursor)): Path<(String, String, String)>,
     Query(when): Query<WhenQuery>,
 ) -> Result<Json<CursorJson>, Failure> {
     let (stream, cursor) = (stream_ref(&tenant, &stream)?, CursorName::parse(&cursor)?);
-    let info = match when.time(&edge)? {
-        None => edge.node.cursor(&stream, &cursor).await?,
-        Some(time) => edge.node.cursor_as_of(&stream, &cursor, time).await?,
-    };
+    let info = guard.cursor(&stream, &cursor, when.time(&edge)?).await?;
     Ok(Json(info.into()))
 }
 
@@ -118,12 +115,12 @@ pub(super) async fn get_cursor(
     )
 )]
 pub(super) async fn commit_cursor(
-    State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
     Path((tenant, stream, cursor)): Path<(String, String, String)>,
     JsonBody(position): JsonBody<PositionJson>,
 ) -> Result<Json<CursorJson>, Failure> {
     let (stream, cursor) = (stream_ref(&tenant, &stream)?, CursorName::parse(&cursor)?);
-    Ok(Json(edge.node.commit_cursor(&stream, &cursor, Offset::new(position.offset)).await?.into()))
+    Ok(Json(guard.commit_cursor(&stream, &cursor, Offset::new(position.offset)).await?.into()))
 }
 
 /// Deletes a cursor.
@@ -137,9 +134,9 @@ pub(super) async fn commit_cursor(
     )
 )]
 pub(super) async fn delete_cursor(
-    State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
     Path((tenant, stream, cursor)): Path<(String, String, String)>,
 ) -> Result<Committed, Failure> {
     let (stream, cursor) = (stream_ref(&tenant, &stream)?, CursorName::parse(&cursor)?);
-    Ok(Committed(edge.node.audited().delete_cursor(&stream, &cursor).await?))
+    Ok(Committed(guard.delete_cursor(&stream, &cursor).await?))
 }

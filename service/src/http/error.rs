@@ -14,7 +14,7 @@ use super::mistakes::{Example, explain};
 use super::receive::{Limit, receive};
 use super::text;
 use crate::api::{Code, Error};
-use crate::edge::Edge;
+use crate::edge::{Edge, retry_after};
 use crate::server::Cut;
 
 /// A failed request; it becomes the response.
@@ -125,7 +125,9 @@ pub(crate) const fn status_of(code: Code) -> StatusCode {
         | Code::LimitReached => StatusCode::CONFLICT,
         Code::OffsetMismatch | Code::Fenced => StatusCode::PRECONDITION_FAILED,
         Code::OutOfRange | Code::NotCovered => StatusCode::RANGE_NOT_SATISFIABLE,
-        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::ResourceExhausted | Code::RateLimited => StatusCode::TOO_MANY_REQUESTS,
         Code::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         Code::UnknownOutcome => StatusCode::GATEWAY_TIMEOUT,
@@ -182,7 +184,10 @@ impl IntoResponse for Failure {
                 | StatusCode::SERVICE_UNAVAILABLE
                 | StatusCode::INSUFFICIENT_STORAGE
         ) {
-            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+            let seconds = retry_after(&self.error).map_or(1, |wait| wait.as_secs_f64().ceil() as u64);
+            response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
+        } else if status == StatusCode::UNAUTHORIZED {
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         response.extensions_mut().insert(Failed(self.error));
         response
@@ -204,7 +209,7 @@ pub(super) struct Path<T>(pub(super) T);
 
 /// A JSON body, whatever its content type says; an empty one is `null`.
 #[derive(Debug)]
-pub(super) struct JsonBody<T>(pub(super) T);
+pub(crate) struct JsonBody<T>(pub(crate) T);
 
 impl<T: DeserializeOwned + Example> FromRequest<Arc<Edge>> for JsonBody<T> {
     type Rejection = Failure;

@@ -1,11 +1,12 @@
-//! Around every HTTP request: its id, its span, hybrid times both ways, its errors counted and logged.
+//! Around every HTTP request: its span, hybrid times both ways, its errors counted and logged.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::extract::{Request, State};
 use axum::http::uri::Authority;
-use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use duramen_proto::{SEEN_HEADER, TIME_HEADER};
@@ -13,25 +14,24 @@ use duramen_types::HybridTime;
 use tracing::{Instrument as _, field};
 
 use super::error::{Failed, Failure};
-use crate::edge::{Edge, LONGEST_REQUEST_ID};
+use crate::access::Guard;
+use crate::edge::Edge;
 use crate::telemetry::continue_trace;
 
-const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// How near the page is that a browser sends a request for.
 const SITE: &str = "sec-fetch-site";
 
-/// Runs a request; the answer carries `x-request-id` and `duramen-time`.
-pub(crate) async fn observe(State(edge): State<Arc<Edge>>, request: Request, next: Next) -> Response {
-    let id = match request.headers().get(&REQUEST_ID) {
-        Some(id) if id.len() <= LONGEST_REQUEST_ID && id.to_str().is_ok() => id.clone(),
-        _ => {
-            HeaderValue::try_from(edge.request_id()).expect("an id is made of hexadecimal digits and a dash")
-        }
-    };
+/// Runs a request; the answer carries `duramen-time`.
+pub(crate) async fn observe(
+    State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
+    request: Request,
+    next: Next,
+) -> Response {
     // Lines of any level name their request.
     let span = tracing::error_span!(
         "request",
-        request_id = id.to_str().unwrap_or_default(),
+        request_id = guard.request_id(),
         method = %request.method(),
         tenant = field::Empty,
         stream = field::Empty,
@@ -55,6 +55,9 @@ pub(crate) async fn observe(State(edge): State<Arc<Edge>>, request: Request, nex
             let code = error.code;
             if response.status().is_server_error() {
                 tracing::warn!(code = code.as_str(), status = response.status().as_u16(), "a request failed");
+                return Failure::from(guard.disclose(error.clone()))
+                    .with_status(response.status())
+                    .into_response();
             } else {
                 tracing::debug!(
                     code = code.as_str(),
@@ -67,9 +70,7 @@ pub(crate) async fn observe(State(edge): State<Arc<Edge>>, request: Request, nex
     }
     .instrument(span)
     .await;
-    let headers = response.headers_mut();
-    headers.insert(REQUEST_ID, id);
-    headers.insert(TIME_HEADER, HeaderValue::from(edge.node.latest_time().as_micros()));
+    response.headers_mut().insert(TIME_HEADER, HeaderValue::from(edge.latest_time().as_micros()));
     response
 }
 
@@ -117,5 +118,5 @@ fn seen(edge: &Edge, request: &Request) -> Result<(), Failure> {
     let micros = value.to_str().ok().and_then(|text| text.parse().ok()).ok_or_else(|| {
         Failure::invalid(format!("{SEEN_HEADER} is not a hybrid time: send back what {TIME_HEADER} gave"))
     })?;
-    Ok(edge.node.observe_time(HybridTime::from_micros(micros))?)
+    Ok(edge.observe_time(HybridTime::from_micros(micros))?)
 }

@@ -9,7 +9,7 @@ use serde_path_to_error::{Path, Segment};
 use super::error::shown;
 
 /// A JSON text that a request may have.
-pub(super) trait Example {
+pub(crate) trait Example {
     /// One that is right, for messages and for the OpenAPI document.
     const EXAMPLE: &'static str;
 }

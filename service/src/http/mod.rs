@@ -26,6 +26,7 @@ use axum::{Json, Router};
 use duramen_proto::COMMITTED_HEADER;
 use duramen_types::HybridTime;
 use utoipa::OpenApi;
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -42,9 +43,10 @@ impl IntoResponse for Committed {
     }
 }
 
-pub(crate) use error::Failure;
+pub(crate) use error::{Failure, JsonBody};
 pub(crate) use known::{Known, only_known};
 pub(crate) use layer::observe;
+pub(crate) use mistakes::Example;
 
 #[derive(OpenApi)]
 #[openapi(
@@ -54,6 +56,7 @@ pub(crate) use layer::observe;
         license(name = "Apache-2.0", identifier = "Apache-2.0"),
     ),
     servers((url = "http://127.0.0.1:7700", description = "A node on this machine")),
+    security((), ("token" = [])),
     tags(
         (name = "records", description = "Append and read"),
         (name = "streams", description = "Named, totally ordered sequences of records"),
@@ -66,7 +69,10 @@ pub(crate) use layer::observe;
 struct Document;
 
 fn parts() -> (Router<Arc<Edge>>, utoipa::openapi::OpenApi) {
-    OpenApiRouter::with_openapi(Document::openapi())
+    let mut document = Document::openapi();
+    let bearer = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
+    document.components.get_or_insert_default().add_security_scheme("token", bearer);
+    OpenApiRouter::with_openapi(document)
         .routes(routes!(append::append_records, read::read_records))
         .routes(routes!(
             streams::create_stream,

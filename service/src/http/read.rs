@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_stream::try_stream;
+use axum::Extension;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
@@ -22,6 +23,7 @@ use super::json::{Encoding, RecordOut, instant, relative};
 use super::query::Query;
 use super::streams::{past, stream_ref};
 use crate::ReadSession;
+use crate::access::Guard;
 use crate::api::{Code, Error, ReadFrom, ReadRequest};
 use crate::edge::{Edge, Pieces};
 
@@ -107,6 +109,7 @@ pub(crate) struct PositionOut {
 )]
 pub(super) async fn read_records(
     State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
     Path((tenant, stream)): Path<(String, String)>,
     Query(query): Query<ReadQuery>,
     headers: HeaderMap,
@@ -120,7 +123,7 @@ pub(super) async fn read_records(
     let last_event = headers.get("last-event-id").filter(|_| query.follow);
     let from = match last_event {
         Some(id) => ReadFrom::Offset(parse_last_event(id.as_bytes())?),
-        None => parse_from(query.from.as_deref().unwrap_or("earliest"), edge.node.wall_time())?,
+        None => parse_from(query.from.as_deref().unwrap_or("earliest"), edge.wall_time())?,
     };
     let page = |asked: Option<u64>, usual, most| match query.follow {
         true => asked,
@@ -137,10 +140,12 @@ pub(super) async fn read_records(
         seen: HybridTime::ZERO,
     };
     let from = request.from.clone();
-    let session = edge.node.read(request).await.map_err(|error| not_a_time(&from, error))?;
+    let session = guard.read(request).await.map_err(|error| not_a_time(&from, error))?;
     if query.follow {
         let heartbeat = KeepAlive::new().interval(HEARTBEAT).text("");
-        return Ok(Sse::new(events(edge, session, query.encoding)).keep_alive(heartbeat).into_response());
+        return Ok(Sse::new(events(edge, guard, session, query.encoding))
+            .keep_alive(heartbeat)
+            .into_response());
     }
     let bytes = query.max_bytes.unwrap_or(BYTES).min(MOST_BYTES);
     Ok(page::answer(edge, session, query.encoding, bytes).await?)
@@ -158,6 +163,7 @@ fn event(kind: &str, id: Option<u64>, data: &impl Serialize) -> Event {
 /// The events of a followed read; ends at a limit, on a failure, when the client goes or when the node stops.
 fn events(
     edge: Arc<Edge>,
+    guard: Guard,
     mut session: ReadSession,
     encoding: Encoding,
 ) -> impl Stream<Item = Result<Event, Infallible>> {
@@ -192,7 +198,7 @@ fn events(
     events.map(move |event_or_error| {
         Ok(event_or_error.unwrap_or_else(|error: Error| {
             metrics.failed(&error);
-            event("error", None, &ErrorBody::of(&error))
+            event("error", None, &ErrorBody::of(&guard.disclose(error)))
         }))
     })
 }

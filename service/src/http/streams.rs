@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
+use axum::{Extension, Json};
 use duramen_types::{
     Acknowledgement, Compression, FencingToken, HybridTime, Offset, RescuePolicy, RetentionPolicy,
     StreamConfig, StreamName, TenantName, TimestampPolicy,
@@ -19,6 +19,7 @@ use super::error::{ErrorBody, Failure, JsonBody, Path};
 use super::json::hybrid;
 use super::mistakes::{Example, example};
 use super::query::Query;
+use crate::access::Guard;
 use crate::api::{StreamConfigPatch, StreamInfo, StreamRef};
 use crate::edge::Edge;
 
@@ -49,7 +50,7 @@ impl WhenQuery {
 
 /// The instant that `as_of` names.
 pub(super) fn past(edge: &Edge, as_of: Option<&str>) -> Result<Option<HybridTime>, Failure> {
-    as_of.map(|text| hybrid("as_of", text, edge.node.wall_time())).transpose()
+    as_of.map(|text| hybrid("as_of", text, edge.wall_time())).transpose()
 }
 
 /// A stream's configuration; what is absent or null follows the cluster's default.
@@ -218,12 +219,12 @@ impl From<StreamInfo> for StreamJson {
     )
 )]
 pub(super) async fn create_stream(
-    State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
     Path((tenant, stream)): Path<(String, String)>,
     JsonBody(config): JsonBody<Option<ConfigJson>>,
 ) -> Result<impl IntoResponse, Failure> {
     let stream = stream_ref(&tenant, &stream)?;
-    let info = edge.node.audited().create_stream(&stream, config.unwrap_or_default().into()).await?;
+    let info = guard.create_stream(&stream, config.unwrap_or_default().into()).await?;
     Ok((StatusCode::CREATED, Json(StreamJson::from(info))))
 }
 
@@ -239,14 +240,12 @@ pub(super) async fn create_stream(
 )]
 pub(super) async fn describe_stream(
     State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
     Path((tenant, stream)): Path<(String, String)>,
     Query(when): Query<WhenQuery>,
 ) -> Result<Json<StreamJson>, Failure> {
     let stream = stream_ref(&tenant, &stream)?;
-    let info = match when.time(&edge)? {
-        None => edge.node.describe_stream(&stream).await?,
-        Some(time) => edge.node.describe_stream_as_of(&stream, time).await?,
-    };
+    let info = guard.describe_stream(&stream, when.time(&edge)?).await?;
     Ok(Json(info.into()))
 }
 
@@ -262,12 +261,12 @@ pub(super) async fn describe_stream(
     )
 )]
 pub(super) async fn configure_stream(
-    State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
     Path((tenant, stream)): Path<(String, String)>,
     JsonBody(patch): JsonBody<ConfigPatchJson>,
 ) -> Result<Json<StreamJson>, Failure> {
     let stream = stream_ref(&tenant, &stream)?;
-    Ok(Json(edge.node.audited().configure_stream(&stream, patch.into()).await?.into()))
+    Ok(Json(guard.configure_stream(&stream, patch.into()).await?.into()))
 }
 
 /// Deletes a stream with its cursors; its past stays readable with `as_of` inside the recovery window.
@@ -280,11 +279,11 @@ pub(super) async fn configure_stream(
     )
 )]
 pub(super) async fn delete_stream(
-    State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
     Path((tenant, stream)): Path<(String, String)>,
 ) -> Result<Committed, Failure> {
     let stream = stream_ref(&tenant, &stream)?;
-    Ok(Committed(edge.node.audited().delete_stream(&stream).await?))
+    Ok(Committed(guard.delete_stream(&stream).await?))
 }
 
 /// Which streams to list.
@@ -322,6 +321,7 @@ pub(crate) struct StreamsJson {
 )]
 pub(super) async fn list_streams(
     State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
     Path(tenant): Path<String>,
     Query(query): Query<ListQuery>,
 ) -> Result<Json<StreamsJson>, Failure> {
@@ -332,10 +332,8 @@ pub(super) async fn list_streams(
         limit => limit.unwrap_or(PAGE).min(LARGEST_PAGE),
     };
     let (prefix, after) = (&*query.prefix, after.as_ref());
-    let page = match past(&edge, query.as_of.as_deref())? {
-        None => edge.node.list_streams(&tenant, prefix, after, limit).await?,
-        Some(time) => edge.node.list_streams_as_of(&tenant, prefix, after, limit, time).await?,
-    };
+    let page =
+        guard.list_streams(&tenant, prefix, after, limit, past(&edge, query.as_of.as_deref())?).await?;
     Ok(Json(StreamsJson {
         streams: page.streams.into_iter().map(Into::into).collect(),
         next_page: page.next.map(|name| name.to_string()),
@@ -375,12 +373,12 @@ pub(crate) struct TrimmedJson {
     )
 )]
 pub(super) async fn trim_stream(
-    State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
     Path((tenant, stream)): Path<(String, String)>,
     JsonBody(trim): JsonBody<TrimJson>,
 ) -> Result<Json<TrimmedJson>, Failure> {
     let stream = stream_ref(&tenant, &stream)?;
-    let (first, time) = edge.node.audited().trim_stream(&stream, Offset::new(trim.to)).await?;
+    let (first, time) = guard.trim_stream(&stream, Offset::new(trim.to)).await?;
     Ok(Json(TrimmedJson { first_readable: first.get(), time: time.as_micros() }))
 }
 
@@ -413,12 +411,12 @@ impl Example for FenceJson {
     )
 )]
 pub(super) async fn set_fencing_token(
-    State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
     Path((tenant, stream)): Path<(String, String)>,
     JsonBody(fence): JsonBody<FenceJson>,
 ) -> Result<Committed, Failure> {
     let stream = stream_ref(&tenant, &stream)?;
     let expected = fence.expected.as_deref().map(FencingToken::parse).transpose()?;
     let token = fence.token.as_deref().map(FencingToken::parse).transpose()?;
-    Ok(Committed(edge.node.audited().set_fencing_token(&stream, expected, token).await?))
+    Ok(Committed(guard.set_fencing_token(&stream, expected, token).await?))
 }

@@ -1,4 +1,4 @@
-//! One listener: accepts within a limit, tells HTTP/1 from HTTP/2, and closes connections that only hold a place.
+//! One listener: accepts within a limit, tells TLS from plain text and HTTP/1 from HTTP/2, and closes connections that only hold a place.
 
 use std::convert::Infallible;
 use std::io;
@@ -17,23 +17,30 @@ use hyper_util::server::graceful::GracefulConnection;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 use tracing::{Instrument as _, Span};
 
 use super::body::{Received, Receiving};
+use super::crowd::{Activity, Crowd, Place};
 use super::sending::{QUEUED, Sending, Unwritten};
 use crate::call::interruptible;
 use crate::config::Listen;
+use crate::edge::Origin;
 use crate::telemetry::{Metrics, Port};
+use crate::tls::{Certificate, Connection};
 
 /// What a client of HTTP/2 sends first.
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Bytes that a client may send ahead on one HTTP/2 stream, and on all of a connection.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
+/// With tokens required, strangers send nothing ahead and `limits.calls` bounds the others. Then 64 sessions that are slowed leave room for
+/// the other calls of their connection.
+const TRUSTED_WINDOW: u32 = 64 * STREAM_WINDOW + CONNECTION_WINDOW;
+/// The first byte of TLS.
+const HANDSHAKE: u8 = 0x16;
 /// The largest HTTP/2 frame that a client may send. A batch in frames of the usual 16 KiB is handled piece by piece; each
 /// connection may hold one frame that is not complete.
 const FRAME: u32 = 256 << 10;
@@ -54,13 +61,20 @@ pub(super) struct Routers {
     pub(super) unwritten: Unwritten,
 }
 
+/// How a port treats its connections.
+pub(super) struct Terms {
+    pub(super) limits: Listen,
+    pub(super) certificate: Option<Arc<Certificate>>,
+    pub(super) has_tokens: bool,
+}
+
 /// A listener and all that its connections need.
 pub(super) struct Acceptor {
     pub(super) listener: TcpListener,
     pub(super) routers: Routers,
     pub(super) port: Port,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) limits: Listen,
+    pub(super) terms: Terms,
     /// Ends accepting, and each connection after the requests that it is at.
     pub(super) stop: CancellationToken,
     pub(super) span: Span,
@@ -71,35 +85,42 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 impl Acceptor {
     /// Accepts and serves until it is stopped and the last connection has ended; dropping it cuts them off.
     pub(super) async fn run(self) {
-        let slots = Arc::new(Semaphore::new(self.limits.connections));
+        let terms = Arc::new(self.terms);
+        let mut crowd = Crowd::new(terms.limits.connections, terms.limits.header_timeout);
         let mut connections = JoinSet::new();
         loop {
             while connections.try_join_next().is_some() {}
             let accepted = async {
-                let slot = Arc::clone(&slots).acquire_owned().await.expect("the semaphore is never closed");
-                (slot, self.listener.accept().await)
+                let (stream, client) = self.listener.accept().await?;
+                io::Result::Ok((stream, client, crowd.admit(client.ip()).await))
             };
-            let (slot, accepted) = tokio::select! {
-                () = self.stop.cancelled() => break,
-                accepted = accepted => accepted,
-            };
-            let (stream, client) = match accepted {
-                Ok(accepted) => accepted,
-                Err(error) => {
+            let (metrics, port) = (Arc::clone(&self.metrics), self.port);
+            let (stream, client, place) = match self.stop.run_until_cancelled(accepted).await {
+                None => break,
+                Some(Ok((stream, client, Some(place)))) => (stream, client, place),
+                Some(Ok((.., None))) => {
+                    metrics.connection_failed(port);
+                    continue;
+                }
+                Some(Err(error)) => {
                     tracing::warn!(%error, "a connection could not be accepted");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
-            let (metrics, port) = (Arc::clone(&self.metrics), self.port);
-            let unwritten = self.routers.unwritten.of_connection();
-            let routers = Routers { unwritten, ..self.routers.clone() };
-            let (limits, stop) = (self.limits.clone(), self.stop.clone());
+            let routers =
+                Routers { unwritten: self.routers.unwritten.of_connection(), ..self.routers.clone() };
+            let link = Link {
+                routers,
+                origin: Origin { client, lacks_tls: false },
+                activity: Arc::clone(&place.activity),
+            };
+            let (terms, stop) = (Arc::clone(&terms), self.stop.clone());
             let connection = async move {
-                let _open = (slot, metrics.connection(port));
-                if let Err(error) = connection(stream, client, routers, &limits, &stop).await {
+                let _open = metrics.connection(port);
+                if let Err(error) = connection_in(&place, stream, link, &terms, &stop).await {
                     metrics.connection_failed(port);
-                    tracing::debug!(%error, "a connection failed");
+                    tracing::debug!(%client, %error, "a connection failed");
                 }
             };
             connections.spawn(connection.instrument(self.span.clone()));
@@ -110,14 +131,36 @@ impl Acceptor {
     }
 }
 
-/// Serves one connection to its end.
-async fn connection(
-    mut stream: TcpStream,
-    client: SocketAddr,
+/// What the requests of one connection share.
+#[derive(Clone)]
+struct Link {
     routers: Routers,
-    limits: &Listen,
+    origin: Origin,
+    activity: Arc<Activity>,
+}
+
+/// Serves a connection for as long as it has its place.
+async fn connection_in(
+    place: &Place,
+    stream: TcpStream,
+    link: Link,
+    terms: &Terms,
     stop: &CancellationToken,
 ) -> Result<(), Failure> {
+    tokio::select! {
+        ended = connection(stream, link, terms, stop) => ended,
+        () = place.taken() => Err("another one needs its place".into()),
+    }
+}
+
+/// Serves one connection to its end.
+async fn connection(
+    stream: TcpStream,
+    mut link: Link,
+    terms: &Terms,
+    stop: &CancellationToken,
+) -> Result<(), Failure> {
+    let limits = &terms.limits;
     stream.set_nodelay(true)?;
     // A peer that vanished while nothing is sent is noticed by the kernel, also on HTTP/1.
     SockRef::from(&stream).set_tcp_keepalive(
@@ -127,27 +170,39 @@ async fn connection(
     #[cfg(target_os = "linux")]
     SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT)?;
 
-    let first = tokio::select! {
+    let begin = async {
+        let mut byte = [0];
+        stream.peek(&mut byte).await?;
+        let mut stream = match &terms.certificate {
+            Some(certificate) if byte == [HANDSHAKE] => Box::pin(certificate.accept(stream)).await?,
+            certificate => {
+                link.origin.lacks_tls = certificate.is_some();
+                Connection::Left(stream)
+            }
+        };
+        io::Result::Ok((first_bytes(&mut stream).await?, stream))
+    };
+    let (first, stream) = tokio::select! {
         () = stop.cancelled() => return Ok(()),
-        first = tokio::time::timeout(limits.header_timeout, first_bytes(&mut stream)) => {
-            first.map_err(|_| "the client sent nothing in time")??
+        begun = tokio::time::timeout(limits.header_timeout, begin) => {
+            begun.map_err(|_| "the client sent nothing in time")??
         }
     };
     if first.is_empty() {
         return Ok(());
     }
     let is_http2 = first == PREFACE;
-    let (read, write) = stream.into_split();
+    let (read, write) = tokio::io::split(stream);
     let io = TokioIo::new(tokio::io::join(io::Cursor::new(first).chain(read), write));
     if is_http2 {
-        http2_connection(io, client, routers, limits, stop).await
+        http2_connection(io, link, terms, stop).await
     } else {
-        http1_connection(io, client, routers, limits, stop).await
+        http1_connection(io, link, limits, stop).await
     }
 }
 
 /// Reads until it is clear whether the client speaks HTTP/2; nothing, if it closes first.
-async fn first_bytes(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+async fn first_bytes(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(PREFACE.len());
     while bytes.len() < PREFACE.len() && PREFACE.starts_with(&bytes) {
         let missing = PREFACE.len().saturating_sub(bytes.len());
@@ -160,19 +215,21 @@ async fn first_bytes(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-async fn answer(routers: Routers, request: Request<Incoming>) -> Result<Response<Sending<Body>>, Infallible> {
+async fn answer(link: Link, request: Request<Incoming>) -> Result<Response<Sending<Body>>, Infallible> {
+    let Link { routers, origin, activity } = link;
+    let busy = activity.begin();
     let (router, is_grpc) = routers.route(request.headers());
     let (mut parts, body) = request.into_parts();
     let body = Received::new(body, is_grpc, routers.receiving.clone());
     parts.extensions.insert(body.room());
+    parts.extensions.insert(origin);
     let response = router.oneshot(Request::from_parts(parts, Body::new(body))).await?;
-    Ok(response.map(|body| Sending::new(body, routers.unwritten)))
+    Ok(response.map(|body| Sending::new(body, routers.unwritten).of(busy)))
 }
 
 async fn http1_connection<T>(
     io: TokioIo<T>,
-    client: SocketAddr,
-    routers: Routers,
+    mut link: Link,
     limits: &Listen,
     stop: &CancellationToken,
 ) -> Result<(), Failure>
@@ -181,12 +238,13 @@ where
 {
     let headers = usize::try_from(limits.header_limit.as_u64()).unwrap_or(usize::MAX);
     // gRPC needs HTTP/2. Who asks for it here is a page in a browser, and only HTTP/JSON looks whose.
-    let routers = Routers { grpc: None, ..routers };
+    link.routers.grpc = None;
+    let client = link.origin.client;
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(limits.header_timeout)
         .max_buf_size(headers)
-        .serve_connection(io, service_fn(move |request| answer(routers.clone(), request)));
+        .serve_connection(io, service_fn(move |request| answer(link.clone(), request)));
     interruptible(client, drive(connection, stop))
         .await
         .map_err(|_| "the client takes nothing of its answer")??;
@@ -195,25 +253,25 @@ where
 
 async fn http2_connection<T>(
     io: TokioIo<T>,
-    client: SocketAddr,
-    routers: Routers,
-    limits: &Listen,
+    link: Link,
+    terms: &Terms,
     stop: &CancellationToken,
 ) -> Result<(), Failure>
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
+    let (limits, client) = (&terms.limits, link.origin.client);
     let connection = http2::Builder::new(Calls { client, span: Span::current() })
         .timer(TokioTimer::new())
         .max_header_list_size(u32::try_from(limits.header_limit.as_u64()).unwrap_or(u32::MAX))
         .max_concurrent_streams(STREAMS)
         .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
+        .initial_connection_window_size(if terms.has_tokens { TRUSTED_WINDOW } else { CONNECTION_WINDOW })
         .max_frame_size(FRAME)
         .max_send_buf_size(QUEUED)
         .keep_alive_interval(limits.keep_alive)
         .keep_alive_timeout(limits.keep_alive)
-        .serve_connection(io, service_fn(move |request| answer(routers.clone(), request)));
+        .serve_connection(io, service_fn(move |request| answer(link.clone(), request)));
     Ok(drive(connection, stop).await?)
 }
 

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::task::AtomicWaker;
 use hyper::body::{Body, Frame, SizeHint};
 
+use super::crowd::Busy;
 use crate::call::Call;
 
 /// Each is a call to the kernel of its own: a hundred records of 1 KiB fit into one.
@@ -44,6 +45,7 @@ pub(super) struct Sending<B> {
     queue: Arc<Queue>,
     /// Bytes of the answer that were not written when that was last looked at.
     unwritten: usize,
+    busy: Option<Busy>,
 }
 
 /// The pieces of one answer that are not written yet.
@@ -112,7 +114,12 @@ impl Queue {
 impl<B> Sending<B> {
     pub(super) fn new(inner: B, connection: Unwritten) -> Self {
         let queue = Queue { connection, bytes: AtomicUsize::new(0), written: AtomicWaker::new() };
-        Self { inner, rest: Bytes::new(), frame: 0, queue: Arc::new(queue), unwritten: 0 }
+        Self { inner, rest: Bytes::new(), frame: 0, queue: Arc::new(queue), unwritten: 0, busy: None }
+    }
+
+    /// Keeps its connection busy, as long as the client takes something.
+    pub(super) fn of(self, busy: Busy) -> Self {
+        Self { busy: Some(busy), ..self }
     }
 
     /// Waits until the connection has written what it was given of this answer.
@@ -150,6 +157,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Sending<B> {
                 end => return Poll::Ready(end),
             }
         }
+        this.busy.iter().for_each(Busy::goes_on);
         let mut piece = this.rest.split_to(length.min(this.rest.len()));
         if piece.len().saturating_mul(KEPT) < this.frame {
             piece = Bytes::copy_from_slice(&piece);

@@ -18,6 +18,8 @@ module "node" {
   log_group          = module.monitoring.log_group
   client_cidrs       = var.client_cidrs
   operator_cidrs     = var.operator_cidrs
+
+  access_secret_arn = var.access_secret_arn
 }
 
 module "monitoring" {

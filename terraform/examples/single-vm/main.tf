@@ -18,6 +18,8 @@ module "node" {
   client_cidrs   = var.client_cidrs
   operator_cidrs = var.operator_cidrs
   settings       = { "local_retention.bytes" = "20GiB" }
+
+  access_secret_arn = var.access_secret_arn
 }
 
 module "monitoring" {

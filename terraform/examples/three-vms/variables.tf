@@ -64,6 +64,17 @@ variable "package" {
   }
 }
 
+variable "access_secret_arn" {
+  description = "A secret of Secrets Manager with certificates and the first token (terraform/README.md). With it, nodes speak TLS and require tokens."
+  type        = string
+  default     = null
+
+  validation {
+    condition     = var.access_secret_arn == null || can(regex("^arn:[a-z-]+:secretsmanager:[a-z0-9-]+:[0-9]{12}:secret:[A-Za-z0-9/_+=.@-]+$", var.access_secret_arn))
+    error_message = "Give the whole ARN of a secret of Secrets Manager, or leave it out."
+  }
+}
+
 variable "client_cidrs" {
   description = "Networks whose clients may use the nodes."
   type        = list(string)

@@ -21,17 +21,16 @@ locals {
   node_tags = { for number, _ in var.nodes : number => merge(var.tags, { Name = "${var.name}-${number}", "duramen:node" = "${var.name}-${number}" }) }
 
   settings = merge({
-    "node.data"             = "/var/lib/duramen"
-    "listen.clients"        = "0.0.0.0:7700"
-    "listen.admin"          = "0.0.0.0:7702"
-    "listen.allow_insecure" = "true"
-    "telemetry.log_format"  = "json"
-    "archive.url"           = var.archive_url
-    "archive.region"        = data.aws_region.current.region
+    "node.data"            = "/var/lib/duramen"
+    "listen.clients"       = "0.0.0.0:7700"
+    "listen.admin"         = "0.0.0.0:7702"
+    "telemetry.log_format" = "json"
+    "archive.url"          = var.archive_url
+    "archive.region"       = data.aws_region.current.region
     # What the alarms and the dashboard of the module monitoring watch.
     "cloudwatch.emf"     = "true"
     "cloudwatch.cluster" = var.name
-  }, var.settings)
+  }, local.access_settings, var.settings)
 
   # Who attaches an encrypted volume needs its key: EC2 is given a grant of it, and makes the data key with it.
   key_statements = [for statement in [
@@ -112,6 +111,7 @@ locals {
       [for key, value in merge(local.settings, { "node.id" = number }) : { name = "DURAMEN_${upper(replace(key, ".", "__"))}", value = value }],
       [{ name = "DURAMEN_ARCHIVE", value = var.archive_url }],
     )
+    mountPoints  = concat(local.with_data.mountPoints, local.secure ? [{ sourceVolume = "secrets", containerPath = "/etc/duramen/secrets", readOnly = true }] : [])
     portMappings = [for port in [7700, 7702] : { containerPort = port, hostPort = port, protocol = "tcp" }]
     healthCheck = {
       command     = ["CMD", "/usr/bin/duramenctl", "health", "--degraded-ok"]
@@ -125,7 +125,7 @@ locals {
 
 # The machine's files, as cloud-init reads it.
 locals {
-  files = { for number, _ in var.nodes : number => {
+  files = { for number, _ in var.nodes : number => merge(local.access_files, {
     "/etc/ecs/ecs.config" = {
       mode = "0644"
       content = templatefile("${path.module}/templates/ecs.config.tftpl", {
@@ -139,9 +139,9 @@ locals {
     "/etc/systemd/system/duramen-boot.service"       = { content = file("${path.module}/templates/duramen-boot.service"), mode = "0644" }
     "/usr/local/sbin/duramen-boot" = {
       mode    = "0755"
-      content = templatefile("${path.module}/templates/boot.sh.tftpl", { volume_id = aws_ebs_volume.data[number].id })
+      content = templatefile("${path.module}/templates/boot.sh.tftpl", { volume_id = aws_ebs_volume.data[number].id, secure = local.secure })
     }
-  } }
+  }) }
 
   cloud_config = { for number, files in local.files : number => join("\n", ["#cloud-config", jsonencode({
     write_files = [for path, file in files : { path = path, permissions = file.mode, content = file.content }]
@@ -205,7 +205,7 @@ resource "aws_iam_role_policy" "attach" {
       Action    = "ec2:AttachVolume"
       Resource  = ["${local.ec2_arn}:volume/*", "${local.ec2_arn}:instance/*"]
       Condition = { StringEquals = { "aws:ResourceTag/duramen:node" = [for number in keys(var.nodes) : "${var.name}-${number}"] } }
-    }], local.key_statements)
+    }], local.key_statements, local.access_statements)
   })
 }
 
@@ -420,6 +420,15 @@ resource "aws_ecs_task_definition" "node" {
     host_path = "/var/lib/duramen"
   }
 
+  dynamic "volume" {
+    for_each = local.secure ? [1] : []
+
+    content {
+      name      = "secrets"
+      host_path = "/etc/duramen/secrets"
+    }
+  }
+
   placement_constraints {
     type       = "memberOf"
     expression = "attribute:duramen.node == ${each.key}"
@@ -493,7 +502,7 @@ resource "aws_service_discovery_service" "node" {
 }
 
 resource "aws_lb" "clients" {
-  #checkov:skip=CKV_AWS_91:A network load balancer logs TLS connections only, and there is no TLS here yet
+  #checkov:skip=CKV_AWS_91:A network load balancer logs only connections whose TLS it ends, and here the node does that
   count = var.load_balancer ? 1 : 0
 
   name                             = var.name

@@ -5,7 +5,7 @@ output "cluster_name" {
 
 output "endpoints" {
   description = "Where clients in the VPC find each node."
-  value       = { for number, _ in var.nodes : number => "http://node-${number}.${var.namespace}:7700" }
+  value       = { for number, _ in var.nodes : number => format("%s://node-%s.%s:7700", local.secure ? "https" : "http", number, var.namespace) }
 }
 
 output "load_balancer_dns_name" {

@@ -37,16 +37,15 @@ locals {
   ships = var.log_group != null
 
   settings = merge({
-    "listen.clients"        = "0.0.0.0:7700"
-    "listen.admin"          = "0.0.0.0:7702"
-    "listen.allow_insecure" = "true"
-    "archive.url"           = var.archive_url
-    "archive.region"        = data.aws_region.current.region
+    "listen.clients" = "0.0.0.0:7700"
+    "listen.admin"   = "0.0.0.0:7702"
+    "archive.url"    = var.archive_url
+    "archive.region" = data.aws_region.current.region
     }, local.ships ? {
     # What the alarms and the dashboard of the module monitoring watch.
     "cloudwatch.emf"     = "true"
     "cloudwatch.cluster" = var.name
-  } : {}, var.settings)
+  } : {}, local.access_settings, var.settings)
 
   # Who attaches an encrypted volume needs its key: EC2 is given a grant of it, and makes the data key with it.
   key_statements = [for statement in [
@@ -100,7 +99,7 @@ locals {
     "/etc/duramen/cloudwatch-agent.json"          = { content = local.agent[number], mode = "0644" }
   } : {} }
 
-  files = { for number, _ in var.nodes : number => merge(local.shipping[number], {
+  files = { for number, _ in var.nodes : number => merge(local.shipping[number], local.access_files, {
     "/etc/systemd/system/duramen.service"             = { content = file("${local.sources}/systemd/duramen.service"), mode = "0644" }
     "/etc/systemd/system/duramen-boot.service"        = { content = file("${path.module}/templates/duramen-boot.service"), mode = "0644" }
     "/etc/systemd/system/duramen-verify.service"      = { content = file("${local.sources}/systemd/duramen-verify.service"), mode = "0644" }
@@ -119,6 +118,7 @@ locals {
         interface = length(var.nodes) > 1 ? { id = aws_network_interface.node[number].id, mac = aws_network_interface.node[number].mac_address } : { id = "", mac = "" }
         timers    = number == local.verifier ? " duramen-verify.timer duramen-verify-all.timer" : ""
         ships     = local.ships
+        secure    = local.secure
       })
     }
   }) }
@@ -216,7 +216,7 @@ resource "aws_iam_role_policy" "boot" {
         Action    = "ec2:AttachNetworkInterface"
         Resource  = ["${local.ec2_arn}:network-interface/*", "${local.ec2_arn}:instance/*"]
         Condition = { StringEquals = { "aws:ResourceTag/duramen:node" = [for number in keys(var.nodes) : "${var.name}-${number}"] } }
-    }] : statement if length(var.nodes) > 1], local.key_statements)
+    }] : statement if length(var.nodes) > 1], local.key_statements, local.access_statements)
   })
 }
 
@@ -272,7 +272,7 @@ resource "aws_vpc_security_group_ingress_rule" "operators" {
   to_port           = 7702
 }
 
-# Nodes talk to each other without TLS: nobody else reaches this port.
+# Nobody but the nodes reaches this port.
 resource "aws_vpc_security_group_ingress_rule" "peers" {
   count = length(var.nodes) > 1 ? 1 : 0
 

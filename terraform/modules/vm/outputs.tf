@@ -5,7 +5,7 @@ output "autoscaling_groups" {
 
 output "endpoints" {
   description = "Where clients find each node of a cluster, also after its machine was replaced; empty for a lone node, whose address is its machine's."
-  value       = { for number, interface in aws_network_interface.node : number => "${interface.private_ip}:7700" }
+  value       = { for number, interface in aws_network_interface.node : number => format("%s%s:7700", local.secure ? "https://" : "", interface.private_ip) }
 }
 
 output "volume_ids" {

@@ -29,7 +29,7 @@ impl Cluster {
         Self::with(|settings| settings)
     }
 
-    fn with(change: impl Fn(NodeSettings) -> NodeSettings) -> Result<Self> {
+    pub fn with(change: impl Fn(NodeSettings) -> NodeSettings) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let addresses = free_addresses::<6>()?.map(|address| address.to_string());
         let (peers, clients) = addresses.split_at(3);
@@ -64,7 +64,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn urls(&self) -> String {
+    pub fn urls(&self) -> String {
         self.nodes.iter().map(NodeProcess::client_url).collect::<Vec<_>>().join(",")
     }
 
@@ -73,7 +73,7 @@ impl Cluster {
     }
 
     /// Each shard has its three voters then: what it acknowledges is on two disks.
-    fn wait_until_healthy(&self, at: usize) -> Result<()> {
+    pub fn wait_until_healthy(&self, at: usize) -> Result<()> {
         let voters = |of: &Value| {
             of.as_array().into_iter().flatten().filter(|replica| replica["voter"] == true).count()
         };
@@ -118,7 +118,7 @@ async fn read_all(url: &str, stream: &StreamName) -> Result<Vec<String>> {
     Ok(values)
 }
 
-fn record(value: String) -> Record {
+pub fn record(value: String) -> Record {
     Record { value: Some(Bytes::from(value)), ..Record::default() }
 }
 

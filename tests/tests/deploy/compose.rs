@@ -1,4 +1,4 @@
-//! `compose.yaml` and `compose.cluster.yaml`, checked as files and run as plain processes: the same environment, commands and
+//! `compose.yaml` and the files that add to it, checked as files and run as plain processes: the same environment, commands and
 //! configuration, on other ports.
 
 use std::collections::BTreeSet;
@@ -204,6 +204,39 @@ fn the_arrangement_works_as_plain_processes() -> Result<()> {
     addresses.push(("duramen:7702".to_owned(), addresses[2].1.clone()));
     prometheus_sees(1, services, "deploy/docker/prometheus.yml", directory.path(), &addresses)?;
     ensure!(node.terminate()?.success(), "the node stops badly");
+    Ok(())
+}
+
+#[test]
+fn the_secure_file_gives_the_node_a_certificate_and_prometheus_a_token() -> Result<()> {
+    let secure = yaml(&workspace().join("deploy/docker/compose.secure.yaml"))?;
+    let (Some(first), Some(secure)) = (compose()?, secure) else { return Ok(()) };
+    let (services, directory) = (&secure["services"], tempfile::tempdir()?);
+    let here = directory.path().display();
+    let mut places = on_this_machine(["duramen:7702".to_owned()])?;
+    places.extend(["/public", "/private"].map(|volume| (volume.to_owned(), here.to_string())));
+    places.extend(
+        [("/var/lib/duramen", format!("{here}/data")), ("$$", "$".into()), ("chown", ":".into())]
+            .map(|(from, to)| (from.to_owned(), to)),
+    );
+    let command = |name: &str| {
+        Vec::from_iter(words(&services[name]["command"]).iter().map(|word| replaced(word, &places)))
+    };
+    let settings = node(&services["duramen"]["environment"], &directory.path().join("data"), &places)?;
+    for is_second in [false, true] {
+        run(Command::new("env").args(command("secrets")))?;
+        let _node = settings.clone().set("listen.admin", &places[0].1).start()?;
+        run(Command::new(&programs()?.duramenctl).args(command("token")))?;
+        if is_second {
+            prometheus_sees(
+                1,
+                &first["services"],
+                "deploy/docker/prometheus.secure.yml",
+                directory.path(),
+                &places,
+            )?;
+        }
+    }
     Ok(())
 }
 

@@ -86,7 +86,7 @@ impl Attacked {
 }
 
 /// The most memory that the node has used so far, in MiB.
-fn peak_memory(node: &mut NodeProcess) -> Result<u64> {
+pub fn peak_memory(node: &mut NodeProcess) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.process().id()))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("no VmHWM")?;
     let kib: u64 = line.trim().trim_end_matches(" kB").parse()?;

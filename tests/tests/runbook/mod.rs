@@ -51,6 +51,8 @@ struct Machine {
     ports: [u16; 2],
     path: String,
     before: String,
+    /// `duramenctl` chooses it by itself on the default ports only.
+    scheme: &'static str,
 }
 
 impl Machine {
@@ -64,7 +66,8 @@ impl Machine {
         let path =
             [bin.display().to_string(), programs.display().to_string(), std::env::var("PATH")?].join(":");
         let ports = free_addresses::<2>()?.map(|address| address.port());
-        let machine = Self { root: root.to_owned(), bucket, ports, path, before: String::new() };
+        let machine =
+            Self { root: root.to_owned(), bucket, ports, path, before: String::new(), scheme: "http" };
         // The packaged configuration, on free ports, with an archive.
         let packaged = std::fs::read_to_string(workspace().join("deploy/duramen.toml"))?;
         let config = format!(
@@ -96,6 +99,7 @@ impl Machine {
             .replace("/etc/duramen", &self.root.join("etc/duramen").display().to_string())
             .replace("s3://bucket/prefix", &self.url())
             // The package makes this user.
+            .replace(" -g duramen ", " ")
             .replace("chown -R duramen: ", "chown -R \"$(id -un):\" ")
     }
 
@@ -113,8 +117,9 @@ impl Machine {
             .current_dir(&self.root)
             .env("PATH", &self.path)
             .env("RUNBOOK_ROOT", &self.root)
-            .env("DURAMEN_ENDPOINT", format!("http://127.0.0.1:{clients}"))
-            .env("DURAMEN_ADMIN", format!("http://127.0.0.1:{admin}"))
+            .env("DURAMEN_ENDPOINT", format!("{}://127.0.0.1:{clients}", self.scheme))
+            .env("DURAMEN_ADMIN", format!("{}://127.0.0.1:{admin}", self.scheme))
+            .env("DURAMEN_CONFIG", self.root.join("etc/duramen/duramen.toml"))
             .env("BEFORE", &self.before)
             .stdin(Stdio::null());
         // A file and not a pipe: a node that is started here would keep that open.
@@ -150,7 +155,15 @@ impl Machine {
             // The data on a disk of its own, as Install has it: its directory can't be moved.
             "Node lost" => "mount --bind /var/lib/duramen /var/lib/duramen || echo 'no leave to mount'",
             // Later sections are about a cluster, and this machine is one of its nodes.
-            "Cluster restart" => return self.found_a_cluster(),
+            "Cluster restart" => {
+                self.scheme = "http";
+                self.run("open doors", "sed -i '/secrets/d; s/=require/=off/' /etc/duramen/duramen.env")?;
+                return self.found_a_cluster();
+            }
+            "TLS and tokens" | "Certificate renewal" => {
+                self.scheme = "https";
+                "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=duramen -out node.pem -keyout node.key"
+            }
             "Cluster majority lost" => return self.lose_everything_but_the_archive(),
             "Wrong delete" => {
                 self.before = self.run("scene", "set +x\nexec 2>&1\ndate -u +%Y-%m-%dT%H:%M:%S.%6NZ")?;
@@ -271,6 +284,7 @@ fn every_section_says_what_it_looks_like_and_when_it_worked() -> Result<()> {
     let planned = [
         "Install",
         "Upgrade and rollback",
+        "TLS and tokens",
         "Daily check",
         "Backup without an archive",
         "Cluster restart",

@@ -3,6 +3,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
+mod access;
 mod boot;
 mod cloudwatch;
 mod cluster;

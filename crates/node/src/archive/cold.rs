@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_archive::{BranchView, BytesBefore, HistoryError, ShardView, StreamReader};
+use duramen_archive::{BranchView, BytesBefore, History, HistoryError, ShardView, StreamReader};
 use duramen_state::ShardState;
 use duramen_types::batch::Batch;
 use duramen_types::{HybridTime, Index, Offset, ShardId, StreamId};
@@ -158,6 +158,11 @@ impl ArchiveTask {
         }
     }
 
+    /// The node's branch, and a reader for any branch.
+    pub(crate) async fn history(&self) -> Result<(BranchView, History)> {
+        self.opened().await.map(|opened| (opened.view.clone(), opened.history.clone()))
+    }
+
     /// Whether the local log has everything from `end` on.
     fn continues(&self, shard: ShardId, end: Index) -> bool {
         self.shared.wal.log_state(shard).purged.is_none_or(|purged| purged.index < end)
@@ -249,7 +254,7 @@ fn no_answer(url: &str) -> Error {
     Error::new(Code::Unavailable, message)
 }
 
-fn archive_error(error: &HistoryError) -> Error {
+pub(crate) fn archive_error(error: &HistoryError) -> Error {
     // A store that refuses, or has no such bucket, says nothing of what it holds.
     let code = if error.is_damage() { Code::Corruption } else { Code::Unavailable };
     Error::new(code, error.to_string())

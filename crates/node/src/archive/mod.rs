@@ -40,6 +40,7 @@ use cold::STORE_TIMEOUT;
 pub use remembered::archived_ends;
 
 pub use cold::ColdReader;
+pub(crate) use cold::archive_error;
 pub use open::{ClaimError, Entered, SHARDS_AT_ONCE, claim, open_history, store_options};
 pub use restored::{Folders, open_restored};
 

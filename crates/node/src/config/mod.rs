@@ -12,16 +12,19 @@ mod unread;
 mod validate;
 mod value;
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
+use bytesize::ByteSize;
 pub use load::{Layers, Loaded, Problem, Problems, Source};
 pub use reference::reference;
 pub use sections::{
-    Archive, CloudWatch, Cluster, DEFAULT_SHARDS, Listen, LocalRetention, Log, Node, Shutdown, Telemetry, Wal,
+    Access, Archive, CloudWatch, Cluster, DEFAULT_SHARDS, Limits, Listen, LocalRetention, Log, Node, Peers,
+    Shutdown, Telemetry, Wal,
 };
 pub use unread::Unread;
-pub use value::{Fsync, LogFormat};
+pub use value::{Fsync, LogFormat, Tokens};
 
 use section::Setting;
 
@@ -51,6 +54,9 @@ config! {
     node: Node,
     cluster: Cluster,
     listen: Listen,
+    peers: Peers,
+    access: Access,
+    limits: Limits,
     wal: Wal,
     log: Log,
     archive: Archive,
@@ -61,6 +67,24 @@ config! {
 }
 
 impl Config {
+    /// Each setting with its value, for people.
+    pub fn values(&self) -> BTreeMap<&'static str, Option<String>> {
+        let value =
+            |setting: &Setting<'_>| (setting.key, setting.value.show().as_deref().map(without_password));
+        self.clone().settings().iter().map(value).collect()
+    }
+
+    /// At a lower rate, a slowed session would time out and send everything again.
+    pub(crate) fn check_append_rate(&self, rate: ByteSize) -> Result<(), String> {
+        let lowest = ByteSize(self.log.batch_limit.as_u64() / 5);
+        if rate >= lowest {
+            return Ok(());
+        }
+        Err(format!(
+            "the lowest append rate is {lowest} a second, a fifth of log.batch_limit: lower that first"
+        ))
+    }
+
     /// Whether others may join the node, or it is to join them.
     pub fn is_for_cluster(&self) -> bool {
         self.cluster.join.is_some() || self.listen.peers.is_some()
@@ -89,7 +113,7 @@ impl Loaded {
         for setting in config.settings() {
             let (section, name) = split(setting.key);
             let line = match setting.value.toml() {
-                Some(value) => format!("{name} = {value}"),
+                Some(value) => format!("{name} = {}", without_password(&value)),
                 None => format!("# {name} is not set"),
             };
             lines.push((section, line, self.source(setting.key).to_string()));
@@ -109,6 +133,12 @@ impl Loaded {
         text.push_str(&memory::memory(&self.config));
         text
     }
+}
+
+/// A value without what stands before the `@` of a URL's host.
+fn without_password(value: &str) -> String {
+    let user = value.split_once("://").and_then(|(_, rest)| rest.split('/').next()?.rsplit_once('@'));
+    user.map_or_else(|| value.to_owned(), |(user, _)| value.replacen(&format!("{user}@"), "***@", 1))
 }
 
 /// A key's section and name.

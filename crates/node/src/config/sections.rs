@@ -9,7 +9,7 @@ use duramen_types::batch::MAX_BATCH_BYTES;
 use duramen_types::{Acknowledgement, BranchName};
 
 use super::section::section;
-use super::value::{Fsync, LogFormat};
+use super::value::{Fsync, LogFormat, Tokens};
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -65,19 +65,26 @@ section! {
     Listen ["listen"] {
         /// The address for clients: gRPC and HTTP/JSON on one port. Port 0 takes a free one.
         clients: SocketAddr = loopback(7700);
-        /// The address for operators: `/health`, `/ready`, `/live`, `/metrics`, `/status`, `/stats` and `/admin/*`. Whoever
-        /// reaches it can make the node work. Port 0 takes a free one.
+        /// The address for operators: `/health`, `/ready`, `/live`, `/metrics`, `/status`, `/stats` and `/admin/*`.
+        /// Port 0 takes a free one.
         admin: SocketAddr = loopback(7702);
         /// The address for the other nodes of the cluster. When absent: `127.0.0.1:7701` for a node of a cluster, and none for one that is
         /// alone; set it there to let others join.
         peers: Option<String> = None;
         /// Where other nodes reach this one, as `host:port`, if that is not what `listen.peers` says.
         advertise_peers: Option<String> = None;
-        /// Permits addresses other than loopback. There is no TLS and there are no tokens yet: everybody who can
-        /// reach such an address can read, write and delete everything.
+        /// A PEM file with the node's certificate, followed by any intermediate ones. With it, the ports for clients and operators speak
+        /// TLS; health probes are answered without too. The file is read again when it changes.
+        certificate: Option<PathBuf> = None;
+        /// A PEM file with that certificate's private key, not encrypted.
+        key: Option<PathBuf> = None;
+        /// Permits addresses other than loopback without TLS or without required tokens: for a protected network, or behind a proxy
+        /// that ends TLS.
         allow_insecure: bool = false;
-        /// Connections open at once on each port; one more waits in the kernel's queue until another closes.
+        /// Connections open at once on each port. For one more, the idlest connection of the host with the most is closed.
         connections: usize = 4096, in 1 => 1_000_000;
+        /// Calls open at once on the port for clients, follows and sessions among them. One more is refused with `rate_limited`.
+        calls: usize = 100_000, in 1 => 100_000_000;
         /// How long a client may take to send a request's headers before its connection is closed. A body or a gRPC message is
         /// refused where it pauses for longer than this, or comes slower than 64 KiB/s for longer than this.
         header_timeout: Duration = 10 * SECOND, in SECOND => 600 * SECOND;
@@ -90,10 +97,59 @@ section! {
         /// reading from the session until one is acknowledged.
         session_appends: usize = 256, in 1 => 65_536;
         /// Reads of the local log that serve records at once, and as many of the archive, in memory of 1 to 4 MiB each, more with
-        /// larger batches. Others wait, and the next place is for the host with the fewest, of which a proxy is one; followers
+        /// larger batches. Others wait, and the next place is for the tenant with the fewest (without tokens: the host); followers
         /// that have all do not count. Where one has to wait, reads whose client has taken nothing for `header_timeout` are
         /// ended; it can go on from where it was.
         readers: usize = 64, in 1 => 1_000_000;
+    }
+}
+
+section! {
+    /// Mutual TLS between the nodes of a cluster. Set the three files on all nodes, or on none. They are read again when they change.
+    Peers ["peers"] {
+        /// A PEM file with this node's certificate, for `peers.name`, and valid both for a server and for a client.
+        certificate: Option<PathBuf> = None;
+        /// A PEM file with its private key.
+        key: Option<PathBuf> = None;
+        /// A PEM file with the authorities that sign nodes' certificates. Use one that signs nothing else: such a certificate can do
+        /// everything.
+        ca: Option<PathBuf> = None;
+        /// The DNS name in every node's certificate, whatever its address is.
+        name: String = "duramen-peer".to_owned();
+    }
+}
+
+section! {
+    /// Tokens and the audit trail; see [Access](ACCESS.md).
+    Access ["access"] {
+        /// `off` lets everybody in. `accept` does too, and counts what `require` would refuse. When absent: `off`, but a node that has
+        /// required tokens refuses to start.
+        tokens: Option<Tokens> = None;
+        /// A file with the node's first token, which allows everything. When absent, the node makes `admin.token` in its data
+        /// directory. SIGHUP reads it again.
+        admin_token_file: Option<PathBuf> = None;
+        /// Whether a restored cluster takes its parent's tokens by itself, as with `duramenctl token accept-restored`.
+        accept_restored: bool = false;
+        /// How long audit records are kept. The same on each node.
+        audit_retention: Duration = 400 * DAY, in DAY => 36_500 * DAY;
+    }
+}
+
+section! {
+    /// What each tenant may take, unless `duramenctl tenant limit` says otherwise. An absent one is no limit. Rates and calls count on
+    /// each node by itself. SIGHUP applies changes.
+    Limits ["limits"] {
+        /// Bytes appended a second, at least a fifth of `log.batch_limit`. An append counts as 1 KiB or more. Over it, a single append is
+        /// refused with `rate_limited` and a session is slowed.
+        append_rate: Option<ByteSize> = None;
+        /// Bytes read a second. Over it, reads are slowed.
+        read_rate: Option<ByteSize> = None, in Some(ByteSize::b(1)) => Some(ByteSize::tib(1));
+        /// Other requests a second that write to the log: commits of cursors, new producers, changes of streams, and anything with `as_of`.
+        operation_rate: Option<u64> = None, in Some(1) => Some(1_000_000_000);
+        /// Streams. One more is refused with `limit_reached`.
+        streams: Option<u64> = None;
+        /// Open calls, follows and sessions among them. One more is refused with `rate_limited`.
+        calls: Option<u64> = None;
     }
 }
 

@@ -5,7 +5,7 @@ use super::load::{PREFIX, alike};
 use super::{Config, split};
 
 /// What the other programs read, or the command line.
-const READ: [&str; 5] = ["ADMIN", "ARCHIVE", "BRANCH", "CONFIG", "ENDPOINT"];
+const READ: [&str; 8] = ["ADMIN", "ARCHIVE", "BRANCH", "CA", "CONFIG", "ENDPOINT", "TOKEN", "TOKEN_FILE"];
 
 /// Names of settings in programs like this one, and what they are here. Those that have the setting's own name are found without.
 const HABITS: [(&str, &str); 17] = [

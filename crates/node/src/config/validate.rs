@@ -7,7 +7,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 use url::{Host, Url};
 
-use super::{Config, Fsync};
+use super::{Config, Fsync, Tokens};
 use crate::cron::Cron;
 use crate::telemetry::Patterns;
 
@@ -23,6 +23,7 @@ pub(super) fn validate(config: &mut Config) -> Vec<(&'static str, String)> {
         }
     }
     listeners(config, &mut found);
+    access(config, &mut found);
     collector(config, &mut found);
     sizes(config, &mut found);
     archive(config, &mut found);
@@ -32,6 +33,22 @@ pub(super) fn validate(config: &mut Config) -> Vec<(&'static str, String)> {
         found.push(("telemetry.cursors", message));
     }
     found
+}
+
+fn access(config: &Config, found: &mut Vec<(&'static str, String)>) {
+    let (listen, peers) = (&config.listen, &config.peers);
+    let of_ports = [("listen.certificate", &listen.certificate), ("listen.key", &listen.key)];
+    let of_peers =
+        [("peers.certificate", &peers.certificate), ("peers.key", &peers.key), ("peers.ca", &peers.ca)];
+    for files in [&of_ports[..], &of_peers] {
+        let (set, absent): (Vec<_>, Vec<_>) = files.iter().copied().partition(|(_, file)| file.is_some());
+        if let Some((key, _)) = set.first() {
+            found.extend(absent.iter().map(|(other, _)| (*key, format!("needs {other} too"))));
+        }
+    }
+    if let Some(Err(message)) = config.limits.append_rate.map(|rate| config.check_append_rate(rate)) {
+        found.push(("limits.append_rate", message));
+    }
 }
 
 fn log_level(config: &Config, found: &mut Vec<(&'static str, String)>) {
@@ -70,20 +87,26 @@ fn listeners(config: &Config, found: &mut Vec<(&'static str, String)>) {
             format!("{} is the address for clients too; choose another", listen.admin),
         ));
     }
-    let mut check = |key: &'static str, address: SocketAddr| {
-        if !address.ip().is_loopback() && !listen.allow_insecure {
+    let mut check = |key: &'static str, address: SocketAddr, lacks: Option<&str>| {
+        if let Some(lacks) = lacks.filter(|_| !address.ip().is_loopback() && !listen.allow_insecure) {
             let message = format!(
-                "{address} can be reached from other machines, and there is no TLS and there are no tokens yet: \
-                 whoever reaches it can read, write and delete everything. Listen on 127.0.0.1, or say \
-                 --allow-insecure-listen where the network itself is protected"
+                "{address} can be reached from other machines: set {lacks} (docs/ACCESS.md), listen on \
+                 127.0.0.1, or say --allow-insecure-listen where the network itself is protected"
             );
             found.push((key, message));
         }
     };
-    check("listen.clients", listen.clients);
-    check("listen.admin", listen.admin);
+    let lacks = match (&listen.certificate, config.access.tokens) {
+        (Some(_), Some(Tokens::Require)) => None,
+        (Some(_), _) => Some("access.tokens = \"require\""),
+        (None, Some(Tokens::Require)) => Some("listen.certificate and listen.key"),
+        (None, _) => Some("listen.certificate, listen.key and access.tokens = \"require\""),
+    };
+    check("listen.clients", listen.clients, lacks);
+    check("listen.admin", listen.admin, lacks);
     if config.is_for_cluster() {
-        check("listen.peers", config.peers_address());
+        let lacks = config.peers.ca.is_none().then_some("peers.certificate, peers.key and peers.ca");
+        check("listen.peers", config.peers_address(), lacks);
     }
     if listen.peers.as_deref().is_some_and(|address| address.trim().parse::<SocketAddr>().is_err()) {
         let message = format!(

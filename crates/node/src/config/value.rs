@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use duramen_types::access::redacted;
 use duramen_types::{Acknowledgement, BranchName, Choice as _};
 
 /// How a value is written in TOML, and what to tell somebody who wrote it otherwise.
@@ -35,7 +36,7 @@ pub(super) trait Value {
 }
 
 fn unfit(kind: Kind, text: &str) -> String {
-    format!("{text:?} is not {}", kind.is)
+    format!("{:?} is not {}", redacted(text), kind.is)
 }
 
 macro_rules! parsed {
@@ -84,6 +85,9 @@ impl Value for PathBuf {
     fn set(&mut self, text: &str) -> Result<(), String> {
         if text.is_empty() {
             return Err("an empty path names no directory".to_owned());
+        }
+        if text.contains("-----BEGIN") || redacted(text) != text {
+            return Err("this takes the path of a file, not what is in it".to_owned());
         }
         *self = PathBuf::from(text);
         Ok(())
@@ -219,6 +223,18 @@ pub enum LogFormat {
     Json,
 }
 
+/// Who must show a token.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Tokens {
+    #[default]
+    Off,
+    /// Nobody, but what `Require` would refuse is counted.
+    Accept,
+    Require,
+}
+
+choice!(Tokens, "\"off\", \"accept\" or \"require\"", "off" => Self::Off, "accept" => Self::Accept, "require" => Self::Require);
 choice!(Fsync, "\"always\" or \"interval\"", "always" => Self::Always, "interval" => Self::Interval);
 choice!(LogFormat, "\"text\" or \"json\"", "text" => Self::Text, "json" => Self::Json);
 

@@ -291,7 +291,7 @@ impl Node {
         Encoder::new(stream, self.settings().limits, self.now_millis())
     }
 
-    fn now_millis(&self) -> i64 {
+    pub(super) fn now_millis(&self) -> i64 {
         i64::try_from(self.clock().wall().now().as_micros() / 1000).unwrap_or(i64::MAX)
     }
 
@@ -355,7 +355,7 @@ impl Node {
     }
 
     /// Waits until everything of `shard` before `end` is in the archive, asking for a cut.
-    async fn archived(&self, shard: &Shard, end: duramen_types::Index) {
+    pub(super) async fn archived(&self, shard: &Shard, end: duramen_types::Index) {
         let mut archived = shard.archived.subscribe();
         if *archived.borrow_and_update() < end {
             self.request_cut(shard.id);
@@ -428,7 +428,7 @@ fn not_archived(stream: &StreamRef, offsets: Range<Offset>, when: &str) -> Error
     Error::new(Code::UnknownOutcome, message).with_more(More { appended: Some(offsets), ..More::default() })
 }
 
-fn appended(stream: &StreamRef, outcome: &Outcome, records: u32) -> Result<Appended> {
+pub(super) fn appended(stream: &StreamRef, outcome: &Outcome, records: u32) -> Result<Appended> {
     let ack = |first: Offset, time| Appended {
         first,
         next: first.plus(u64::from(records)),

@@ -44,10 +44,15 @@ impl Node {
         Ok(state.tenants().map(|(tenant, created)| TenantInfo { tenant: tenant.clone(), created }).collect())
     }
 
+    /// As this node's replica has it.
+    pub(crate) fn has_tenant(&self, tenant: &TenantName) -> bool {
+        self.shard(ShardId::META).view.state.read().has_tenant(tenant)
+    }
+
     /// Fails with [`Code::UnknownTenant`] unless the tenant exists.
-    pub(super) async fn check_tenant(&self, tenant: &TenantName) -> Result<()> {
+    pub(crate) async fn check_tenant(&self, tenant: &TenantName) -> Result<()> {
         let meta = self.shard(ShardId::META);
-        let is_there = || meta.view.state.read().has_tenant(tenant);
+        let is_there = || self.has_tenant(tenant);
         if is_there() {
             return Ok(());
         }
@@ -285,7 +290,7 @@ impl Node {
         }
     }
 
-    async fn outcome(
+    pub(super) async fn outcome(
         &self,
         what: &str,
         outcome: oneshot::Receiver<std::result::Result<Outcome, crate::shard::NotProposed>>,
@@ -390,7 +395,7 @@ pub(super) async fn with_lag(
 }
 
 /// The first `limit` of some streams by name, of which there is one more if there is a further page.
-pub(super) fn page(mut streams: Vec<StreamInfo>, limit: usize) -> StreamPage {
+pub(crate) fn page(mut streams: Vec<StreamInfo>, limit: usize) -> StreamPage {
     streams.sort_unstable_by(|a, b| a.stream.name.cmp(&b.stream.name));
     let more = streams.len() > limit;
     streams.truncate(limit);

@@ -13,12 +13,13 @@ mod probe;
 mod read;
 mod recalled;
 mod refusals;
+mod reserved;
 mod retention;
 mod start;
 mod uses;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use duramen_archive::Blocking;
@@ -37,6 +38,7 @@ use self::members::Membership;
 use self::probe::Probe;
 use self::read::Places;
 use self::refusals::{corrupt, not_proposed, rejected, rejected_what, unread, users_only};
+use crate::access::Access;
 use crate::api::{Code, Error, More, Result, StreamRef};
 use crate::archive::{ArchiveTask, ColdReader};
 use crate::shard::{Room, Shard};
@@ -44,9 +46,11 @@ use crate::telemetry::{Metrics, ReadSource};
 use crate::time::HybridClock;
 
 pub use append::{Encoder, NO_TIMESTAMP, PendingAppend};
+pub(crate) use catalogue::page;
 pub use environment::{Environment, LogDriver};
 pub use members::Position;
 pub use read::{Extent, ReadSession};
+pub(crate) use reserved::{Tail, first_value, reserved};
 pub use start::{Failure, StartError};
 
 /// The settings that operations look at.
@@ -86,6 +90,7 @@ struct Inner {
     metrics: Arc<Metrics>,
     damages: Damages,
     probe: Probe,
+    access: Access,
     /// `None` for a node that is alone and stays so.
     membership: Option<Membership>,
     /// Cancelled when other nodes are answered no more.
@@ -96,7 +101,26 @@ struct Inner {
 #[derive(Debug, Clone)]
 pub struct Node(Arc<Inner>);
 
+/// A node, for tasks that must not keep it alive.
+#[derive(Debug, Clone)]
+pub(crate) struct WeakNode(Weak<Inner>);
+
+impl WeakNode {
+    /// `None` once it has stopped.
+    pub(crate) fn running(&self) -> Option<Node> {
+        self.0.upgrade().filter(|inner| !inner.closing.is_cancelled()).map(Node)
+    }
+}
+
 impl Node {
+    pub(crate) fn downgrade(&self) -> WeakNode {
+        WeakNode(Arc::downgrade(&self.0))
+    }
+
+    pub(crate) fn access(&self) -> &Access {
+        &self.0.access
+    }
+
     /// What this machine's clock shows.
     pub fn wall_time(&self) -> HybridTime {
         self.0.clock.wall().now()
@@ -149,7 +173,7 @@ impl Node {
         &self.0.settings
     }
 
-    fn description(&self) -> &NodeDescription {
+    pub(crate) fn description(&self) -> &NodeDescription {
         &self.0.description
     }
 
@@ -173,7 +197,7 @@ impl Node {
         &self.0.checkpoints
     }
 
-    fn blocking(&self) -> Blocking {
+    pub(crate) fn blocking(&self) -> Blocking {
         self.0.blocking
     }
 
@@ -205,7 +229,7 @@ impl Node {
 
 /// What the node asks of its archive, where it has one.
 impl Node {
-    fn has_archive(&self) -> bool {
+    pub(crate) fn has_archive(&self) -> bool {
         self.0.archive.is_some()
     }
 
@@ -232,7 +256,7 @@ impl Node {
         self.0.archive.as_ref().expect("the test gave it an archive")
     }
 
-    fn archive(&self) -> Result<&ArchiveTask> {
+    pub(crate) fn archive(&self) -> Result<&ArchiveTask> {
         self.0.archive.as_ref().ok_or_else(|| {
             Error::new(Code::InvalidArgument, "this node has no archive: set archive.url and restart it")
         })

@@ -13,6 +13,7 @@ use duramen_types::{Entry, HybridTime, Index, Offset, StreamId};
 use tokio::sync::Notify;
 
 use super::{Node, corrupt, unread};
+use crate::access::Pace;
 use crate::api::{Code, Error, ReadBatch, Result, StreamRef};
 use crate::archive::ColdReader;
 use crate::call::{Call, attended};
@@ -89,6 +90,8 @@ pub struct ReadSession {
     place: Option<places::Place>,
     /// Bytes of batches that were passed since it was taken.
     turn: u64,
+    /// Holds it to its tenant's rate.
+    pub(crate) pace: Option<Pace>,
 }
 
 impl ReadSession {
@@ -156,6 +159,12 @@ impl ReadSession {
                 Err(error) => return Some(Err(error)),
             };
             if self.next < tail {
+                if let Some(pace) = self.pace.as_mut().filter(|pace| pace.is_due()) {
+                    (self.cold, self.place) = (None, None);
+                    self.entries.clear();
+                    pace.wait().await;
+                    continue;
+                }
                 return Some(Ok(tail));
             }
             // It may be long.
@@ -241,6 +250,7 @@ impl ReadSession {
         self.records_left = self.records_left.saturating_sub(batch.end.since(batch.from));
         self.bytes_left = self.bytes_left.saturating_sub(bytes);
         self.turn = self.turn.saturating_add(bytes);
+        self.pace.iter_mut().for_each(|pace| pace.charge(bytes));
         self.served = true;
         self.next = batch.end;
     }

@@ -24,6 +24,7 @@ use super::members::{self, Membership};
 use super::probe::Probe;
 use super::read::Places;
 use super::{Environment, Inner, Node, Settings, joining};
+use crate::access::Access;
 use crate::archive::{self, ArchiveTask};
 use crate::config::{self, Config};
 use crate::index::page_cache;
@@ -31,6 +32,7 @@ use crate::peers::{Me, Network, Peers, Tcp, Transport};
 use crate::shard::{Job, NotProposed, Room, Shard, Surroundings, Waiting, blocked};
 use crate::telemetry::{Metrics, Patterns, ShownCursors};
 use crate::time::{Age, HybridClock};
+use crate::tls::Certificate;
 
 /// How long a start waits for what the archive says: it must not be ahead of the log.
 const FIRST_LOOK: Duration = Duration::from_secs(2);
@@ -52,7 +54,10 @@ impl Node {
 
     /// Like [`Node::start`], on something else than this machine.
     pub async fn start_in(environment: Environment, config: &Config) -> Result<Self, StartError> {
-        Self::start_among(environment, Arc::new(Tcp::default()), config).await
+        let certificate = Certificate::of_peers(&config.peers).map_err(StartError::Other)?;
+        let node = Self::start_among(environment, Arc::new(Tcp::new(certificate.clone())), config).await?;
+        certificate.into_iter().for_each(|certificate| certificate.watch(&node));
+        Ok(node)
     }
 
     /// Like [`Node::start_in`], with another way to the other nodes of its cluster.
@@ -117,6 +122,8 @@ impl Node {
             hybrid.recover(cut);
         }
         let metrics = Arc::new(Metrics::new());
+        let access =
+            Access::open(config, &directory, &description, &random, &metrics).map_err(StartError::Other)?;
         let (wal, report) = Wal::open(
             Arc::clone(&disk),
             &directory.wal(),
@@ -235,6 +242,7 @@ impl Node {
             metrics,
             damages: Damages::default(),
             probe: Probe::default(),
+            access,
             membership,
             closing: CancellationToken::new(),
         }));
@@ -265,6 +273,7 @@ impl Node {
             }
         }
         tokio::spawn(super::retention::run(Arc::downgrade(&node.0), age));
+        crate::access::start(&node);
         let patterns = Patterns::parse(&config.telemetry.cursors).unwrap_or_default();
         let cursors = ShownCursors::new(config.telemetry.cursor_series, patterns);
         tokio::spawn(super::operator::keep_gauges(Arc::downgrade(&node.0), cursors));
@@ -330,6 +339,7 @@ impl Node {
     /// What is not archived by then stays on the local disk and is archived after the next start. New operations fail
     /// from the moment of the call.
     pub async fn shutdown(&self, timeout: Duration) -> Result<(), StartError> {
+        self.finish_audit().await;
         self.begin_to_stop().await;
         if let Some(archive) = &self.0.archive {
             archive.stop(timeout).await;

@@ -8,24 +8,27 @@
 //! A node that reads no further says so by a frame without a body, with the number of the last request that it took.
 
 mod asking;
+mod handshake;
 mod serving;
 
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, BufWriter};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 
 use self::asking::Call;
+use self::handshake::{Handshakes, Incoming, Outgoing};
 use super::{Failed, Network, Port, Transport};
+use crate::tls::Certificate;
 
 /// Larger requests have a connection of their own, so that no heartbeat or vote waits behind them.
 const SMALL: usize = 64 << 10;
@@ -41,7 +44,7 @@ struct Frame {
 }
 
 impl Frame {
-    async fn read(from: &mut BufReader<OwnedReadHalf>) -> io::Result<Self> {
+    async fn read(from: &mut Incoming) -> io::Result<Self> {
         let length = from.read_u32().await? as usize;
         if length > LARGEST {
             return Err(io::ErrorKind::InvalidData.into());
@@ -56,7 +59,7 @@ impl Frame {
         Ok(Self { number, limit: Duration::from_millis(limit.into()), body: body.into() })
     }
 
-    async fn write(&self, to: &mut BufWriter<OwnedWriteHalf>) -> io::Result<()> {
+    async fn write(&self, to: &mut Outgoing) -> io::Result<()> {
         to.write_u32(u32::try_from(self.body.len()).map_err(io::Error::other)?).await?;
         to.write_u64(self.number).await?;
         to.write_u32(u32::try_from(self.limit.as_millis()).unwrap_or(u32::MAX)).await?;
@@ -64,16 +67,15 @@ impl Frame {
     }
 }
 
-fn split(connection: TcpStream) -> (BufReader<OwnedReadHalf>, BufWriter<OwnedWriteHalf>) {
-    // A message waits for no other one. If this fails, so will the first read.
-    let _ = connection.set_nodelay(true);
-    let (from, to) = connection.into_split();
-    (BufReader::with_capacity(SMALL, from), BufWriter::with_capacity(SMALL, to))
-}
-
 /// Connections to others, by address and whether they are for small requests; each is made when it is needed.
 #[derive(Debug, Default)]
-pub struct Tcp(Mutex<HashMap<(String, bool), mpsc::UnboundedSender<Call>>>);
+pub struct Tcp(Mutex<HashMap<(String, bool), mpsc::UnboundedSender<Call>>>, Arc<Handshakes>);
+
+impl Tcp {
+    pub fn new(certificate: Option<Arc<Certificate>>) -> Self {
+        Self(Mutex::default(), Arc::new(Handshakes::new(certificate)))
+    }
+}
 
 impl Transport for Tcp {
     fn send(
@@ -86,7 +88,7 @@ impl Transport for Tcp {
         let (mut connections, mut call) = (self.0.lock(), Call { request, limit, tell });
         let connect = || {
             let (calls, queue) = mpsc::unbounded_channel();
-            tokio::spawn(asking::run(address.to_owned(), queue));
+            tokio::spawn(asking::run(address.to_owned(), Arc::clone(&self.1), queue));
             calls
         };
         // The second time on a new connection.
@@ -126,7 +128,7 @@ impl Network for Tcp {
                 };
                 io::Error::new(error.kind(), format!("{said} another address with --peer-listen"))
             })?;
-            Ok(Box::new(listener) as Box<dyn Port>)
+            Ok(Box::new(serving::Listener(listener, Arc::clone(&self.1))) as Box<dyn Port>)
         }
         .boxed()
     }

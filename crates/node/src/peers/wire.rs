@@ -40,10 +40,12 @@ pub enum Kind {
     Heartbeats,
     /// Write snapshots of what you lead.
     Snapshot,
+    /// Revocations and limits, which don't wait for the log.
+    Restrict,
 }
 
 impl Kind {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::Greet,
         Self::Enrol,
         Self::Append,
@@ -57,6 +59,7 @@ impl Kind {
         Self::Leave,
         Self::Heartbeats,
         Self::Snapshot,
+        Self::Restrict,
     ];
 
     fn code(self) -> u8 {

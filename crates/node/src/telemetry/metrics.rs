@@ -7,6 +7,7 @@ use duramen_types::Acknowledgement;
 use metrics::{Counter, Gauge, Histogram, Label, Recorder as _, SharedString, Unit};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 
+use super::access::AccessMetrics;
 use super::names::{self, Kind, Metric};
 use super::observed::Observed;
 use super::requests::Requests;
@@ -66,6 +67,7 @@ pub struct Metrics {
     clock_skew: Gauge,
     requests: Requests,
     observed: Observed,
+    access: AccessMetrics,
 }
 
 struct AppendMetrics {
@@ -126,6 +128,7 @@ impl Metrics {
             handle: registry.recorder.handle(),
             requests: Requests::new(Arc::clone(&registry)),
             observed: Observed::new(registry),
+            access: AccessMetrics::new(),
         }
     }
 
@@ -134,7 +137,12 @@ impl Metrics {
         self.handle.run_upkeep();
         let mut text = self.handle.render();
         self.observed.write(&mut text);
+        self.access.write(&mut text);
         text
+    }
+
+    pub(crate) const fn access(&self) -> &AccessMetrics {
+        &self.access
     }
 
     /// Requests by endpoint.

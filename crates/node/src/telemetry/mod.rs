@@ -1,5 +1,6 @@
 //! What a node tells about itself: log lines and metrics.
 
+mod access;
 mod cloudwatch;
 mod cursors;
 mod journal;

@@ -33,6 +33,8 @@ const ACK: (&str, &str) = ("ack", "the level acknowledged: `local`, `quorum`, `a
 
 const TENANT: (&str, &str) = ("tenant", "its name; `other` for all beyond the first 50 together");
 
+const TLS_PORT: (&str, &str) = ("port", "`clients`, `admin` or `peers`");
+
 const PEER: (&str, &str) = ("peer", "the other node's number");
 
 const PROTOCOL: (&str, &str) = ("protocol", "`http` or `grpc`");
@@ -206,6 +208,22 @@ metrics! {
         "Terms of shards whose leader failed while it answered `local` ahead, and is not back. `duramenctl rescued` lists them.";
     CLUSTER_VOTERS = "duramen_cluster_voters", Kind::Gauge, "", [],
         "Nodes that count for a majority, of the shard that has the fewest.";
+
+    CERTIFICATE_EXPIRES = "duramen_certificate_expires_seconds", Kind::Gauge, "seconds", [TLS_PORT],
+        "Time left until the certificate that the port serves expires; negative afterwards. No series without TLS.";
+    CERTIFICATE_FAILURES = "duramen_certificate_reload_failures_total", Kind::Counter, "", [TLS_PORT],
+        "Looks at changed certificate files that could not be used. The port goes on with the old certificate.";
+    TOKEN_EXPIRES = "duramen_token_expires_seconds", Kind::Gauge, "seconds", [("token", "its name")],
+        "Time left for the token that expires next, of those that this process was shown within a week; 0 afterwards.";
+    WOULD_REFUSE = "duramen_access_would_refuse_total", Kind::Counter, "",
+        [("reason", "`no_tls`, `no_token`, `unknown_token`, `revoked`, `expired` or `not_allowed`"), ("tenant", "the one asked for, if any"),
+         ("host", "the client's address; beyond 250 series all labels are `other`")],
+        "Requests that `access.tokens = accept` let in and `require` would refuse.";
+    TENANT_LIMITED = "duramen_tenant_limited_total", Kind::Counter, "",
+        [("tenant", "its name; beyond 250 series all labels are `other`"), ("limit", "its name in `[limits]`")],
+        "Times that a call was refused or slowed by a limit of its tenant.";
+    AUDIT_FAILURES = "duramen_audit_failures_total", Kind::Counter, "", [],
+        "Attempts to append audit records that failed, and records that were dropped. Their lines are in the node's log.";
 
     CLOCK_SKEW = "duramen_hybrid_time_skew_seconds", Kind::Gauge, "seconds", [],
         "How far the hybrid time is ahead of this machine's clock.";

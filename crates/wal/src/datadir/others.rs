@@ -3,10 +3,11 @@
 use std::io;
 use std::path::Path;
 
-use super::{ACTIVATED, ARCHIVE_URL, ARCHIVED, LOCK, NODE, PEERS, RESTORE};
+use super::{ACCESS, ACTIVATED, ADMIN_TOKEN, ARCHIVE_URL, ARCHIVED, LOCK, NODE, PEERS, RESTORE};
 use crate::Disk;
 
-const FILES: [&str; 8] = [LOCK, NODE, RESTORE, ACTIVATED, ARCHIVE_URL, ARCHIVED, PEERS, "health.probe"];
+const FILES: [&str; 10] =
+    [LOCK, NODE, RESTORE, ACTIVATED, ARCHIVE_URL, ARCHIVED, PEERS, ACCESS, ADMIN_TOKEN, "health.probe"];
 const FOLDERS: [&str; 5] = ["wal", "index", "checkpoint", "hydrated", "outline"];
 /// What file systems, file managers and network drives leave in every folder, beside what is hidden.
 const LITTER: [&str; 7] = [

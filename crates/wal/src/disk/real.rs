@@ -33,6 +33,12 @@ impl Disk for RealDisk {
         Ok(Arc::new(RealFile(file)))
     }
 
+    fn create_private(&self, path: &Path) -> io::Result<File> {
+        let mut options = OpenOptions::new();
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        Ok(Arc::new(RealFile(options.read(true).write(true).create_new(true).open(path)?)))
+    }
+
     fn open(&self, path: &Path) -> io::Result<File> {
         Ok(Arc::new(RealFile(OpenOptions::new().read(true).write(true).open(path)?)))
     }

@@ -9,8 +9,6 @@ use super::*;
 
 /// Long enough for anything that should happen; short enough for a test that fails.
 const SOON: Duration = Duration::from_secs(20);
-/// What is shown not to happen is waited for this long.
-const NEVER: Duration = Duration::from_millis(200);
 
 struct Running {
     address: SocketAddr,
@@ -33,7 +31,7 @@ async fn start(limits: Listen, http: Router) -> Running {
         },
         port: Port::Clients,
         metrics: Arc::clone(&metrics),
-        limits,
+        terms: Terms { limits, certificate: None, has_tokens: false },
         stop: stop.clone(),
         span: Span::none(),
     };
@@ -107,18 +105,17 @@ async fn headers_beyond_the_limit_are_refused() {
 }
 
 #[tokio::test]
-async fn a_connection_beyond_the_limit_waits_for_another_to_close() {
-    let running = start(Listen { connections: 1, ..Listen::default() }, hello()).await;
+async fn a_connection_beyond_the_limit_takes_the_place_of_an_idle_one() {
+    let running =
+        start(Listen { connections: 1, header_timeout: SOON * 2, ..Listen::default() }, hello()).await;
     let mut first = send(running.address, b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await;
     let mut byte = [0];
     first.read_exact(&mut byte).await.unwrap();
     assert!(running.metrics.render().contains("duramen_connections{port=\"clients\"} 1"));
 
     let mut second = send(running.address, LAST_REQUEST).await;
-    let waiting = tokio::time::timeout(NEVER, second.read_exact(&mut byte)).await;
-    assert!(waiting.is_err(), "the second connection was served beside the first");
-    drop(first);
-    assert!(rest(&mut second).await.contains("200 OK") || byte == *b"H");
+    assert!(rest(&mut second).await.contains("200 OK"));
+    rest(&mut first).await;
 }
 
 #[tokio::test]

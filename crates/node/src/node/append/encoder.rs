@@ -4,7 +4,7 @@ use duramen_types::Producer;
 use duramen_types::batch::{self, Batch, BatchBuilder, Limits, Record};
 
 use super::{NO_TIMESTAMP, invalid};
-use crate::api::{Result, StreamRef};
+use crate::api::{Result, StreamRef, record_bytes};
 
 /// Makes a batch of an append's records, one after the other.
 ///
@@ -16,11 +16,16 @@ pub struct Encoder {
     builder: BatchBuilder,
     /// The timestamp of records that have none, milliseconds since 1970.
     now: i64,
+    bytes: usize,
 }
 
 impl Encoder {
     pub fn new(stream: StreamRef, limits: Limits, now: i64) -> Self {
-        Self { stream, limits, builder: BatchBuilder::new(limits), now }
+        Self { stream, limits, builder: BatchBuilder::new(limits), now, bytes: 0 }
+    }
+
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Adds a record; fails where an append can't have it, or not so many.
@@ -28,6 +33,7 @@ impl Encoder {
         if record.timestamp == NO_TIMESTAMP {
             record.timestamp = self.now;
         }
+        self.bytes += record_bytes(&record);
         self.builder.push_record(&record).map_err(|error| invalid(&self.stream, &error))
     }
 

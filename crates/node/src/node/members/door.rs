@@ -75,6 +75,7 @@ impl Node {
                 let taken = async { self.archive()?.snapshot().await };
                 taken.await.map(|taken| taken.to_string().into()).map_err(|error| error.message)
             }
+            Kind::Restrict => self.hear_restrictions(&body).await,
             Kind::Leave => {
                 let number = <[u8; 8]>::try_from(&body[..]).map_err(|_| "no node is named".to_owned())?;
                 let removed = self.remove_node(u64::from_le_bytes(number)).await;

@@ -147,6 +147,16 @@ async fn again_and_again(node: &Weak<Inner>, work: impl AsyncFn(&Node, &Membersh
 }
 
 impl Node {
+    pub(crate) fn peers(&self) -> Option<&Peers> {
+        self.0.membership.as_ref().map(|membership| &*membership.peers)
+    }
+
+    /// The cluster's nodes, and whether this one keeps that list.
+    pub(crate) fn members(&self) -> (BTreeSet<u64>, bool) {
+        let meta = self.shard(ShardId::META);
+        (meta.members().replicas, meta.is_leader())
+    }
+
     /// Refuses what the shard can't promise: its cluster is still being founded, or its replicas disagree.
     pub(super) fn check_replicated(&self, shard: &Shard) -> Result<()> {
         let Some(membership) = &self.0.membership else { return Ok(()) };

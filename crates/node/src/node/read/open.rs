@@ -38,7 +38,7 @@ impl Node {
         Ok(session)
     }
 
-    async fn live(&self, name: &StreamRef, from: &ReadFrom) -> Result<ReadSession> {
+    pub(in crate::node) async fn live(&self, name: &StreamRef, from: &ReadFrom) -> Result<ReadSession> {
         let located = self.locate(name, |found| {
             let cursor = match from {
                 ReadFrom::Cursor(cursor) => found.cursors.get(cursor).map(|cursor| cursor.offset),
@@ -108,6 +108,7 @@ impl Node {
             opening: None,
             place: None,
             turn: 0,
+            pace: None,
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Each holds a part of the log in memory, and a client may stop taking at any time, for as long as it likes. So a read has a place
 //! from before it fetches something until its connection has that, and none while it waits at the tail. Where all places are taken
-//! and another read needs one, calls that have not gone on for a while are ended. A place that comes free goes to the host, and of its
+//! and another read needs one, calls that have not gone on for a while are ended. A place that comes free goes to the tenant (without tokens: the host), and of its
 //! connections to the one, that has fewest, so that a client with a thousand reads holds up others little; but now and then one goes to
 //! whoever has waited for longest, so that each has its turn.
 
@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_types::TenantName;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -52,6 +53,7 @@ struct Read {
 /// The reads of one connection.
 #[derive(Debug, Default)]
 struct Client {
+    tenant: Option<TenantName>,
     places: usize,
     /// Their numbers.
     waiting: BTreeSet<u64>,
@@ -88,6 +90,7 @@ impl Places {
         reads.next = number.wrapping_add(1);
         let is_free = reads.free > 0;
         let client = reads.by_client.entry(call.client()).or_default();
+        client.tenant.clone_from(&call.tenant.lock());
         let (waits, given) = if is_free {
             client.places += 1;
             reads.free -= 1;
@@ -157,14 +160,18 @@ impl Reads {
         self.by_client.values().filter_map(|client| client.waiting.first().copied()).min()
     }
 
-    /// The one that has waited for longest of the host, and its connection, with the fewest places.
+    /// The one that has waited for longest of the tenant or host, and its connection, with the fewest places.
     fn of_fewest(&self) -> Option<u64> {
         let mut of_host = HashMap::new();
         for (address, client) in &self.by_client {
-            *of_host.entry(address.ip()).or_insert(0) += client.places;
+            *of_host.entry(client.tenant.as_ref().ok_or(address.ip())).or_insert(0) += client.places;
         }
         let waiting = self.by_client.iter().filter_map(|(address, client)| {
-            Some((of_host.get(&address.ip()).copied(), client.places, *client.waiting.first()?))
+            Some((
+                of_host.get(&client.tenant.as_ref().ok_or(address.ip())).copied(),
+                client.places,
+                *client.waiting.first()?,
+            ))
         });
         waiting.min().map(|(.., number)| number)
     }

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::io::{AsyncWriteExt as _, BufReader, BufWriter};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::{Failed, Frame, IDLE, split};
+use super::{Failed, Frame, Handshakes, IDLE, Incoming, Outgoing};
 
 const CONNECTED: Duration = Duration::from_secs(1);
 /// A connection is given up when nothing has come since a request, for as long as that may take and at least for this time.
@@ -39,13 +39,18 @@ pub(super) fn unreached(address: &str) -> Failed {
 }
 
 /// Carries calls over one connection, and closes their queue when that ends.
-pub(super) async fn run(address: String, mut queue: mpsc::UnboundedReceiver<Call>) {
+pub(super) async fn run(
+    address: String,
+    handshakes: Arc<Handshakes>,
+    mut queue: mpsc::UnboundedReceiver<Call>,
+) {
     let open = Mutex::new(Open::default());
     // Here and below, the caller may have given up.
     let refuse = |tell: Tell| drop(tell.send(Err(unreached(&address))));
     let mut ending = None;
-    if let Ok(Ok(connection)) = timeout(CONNECTED, TcpStream::connect(&address)).await {
-        let (mut from, to) = split(connection);
+    if let Ok(Ok(connection)) = timeout(CONNECTED, TcpStream::connect(&address)).await
+        && let Ok((mut from, to)) = handshakes.connect(connection).await
+    {
         let taken = tokio::select! {
             biased;
             taken = receive(&mut from, &open) => taken.ok(),
@@ -66,7 +71,7 @@ pub(super) async fn run(address: String, mut queue: mpsc::UnboundedReceiver<Call
 }
 
 async fn send(
-    mut to: BufWriter<OwnedWriteHalf>,
+    mut to: Outgoing,
     queue: &mut mpsc::UnboundedReceiver<Call>,
     open: &Mutex<Open>,
 ) -> io::Result<()> {
@@ -89,7 +94,7 @@ async fn send(
 }
 
 /// Passes answers on until the other node reads no further; gives the last request that it took.
-async fn receive(from: &mut BufReader<OwnedReadHalf>, open: &Mutex<Open>) -> io::Result<u64> {
+async fn receive(from: &mut Incoming, open: &Mutex<Open>) -> io::Result<u64> {
     loop {
         let Frame { number, body, .. } = Frame::read(from).await?;
         if body.is_empty() {

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::{Frame, IDLE, split};
+use super::{Frame, Handshakes, IDLE};
 use crate::peers::{Answers, Port};
 
 /// Requests of one connection whose answers are not written yet. With so many, no further one is read.
@@ -22,26 +22,31 @@ const UNANSWERED: usize = 4096;
 /// After a connection could not be taken, as when the process has too many files open.
 const PAUSE: Duration = Duration::from_millis(100);
 
-impl Port for TcpListener {
+pub(super) struct Listener(pub(super) TcpListener, pub(super) Arc<Handshakes>);
+
+impl Port for Listener {
     fn address(&self) -> String {
-        self.local_addr().map(|address| address.to_string()).unwrap_or_default()
+        self.0.local_addr().map(|address| address.to_string()).unwrap_or_default()
     }
 
     fn serve(self: Box<Self>, answers: Arc<dyn Answers>, stop: CancellationToken) -> BoxFuture<'static, ()> {
         async move {
             let mut connections = JoinSet::new();
-            while let Some(accepted) = stop.run_until_cancelled(self.accept()).await {
+            while let Some(accepted) = stop.run_until_cancelled(self.0.accept()).await {
                 match accepted {
-                    Ok((connection, _)) => {
-                        drop(connections.spawn(serve(connection, Arc::clone(&answers), stop.clone())))
-                    }
+                    Ok((connection, _)) => drop(connections.spawn(serve(
+                        connection,
+                        Arc::clone(&self.1),
+                        Arc::clone(&answers),
+                        stop.clone(),
+                    ))),
                     Err(_) => tokio::time::sleep(PAUSE).await,
                 }
                 while connections.try_join_next().is_some() {}
             }
             // Those that the kernel has accepted are told too that nothing was read.
-            while let Some(Ok((connection, _))) = self.accept().now_or_never() {
-                connections.spawn(serve(connection, Arc::clone(&answers), stop.clone()));
+            while let Some(Ok((connection, _))) = self.0.accept().now_or_never() {
+                connections.spawn(serve(connection, Arc::clone(&self.1), Arc::clone(&answers), stop.clone()));
             }
             drop(self);
             while connections.join_next().await.is_some() {}
@@ -50,8 +55,13 @@ impl Port for TcpListener {
     }
 }
 
-async fn serve(connection: TcpStream, answers: Arc<dyn Answers>, stop: CancellationToken) -> io::Result<()> {
-    let (mut from, mut to) = split(connection);
+async fn serve(
+    connection: TcpStream,
+    handshakes: Arc<Handshakes>,
+    answers: Arc<dyn Answers>,
+    stop: CancellationToken,
+) -> io::Result<()> {
+    let (mut from, mut to) = handshakes.accept(connection).await?;
     let (owe, mut owed) = mpsc::channel(UNANSWERED);
     let reading = async move {
         let mut taken = 0;

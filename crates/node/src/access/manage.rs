@@ -1,0 +1,210 @@
+//! Making and revoking tokens, and setting limits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use duramen_types::access::{ACCESS_STREAM, Streams, TokenHash};
+use duramen_types::{HybridTime, TenantName, TokenName};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::table::{Exception, Limit, Restrictions, Right, Token, encode};
+use crate::Node;
+use crate::api::{Code, Error, Result};
+use crate::node::reserved;
+use crate::time::rfc3339;
+
+/// With a larger table no token is made. A revocation makes it smaller.
+const LARGEST: u64 = 8 << 20;
+/// How long the newest table is waited for, where an older one will do.
+const GLANCE: Duration = Duration::from_millis(300);
+/// How long an answer waits for the log, and then for the archive.
+const PATIENCE: Duration = Duration::from_secs(3);
+const CENTURY: u64 = 36_500 * 24 * 3600;
+
+/// A token to make. The caller keeps the secret, so a lost answer can be asked for again.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewToken {
+    name: TokenName,
+    hash: TokenHash,
+    allow: BTreeSet<Right>,
+    tenant: Option<TenantName>,
+    streams: Option<Streams>,
+    expires_in_seconds: Option<u64>,
+}
+
+impl NewToken {
+    pub(super) fn at(self, now: HybridTime) -> Token {
+        let Self { name, hash, allow, tenant, streams, expires_in_seconds } = self;
+        let expires = expires_in_seconds.map(|seconds| now.after(Duration::from_secs(seconds.min(CENTURY))));
+        Token { name, hash, allow, tenant, streams, expires, node: None }
+    }
+}
+
+/// `"default"`, `"none"` or a number.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase", expecting = "a limit is a number, \"none\" or \"default\"")]
+pub enum LimitChange {
+    Default,
+    None,
+    #[serde(untagged)]
+    To(u64),
+}
+
+fn invalid<T>(message: impl Into<String>) -> Result<T> {
+    Err(Error::new(Code::InvalidArgument, message))
+}
+
+impl Node {
+    pub(super) fn show_token(&self, token: &Token) -> Value {
+        let Token { name, allow, tenant, streams, expires, .. } = token;
+        let expired = expires.is_some_and(|time| time <= self.wall_time());
+        json!({ "name": name, "allow": allow, "tenant": tenant, "streams": streams, "expires": expires.map(rfc3339), "expired": expired })
+    }
+
+    pub(super) async fn tokens(&self) -> Value {
+        let _ = timeout(GLANCE, self.refresh()).await;
+        let mut tokens = self.access().known.read().effective().tokens;
+        tokens.sort_by(|one, other| one.name.cmp(&other.name));
+        json!({ "mode": self.access().mode, "tokens": Vec::from_iter(tokens.iter().map(|token| self.show_token(token))) })
+    }
+
+    pub(super) async fn create_token(&self, token: Token) -> Result<Value> {
+        let name = &token.name;
+        if token.allow.is_empty() {
+            return invalid("a token needs a right: read, append, admin or observe");
+        }
+        if token.allow.contains(&Right::Observe) && (token.tenant.is_some() || token.streams.is_some()) {
+            return invalid(
+                "`observe` shows all tenants: make a token of its own for it, without a tenant or streams",
+            );
+        }
+        if name.as_str().strip_prefix("admin-").is_some_and(|rest| rest.parse::<u64>().is_ok()) {
+            return invalid(format!("{name} is the name for a node's first token: choose another"));
+        }
+        if let Some(tenant) = &token.tenant {
+            self.check_tenant(tenant).await?;
+        }
+        let largest = LARGEST.min(self.access().config.load().wal.segment_size.as_u64() / 4);
+        self.change_table(|table| {
+            match table.named(name) {
+                Some(known) if *known == Token { expires: known.expires, ..token.clone() } => return Ok(()),
+                Some(_) => {
+                    return invalid(format!(
+                        "token {name} exists already: revoke it, or choose another name"
+                    ));
+                }
+                None => {}
+            }
+            if table.restrictions.revoked.contains(&token.hash)
+                || table.tokens.iter().any(|known| known.hash == token.hash)
+            {
+                return invalid("this secret was used before: make a new one");
+            }
+            table.tokens.push(token.clone());
+            if encode(table).len() as u64 > largest {
+                return Err(Error::new(
+                    Code::LimitReached,
+                    "the table of tokens is full: revoke those that nobody uses",
+                ));
+            }
+            Ok(())
+        })
+        .await?;
+        self.archive_table().await;
+        Ok(self.show_token(&token))
+    }
+
+    pub(super) async fn revoke_token(&self, name: &TokenName) -> Result<Value> {
+        let known = &self.access().known;
+        let _ = timeout(GLANCE, self.refresh()).await;
+        let find = || {
+            Some(known.read()).and_then(|known| {
+                known
+                    .own
+                    .as_deref()
+                    .filter(|own| own.name == *name)
+                    .or(known.stored.table.named(name))
+                    .map(|token| token.hash)
+            })
+        };
+        if find().is_none() {
+            self.refresh().await?;
+        }
+        let Some(hash) = find() else {
+            return invalid(format!(
+                "there is no token {name}, or it is revoked already: see `duramenctl token list`"
+            ));
+        };
+        if known.read().own.as_ref().is_some_and(|own| own.hash == hash) {
+            return invalid(format!(
+                "{name} is this node's first token: replace or remove its file, then reload the node (SIGHUP)"
+            ));
+        }
+        Ok(self.spread(Restrictions { revoked: [hash].into(), ..Restrictions::default() }).await)
+    }
+
+    pub(super) fn show_limits(&self, tenant: &TenantName) -> Value {
+        json!({ "tenant": tenant, "limits": BTreeMap::from(Limit::ALL.map(|limit| (limit, self.limit(tenant, limit)))) })
+    }
+
+    pub(super) async fn limit_tenant(
+        &self,
+        tenant: &TenantName,
+        changes: BTreeMap<Limit, LimitChange>,
+    ) -> Result<Value> {
+        self.check_tenant(tenant).await?;
+        let (mut limits, now) = (BTreeMap::new(), self.latest_time().max(self.wall_time()));
+        for (limit, change) in changes {
+            let value = match (limit, change) {
+                (_, LimitChange::Default) => None,
+                (_, LimitChange::None) => Some(u64::MAX),
+                (Limit::AppendRate | Limit::ReadRate | Limit::OperationRate, LimitChange::To(0)) => {
+                    return invalid("a rate can't be 0: to shut a tenant out, limit its calls to 0");
+                }
+                (Limit::AppendRate, LimitChange::To(rate)) => {
+                    self.access().config.load().check_append_rate(ByteSize(rate)).or_else(invalid)?;
+                    Some(rate)
+                }
+                (_, LimitChange::To(most)) => Some(most),
+            };
+            let last = self.access().known.read().stored.restrictions.exception(tenant, limit);
+            limits
+                .insert(limit, Exception { time: last.map_or(now, |last| now.max(last.time.next())), value });
+        }
+        let mut answer = self
+            .spread(Restrictions { limits: [(tenant.clone(), limits)].into(), ..Restrictions::default() })
+            .await;
+        answer["limits"] = self.show_limits(tenant)["limits"].take();
+        Ok(answer)
+    }
+
+    /// Applies restrictions wherever that is possible now, and says where. The rest follows by itself.
+    async fn spread(&self, restrictions: Restrictions) -> Value {
+        self.restrict(&restrictions);
+        let (here, mut nodes) = futures::join!(self.save(), self.tell_others());
+        nodes.insert(0, (self.number(), Some(here)));
+        let nodes = Vec::from_iter(nodes.into_iter().map(|(node, heard)| {
+            let state = match heard {
+                None => "unreachable",
+                Some(heard) if heard.first_token.is_some_and(|own| restrictions.revoked.contains(&own)) => {
+                    "first_token"
+                }
+                Some(heard) if heard.saved => "saved",
+                Some(_) => "in_memory",
+            };
+            json!({ "node": node, "state": state })
+        }));
+        let committed = matches!(timeout(PATIENCE, self.change_table(|_| Ok(()))).await, Ok(Ok(())));
+        let archived = committed && self.archive_table().await;
+        json!({ "nodes": nodes, "committed": committed, "archived": self.has_archive().then_some(archived) })
+    }
+
+    /// Whether a restore after the loss of everything would find the table as it is now.
+    async fn archive_table(&self) -> bool {
+        self.has_archive() && timeout(PATIENCE, self.archive_now(&reserved(ACCESS_STREAM))).await.is_ok()
+    }
+}

@@ -1,0 +1,118 @@
+//! Tokens after a restore. They come from the end of the parent's history, whatever instant was restored: else yesterday's restore would
+//! revive what was revoked today.
+
+use duramen_archive::{Branch, BranchView, History, HistoryError};
+use duramen_types::access::ACCESS_STREAM;
+use duramen_types::{BranchName, Offset, shard_of};
+
+use super::audit::Entry;
+use super::table::{Restrictions, Table};
+use crate::Node;
+use crate::api::{Code, Error, Result};
+use crate::archive::archive_error;
+use crate::config::Tokens;
+use crate::node::{first_value, reserved};
+
+/// After the archive could not be read. Each look takes many requests.
+const PAUSE: std::time::Duration = std::time::Duration::from_secs(10);
+
+impl Node {
+    /// Takes over the parent's tokens and limits.
+    pub(super) async fn accept_restored(&self) -> Result<()> {
+        let parents = self.parents_table().await?.ok_or_else(|| {
+            Error::new(Code::InvalidArgument, "this cluster was not restored: there is nothing to accept")
+        })?;
+        self.change_table(|table| {
+            table.inherit(&parents);
+            table.accepted = true;
+            Ok(())
+        })
+        .await
+    }
+
+    /// Finds out, once, which tokens have to wait; or accepts them, if the configuration says so.
+    pub(super) async fn look_at_parent(&self) {
+        let (known, accepts) = (&self.access().known, self.access().config.load().access.accept_restored);
+        let is_settled = || {
+            Some(known.read()).is_some_and(|known| known.of_parent.is_some() || known.stored.table.accepted)
+        };
+        if (self.access().mode == Tokens::Off && !accepts)
+            || is_settled()
+            || self.refresh().await.is_err()
+            || is_settled()
+        {
+            return;
+        }
+        let look = async {
+            let table = self.parents_table().await?;
+            if accepts && table.is_some() {
+                self.accept_restored().await?;
+                self.audit(&Entry::of_node("accept_restored", "ok"));
+            } else if table.as_ref().is_some_and(|table| !table.tokens.is_empty()) {
+                tracing::warn!("clients of the restored history wait for `duramenctl token accept-restored`");
+            }
+            known.write().of_parent =
+                Some(table.iter().flat_map(|table| &table.tokens).map(|token| token.hash).collect());
+            Ok::<_, Error>(())
+        };
+        if let Err(error) = look.await {
+            tracing::warn!(%error, "the tokens of the restored history can't be read or accepted yet");
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// `None` where the branch has no parent.
+    async fn parents_table(&self) -> Result<Option<Table>> {
+        let (view, history) = self.archive()?.history().await?;
+        let ancestors: Vec<BranchName> =
+            view.branch().ancestry.iter().rev().map(|ancestor| ancestor.branch.clone()).collect();
+        if ancestors.is_empty() {
+            return Ok(None);
+        }
+        let mut table = Table::empty(self.description().cluster);
+        let mut others = Branch::list(view.store()).await.map_err(|error| archive_error(&error.into()))?;
+        // A parent that was restored itself may not have taken its own parent's tokens yet.
+        for branch in ancestors {
+            others.retain(|other| *other != branch);
+            if let Some(found) = newest(&history, &branch).await? {
+                table.inherit(&found);
+                if found.accepted {
+                    break;
+                }
+            }
+        }
+        // An earlier restore of the same parent may have revoked some. What drills did does not count.
+        others.retain(|other| !other.as_str().starts_with("copy-"));
+        for branch in others {
+            match newest(&history, &branch).await {
+                Err(error) if error.code == Code::Corruption => {
+                    tracing::warn!(%branch, %error, "its revocations can't be read")
+                }
+                found => {
+                    let revoked = found?.map(|found| found.restrictions.revoked).unwrap_or_default();
+                    table.restrict(&Restrictions { revoked, ..Restrictions::default() });
+                }
+            }
+        }
+        Ok(Some(table))
+    }
+}
+
+/// The last table that was written on the branch itself.
+async fn newest(history: &History, branch: &BranchName) -> Result<Option<Table>> {
+    let stream = reserved(ACCESS_STREAM);
+    let find = async {
+        let view = BranchView::open(history.store(), branch).await?;
+        let shard = shard_of(&stream.tenant, &stream.name, view.identity().shards);
+        let rows = view.shard(shard).await?;
+        let state = history.state_at(&rows, rows.tip().end).await?;
+        let id = state.stream_id(&stream.tenant, &stream.name);
+        let Some((id, next)) = id.and_then(|id| Some((id, state.stream(id)?.next))) else { return Ok(None) };
+        let last = history.stream(&rows, id, Offset::new(next.get().saturating_sub(1))..next).next().await?;
+        Ok::<_, HistoryError>(
+            last.filter(|last| view.branch().start(shard).is_some_and(|start| start.end <= last.index)),
+        )
+    };
+    let found = find.await.map_err(|error| archive_error(&error))?;
+    found.map(|found| Table::decode(&first_value(&stream, found.batch)?)).transpose()
+}

@@ -1,0 +1,155 @@
+//! Access tokens, as nodes and their clients both know them.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{StreamName, TenantName};
+
+const PREFIX: &str = "duramen_";
+const DIGITS: usize = 64;
+
+/// The tenant of the two reserved streams. It need not exist, and users may have streams in it.
+pub const RESERVED_TENANT: &str = "duramen";
+/// Its last record is the table of tokens and limits.
+pub const ACCESS_STREAM: &str = "access~0";
+/// The audit trail.
+pub const AUDIT_STREAM: &str = "audit~0";
+
+/// Whether the stream belongs to the installation, so that nobody may change it.
+pub fn is_reserved(tenant: &TenantName, stream: &StreamName) -> bool {
+    tenant.as_str() == RESERVED_TENANT && [ACCESS_STREAM, AUDIT_STREAM].contains(&stream.as_str())
+}
+
+/// A token itself: `duramen_` and 64 hexadecimal digits. It prints as `***`.
+#[derive(Clone)]
+pub struct Secret(String);
+
+/// A text that is not a token. The error never repeats it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("it is not a token, which is \"duramen_\" and 64 hexadecimal digits")]
+pub struct NotAToken;
+
+impl Secret {
+    pub fn from_random(bytes: [u8; 32]) -> Self {
+        Self(format!("{PREFIX}{}", blake3::Hash::from(bytes)))
+    }
+
+    /// Ignores white space and a byte order mark around it.
+    pub fn parse(text: &str) -> Result<Self, NotAToken> {
+        let text = text.trim_start_matches('\u{feff}').trim();
+        let fits = text.strip_prefix(PREFIX).is_some_and(|digits| blake3::Hash::from_hex(digits).is_ok());
+        fits.then(|| Self(text.to_owned())).ok_or(NotAToken)
+    }
+
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+
+    pub fn hash(&self) -> TokenHash {
+        TokenHash(blake3::hash(self.0.as_bytes()).into())
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("***")
+    }
+}
+
+/// A message without the tokens that somebody typed in the wrong place.
+pub fn redacted(text: &str) -> String {
+    let mut parts = text.split(PREFIX);
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |done, part| {
+        let rest = part.trim_start_matches(|c: char| c.is_ascii_hexdigit());
+        if part.len() - rest.len() >= DIGITS / 2 { done + "***" + rest } else { done + PREFIX + part }
+    })
+}
+
+/// BLAKE3 of a token's text: all that nodes keep of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct TokenHash([u8; 32]);
+
+impl TryFrom<String> for TokenHash {
+    type Error = &'static str;
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        blake3::Hash::from_hex(text).map(|hash| Self(hash.into())).or(Err("a hash has 64 hexadecimal digits"))
+    }
+}
+
+impl From<TokenHash> for String {
+    fn from(hash: TokenHash) -> Self {
+        blake3::Hash::from(hash.0).to_string()
+    }
+}
+
+/// Some streams of a tenant: one name, or a prefix like `orders.*`. The part of a name before its first `~` decides.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum Streams {
+    One(String),
+    Prefix(String),
+}
+
+impl Streams {
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let is_name = |name| StreamName::parse(name).is_ok_and(|name| !name.is_system());
+        match text.strip_suffix('*') {
+            Some(prefix) if prefix.ends_with(['.', '-', '_']) && is_name(prefix) => {
+                Ok(Self::Prefix(prefix.to_owned()))
+            }
+            None if is_name(text) => Ok(Self::One(text.to_owned())),
+            _ => Err("write a stream's name, or a prefix that ends in \".*\", \"-*\" or \"_*\"".to_owned()),
+        }
+    }
+
+    pub fn contains(&self, name: &StreamName) -> bool {
+        match self {
+            Self::One(one) => name.as_str().split('~').next() == Some(one),
+            Self::Prefix(prefix) => name.as_str().starts_with(prefix),
+        }
+    }
+}
+
+impl TryFrom<String> for Streams {
+    type Error = String;
+    fn try_from(text: String) -> Result<Self, String> {
+        Self::parse(&text)
+    }
+}
+
+impl From<Streams> for String {
+    fn from(streams: Streams) -> Self {
+        match streams {
+            Streams::One(name) => name,
+            Streams::Prefix(prefix) => prefix + "*",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_is_read_as_editors_save_it_and_is_not_shown() {
+        let secret = Secret::from_random([7; 32]);
+        let text = secret.expose();
+        assert_eq!(Secret::parse(&format!("\u{feff}{text}\r\n")).unwrap().hash(), secret.hash());
+        assert!(Secret::parse(&text[..71]).is_err());
+        assert_eq!(redacted(&format!("duramen_added {text}: {secret:?}")), "duramen_added ***: ***");
+    }
+
+    #[test]
+    fn a_prefix_ends_at_a_separator() {
+        for wrong in ["acme*", "*", "", "a.*.b", "a~0", "a.*,b.*"] {
+            assert!(Streams::parse(wrong).is_err(), "{wrong}");
+        }
+        let contains =
+            |scope, name| Streams::parse(scope).unwrap().contains(&StreamName::parse(name).unwrap());
+        assert!(contains("acme.*", "acme.a~3") && contains("acme", "acme~rescued"));
+        assert!(!contains("acme.*", "acmecorp") && !contains("acme", "acme.a"));
+    }
+}

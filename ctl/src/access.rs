@@ -1,0 +1,34 @@
+//! Tokens, limits and the audit trail.
+
+mod audit;
+mod limits;
+mod tokens;
+
+use serde_json::Value;
+
+pub use self::audit::{AuditArgs, audit};
+pub use self::limits::{LimitArgs, limit};
+pub use self::tokens::{TokenCommand, token};
+use crate::cluster::{items, text};
+use crate::failure::Failure;
+use crate::output;
+
+/// Shows where a revocation or a limit is in force.
+fn show_spread(answer: &Value) -> Result<(), Failure> {
+    for node in items(&answer["nodes"]) {
+        let state = match text(&node["state"]).as_str() {
+            "saved" => "in force",
+            "in_memory" => "in force, but not on its disk yet: repeat this if it restarts",
+            "first_token" => "NOT in force: this is its first token. Replace that file, and reload the node",
+            _ => "NOT reached; it follows when it is back. If clients reach it, repeat this there",
+        };
+        output::line(&format!("node {}: {state}", node["node"]))?;
+    }
+    if answer["committed"] == false || answer["archived"] == false {
+        let place = if answer["committed"] == false { "log" } else { "archive" };
+        output::line(&format!(
+            "not in the {place} yet; the nodes keep trying. If you restore before that, repeat this afterwards"
+        ))?;
+    }
+    Ok(())
+}

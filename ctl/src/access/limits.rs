@@ -1,0 +1,73 @@
+//! `tenant limit`.
+
+use bytesize::ByteSize;
+use clap::Args;
+use duramen_types::TenantName;
+use reqwest::Method;
+use serde_json::{Map, Value};
+
+use crate::admin::{TIMEOUT, call, post};
+use crate::connection::Connection;
+use crate::failure::Failure;
+use crate::output;
+
+#[derive(Debug, Args)]
+pub struct LimitArgs {
+    #[arg(value_parser = TenantName::parse)]
+    name: TenantName,
+    /// Bytes appended a second through each node, such as 10MiB.
+    #[arg(long, value_name = "BYTES", value_parser = bytes)]
+    append_rate: Option<Value>,
+    /// Bytes read a second from each node.
+    #[arg(long, value_name = "BYTES", value_parser = bytes)]
+    read_rate: Option<Value>,
+    /// Commits of cursors, new producers, changes of streams and requests with as_of, a second on each node.
+    #[arg(long, value_name = "N", value_parser = number)]
+    operation_rate: Option<Value>,
+    /// Streams.
+    #[arg(long, value_name = "N", value_parser = number)]
+    streams: Option<Value>,
+    /// Open calls on each node; those beyond it are ended.
+    #[arg(long, value_name = "N", value_parser = number)]
+    calls: Option<Value>,
+}
+
+fn number(text: &str) -> Result<Value, &'static str> {
+    match text {
+        "none" | "default" => Ok(text.into()),
+        _ => text.parse::<u64>().map(Value::from).or(Err("write a number, none or default")),
+    }
+}
+
+fn bytes(text: &str) -> Result<Value, &'static str> {
+    let size = text.trim_end_matches("/s").parse::<ByteSize>();
+    size.map(|size| size.as_u64().into()).or(number(text)).or(Err("write a size like 10MiB, none or default"))
+}
+
+pub async fn limit(to: &Connection, args: &LimitArgs) -> Result<(), Failure> {
+    let all = [
+        ("append_rate", &args.append_rate),
+        ("read_rate", &args.read_rate),
+        ("operation_rate", &args.operation_rate),
+        ("streams", &args.streams),
+        ("calls", &args.calls),
+    ];
+    let changes: Map<_, _> =
+        all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value.clone()?))).collect();
+    let path = format!("/admin/tenants/{}/limits", args.name);
+    let answer = if changes.is_empty() {
+        call(to, Method::GET, &path, TIMEOUT).await?.document(&path)?
+    } else {
+        post(to, &path, &changes.into()).await?
+    };
+    if to.as_json {
+        return output::json(&answer);
+    }
+    let shown = |name| match (name, answer["limits"][name].as_u64()) {
+        (_, None) => "none".to_owned(),
+        ("append_rate" | "read_rate", Some(rate)) => format!("{}/s", ByteSize(rate)),
+        (_, Some(most)) => most.to_string(),
+    };
+    output::fields(all.map(|(name, _)| (name, shown(name))).into())?;
+    super::show_spread(&answer)
+}

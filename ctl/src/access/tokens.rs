@@ -1,0 +1,156 @@
+//! `token`. The secret is made here, and nodes get its hash.
+
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use duramen_types::access::{Secret, Streams};
+use duramen_types::{TenantName, TokenName};
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::admin::{LONG_TIMEOUT, TIMEOUT, call, post};
+use crate::cluster::{items, text};
+use crate::connection::{Connection, timeout};
+use crate::failure::Failure;
+use crate::output;
+
+#[derive(Debug, Subcommand)]
+pub enum TokenCommand {
+    /// Make a token and print it. It can't be shown again.
+    Create(CreateArgs),
+    /// List the tokens with their rights.
+    List,
+    /// Make a token invalid and end its calls: at once, also with a full disk or without a majority.
+    Revoke {
+        /// Its name; `token whoami` tells the name of a token that you have.
+        name: String,
+    },
+    /// Show the name and the rights of the token that you give.
+    Whoami,
+    /// With access.tokens = "accept": show the requests to this node that "require" would have refused.
+    Missing,
+    /// After a restore: take over the newest tokens and limits of the history that was restored.
+    AcceptRestored,
+}
+
+#[derive(Debug, Args)]
+pub struct CreateArgs {
+    /// What lists and the audit trail call it.
+    name: String,
+    /// Its rights, with commas between them. admin without --tenant and --streams allows everything.
+    #[arg(long, required = true, value_name = "RIGHTS", value_delimiter = ',', value_parser = ["read", "append", "admin", "observe"])]
+    allow: Vec<String>,
+    /// The one tenant that it opens [default: all tenants].
+    #[arg(long, value_name = "NAME", value_parser = TenantName::parse)]
+    tenant: Option<TenantName>,
+    /// One stream, or a prefix like 'orders.*' [default: all streams].
+    #[arg(long, value_parser = Streams::parse)]
+    streams: Option<Streams>,
+    /// After how long it expires, such as 90d [default: never].
+    #[arg(long, value_name = "DURATION", value_parser = timeout)]
+    expires: Option<Duration>,
+    /// Write it to this file, which only you can read. If the file has a token, that one is used, so the command can be repeated.
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+pub async fn token(to: &Connection, command: &TokenCommand) -> Result<(), Failure> {
+    type Show = fn(&Value) -> Result<(), Failure>;
+    let (method, path, show): (_, String, Show) = match command {
+        TokenCommand::Create(args) => return create(to, args).await,
+        TokenCommand::List => (Method::GET, "/admin/tokens".into(), show_list),
+        TokenCommand::Revoke { name } => {
+            (Method::POST, format!("/admin/tokens/{}/revoke", parse(name)?), super::show_spread)
+        }
+        TokenCommand::Whoami => {
+            (Method::GET, "/whoami".into(), |token| output::table(&HEADINGS, vec![row(token).into()]))
+        }
+        TokenCommand::Missing => (Method::GET, "/admin/access/missing".into(), show_missing),
+        TokenCommand::AcceptRestored => (Method::POST, "/admin/access/accept-restored".into(), show_list),
+    };
+    let usual = if method == Method::GET { TIMEOUT } else { LONG_TIMEOUT };
+    let answer = call(to, method, &path, usual).await?.document(&path)?;
+    if to.as_json { output::json(&answer) } else { show(&answer) }
+}
+
+/// Not by the command line's parser, whose error would repeat a token that was given as a name.
+fn parse(name: &str) -> Result<TokenName, Failure> {
+    TokenName::parse(name).map_err(|error| {
+        Failure::usage(
+            error.to_string(),
+            "give a name like shop-2027; `duramenctl token whoami` tells a token's name",
+        )
+    })
+}
+
+async fn create(to: &Connection, args: &CreateArgs) -> Result<(), Failure> {
+    let (name, mut random) = (parse(&args.name)?, [0; 32]);
+    let filled = rustls::crypto::ring::default_provider().secure_random.fill(&mut random);
+    filled
+        .map_err(|_| Failure::failed("runtime", "this machine gives no random bytes", "try another one"))?;
+    let mut secret = Secret::from_random(random);
+    if let Some(file) = &args.out {
+        secret = keep(file, secret).map_err(|error| {
+            Failure::usage(format!("{}: {error}", file.display()), "name another file with --out")
+        })?;
+    }
+    let new = json!({
+        "name": name, "hash": secret.hash(), "allow": args.allow, "tenant": args.tenant, "streams": args.streams,
+        "expires_in_seconds": args.expires.map(|time| time.as_secs().max(1)),
+    });
+    let mut token = post(to, "/admin/tokens", &new).await?;
+    let shown = args.out.is_none().then(|| secret.expose());
+    if to.as_json {
+        token["token"] = shown.into();
+        return output::json(&token);
+    }
+    let [_, rights, tenant, streams, expires] = row(&token);
+    eprintln!("token {name} allows {rights}; tenant: {tenant}; streams: {streams}; expires: {expires}");
+    shown.map_or(Ok(()), output::line)
+}
+
+/// The token that is in the file; `new`, if there was no file.
+fn keep(file: &Path, new: Secret) -> io::Result<Secret> {
+    match std::fs::File::options().write(true).create_new(true).mode(0o600).open(file) {
+        Ok(mut file) => writeln!(file, "{}", new.expose()).and_then(|()| file.sync_all()).map(|()| new),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            Secret::parse(&duramen_client::text::read(file)?).map_err(io::Error::other)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+const HEADINGS: [&str; 5] = ["name", "allows", "tenant", "streams", "expires"];
+
+fn row(token: &Value) -> [String; 5] {
+    let or = |name: &str, absent: &str| output::visible(token[name].as_str().unwrap_or(absent));
+    let rights = items(&token["allow"]).map(text).collect::<Vec<_>>().join(",");
+    let expired = if token["expired"] == true { " (expired)" } else { "" };
+    [or("name", ""), rights, or("tenant", "(all)"), or("streams", "(all)"), or("expires", "never") + expired]
+}
+
+fn show_list(answer: &Value) -> Result<(), Failure> {
+    output::table(&HEADINGS, items(&answer["tokens"]).map(|token| row(token).into()).collect())?;
+    if answer["mode"] != "require" {
+        output::line(&format!("this node lets everybody in: access.tokens is {}", answer["mode"]))?;
+    }
+    Ok(())
+}
+
+fn show_missing(answer: &Value) -> Result<(), Failure> {
+    let headings = ["host", "tenant", "reason", "count"];
+    let rows: Vec<_> =
+        items(&answer["missing"]).map(|row| headings.map(|name| text(&row[name])).into()).collect();
+    match &answer["mode"] {
+        mode if mode != "accept" => {
+            output::line(&format!("nothing is counted: access.tokens is {mode}, not \"accept\""))
+        }
+        _ if rows.is_empty() => {
+            output::line("since this node started, \"require\" would have refused nothing")
+        }
+        _ => output::table(&headings, rows),
+    }
+}

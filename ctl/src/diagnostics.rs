@@ -1,0 +1,63 @@
+//! `diagnostics` and `profile`: files for whoever helps with a problem.
+
+use std::io::Write as _;
+use std::path::Path;
+use std::time::Duration;
+
+use duramen_types::{Clock as _, SystemClock};
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::admin::{LONG_TIMEOUT, TIMEOUT, call};
+use crate::connection::Connection;
+use crate::failure::Failure;
+use crate::output;
+
+/// None of them holds a secret: settings are paths, and there are no logs and no environment.
+const PAGES: [&str; 7] =
+    ["/health", "/stats", "/metrics", "/cluster", "/rescued", "/admin/archive/status", "/admin/config"];
+
+/// A page that fails is there with its error: the node is probably in trouble.
+pub async fn collect(to: &Connection, file: &Path) -> Result<(), Failure> {
+    let status = call(to, Method::GET, "/status", TIMEOUT).await?.document("/status")?;
+    let time = duramen_client::when::format(SystemClock::new().now());
+    let mut all = json!({ "time": time, "duramenctl": env!("DURAMEN_VERSION"), "/status": status });
+    for path in PAGES {
+        all[path] = match call(to, Method::GET, path, TIMEOUT).await {
+            Ok(answer) => serde_json::from_str(&answer.body).unwrap_or(Value::String(answer.body)),
+            Err(failure) => json!({ "error": failure.document() }),
+        };
+    }
+    write(
+        to,
+        file,
+        &format!("{all:#}\n"),
+        "it names tenants, streams and hosts, and has no secrets or records",
+    )
+}
+
+pub async fn profile(to: &Connection, kind: &str, seconds: u64, file: &Path) -> Result<(), Failure> {
+    let path = format!("/admin/profile/{kind}/{seconds}");
+    let stacks =
+        call(to, Method::POST, &path, Duration::from_secs(seconds) + LONG_TIMEOUT).await?.text(&path)?;
+    write(
+        to,
+        file,
+        &stacks,
+        if stacks.is_empty() { "it is empty: the node did next to nothing" } else { "open it in speedscope" },
+    )
+}
+
+fn write(to: &Connection, file: &Path, text: &str, note: &str) -> Result<(), Failure> {
+    if file == "-" {
+        return output::line(text.trim_end());
+    }
+    let name = file.display().to_string();
+    let written = std::fs::File::create(file).and_then(|mut file| file.write_all(text.as_bytes()));
+    written.map_err(|error| Failure::output(&error).at(&name))?;
+    if to.as_json {
+        output::json(&json!({ "file": name }))
+    } else {
+        output::line(&format!("wrote {name}; {note}"))
+    }
+}

@@ -1,0 +1,74 @@
+//! Tokens belong to the installation, not to its history.
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_restore_clients_wait_and_go_on_and_no_revoked_token_lives_again() -> Result<()> {
+    const LIST: &str = "GET default/streams";
+    let (directory, mut node) = guarded(|settings| settings)?;
+    let create = |node: &NodeProcess, name| {
+        ctl(node, &format!("token create {name} --tenant default --allow read,append"))
+    };
+    let (kept, revoked, admin) = (create(&node, "kept")?, create(&node, "revoked")?, node.first_token());
+    ask(&node, &kept, "POST default/streams/s/records x", 200)?;
+    ctl(&node, "restore-point create before")?;
+    ctl(&node, "archive flush")?;
+    let later = create(&node, "later")?;
+    ctl(&node, "tenant limit default --streams 7")?;
+    if ctl_json(&node, "token revoke revoked")?["archived"] != true {
+        ctl(&node, "archive flush")?;
+    }
+    node.kill_9()?;
+
+    let archive = directory.path().join("archive");
+    let tool = Tool::restore(&format!("file://{}", archive.display()))?;
+    let restore = |name: &str, from: &str| {
+        let data = directory.path().join(name);
+        tool.clone().line(&format!("hydrate {from} --new-branch {name} --to")).args([&data]).succeed()?;
+        anyhow::Ok(small(NodeSettings::in_directory(&data)).archive_in_directory(&archive))
+    };
+    // Nobody accepts anything on the first one.
+    restore("between", "--branch main --target-name before")?.start()?.terminate()?;
+    let mut node = restore("restored", "--branch between --latest")?.start()?;
+    assert!(ask(&node, &kept, LIST, 503)?.contains("accept-restored"));
+    soon(|| ask(&node, &revoked, LIST, 401))?;
+    let appender = client(&node.client_url(), &later).await?.appender(&"s".parse()?, Default::default());
+    let before = counted(&node, r#"duramen_errors_total{code="unavailable"}"#)?;
+    let waiting = appender.append(&crate::cluster::record("y".into())).await?;
+    soon(|| {
+        (counted(&node, r#"duramen_errors_total{code="unavailable"}"#)? > before)
+            .then_some(())
+            .context("it has not asked yet")
+    })?;
+    ctl(&node, "token accept-restored")?;
+    assert_eq!(waiting.await?.offsets.start.get(), 1);
+    for (token, status) in [(&kept, 200), (&revoked, 401), (&admin, 401)] {
+        ask(&node, token, LIST, status)?;
+    }
+    assert_eq!(ctl_json(&node, "tenant limit default")?["limits"]["streams"], 7);
+
+    let exported = tool.clone().line("export --all --branch main --target-name before").succeed()?;
+    assert_eq!(exported.lines().count(), 1, "{exported}");
+    assert!(
+        tool.clone()
+            .line("export --tenant duramen access~0 --branch main --latest")
+            .run()?
+            .stderr
+            .contains("never exported")
+    );
+    let forged = exported.replace("\"default\"", "\"duramen\"").replace("\"s\"", "\"access~0\"");
+    let import = Tool::ctl(&node)?
+        .variable("DURAMEN_TOKEN", &kept)
+        .line("append --import --all")
+        .input(forged + &exported)
+        .run()?;
+    assert!(import.code == 0 && import.stderr.contains("not imported"), "{import:?}");
+    ask(&node, &revoked, LIST, 401)?;
+
+    ctl(&node, "token revoke later")?;
+    node.terminate()?;
+    let again =
+        restore("again", "--branch main --target-name before")?.argument("--accept-restored").start()?;
+    soon(|| ask(&again, &kept, LIST, 200))?;
+    ask(&again, &later, LIST, 401).map(drop)
+}

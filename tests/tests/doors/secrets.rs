@@ -1,0 +1,81 @@
+//! What a node tells of itself has no secret in it.
+
+use duramen_tests::Authority;
+
+use super::*;
+
+#[test]
+fn planted_secrets_are_nowhere() -> Result<()> {
+    let (authority, bucket) = (Authority::new()?, duramen_tests::s3_server()?.bucket()?);
+    let pair = authority.for_loopback()?;
+    let (directory, mut node) = guarded(|settings| {
+        tls::serving(settings, "listen", &pair)
+            .archive_in(&bucket, "secrets")
+            .set("telemetry.log_level", "debug,duramen=trace,duramen_node=trace")
+    })?;
+    let tool = tls::trusting(&node, &authority.file())?;
+    let token = tool.clone().line("token create shop --allow read").succeed()?.trim().to_owned();
+    let key = std::fs::read_to_string(&pair.key)?;
+    let mut runs = vec![tool.clone().line("read absent").variable("DURAMEN_TOKEN", &token)];
+    runs.push(tool.clone().line("status").variable("DURAMEN_TOKEN", &token[..70]));
+    for line in [
+        &format!("status --token-file {token}"),
+        &format!("token revoke {token}"),
+        "token list --json",
+        "token revoke shop",
+        "audit --json",
+        "read access~0 --tenant duramen",
+    ] {
+        runs.push(tool.clone().line(line));
+    }
+    runs.push(tool.clone().line("status").variable("DURAMEN_TOKEN", &token));
+    let validate = Tool::node()?.bucket(&bucket).line("--validate");
+    for setting in [
+        format!("listen.key={key}"),
+        format!("access.admin_token_file={token}"),
+        format!("access.tokens={token}"),
+        format!("archive.endpoint=https://user:{}@127.0.0.1", &token[8..]),
+    ] {
+        runs.push(validate.clone().args(["--set", &setting]));
+    }
+    runs.push(validate.line(&format!("--set listen.certificate={0} --set listen.key={0}", pair.key)));
+    let mut said = runs.iter().map(|tool| Ok(format!("{:?}", tool.run()?))).collect::<Result<String>>()?;
+    said += &ask(&node, &token, "GET default/streams", 400)?;
+
+    let file = directory.path().join("diagnostics.json");
+    tool.line("diagnostics").args([&file]).succeed()?;
+    let pages: Value = serde_json::from_slice(&std::fs::read(file)?)?;
+    assert_eq!(pages["/admin/config"]["listen.key"], pair.key);
+    assert!(pages["/metrics"].to_string().contains("duramen_build_info"));
+    said += &(pages.to_string() + &std::fs::read_to_string(node.data().join("access.json"))?);
+    node.terminate()?;
+    said += &node.process().output();
+    let (_, of_store) = bucket
+        .environment()
+        .into_iter()
+        .find(|(name, _)| name == "AWS_SECRET_ACCESS_KEY")
+        .context("it has a key")?;
+    for secret in [&token[10..40], &node.first_token()[10..40], &key[100..130], &of_store] {
+        assert_eq!(said.lines().find(|line| line.contains(secret)), None);
+    }
+    Ok(())
+}
+
+#[test]
+fn profiles_name_the_functions_that_work_and_allocate() -> Result<()> {
+    let (_directory, node) = guarded(|settings| settings.set("access.tokens", "off").set("archive.url", ""))?;
+    let load = duramen_tests::Load::start(&node.client_url(), &[("s", "local")], 4000);
+    for kind in ["cpu", "heap"] {
+        soon(|| {
+            let stacks = ctl(&node, &format!("profile {kind} - --seconds 1"))?;
+            assert!(
+                stacks
+                    .lines()
+                    .all(|line| line.rsplit(' ').next().is_some_and(|weight| weight.parse::<u64>().is_ok()))
+            );
+            ensure!(stacks.contains("duramen_node::"), "{stacks}");
+            Ok(())
+        })?;
+    }
+    load.stop().map(drop)
+}

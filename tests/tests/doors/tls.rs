@@ -1,0 +1,171 @@
+//! Certificates on all three ports, and what strangers can do there.
+
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::sync::Arc;
+
+use duramen_tests::{Authority, Pair, free_addresses};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
+
+use super::*;
+
+pub(super) fn serving(settings: NodeSettings, section: &str, pair: &Pair) -> NodeSettings {
+    settings
+        .set(&format!("{section}.certificate"), &pair.certificate)
+        .set(&format!("{section}.key"), &pair.key)
+}
+
+/// `duramenctl` over TLS.
+pub(super) fn trusting(node: &NodeProcess, ca: &Path) -> Result<Tool> {
+    let [clients, admin] = [node.client_url(), node.admin_url()].map(|url| url.replace("http", "https"));
+    Ok(Tool::ctl(node)?
+        .variable("DURAMEN_ENDPOINT", &clients)
+        .variable("DURAMEN_ADMIN", &admin)
+        .variable("DURAMEN_CA", &ca.display().to_string()))
+}
+
+#[test]
+fn a_renewed_certificate_is_served_on_every_port_and_a_mistake_changes_nothing() -> Result<()> {
+    let (old, new, mount) = (Authority::new()?, Authority::new()?, tempfile::tempdir()?);
+    let at = |name: &str| mount.path().join(name).display().to_string();
+    // As Kubernetes swaps a secret.
+    let publish = |certificate: &str, key: &str| {
+        let version = tempfile::tempdir_in(&mount)?.keep();
+        std::fs::write(version.join("tls.crt"), certificate)?;
+        std::fs::write(version.join("tls.key"), key)?;
+        symlink(version, at("..next"))?;
+        std::fs::rename(at("..next"), at("..data"))
+    };
+    let texts = |pair: Pair| {
+        std::io::Result::Ok((std::fs::read_to_string(pair.certificate)?, std::fs::read_to_string(pair.key)?))
+    };
+    let ((first, first_key), (second, second_key)) =
+        (texts(old.for_loopback()?)?, texts(new.for_loopback()?)?);
+    publish(&first, &first_key)?;
+    ["tls.crt", "tls.key"].iter().try_for_each(|name| symlink(format!("..data/{name}"), at(name)))?;
+    let (_directory, mut node) = guarded(|settings| {
+        serving(settings, "listen", &Pair { certificate: at("tls.crt"), key: at("tls.key") })
+    })?;
+    let serves = |node: &NodeProcess, authority: &Authority| {
+        trusting(node, &authority.file())?.line("stream list").succeed()?;
+        trusting(node, &authority.file())?.line("metrics").succeed()
+    };
+    for (certificate, key) in [(&second[..300], &*second_key), (&second, &first_key), (&second, "")] {
+        publish(certificate, key)?;
+        reload(&mut node, "the old certificate stays")?;
+        serves(&node, &old)?;
+    }
+    // From Windows, and without a signal.
+    publish(&format!("\u{feff}{}", second.replace('\n', "\r\n")), &second_key)?;
+    node.process()
+        .wait_for_line(Deadline::after(PATIENCE), |line| line.contains("a new certificate").then_some(()))?;
+    let metrics = serves(&node, &new)?;
+    assert!(metrics.contains(r#"duramen_certificate_expires_seconds{port="admin"} 259"#), "{metrics}");
+    assert!(!metrics.contains("duramen_certificate_reload_failures_total{port=\"admin\"} 0\n"));
+    trusting(&node, &old.file())?.line("stream list").fail(1, &["--ca"])?;
+
+    assert_eq!(node.admin_get("/ready")?, (200, r#"{"condition":"ok","checks":[]}"#.to_owned()));
+    ctl(&node, "health --degraded-ok")?;
+    for line in ["status", "stream list"] {
+        Tool::ctl(&node)?.line(line).fail(1, &["this port speaks TLS: use https://"])?;
+    }
+    let by_another_name =
+        format!("status --admin {}", node.admin_url().replace("http://127.0.0.1", "https://localhost"));
+    trusting(&node, &new.file())?.line(&by_another_name).fail(1, &["use a name"])?;
+    trusting(&node, at("tls.crt").as_ref())?.line(&by_another_name).succeed().map(drop)
+}
+
+#[test]
+fn only_a_nodes_certificate_opens_the_port_of_the_nodes() -> Result<()> {
+    let (ours, leaving, strange, [address]) =
+        (Authority::new()?, Authority::new()?, Authority::new()?, free_addresses()?);
+    let ca = ours.file().with_file_name("both.pem");
+    std::fs::write(&ca, [std::fs::read(ours.file())?, std::fs::read(leaving.file())?].concat())?;
+    let start = |pair: Pair| {
+        guarded(|settings| {
+            serving(settings, "peers", &pair)
+                .set("peers.ca", &ca.display().to_string())
+                .set("listen.peers", &address.to_string())
+        })
+    };
+    let refusal =
+        start(ours.sign("DNS:duramen-peer", "serverAuth")?).err().context("half a certificate is taken")?;
+    assert!(format!("{refusal:#}").contains("both serverAuth and clientAuth"), "{refusal:#}");
+    let (_directory, mut node) = start(ours.for_peer()?)?;
+    let showing = |pair: Option<Pair>| {
+        let mut config = Credentials::default().trusting(&ours.file())?.tls()?;
+        if let Some(pair) = pair {
+            let (chain, key) = (
+                vec![CertificateDer::from_pem_file(pair.certificate)?],
+                PrivateKeyDer::from_pem_file(pair.key)?,
+            );
+            let key = rustls::sign::CertifiedKey::from_der(chain, key, config.crypto_provider())?;
+            config.client_auth_cert_resolver = Arc::new(rustls::sign::SingleCertAndKey::from(key));
+        }
+        anyhow::Ok(Arc::new(config))
+    };
+    let enter = |config: &Arc<ClientConfig>| {
+        let mut stream = StreamOwned::new(
+            ClientConnection::new(Arc::clone(config), "duramen-peer".try_into()?)?,
+            connect(&address.to_string())?,
+        );
+        stream.read_exact(&mut [0])?;
+        anyhow::Ok(stream.conn.handshake_kind())
+    };
+    for wrong in [None, Some(strange.for_peer()?), Some(ours.sign("DNS:shop", "serverAuth,clientAuth")?)] {
+        assert!(enter(&showing(wrong)?).is_err());
+    }
+    let _silent = (0..200).map(|_| connect(&address.to_string())).collect::<Result<Vec<_>>>()?;
+    let resumable = showing(Some(leaving.for_peer()?))?;
+    soon(|| enter(&resumable))?;
+    assert_eq!(soon(|| enter(&resumable))?, Some(rustls::HandshakeKind::Resumed));
+    std::fs::copy(ours.file(), &ca)?;
+    reload(&mut node, "a new certificate")?;
+    assert!(enter(&resumable).is_err());
+    counted(&node, r#"duramen_certificate_expires_seconds{port="peers"}"#).map(drop)
+}
+
+#[test]
+fn others_are_served_beside_silent_clients_and_floods() -> Result<()> {
+    let authority = Authority::new()?;
+    let pair = authority.for_loopback()?;
+    let (_directory, mut node) =
+        guarded(|settings| serving(settings, "listen", &pair).set("listen.header_timeout", "10m"))?;
+    let (url, config) =
+        (node.client_url(), Arc::new(Credentials::default().trusting(&authority.file())?.tls()?));
+    let hello = || anyhow::Ok(ClientConnection::new(Arc::clone(&config), "127.0.0.1".try_into()?)?);
+    let mut silent = Vec::new();
+    for length in [0, 1, 20, usize::MAX].repeat(20) {
+        let (mut stream, mut bytes) = (connect(&url)?, Vec::new());
+        hello()?.write_tls(&mut bytes)?;
+        stream.write_all(&bytes[..length.min(bytes.len())])?;
+        silent.push(stream);
+    }
+    let frame = |kind: u8, flags: u8, stream: u32, body: &[u8]| {
+        [&[0, 0, body.len() as u8, kind, flags], &stream.to_be_bytes()[..], body].concat()
+    };
+    let request = |stream, flags| frame(1, flags, stream, b"\x83\x87\x84\x01\x01x");
+    let floods = [
+        (0..20_000)
+            .flat_map(|call| [request(2 * call + 1, 4), frame(3, 0, 2 * call + 1, &[0, 0, 0, 8])].concat())
+            .collect(),
+        [request(1, 0), frame(9, 0, 1, b"\x00\x01a\x01b").repeat(50_000)].concat(),
+        [request(1, 0), frame(9, 0, 1, &[]).repeat(50_000)].concat(),
+        [request(1, 4), frame(0, 0, 1, &[]).repeat(50_000)].concat(),
+    ];
+    for flood in floods {
+        let mut stream = StreamOwned::new(hello()?, connect(&url)?);
+        stream.sock.set_write_timeout(Some(Duration::from_secs(1)))?;
+        stream.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(4, 0, 0, &[])[..]].concat())?;
+        std::thread::scope(|scope| {
+            // The node may close it at any point.
+            scope.spawn(|| stream.write_all(&flood).ok());
+            trusting(&node, &authority.file())?.line("append s").input("a record\n").succeed()
+        })?;
+    }
+    let peak = crate::hostile::peak_memory(&mut node)?;
+    ensure!(peak < 200, "the node took {peak} MiB");
+    Ok(())
+}

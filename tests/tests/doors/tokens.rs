@@ -1,0 +1,125 @@
+//! The life of tokens on one node, and the trail that acts leave.
+
+use std::os::unix::fs::PermissionsExt as _;
+
+use duramen_tests::{Shell, SmallDisk, free_addresses, shell_blocks};
+
+use super::*;
+
+const LIST: &str = "GET default/streams";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revoking_ends_a_follow_and_a_session_and_the_trail_says_who_did_what() -> Result<()> {
+    let (_directory, mut node) = guarded(|settings| settings)?;
+    let token = ctl(&node, "token create shop --tenant default --allow read,append,admin --expires 10d")?;
+    let mut log = LogClient::connect(node.client_url()).await?;
+    let mut answers = session(&mut log, &token, vec![append("default", "s", 1)?]).await?;
+    assert_eq!(next(&mut answers).await?, "ok");
+    assert!(counted(&node, r#"duramen_token_expires_seconds{token="shop"}"#)? <= 864_000.0);
+    ask(&node, &token, "PUT default/streams/gone", 201)?;
+    ask(&node, &token, "DELETE default/streams/gone", 204)?;
+    ask(&node, &token, "DELETE other/streams/s", 403)?;
+    let follower = follow(&node, &token, "default/streams/s")?;
+    assert_eq!(ctl_json(&node, "token revoke shop")?["nodes"][0]["node"], 1);
+    assert_eq!(next(&mut answers).await?, "ended");
+    ends(follower)?;
+    assert!(ask(&node, &token, LIST, 401)?.contains("revoked"));
+    assert_eq!(soon(|| ctl_json(&node, "audit --act login"))?["detail"], "1 from 127.0.0.1");
+    node.kill_9()?;
+    node.start_again()?;
+    ask(&node, &token, LIST, 401)?;
+    let deleted = ctl_json(&node, "audit --stream gone --act delete_stream")?;
+    assert_eq!([&deleted["actor"], &deleted["outcome"]], ["shop", "ok"]);
+    assert_eq!(ctl_json(&node, "audit --tenant other")?["outcome"], "permission_denied");
+    assert_eq!(ctl_json(&node, "audit --act revoke_token --actor admin-1")?["token"], "shop");
+
+    // On a busy machine the first ones may be over before they are used.
+    let brief = |seconds| {
+        let token =
+            ctl(&node, &format!("token create for-{seconds} --allow read --expires {seconds}s")).ok()?;
+        Some((follow(&node, &token, "default/streams/s").ok()?, token))
+    };
+    let (follower, token) = [2, 8, 30].into_iter().find_map(brief).context("one is in time")?;
+    ends(follower)?;
+    assert!(ask(&node, &token, LIST, 401)?.contains("expired at"));
+    Ok(())
+}
+
+#[test]
+fn the_first_token_is_a_private_file_and_a_node_does_not_open_by_accident() -> Result<()> {
+    let (_directory, mut node) = guarded(|settings| settings.set("access.tokens", ""))?;
+    let file = node.data().join("admin.token");
+    ask(&node, "from-a-proxy", "PUT default/streams/s", 201)?;
+    ask(&node, "", "GET duramen/streams/audit~0", 404)?;
+    let restart = |node: &mut NodeProcess, mode| {
+        node.terminate()?;
+        node.set("access.tokens", mode);
+        node.start_again()
+    };
+    assert!(!file.exists() && !node.data().join("access.json").exists());
+    restart(&mut node, "require")?;
+    assert_eq!(file.metadata()?.permissions().mode() & 0o777, 0o600);
+    let (old, without) = (node.first_token(), Tool::ctl(&node)?.variable("DURAMEN_TOKEN", "").line("status"));
+    without.fail(1, &["requires a token", "--token-file"])?;
+    without.variable("DURAMEN_NODE__DATA", &node.data().display().to_string()).succeed()?;
+    std::fs::remove_file(&file)?;
+    reload(&mut node, r#""act":"reload""#)?;
+    ask(&node, &old, LIST, 401)?;
+    ask(&node, &node.first_token(), LIST, 200)?;
+
+    let refusal = restart(&mut node, "").err().context("it starts with open doors")?;
+    assert!(format!("{refusal:#}").contains("has required tokens"), "{refusal:#}");
+    node.set("access.tokens", "off");
+    node.start_again()?;
+    ask(&node, "", LIST, 200).map(drop)
+}
+
+#[test]
+fn a_full_disk_holds_up_no_revocation_no_limit_and_no_act() -> Result<()> {
+    let Some(disk) = SmallDisk::mount(64 << 20)? else { return Ok(()) };
+    let node =
+        small(NodeSettings::in_directory(&disk.path().join("data"))).set("wal.reserve", "32MiB").start()?;
+    let token = ctl(&node, "token create shop --allow read,append")?;
+    ask(&node, &token, "POST default/streams/s/records x", 200)?;
+    let (follower, filler) = (follow(&node, &token, "default/streams/s")?, disk.path().join("filler"));
+    assert!(std::fs::write(&filler, vec![0; 64 << 20]).is_err());
+    let said = soon(|| {
+        ask(&node, &token, &format!("POST default/streams/other/records {}", "x".repeat(500_000)), 507)
+    })?;
+    assert!(said.contains("under request") && !said.contains(&disk.path().display().to_string()), "{said}");
+    soon(|| ask(&node, &token, "POST default/streams/s/records x", 507))?;
+    assert_eq!(ctl_json(&node, "tenant limit default --calls 1")?["committed"], false);
+    ask(&node, &token, LIST, 429)?;
+    assert_eq!(ctl_json(&node, "token revoke shop")?["committed"], false);
+    ends(follower)?;
+    ask(&node, &token, LIST, 401)?;
+    Tool::ctl(&node)?.line("token create late --allow read --json").fail(1, &["disk_full"])?;
+    counted(&node, "duramen_audit_failures_total")?;
+    std::fs::remove_file(filler)?;
+    soon(|| ctl_json(&node, "audit --act revoke_token"))?;
+    soon(|| {
+        ensure!(!ctl(&node, "read access~0 --tenant duramen")?.contains("shop"), "it is still in the log");
+        Ok(())
+    })
+}
+
+#[test]
+fn the_manuals_commands_work() -> Result<()> {
+    let (directory, [clients, admin]) = (tempfile::tempdir()?, free_addresses()?);
+    let page = duramen_tests::text("docs/ACCESS.md")
+        .replace(":7700", &format!(":{}", clients.port()))
+        .replace(":7702", &format!(":{}", admin.port()));
+    let mut shell = Shell::new(directory.path())?;
+    shell
+        .variable("DURAMEN_LISTEN__CLIENTS", clients.to_string())
+        .variable("DURAMEN_LISTEN__ADMIN", admin.to_string());
+    for block in ["Try it", "Between nodes"].iter().flat_map(|section| shell_blocks(&page, section)) {
+        shell.block(&block);
+    }
+    let said = shell.run(Deadline::after_secs(180))?;
+    ensure!(
+        said.contains("first_offset") && said.contains("revoke_token") && !said.contains("warning: peers"),
+        "{said}"
+    );
+    Ok(())
+}

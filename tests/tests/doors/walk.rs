@@ -1,0 +1,175 @@
+//! Every call of every interface, with each kind of token. A call that is not in the table fails the test.
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use super::*;
+
+/// By the call's name in lower case: which tokens of its tenant may make it.
+fn allowed(call: &str) -> Result<&'static str> {
+    Ok(match call.to_lowercase().replace('_', "").as_str() {
+        "append" | "appendrecords" | "appendsession" | "setfencingtoken" => "append",
+        "allocateproducer" => "append stranger",
+        "read" | "readrecords" | "commitcursor" => "read",
+        "describestream" => "read append admin",
+        "liststreams" | "getcursor" | "listcursors" => "read admin",
+        "listtenants" => "read admin stranger",
+        "createstream" => "append admin",
+        "configurestream" | "trimstream" | "deletestream" | "deletecursor" => "admin",
+        // It names the token's own tenant, and learns that this exists.
+        "createtenant" => "append",
+        "createrestorepoint" | "listrestorepoints" => "",
+        _ => anyhow::bail!("{call} is new: give it a right in the guard, and name that here"),
+    })
+}
+
+/// One for each right, and one with all rights in another tenant.
+fn tokens(node: &NodeProcess) -> Result<Vec<(&'static str, String)>> {
+    ctl(node, "tenant create acme")?;
+    let create = |name| {
+        let how = match name {
+            "observe" => name.to_owned(),
+            "stranger" => "read,append,admin --tenant default".to_owned(),
+            _ => format!("{name} --tenant acme"),
+        };
+        Ok((name, ctl(node, &format!("token create {name} --allow {how}"))?))
+    };
+    ["read", "append", "admin", "observe", "stranger"].into_iter().map(create).collect()
+}
+
+/// A message that is valid enough to be judged.
+fn message(file: &prost_types::FileDescriptorProto, name: &str) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let described = file.message_type.iter().find(|message| name.rsplit('.').next() == Some(message.name()));
+    for field in described.iter().flat_map(|message| &message.field) {
+        let value = match field.name() {
+            "tenant" | "stream" | "cursor" | "name" => b"acme".to_vec(),
+            "patch" | "encoded_batch" => Vec::new(),
+            "append" => message(file, field.type_name()),
+            _ => continue,
+        };
+        prost::encoding::bytes::encode(field.number().unsigned_abs(), &value, &mut bytes);
+    }
+    bytes
+}
+
+/// The error's code, or `ok`.
+async fn call(node: &NodeProcess, token: &str, path: &str, message: &[u8]) -> Result<String> {
+    let url = node.client_url();
+    let (mut calls, connection) =
+        h2::client::handshake(tokio::net::TcpStream::connect(&url["http://".len()..]).await?).await?;
+    tokio::spawn(connection);
+    let mut request =
+        hyper::Request::post(format!("{url}/{path}")).header("content-type", "application/grpc");
+    if !token.is_empty() {
+        request = request.header("authorization", format!("Bearer {token}"));
+    }
+    let (answer, mut body) = calls.send_request(request.body(())?, false)?;
+    body.send_data(Bytes::from([&[0, 0, 0, 0, u8::try_from(message.len())?], message].concat()), true)?;
+    let mut answer = answer.await?;
+    if let Some(status) = tonic::Status::from_header_map(answer.headers()) {
+        let error = duramen_proto::error_of(&status).with_context(|| format!("{path}: a bare {status}"))?;
+        ensure!(!error.may_have_had_effect, "{error:?}");
+        return Ok(error.code);
+    }
+    let first = answer.body_mut().data().await.context("it answers")??.escape_ascii().to_string();
+    Ok(if first.contains("permission_denied") { "permission_denied" } else { "ok" }.to_owned())
+}
+
+#[tokio::test]
+async fn every_grpc_method_takes_its_right() -> Result<()> {
+    let (_directory, node) = guarded(|settings| settings)?;
+    let (tokens, mut walked) = (tokens(&node)?, 0);
+    for file in prost_types::FileDescriptorSet::decode(duramen_proto::FILE_DESCRIPTOR_SET)?.file {
+        for (service, method) in
+            file.service.iter().flat_map(|service| service.method.iter().map(move |method| (service, method)))
+        {
+            let (path, message) = (
+                format!("{}.{}/{}", file.package(), service.name(), method.name()),
+                message(&file, method.input_type()),
+            );
+            assert_eq!(call(&node, "", &path, &message).await?, "unauthenticated", "{path}");
+            for (name, token) in &tokens {
+                let code = call(&node, token, &path, &message).await?;
+                assert_eq!(
+                    code != "permission_denied",
+                    allowed(method.name())?.contains(name),
+                    "{path} by {name}: {code}"
+                );
+            }
+            walked += 1;
+        }
+    }
+    assert!(walked >= 19);
+    let reflection = ["v1", "v1alpha"]
+        .map(|version| format!("grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"));
+    for path in ["grpc.health.v1.Health/Watch", "no.Such/Call", &reflection[0], &reflection[1]] {
+        assert_eq!(call(&node, "", path, &[]).await?, "unauthenticated", "{path}");
+    }
+    assert_eq!(call(&node, "", "grpc.health.v1.Health/Check", &[]).await?, "ok");
+    Ok(())
+}
+
+#[test]
+fn every_http_path_takes_its_right() -> Result<()> {
+    let (_directory, node) = guarded(|settings| settings)?;
+    let tokens = tokens(&node)?;
+    let walk = |method: &str, url: String, body: &str, allowed: &str| {
+        let url = ["{tenant}", "{stream}", "{cursor}", "{name}", "{kind}"]
+            .iter()
+            .fold(url, |url, name| url.replace(name, "acme"));
+        let (method, url) = (method.to_uppercase(), url.replace("{node}", "9").replace("{seconds}", "1"));
+        let answer = send("", &method, &url, "")?;
+        ensure!(
+            answer.status() == 401 && answer.headers()["www-authenticate"] == "Bearer",
+            "{method} {url}: {answer:?}"
+        );
+        for (name, token) in &tokens {
+            let answer = send(token, &method, &url, body)?;
+            ensure!(
+                (answer.status() != 403) == allowed.contains(name),
+                "{method} {url} by {name}: {answer:?}"
+            );
+        }
+        Ok(())
+    };
+    let document: Value = serde_json::from_str(&Tool::node()?.line("openapi").succeed()?)?;
+    for (path, item) in document["paths"].as_object().context("it has paths")? {
+        for (method, operation) in item.as_object().context("it has methods")? {
+            let name = operation["operationId"].as_str().context("it has a name")?;
+            let body = match name {
+                "trim_stream" => r#"{"to":0}"#,
+                "commit_cursor" => r#"{"offset":0}"#,
+                "create_tenant" | "create_restore_point" => r#"{"name":"acme"}"#,
+                "append_records" | "allocate_producer" => "",
+                _ => "{}",
+            };
+            walk(method, node.client_url() + path, body, allowed(name)?)?;
+        }
+    }
+    const ALL: &str = "read append admin observe stranger";
+    walk("get", node.client_url() + "/v1/openapi.json", "", ALL)?;
+    walk("get", node.client_url() + "/health", "", ALL)?;
+    // No document lists the operators' routes.
+    let source =
+        duramen_tests::text("service/src/admin/mod.rs") + &duramen_tests::text("service/src/admin/access.rs");
+    let routes: Vec<_> =
+        source.lines().filter_map(|line| line.trim().strip_prefix(".route(\"")?.split_once('"')).collect();
+    assert_eq!(routes.len(), source.matches(".route(").count());
+    let new = format!(r#"{{"name":"n","hash":"{}","allow":["admin"]}}"#, "0".repeat(64));
+    for (path, handlers) in routes {
+        for method in ["get", "post"].into_iter().filter(|method| handlers.contains(&format!("{method}("))) {
+            let url = node.admin_url() + path;
+            match (method, path) {
+                (_, "/live" | "/health" | "/ready") => {
+                    assert!(send("", "GET", &url, "")?.body().ends_with(r#"","checks":[]}"#))
+                }
+                (_, "/whoami") => walk(method, url, "", ALL)?,
+                (_, "/admin/tokens" | "/admin/config") => walk(method, url, &new, "")?,
+                ("get", _) => walk(method, url, "", "observe")?,
+                _ => walk(method, url, if path.ends_with("limits") { "{}" } else { "" }, "")?,
+            }
+        }
+    }
+    Ok(())
+}
