@@ -36,6 +36,9 @@
 /// corruption            DATA_LOSS            stored bytes fail their checksum
 /// unimplemented         UNIMPLEMENTED        this node does not know the operation
 /// internal              INTERNAL             a defect of the node
+/// unauthenticated       UNAUTHENTICATED      no token (`authorization: Bearer …`), or an unknown, revoked or expired one
+/// permission_denied     PERMISSION_DENIED    the token does not allow this
+/// rate_limited          RESOURCE_EXHAUSTED   over a limit of the tenant: try again after `retry_after_ms`
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Error {
     /// The stable code, from the table above.
