@@ -1,9 +1,11 @@
 //! The command line.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
-use clap::{Parser, Subcommand};
-use duramen_types::BranchName;
+use clap::{Args, Parser, Subcommand};
+use duramen_client::when;
+use duramen_types::{BranchName, Clock as _, HybridTime, SystemClock};
 
 /// The command line makes no sense; also what clap exits with.
 pub const EXIT_USAGE: u8 = 2;
@@ -61,11 +63,39 @@ pub enum Command {
         #[arg(long)]
         delete: bool,
     },
+    /// Delete segments that no restore within the window needs, a week after finding them; run it daily
+    Expire(Expire),
     /// Print a completion script for a shell
     Completions {
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
+}
+
+#[derive(Debug, Args)]
+pub struct Expire {
+    /// How far back restores reach, such as 30d; the archive remembers it
+    #[arg(long, value_name = "DURATION", value_parser = window)]
+    pub window: Option<Duration>,
+    /// Move the floor to this instant at once, instead of by at most two days: RFC 3339, or relative as -31d
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = instant)]
+    pub floor: Option<HybridTime>,
+    /// Move the floor and delete; without it nothing is changed
+    #[arg(long)]
+    pub delete: bool,
+    /// Don't ask before the first floor, a shorter window, or --floor
+    #[arg(long, requires = "delete")]
+    pub yes: bool,
+}
+
+fn window(text: &str) -> Result<Duration, String> {
+    let is_sensible = |window: &Duration| (60..=36_500 * 24 * 3600).contains(&window.as_secs());
+    let window = humantime::parse_duration(text).ok().filter(is_sensible);
+    window.ok_or_else(|| "give a duration with its unit, from 1min to 36500d, such as 30d".to_owned())
+}
+
+fn instant(text: &str) -> Result<HybridTime, when::Error> {
+    when::parse(text, SystemClock::new().now())
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 
 mod build;
 mod error;
+pub mod expiry;
 mod orphans;
 mod rival;
 mod shard;

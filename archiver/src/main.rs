@@ -1,6 +1,7 @@
 //! The `duramen-archiver` program: archives what a stopped node has left, and tidies an archive.
 
 mod cli;
+mod expire;
 mod run;
 
 use std::io::IsTerminal as _;
@@ -46,7 +47,7 @@ fn main() -> ExitCode {
                 matches!(
                     cause.downcast_ref::<duramen_archive::Error>(),
                     Some(duramen_archive::Error::Config { .. })
-                )
+                ) || matches!(cause.downcast_ref(), Some(duramen_archiver::expiry::Error::Usage(_)))
             });
             if usage { ExitCode::from(EXIT_USAGE) } else { ExitCode::FAILURE }
         }
@@ -60,6 +61,7 @@ async fn work(command: Command, archive: &str, json: bool) -> anyhow::Result<()>
     match command {
         Command::Run { data, snapshot } => run::run(&store, &data, snapshot, clock, random, json).await,
         Command::Orphans { branch, delete } => orphans(&store, &branch, delete, json).await,
+        Command::Expire(arguments) => expire::run(&store, &arguments, json).await,
         // Answered before there was a store.
         Command::Completions { .. } => Ok(()),
     }

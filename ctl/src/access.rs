@@ -20,7 +20,9 @@ fn show_spread(answer: &Value) -> Result<(), Failure> {
             "saved" => "in force",
             "in_memory" => "in force, but not on its disk yet: repeat this if it restarts",
             "first_token" => "NOT in force: this is its first token. Replace that file, and reload the node",
-            _ => "NOT reached; it follows when it is back. If clients reach it, repeat this there",
+            _ => {
+                "NOT reached; it follows once it meets a node that knows. If clients reach it, repeat this there"
+            }
         };
         output::line(&format!("node {}: {state}", node["node"]))?;
     }

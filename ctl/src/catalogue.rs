@@ -141,18 +141,34 @@ pub async fn restore_point(
     command: &RestorePointCommand,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let points = match command {
-        RestorePointCommand::Create { name } => vec![client.create_restore_point(name).await?],
-        RestorePointCommand::List => {
-            all(async |page: Option<String>| client.list_restore_points(PAGE, page.as_deref()).await).await?
+    let (points, kept_until) = match command {
+        RestorePointCommand::Create { name } => {
+            let (point, kept_until) = client.create_restore_point_with_expiry(name).await?;
+            (vec![point], kept_until)
         }
+        RestorePointCommand::List => (
+            all(async |page: Option<String>| client.list_restore_points(PAGE, page.as_deref()).await).await?,
+            None,
+        ),
     };
     if as_json {
-        let point = |point: &RestorePoint| timed(json!({ "name": point.name }), point.time);
-        return points.iter().try_for_each(|info| output::json(&point(info)));
+        return points.iter().try_for_each(|point| {
+            let mut shown = timed(json!({ "name": point.name }), point.time);
+            if let Some(time) = kept_until {
+                shown["kept_until"] = instant(time);
+            }
+            output::json(&shown)
+        });
     }
-    let row = |point: &RestorePoint| vec![output::visible(&point.name), when::format(point.time)];
-    output::table(&["restore point", "time"], points.iter().map(row).collect())
+    let row = |point: &RestorePoint| {
+        [output::visible(&point.name), when::format(point.time)]
+            .into_iter()
+            .chain(kept_until.map(when::format))
+            .collect()
+    };
+    let heads: Vec<_> =
+        ["restore point", "time"].into_iter().chain(kept_until.map(|_| "can be restored until")).collect();
+    output::table(&heads, points.iter().map(row).collect())
 }
 
 impl AsOfArg {

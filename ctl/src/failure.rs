@@ -54,6 +54,7 @@ impl Failure {
         let advice = match code {
             ErrorCode::Unauthenticated => NO_TOKEN.to_owned(),
             ErrorCode::PermissionDenied => "use a token with that right".to_owned(),
+            ErrorCode::InvalidArgument => "nothing was changed; correct the command".to_owned(),
             _ => self.advice,
         };
         Self { code: code.as_str(), advice, retryable, may_have_had_effect, exit, ..self }

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser as _};
 use duramen_client::{Client, ConnectOptions};
+use duramen_types::access::redacted;
 
 use crate::cli::{Cli, ClusterCommand, Command, NodeCommand, TenantCommand};
 use crate::connection::Connection;
@@ -33,7 +34,15 @@ const RETRY_FOR: Duration = Duration::from_secs(20);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        // The parser repeats a token that was given as an argument.
+        Err(error) if redacted(&error.to_string()) != error.to_string() => {
+            eprint!("{}", redacted(&error.to_string()));
+            return failure::USAGE.into();
+        }
+        Err(error) => error.exit(),
+    };
     let to = match Connection::new(&cli, |name| std::env::var(name).ok()) {
         Ok(to) => to,
         Err(error) => error.exit(),

@@ -219,6 +219,15 @@ groups:
           description: "They count until a verification at least as deep no longer finds them: put true copies back, then run `duramen-restore verify --full`."
           runbook_url: docs/operations/RUNBOOK.md#verification-failed
 
+      - alert: DuramenExpiryStalled
+        expr: duramen_archive_floor_seconds > 0 and duramen_archive_floor_seconds == duramen_archive_floor_seconds offset 3d
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The floor of the archive of {{ $labels.instance }} has not moved for three days"
+          runbook_url: docs/operations/RUNBOOK.md#nothing-expires
+
       - alert: DuramenVerificationOld
         # Full verifications only, also those of what is new (`--full --since`, the weekly timer). A branch that never had one counts from the
         # start of its node; a node without an archive has no age.

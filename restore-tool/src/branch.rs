@@ -1,18 +1,13 @@
 //! A new branch at a cut of another one: a few requests for each shard, one PUT, no data copied.
 
-use std::time::Duration;
-
-use duramen_archive::{Branch, BranchView, Cut, Hold, Store};
-use duramen_client::when;
+use duramen_archive::{Branch, BranchView, Cut, Store};
 use duramen_failpoint::Point;
 use duramen_types::BranchName;
 use serde::Serialize;
 
 use crate::continuation::name;
+use crate::expiry::{self, Guard};
 use crate::{Error, Plan, Result, Target, plan};
-
-/// A hold outlives the longest plan; should its release fail, it lapses by itself.
-const HOLD: Duration = Duration::from_secs(6 * 3600);
 
 /// How a branch is made.
 #[derive(Debug, Clone)]
@@ -42,7 +37,7 @@ pub struct BranchReport {
 
 /// Creates the branch `name` at the `target` of `parent`; without a name, one is made of the parent and the instant.
 ///
-/// Writes a hold, then chooses the cut, then writes the branch with one PUT, then drops the hold. The parent is untouched
+/// Writes a hold, then chooses the cut, then writes the branch with one PUT, looks at the floor, and drops the hold. The parent is untouched
 /// and may be in use. On `Ok` the branch is durable. Running it again after an interruption with the same name and a
 /// fixed target finds the branch and succeeds; a branch of that name with another cut is refused.
 pub async fn branch(
@@ -74,11 +69,13 @@ pub async fn branch_and_parent(
         let view = BranchView::open(store, parent).await?;
         let plan = plan::cut_to_start(&view, target).await?;
         let (branch, created) = create(store, &view, name, &plan, &options.creator).await?;
-        Ok::<_, Error>((BranchReport { branch: branch.name, plan, created, note: None }, view))
+        let floor = expiry::look(store, view.branch(), &plan).await?;
+        let note = expiry::note_on_copy(floor.as_ref(), &branch);
+        Ok::<_, Error>((BranchReport { branch: branch.name, plan, created, note }, view))
     };
     let made = made.await;
     let note = guard.release().await;
-    made.map(|(report, view)| (BranchReport { note, ..report }, view))
+    made.map(|(report, view)| (BranchReport { note: expiry::both(report.note, note), ..report }, view))
 }
 
 /// Writes the branch of a plan, or finds that it is there; whether it was written.
@@ -130,28 +127,5 @@ async fn named(
             }
             _ => return Ok(name),
         }
-    }
-}
-
-/// A hold on a branch for as long as its history is being chosen. Once a branch reaches it, that protects it for good.
-pub(crate) struct Guard {
-    store: Store,
-    hold: Hold,
-}
-
-impl Guard {
-    pub(crate) async fn place(store: &Store, branch: &BranchName, reason: &str) -> Result<Self> {
-        // A branch that does not exist gets no hold.
-        Branch::open(store, branch).await?;
-        let hold = Hold::place(store, branch, reason, HOLD).await?;
-        duramen_failpoint::reached(Point::BranchHeld);
-        Ok(Self { store: store.clone(), hold })
-    }
-
-    /// Drops the hold; where that fails, what to know about it.
-    pub(crate) async fn release(self) -> Option<String> {
-        let Err(error) = Hold::release(&self.store, self.hold.id).await else { return None };
-        let (id, deadline) = (self.hold.id, when::format(self.hold.deadline));
-        Some(format!("hold {id} could not be removed ({error}); it lapses by itself at {deadline}"))
     }
 }

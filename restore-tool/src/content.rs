@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use duramen_archive::{BranchView, EntryRow, ShardView, ViewRow};
+use duramen_archive::{BranchView, EntryRow, Expired, ShardView, ViewRow};
 use duramen_state::ShardState;
 use duramen_types::{HybridTime, Index};
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -139,14 +139,17 @@ impl Later {
     }
 }
 
-/// Reads the entry table of a segment.
+/// Reads the entry table of a segment; one that has expired has none.
 pub(crate) async fn each_entry(
     view: &BranchView,
     row: &ViewRow,
     mut each: impl FnMut(&EntryRow),
 ) -> Result<()> {
     let source = Arc::new(StoreSource::new(view.store(), row.key()));
-    let reader = open_segment(source, view.identity().archive, row).await?;
+    let reader = match open_segment(source, view.identity().archive, row).await {
+        Err(error) if error.is_damage() && Expired::has(view.store(), &row.key()).await? => return Ok(()),
+        opened => opened?,
+    };
     for number in 0..reader.index().entry_pages() {
         reader.entry_page(number).await?.iter().for_each(&mut each);
     }

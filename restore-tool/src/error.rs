@@ -76,6 +76,13 @@ pub enum Error {
         when::format(*.asked), when::format(*.first)
     )]
     BeforeWindow { url: Arc<str>, branch: BranchName, asked: HybridTime, first: HybridTime },
+    /// The target lies before the floor. `earliest` is `None` for a copy that has lapsed.
+    #[error(
+        "the target has expired on branch {branch} of {url}: {}. Expired segments stay for a week, and \
+         --ignore-floor restores from those that are there",
+        what_is_kept(*.earliest)
+    )]
+    Expired { url: Arc<str>, branch: BranchName, earliest: Option<HybridTime> },
     #[error(
         "branch {branch} of {url} holds nothing that is proven complete yet (shard {shard}): wait until \
          its node has archived. If it had, the objects below {branch}/closed/ are gone: put them back from \
@@ -204,6 +211,7 @@ impl Error {
             Self::FutureTarget { .. }
                 | Self::NotClosed { .. }
                 | Self::BeforeWindow { .. }
+                | Self::Expired { .. }
                 | Self::NothingClosed { .. }
                 | Self::BeyondEnd { .. }
         )
@@ -258,6 +266,13 @@ fn instead(whole: Option<HybridTime>) -> String {
         None => "no instant is known that can be restored without it: `duramen-restore verify` says what \
                  else is wrong"
             .to_owned(),
+    }
+}
+
+fn what_is_kept(earliest: Option<HybridTime>) -> String {
+    match earliest.map(when::format) {
+        Some(earliest) => format!("the earliest is {earliest}"),
+        None => "the branch is a copy that has lapsed".to_owned(),
     }
 }
 

@@ -15,7 +15,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Serialize;
 
-use crate::{Error, Observer, Result, Step, Target, plan};
+use crate::{Error, Observer, Result, Step, Target, expiry, plan};
 
 /// What is exported.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,6 +77,18 @@ pub async fn export(
 /// Every byte was checked against its checksums before it is written. Writing blocks the calling task. After an error
 /// `out` holds a beginning of the export.
 pub async fn export_with(
+    store: &Store,
+    branch: &BranchName,
+    target: &Target,
+    streams: &Streams,
+    options: &ExportOptions,
+    out: &mut (dyn Write + Send),
+) -> Result<ExportReport> {
+    let export = Box::pin(write(store, branch, target, streams, options, out));
+    expiry::reading(store, branch, "being exported", export).await
+}
+
+async fn write(
     store: &Store,
     branch: &BranchName,
     target: &Target,

@@ -7,6 +7,7 @@ mod branch;
 mod content;
 mod continuation;
 mod error;
+mod expiry;
 mod export;
 mod hydrate;
 mod listing;

@@ -1,14 +1,13 @@
 //! What an archive holds: branches, windows, snapshots, restore points.
 
-use duramen_archive::{Ancestor, Branch, BranchView, ClosedTimes, Identity, Owner, Store};
+use duramen_archive::{Ancestor, Branch, BranchView, ClosedTimes, Floor, Identity, Kept, Owner, Store};
 use duramen_types::{BranchName, HybridTime, Index, RestorePointName, ShardId};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::Serialize;
 
-use crate::continuation::name::is_copy;
 use crate::continuation::read;
 use crate::continuation::rule::{Archived, Branches, Known};
-use crate::{Content, Error, Result, content, plan};
+use crate::{Content, Error, Result, content, expiry, plan};
 
 /// What an archive holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -30,7 +29,7 @@ pub struct BranchListing {
     pub created: HybridTime,
     /// The cluster that writes it; `None` while nobody does.
     pub owner: Option<Owner>,
-    /// The instants that can be restored: from the first entry through the smallest closed time.
+    /// The instants that can be restored: from the first entry, or the floor, through the smallest closed time.
     pub earliest: Option<HybridTime>,
     pub latest: HybridTime,
     pub shards: Vec<ShardWindow>,
@@ -41,6 +40,10 @@ pub struct BranchListing {
     pub has_user_entries: Option<bool>,
     /// Whether it is a copy by its name, which no command takes for where a history went on.
     pub is_copy: bool,
+    /// Of a copy in an archive that expires: until when it is kept, unless more is written to it.
+    pub kept_until: Option<HybridTime>,
+    /// Whether it is a copy that keeps nothing any more.
+    pub has_lapsed: bool,
     /// Where its history went on: what a command that begins at this branch works on.
     pub went_on_as: Option<BranchName>,
     /// The branches of which that can't be told, this one or a later one first; empty where it is clear.
@@ -94,8 +97,12 @@ pub async fn list(store: &Store) -> Result<Listing> {
     let archive = Identity::open(store).await?;
     let names = Branch::list(store).await?;
     let mut known = Branches { unreadable: read::lost(store, &names).await?, ..Branches::default() };
-    let listed: Vec<_> =
-        stream::iter(names).map(|name| list_branch(store, name)).buffered(4).try_collect().await?;
+    let floor = Floor::look(store).await?;
+    let listed: Vec<_> = stream::iter(names)
+        .map(|name| list_branch(store, name, floor.as_ref()))
+        .buffered(4)
+        .try_collect()
+        .await?;
     let gone = |(name, problem): (&BranchName, &String)| BranchListing {
         problems: vec![problem.clone()],
         ..BranchListing::unread(name.clone())
@@ -119,7 +126,11 @@ pub async fn list(store: &Store) -> Result<Listing> {
 }
 
 /// A branch, and what tells where its history went on; `None` if its description can't be read.
-async fn list_branch(store: &Store, name: BranchName) -> Result<(BranchListing, Option<Known>)> {
+async fn list_branch(
+    store: &Store,
+    name: BranchName,
+    floor: Option<&Floor>,
+) -> Result<(BranchListing, Option<Known>)> {
     let mut listing = BranchListing::unread(name);
     let branch = match Branch::open(store, &listing.name).await {
         Ok(branch) => branch,
@@ -148,7 +159,7 @@ async fn list_branch(store: &Store, name: BranchName) -> Result<(BranchListing, 
                 return archived.map(|_| (listing, None));
             }
             listing.has_user_entries = archived.as_ref().ok().map(|archived| archived.is_used);
-            if let Err(error) = listing.read(&view, &closed).await {
+            if let Err(error) = listing.read(&view, &closed, floor).await {
                 if error.is_retryable() {
                     return Err(error);
                 }
@@ -171,7 +182,7 @@ async fn list_branch(store: &Store, name: BranchName) -> Result<(BranchListing, 
 impl BranchListing {
     fn unread(name: BranchName) -> Self {
         Self {
-            is_copy: is_copy(&name),
+            is_copy: Branch::is_copy(&name),
             name,
             ancestry: Vec::new(),
             begins: None,
@@ -184,13 +195,15 @@ impl BranchListing {
             restore_points: Vec::new(),
             content: None,
             has_user_entries: None,
+            kept_until: None,
+            has_lapsed: false,
             went_on_as: None,
             unclear: Vec::new(),
             problems: Vec::new(),
         }
     }
 
-    async fn read(&mut self, view: &BranchView, closed: &ClosedTimes) -> Result<()> {
+    async fn read(&mut self, view: &BranchView, closed: &ClosedTimes, floor: Option<&Floor>) -> Result<()> {
         self.latest = closed.latest();
         for shard in view.shard_ids() {
             let rows = view.readable(shard).await?;
@@ -208,7 +221,14 @@ impl BranchListing {
                 snapshots: rows.snapshot_indexes().await?,
             });
         }
-        self.earliest = self.shards.iter().filter_map(|window| window.first).min();
+        self.kept_until = expiry::copy_kept_until(floor, view.branch(), self.latest);
+        let Some(kept) = floor.map_or_else(|| Some(Kept::default()), |floor| floor.kept(view.branch()))
+        else {
+            self.has_lapsed = true;
+            return Ok(());
+        };
+        self.earliest =
+            self.shards.iter().filter_map(|window| window.first).min().map(|first| first.max(kept.time));
         let meta = view.readable(ShardId::META).await?;
         let meta = plan::history(view).state_at(&meta, meta.tip().end).await?;
         let points = meta.restore_points().map(|(name, time)| NamedPoint { name: name.clone(), time });

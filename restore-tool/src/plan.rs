@@ -2,26 +2,26 @@
 
 mod whole;
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_archive::{
-    BranchView, ClosedTimes, Cut, History, HistoryOptions, HistoryPoint, SegmentCache, ShardView, Store,
-    ViewRow, paths::ShardFolder,
+    BranchView, ClosedTimes, Cut, History, HistoryOptions, HistoryPoint, Needs, Present, SegmentCache,
+    ShardView, Store,
 };
 use duramen_client::when;
 use duramen_types::{ArchiveId, BranchName, HybridTime, Index, RestorePointName, ShardId};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Position, Result, Target, point};
+use crate::expiry::Notes;
+use crate::{Error, Position, Result, Target, expiry, point};
 
 pub(crate) use whole::explained;
 
 /// What there is to say of a plan that fails.
 const NOTHING_DONE: &str = "Nothing was restored";
 /// How many shards are looked at together.
-const SHARDS_AT_ONCE: usize = 8;
+pub(crate) const SHARDS_AT_ONCE: usize = 8;
 /// Enough for the few blocks that a plan reads.
 const CACHE_BYTES: usize = 8 << 20;
 
@@ -62,7 +62,7 @@ pub struct PlannedShard {
     pub reach: Option<Reach>,
 }
 
-/// How much of an archive a history consists of. All of it was found to be there.
+/// How much of an archive a cut needs. All of it was found to be there.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Reach {
@@ -96,8 +96,8 @@ impl Plan {
 /// Decides where a restore of `view` to `target` cuts each shard, and finds every object that it reaches.
 ///
 /// Reads only. A gap before the target, a missing object, or a target that the archive does not prove covered is an
-/// error that names it, and the latest instant that can be restored all the same. Requests: a few for each shard, and one listing
-/// page for each 1,000 segments.
+/// error that names it, and the latest instant that can be restored all the same. Requests: those of [`History::needs`] for each
+/// shard, and one listing page for each 1,000 segments.
 pub async fn plan(view: &BranchView, target: &Target) -> Result<Plan> {
     match plan_here(view, target).await {
         Err(error) => Err(explained(view, error, NOTHING_DONE).await),
@@ -133,7 +133,18 @@ async fn cut_here(view: &BranchView, target: &Target) -> Result<Plan> {
     let shards = stream::iter(view.shard_ids())
         .map(|shard| plan_shard(view, shard, &resolved, &closed))
         .buffered(SHARDS_AT_ONCE);
-    let shards: Vec<(PlannedShard, Option<HybridTime>)> = shards.try_collect().await?;
+    let shards: Result<Vec<(PlannedShard, Option<HybridTime>)>> = shards.try_collect().await;
+    if shards.as_ref().err().is_none_or(Error::is_damage) {
+        expiry::check(view.store(), view.branch(), |kept| match (&shards, &resolved) {
+            (Ok(shards), _) => kept.covers(shards.iter().map(|(planned, _)| planned.cut.end)),
+            // The segment that the cut lies in may have expired.
+            (Err(_), Resolved::Time(time)) => kept.time <= *time,
+            (Err(_), Resolved::Position(position)) => kept.covers(position.shards.values().map(|at| at.end)),
+            (Err(_), Resolved::Ends) => true,
+        })
+        .await?;
+    }
+    let shards = shards?;
     let latest = shards.iter().map(|(planned, _)| planned.cut.time).max().unwrap_or_default();
     let (time, consistent) = match &resolved {
         Resolved::Time(time) => (*time, true),
@@ -280,12 +291,17 @@ pub(crate) async fn first_time(view: &BranchView, rows: &ShardView) -> Result<Op
 
 /// The same with a look at what a node replays when it starts there: one listing for each shard.
 pub(crate) async fn cut_to_start(view: &BranchView, target: &Target) -> Result<Plan> {
+    if view.store().ignores_floor() {
+        // Nothing promises that its records are there.
+        return plan(view, target).await;
+    }
     let plan = cut(view, target).await?;
     let replayed = stream::iter(&plan.shards).map(async |planned| {
         let (rows, end) = (view.readable(planned.shard).await?, planned.cut.end);
         let snapshot = rows.snapshot_at(end).await?;
-        let from = snapshot.map_or(Index::ZERO, |snapshot| snapshot.row.index);
-        segments(view.store(), &rows, from..end).await
+        let mut needs = Needs::default();
+        needs.replayed = snapshot.map_or(Index::ZERO, |snapshot| snapshot.row.index);
+        segments(view.store(), &rows, needs, end).await
     });
     match replayed.buffered(SHARDS_AT_ONCE).try_collect::<Vec<_>>().await {
         Ok(_) => Ok(plan),
@@ -293,11 +309,12 @@ pub(crate) async fn cut_to_start(view: &BranchView, target: &Target) -> Result<P
     }
 }
 
-/// Finds every object that the history of a shard before `end` consists of.
+/// Finds every object that the cut of a shard at `end` needs.
 async fn reach(view: &BranchView, shard: ShardId, end: Index) -> Result<Reach> {
     let rows = view.readable(shard).await?;
     let store = view.store();
-    let mut reach = segments(store, &rows, Index::ZERO..end).await?;
+    let needs = history(view).needs(&rows, end).await?;
+    let mut reach = segments(store, &rows, needs, end).await?;
     let mut nearest = rows.snapshot_at(end).await?;
     while let Some(snapshot) = nearest {
         match store.size(&snapshot.key()).await {
@@ -316,65 +333,32 @@ async fn reach(view: &BranchView, shard: ShardId, end: Index) -> Result<Reach> {
     Ok(reach)
 }
 
-/// Finds the segments of a part of a shard's history.
-async fn segments(store: &Store, rows: &ShardView, range: Range<Index>) -> Result<Reach> {
-    let (mut reach, mut missing) = (Reach::default(), Vec::new());
-    let mut cursor = rows.cursor(range.start, None);
-    let mut present = Present::new(store);
-    while let Some(row) = cursor.next().await? {
-        if row.visible.start >= range.end {
-            break;
+/// Finds the needed segments before `end`.
+async fn segments(store: &Store, rows: &ShardView, needs: Needs, end: Index) -> Result<Reach> {
+    let (mut reach, mut missing, mut expired) = (Reach::default(), Vec::new(), Vec::new());
+    let mut cursor = rows.cursor(needs.start(), None);
+    let (mut present, mut notes) = (Present::new(store), Notes::default());
+    while let Some(row) = cursor.next().await?.filter(|row| row.visible.start < end) {
+        if !needs.has(&row) {
+            continue;
         }
         let key = row.key();
         match present.size_of(&row).await? {
             Some(bytes) if bytes == row.row.bytes => {}
             Some(bytes) => missing.push(format!("{key} ({bytes} bytes instead of {})", row.row.bytes)),
+            None if notes.have(store, &row).await? => expired.push(format!("{key} (expired)")),
             None => missing.push(key.to_string()),
         }
         reach.segments = reach.segments.saturating_add(1);
         reach.bytes = reach.bytes.saturating_add(row.row.bytes);
     }
-    if missing.is_empty() {
-        Ok(reach)
-    } else {
-        Err(Error::MissingObjects { url: Arc::clone(store.url()), missing })
-    }
-}
-
-/// The segments that are there of one shard, to be asked for in their order.
-struct Present {
-    store: Store,
-    /// The branch whose folder is listed.
-    branch: Option<BranchName>,
-    listed: stream::BoxStream<'static, duramen_archive::Result<duramen_archive::Listed>>,
-    ahead: Option<duramen_archive::Listed>,
-}
-
-impl Present {
-    fn new(store: &Store) -> Self {
-        Self { store: store.clone(), branch: None, listed: stream::empty().boxed(), ahead: None }
-    }
-
-    /// The size of a segment that comes after all that were asked for before.
-    async fn size_of(&mut self, row: &ViewRow) -> Result<Option<u64>> {
-        if self.branch.as_ref() != Some(&row.branch) {
-            let folder = ShardFolder::Segments.prefix(&row.branch, row.shard);
-            let before = format!("{folder}{:020}", row.row.first);
-            (self.listed, self.ahead) = (self.store.list(&folder, Some(&before)).boxed(), None);
-            self.branch = Some(row.branch.clone());
-        }
-        let key = row.key().to_string();
-        loop {
-            match &self.ahead {
-                Some(found) if found.path == key => return Ok(Some(found.bytes)),
-                Some(found) if found.path > key => return Ok(None),
-                Some(_) | None => {}
-            }
-            match self.listed.try_next().await? {
-                Some(next) => self.ahead = Some(next),
-                None => return Ok(None),
-            }
-        }
+    let lacking = |missing| Err(Error::MissingObjects { url: Arc::clone(store.url()), missing });
+    match needs.doubt {
+        _ if !missing.is_empty() => lacking(missing),
+        _ if expired.is_empty() => Ok(reach),
+        // They may count as needed only because of it.
+        Some(doubt) => Err(doubt.into()),
+        None => lacking(expired),
     }
 }
 

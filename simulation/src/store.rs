@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use duramen_archive::Operation;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use object_store::client::{HttpError, HttpErrorKind};
@@ -99,7 +100,10 @@ struct State {
     random: StdRng,
     weather: Weather,
     faults: u64,
+    watcher: Watcher,
 }
+
+type Watcher = Box<dyn FnMut(Operation, &Path) + Send>;
 
 /// What happens to one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,12 +123,22 @@ enum Fault {
 
 impl FaultyStore {
     pub fn new(inner: Arc<dyn ObjectStore>, seed: u64) -> Self {
-        let state = State { random: StdRng::seed_from_u64(seed), weather: Weather::clear(), faults: 0 };
+        let state = State {
+            random: StdRng::seed_from_u64(seed),
+            weather: Weather::clear(),
+            faults: 0,
+            watcher: Box::new(|_, _| {}),
+        };
         Self { inner, state: Arc::new(Mutex::new(state)) }
     }
 
     pub fn set(&self, weather: Weather) {
         self.state.lock().weather = weather;
+    }
+
+    /// Tells `watcher` of each PUT and DELETE that reaches the store.
+    pub fn watch(&self, watcher: impl FnMut(Operation, &Path) + Send + 'static) {
+        self.state.lock().watcher = Box::new(watcher);
     }
 
     /// Whether no request fails.
@@ -225,6 +239,7 @@ impl ObjectStore for FaultyStore {
         if let Some(error) = refused(fault, path.as_ref()) {
             return Err(error);
         }
+        (self.state.lock().watcher)(Operation::Create, path);
         match fault {
             Fault::HangsBefore => std::future::pending().await,
             Fault::HangsAfter => {
@@ -295,6 +310,7 @@ impl ObjectStore for FaultyStore {
                     (None, Fault::HangsBefore) => std::future::pending().await,
                     _ => {}
                 }
+                (state.lock().watcher)(Operation::Delete, &path);
                 inner.delete(&path).await?;
                 match fault {
                     Fault::HangsAfter => std::future::pending().await,

@@ -811,6 +811,8 @@ def everything(root):
         ("branch-child", "branch"),
         ("owner", "owner"),
         ("hold", "hold"),
+        ("floor", "floor"),
+        ("expired", "expired"),
         ("verdict-v1", "verdict"),
         ("verdict", "verdict"),
     ):

@@ -195,6 +195,7 @@ fn every_metric_is_in_lines_that_cloudwatch_takes() -> Result<()> {
         ("node.id", "7"),
         ("archive.url", archive.as_str()),
         ("archive.segment_age", "1s"),
+        ("archive.snapshot_schedule", "*/2 * * * * *"),
         // The first node of a cluster says what the others would.
         ("listen.peers", "127.0.0.1:0"),
         ("log.append_timeout", "2m"),
@@ -202,6 +203,7 @@ fn every_metric_is_in_lines_that_cloudwatch_takes() -> Result<()> {
     let (mut node, url) = start(&mut command(&directory.path().join("data"), &settings)?)?;
     let stream = format!("{url}/v1/tenants/default/streams/s/records");
     let agent = ureq::Agent::config_builder().http_status_as_error(false).build().new_agent();
+    duramen_tests::Tool::archiver(&archive)?.line("expire --window 30d --delete --yes").succeed()?;
     let documented = documented();
     ensure!(documented.len() > 20, "{documented:?}");
 

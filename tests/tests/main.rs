@@ -15,6 +15,7 @@ mod documents;
 mod doors;
 mod embedded;
 mod emf;
+mod expiry;
 mod export_import;
 mod failpoints;
 mod fuzzed;

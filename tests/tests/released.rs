@@ -7,7 +7,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use duramen_tests::{NodeProcess, NodeSettings, Tool, run};
+use duramen_types::{Clock as _, SystemClock};
 use serde_json::{Value, json};
+
+use crate::expiry::expire_through;
 
 /// What `tests/released/make` stored, and the instant at which nothing was wrong yet.
 struct Stored {
@@ -134,5 +137,29 @@ fn opens(release: &Path) -> Result<()> {
         .args([stored.directory.path().join("again")])
         .succeed()?;
     holds_the_past(&stored.settings("again").start()?, "")?;
+    holds_the_past(&stored.settings("branch").set("archive.branch", "old").start()?, "")?;
+    expires(&Stored::unpack(release)?)
+}
+
+/// With the floor at the mishap, and then at the end.
+fn expires(stored: &Stored) -> Result<()> {
+    let (url, now) = (format!("file://{}", stored.archive().display()), || SystemClock::new().now());
+    let restored = |name: &str, target: &str| {
+        stored.restore("verify --full --branch main")?.succeed()?;
+        let line = format!("hydrate --copy --branch main {target} --to");
+        stored.restore(&line)?.args([stored.directory.path().join(name)]).succeed()?;
+        stored.settings(name).start()
+    };
+    expire_through(&url, duramen_client::when::parse(&stored.then, now())?)?;
+    holds_the_past(&restored("then", &format!("--target-time {}", stored.then))?, "")?;
+    let mut node = stored.settings("node").start()?;
+    for change in ["append scratch", "append scratch", "stream trim scratch 2", "append scratch"] {
+        for line in [change, "archive flush", "snapshot"] {
+            Tool::ctl(&node)?.line(line).input("x\n").succeed()?;
+        }
+    }
+    node.terminate()?;
+    ensure!(expire_through(&url, now())? > 0, "nothing was deleted");
+    holds_the_latest(&restored("latest", "--latest")?)?;
     holds_the_past(&stored.settings("branch").set("archive.branch", "old").start()?, "")
 }

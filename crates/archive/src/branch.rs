@@ -55,6 +55,14 @@ pub struct Cut {
 }
 
 impl Branch {
+    /// What begins the name of a branch that nobody goes on with: a copy to look at, or to practise on.
+    pub const COPY: &str = "copy-";
+
+    /// Whether nobody goes on with a branch, by its name.
+    pub fn is_copy(name: &BranchName) -> bool {
+        name.as_str().starts_with(Self::COPY)
+    }
+
     /// A branch that begins with nothing.
     pub fn root(store: &Store, name: BranchName, creator: &str) -> Self {
         Self {

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 
 use crate::manifest::{Checkpoint, Page};
 use crate::{
-    Branch, Closed, FormatError, Hold, Identity, Manifest, ObjectKey, Owner, Snapshot, Trailer, Verdict,
+    Branch, Closed, Expired, Floor, FormatError, Hold, Identity, Manifest, ObjectKey, Owner, Snapshot,
+    Trailer, Verdict,
 };
 
 /// What an object says, as JSON. Hashes and ids are text, times are microseconds since 1970.
@@ -20,6 +21,8 @@ pub fn describe(key: &ObjectKey, bytes: &Bytes) -> Result<Value, FormatError> {
         ObjectKey::Closed { .. } => to_json(&Closed::decode(bytes)?),
         ObjectKey::Hold { .. } => to_json(&Hold::decode(bytes)?),
         ObjectKey::Verdict { .. } => to_json(&Verdict::decode(bytes)?),
+        ObjectKey::Floor { .. } => to_json(&Floor::decode(bytes)?),
+        ObjectKey::Expired { .. } => to_json(&Expired::decode(bytes)?),
         ObjectKey::Check { .. } => json!({ "text": String::from_utf8_lossy(bytes) }),
         ObjectKey::Segment { .. } => segment(bytes)?,
         ObjectKey::Snapshot { .. } => snapshot(&Snapshot::decode(bytes)?),

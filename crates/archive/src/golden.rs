@@ -13,8 +13,9 @@ use uuid::Uuid;
 
 use crate::manifest::{Checkpoint, Page, PageRef};
 use crate::{
-    Ancestor, Branch, Closed, ClosedShard, Committer, Cut, Depth, Finding, FormatError, HistoryPoint, Hold,
-    Identity, Manifest, Owner, SegmentRow, SnapshotRow, StreamFilter, Verdict, VerifiedShard,
+    Ancestor, Branch, Closed, ClosedShard, Committer, Cut, Depth, Expired, Finding, Floor, FormatError,
+    HistoryPoint, Hold, Identity, Manifest, Owner, SegmentRow, SnapshotRow, StreamFilter, Verdict,
+    VerifiedShard,
 };
 
 #[global_allocator]
@@ -145,6 +146,31 @@ fn a_hold_is_the_golden_one() {
         deadline: CREATED.next(),
     };
     frozen("hold.json", &hold, &hold.encode(), |bytes| mend_document(bytes), |bytes| Hold::decode(bytes));
+}
+
+#[test]
+fn a_floor_and_a_note_of_expiry_are_the_golden_ones() {
+    let kept = crate::Kept { time: CREATED, ends: vec![Index::new(3), Index::new(18)] };
+    let floor = Floor {
+        number: 9,
+        nonce: Uuid::from_u128(12),
+        written: CREATED.next(),
+        age_seconds: 691_200,
+        window_seconds: 2_592_000,
+        time: CREATED,
+        branches: [(name("main"), Some(kept)), (name("copy-main"), None)].into(),
+        holds: [(Uuid::from_u128(10), 7)].into(),
+    };
+    frozen("floor.json", &floor, &floor.encode(), |bytes| mend_document(bytes), |bytes| Floor::decode(bytes));
+    let ranges = vec![crate::Noted { first: Index::new(4), end: Index::new(9), due: 604_800 }];
+    let note = Expired { branch: name("main"), shard: ShardId::new(1), number: 2, ranges };
+    frozen(
+        "expired.json",
+        &note,
+        &note.encode(),
+        |bytes| mend_document(bytes),
+        |bytes| Expired::decode(bytes),
+    );
 }
 
 #[test]

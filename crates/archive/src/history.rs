@@ -6,6 +6,7 @@
 mod entries;
 mod error;
 mod kept;
+mod needs;
 mod pages;
 mod pipeline;
 mod replay;
@@ -19,11 +20,12 @@ use std::sync::Arc;
 use duramen_types::ArchiveId;
 use tokio::sync::Semaphore;
 
-use crate::{Blocking, SegmentCache, SegmentIdentity, SegmentIndex, SegmentReader, Store, ViewRow};
+use crate::{Blocking, Expired, SegmentCache, SegmentIdentity, SegmentIndex, SegmentReader, Store, ViewRow};
 
 pub use entries::Entries;
 pub use error::HistoryError;
 pub use kept::BytesBefore;
+pub use needs::{Need, Needs};
 pub use stream::StreamReader;
 
 /// The result of reading history.
@@ -89,6 +91,12 @@ impl History {
 
     pub fn cache(&self) -> &SegmentCache {
         &self.inner.cache
+    }
+
+    /// Whether an error comes of a segment that expiry has deleted.
+    pub async fn has_expired(&self, error: &HistoryError) -> Result<bool> {
+        let Some(key) = error.missing() else { return Ok(false) };
+        Ok(Expired::has(self.store(), &key).await?)
     }
 
     /// A reader of the row's segment, whose trailer was found to be the one that the manifest speaks of.

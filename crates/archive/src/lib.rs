@@ -10,12 +10,15 @@ mod closed;
 mod describe;
 mod document;
 mod error;
+mod expired;
+mod floor;
 mod frame;
 mod hold;
 mod identity;
 mod manifest;
 mod owner;
 pub mod paths;
+mod present;
 mod random;
 mod store;
 mod verdict;
@@ -26,6 +29,8 @@ pub use branch::{Ancestor, Branch, Cut};
 pub use closed::{Closed, ClosedShard, ClosedTimes};
 pub use describe::describe;
 pub use error::{At, Error, Operation, Result};
+pub use expired::{Expired, Noted};
+pub use floor::{Floor, Kept};
 pub use frame::FormatError;
 pub use hold::Hold;
 pub use identity::{Identity, MAX_SHARDS};
@@ -35,6 +40,7 @@ pub use manifest::{
 };
 pub use owner::Owner;
 pub use paths::ObjectKey;
+pub use present::{Present, uncommitted};
 pub use random::Random;
 pub use store::{
     CheckReport, Checksum, LOG_DIRECTIVES, Limits, Listed, MAX_PUT_BYTES, Probe, ProbeOutcome, RequestCount,
@@ -50,7 +56,7 @@ mod segment;
 mod snapshot;
 
 pub use cache::SegmentCache;
-pub use history::{BytesBefore, Entries, History, HistoryError, HistoryOptions, StreamReader};
+pub use history::{BytesBefore, Entries, History, HistoryError, HistoryOptions, Need, Needs, StreamReader};
 pub use segment::{
     Block, BlockBatch, BytesSource, EntryRow, Fate, FileSource, Location, RangeSource, RejectionCode,
     SegmentError, SegmentFacts, SegmentIdentity, SegmentIndex, SegmentObject, SegmentOptions, SegmentReader,

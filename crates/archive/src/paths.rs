@@ -10,6 +10,8 @@
 //! {branch}/shard-{shard:04}/pages/{id}
 //! {branch}/shard-{shard:04}/segments/{first:020}-{end:020}-{id}
 //! {branch}/shard-{shard:04}/snapshots/{index:020}
+//! {branch}/shard-{shard:04}/expired/{number:020}
+//! _floors/{number:020}
 //! holds/{id}-{deadline:020}.json
 //! verdicts/{time:020}-{id}.json
 //! checks/{id}
@@ -43,6 +45,8 @@ pub enum ObjectKey {
     Hold { id: Uuid, deadline: HybridTime },
     Verdict { time: HybridTime, id: Uuid },
     Check { id: Uuid },
+    Floor { number: u64 },
+    Expired { branch: BranchName, shard: ShardId, number: u64 },
 }
 
 impl fmt::Display for ObjectKey {
@@ -70,6 +74,10 @@ impl fmt::Display for ObjectKey {
             Self::Hold { id, deadline } => write!(f, "{HOLDS}{id}-{deadline:020}.json"),
             Self::Verdict { time, id } => write!(f, "{VERDICTS}{time:020}-{id}.json"),
             Self::Check { id } => write!(f, "{CHECKS}{id}"),
+            Self::Floor { number } => write!(f, "{FLOORS}{number:020}"),
+            Self::Expired { branch, shard, number } => {
+                write!(f, "{}{number:020}", ShardFolder::Expired.prefix(branch, *shard))
+            }
         }
     }
 }
@@ -82,6 +90,8 @@ pub const HOLDS: &str = "holds/";
 pub const VERDICTS: &str = "verdicts/";
 /// The prefix of what [`crate::Store::check`] writes and removes.
 pub const CHECKS: &str = "checks/";
+/// The prefix of all floors. No branch can have this name.
+pub const FLOORS: &str = "_floors/";
 
 /// The prefix of a branch's own objects; its description and what is said of it are elsewhere.
 pub fn branch_prefix(branch: &BranchName) -> String {
@@ -101,10 +111,12 @@ pub enum ShardFolder {
     Pages,
     Segments,
     Snapshots,
+    Expired,
 }
 
 impl ShardFolder {
-    const ALL: [Self; 5] = [Self::Manifest, Self::Checkpoint, Self::Pages, Self::Segments, Self::Snapshots];
+    const ALL: [Self; 6] =
+        [Self::Manifest, Self::Checkpoint, Self::Pages, Self::Segments, Self::Snapshots, Self::Expired];
 
     const fn name(self) -> &'static str {
         match self {
@@ -113,6 +125,7 @@ impl ShardFolder {
             Self::Pages => "pages",
             Self::Segments => "segments",
             Self::Snapshots => "snapshots",
+            Self::Expired => "expired",
         }
     }
 
@@ -146,6 +159,7 @@ impl ObjectKey {
                 Some(Self::Verdict { time: time(at)?, id: id.parse().ok()? })
             }
             "checks" => Some(Self::Check { id: rest.parse().ok()? }),
+            "_floors" => Some(Self::Floor { number: rest.parse().ok()? }),
             branch => Self::parse_in_branch(BranchName::parse(branch).ok()?, rest),
         }
     }
@@ -167,6 +181,7 @@ impl ObjectKey {
             ShardFolder::Checkpoint => Self::Checkpoint { branch, shard, number: name.parse().ok()? },
             ShardFolder::Pages => Self::Page { branch, shard, id: name.parse().ok()? },
             ShardFolder::Snapshots => Self::Snapshot { branch, shard, index: name.parse().ok()? },
+            ShardFolder::Expired => Self::Expired { branch, shard, number: name.parse().ok()? },
             ShardFolder::Segments => {
                 let (first, rest) = name.split_once('-')?;
                 let (end, id) = rest.split_once('-')?;
@@ -186,8 +201,13 @@ impl ObjectKey {
             | Self::Checkpoint { branch, .. }
             | Self::Page { branch, .. }
             | Self::Segment { branch, .. }
+            | Self::Expired { branch, .. }
             | Self::Snapshot { branch, .. } => Some(branch),
-            Self::Archive | Self::Hold { .. } | Self::Verdict { .. } | Self::Check { .. } => None,
+            Self::Archive
+            | Self::Hold { .. }
+            | Self::Verdict { .. }
+            | Self::Check { .. }
+            | Self::Floor { .. } => None,
         }
     }
 }

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_types::Clock;
-use futures::Stream;
+use futures::{Stream, TryStreamExt as _};
 use object_store::path::Path;
 use object_store::{ObjectStore, PutPayload};
 use parking_lot::Mutex;
@@ -57,6 +57,7 @@ struct Inner {
     requests: Arc<count::Requests>,
     credentials: Option<Arc<credentials::Chain>>,
     waiting: Arc<Waiting>,
+    ignores_floor: bool,
 }
 
 /// What is known of a store that is waited for.
@@ -147,6 +148,7 @@ impl Store {
             requests: Arc::default(),
             credentials: None,
             waiting: Arc::default(),
+            ignores_floor: false,
         };
         Self { inner: Arc::new(inner) }
     }
@@ -155,6 +157,16 @@ impl Store {
     #[must_use]
     pub fn with_limits(&self, limits: Limits) -> Self {
         Self { inner: Arc::new(Inner { limits, ..Inner::clone(&self.inner) }) }
+    }
+
+    /// The same store for a reader that tries expired instants too: it gets one if all its objects are there.
+    #[must_use]
+    pub fn ignoring_floor(&self) -> Self {
+        Self { inner: Arc::new(Inner { ignores_floor: true, ..Inner::clone(&self.inner) }) }
+    }
+
+    pub fn ignores_floor(&self) -> bool {
+        self.inner.ignores_floor
     }
 
     /// The same store with its object access wrapped, for fault injection or measuring.
@@ -232,6 +244,13 @@ impl Store {
         after: Option<&str>,
     ) -> impl Stream<Item = Result<Listed>> + Send + Unpin + 'static + use<> {
         requests::list(self.clone(), folder.to_owned(), after.map(str::to_owned))
+    }
+
+    /// The last key of a folder.
+    pub(crate) async fn last(&self, folder: &str) -> Result<Option<ObjectKey>> {
+        self.list(folder, None)
+            .try_fold(None, |last, object| std::future::ready(Ok(object.key.or(last))))
+            .await
     }
 
     /// The paths of the folders directly in `folder` (empty for the archive's top), in no order. One request for a thousand, however

@@ -7,6 +7,7 @@
 mod outline;
 mod rows;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -33,7 +34,7 @@ struct Inner {
     line: Vec<Arc<Branch>>,
     options: LogOptions,
     /// For each member of the line, for each shard.
-    logs: Vec<Vec<OnceCell<ManifestLog>>>,
+    logs: Vec<Arc<[OnceCell<ManifestLog>]>>,
 }
 
 impl BranchView {
@@ -61,6 +62,20 @@ impl BranchView {
         }
         let logs = line.iter().map(|_| (0..shards).map(|_| OnceCell::new()).collect()).collect();
         Ok(Self { inner: Arc::new(Inner { store: store.clone(), identity, line, options, logs }) })
+    }
+
+    /// Opens several branches, whose views share the manifest logs that they have in common.
+    pub async fn open_all(store: &Store, branches: &[BranchName]) -> Result<Vec<Self>> {
+        let (mut views, mut logs) = (Vec::new(), BTreeMap::new());
+        for branch in branches {
+            let mut inner =
+                Arc::into_inner(Self::open(store, branch).await?.inner).expect("it was not cloned");
+            for (member, own) in inner.line.iter().zip(&mut inner.logs) {
+                *own = Arc::clone(logs.entry(member.name.clone()).or_insert_with(|| Arc::clone(own)));
+            }
+            views.push(Self { inner: Arc::new(inner) });
+        }
+        Ok(views)
     }
 
     pub fn store(&self) -> &Store {

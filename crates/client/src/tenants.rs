@@ -1,7 +1,7 @@
 //! What belongs to the cluster and not to one stream: tenants, restore points, producers.
 
 use duramen_proto::v1;
-use duramen_types::{ProducerId, RestorePointName, TenantName};
+use duramen_types::{HybridTime, ProducerId, RestorePointName, TenantName};
 
 use crate::retry::Effect;
 use crate::{Client, Error, Page, RestorePoint, TenantInfo};
@@ -33,13 +33,22 @@ impl Client {
     ///
     /// Everything that was acknowledged to this client before is part of it.
     pub async fn create_restore_point(&self, name: &RestorePointName) -> Result<RestorePoint, Error> {
+        self.create_restore_point_with_expiry(name).await.map(|(point, _)| point)
+    }
+
+    /// The same; also gives until when it can be restored at least, if the archive is known to expire.
+    pub async fn create_restore_point_with_expiry(
+        &self,
+        name: &RestorePointName,
+    ) -> Result<(RestorePoint, Option<HybridTime>), Error> {
         let request = v1::CreateRestorePointRequest { name: name.to_string() };
         let point = self
             .call("creating a restore point", Effect::Once, request, |mut log, request| async move {
                 log.create_restore_point(request).await
             })
             .await?;
-        Ok(point.into())
+        let kept_until = point.kept_until.map(HybridTime::from_micros);
+        Ok((point.into(), kept_until))
     }
 
     /// Lists the named restore points, at most `page_size` (0: the node's choice).

@@ -114,6 +114,17 @@ pub fn format_duration(duration: Duration) -> String {
     parts.collect::<Vec<_>>().join(" ")
 }
 
+/// The same as it is typed, without months and years: "45d 6h".
+pub fn format_days(duration: Duration) -> String {
+    const DAY: u64 = 24 * 3600;
+    let rest = Duration::from_secs(duration.as_secs() % DAY);
+    match duration.as_secs() / DAY {
+        0 => format_duration(rest),
+        days if rest.is_zero() => format!("{days}d"),
+        days => format!("{days}d {}", format_duration(rest)),
+    }
+}
+
 fn wrong(text: &str, reason: impl Into<String>) -> Error {
     let reason = reason.into();
     let reason = if reason.is_empty() { reason } else { format!(": {reason}") };

@@ -209,6 +209,8 @@ pub struct TenantInfo {
 pub struct RestorePointInfo {
     pub name: duramen_types::RestorePointName,
     pub time: HybridTime,
+    /// Until when it can be restored at least; `None` where the archive is not known to expire.
+    pub kept_until: Option<HybridTime>,
 }
 
 /// A failed operation: a stable code, a sentence that says what happened and what to do, and the position that helps.

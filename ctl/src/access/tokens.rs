@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use duramen_client::ErrorCode;
 use duramen_types::access::{Secret, Streams};
 use duramen_types::{TenantName, TokenName};
 use reqwest::Method;
@@ -28,7 +29,7 @@ pub enum TokenCommand {
         /// Its name; `token whoami` tells the name of a token that you have.
         name: String,
     },
-    /// Show the name and the rights of the token that you give.
+    /// Show the name and the rights of the token in --token-file or the environment.
     Whoami,
     /// With access.tokens = "accept": show the requests to this node that "require" would have refused.
     Missing,
@@ -63,7 +64,9 @@ pub async fn token(to: &Connection, command: &TokenCommand) -> Result<(), Failur
         TokenCommand::Create(args) => return create(to, args).await,
         TokenCommand::List => (Method::GET, "/admin/tokens".into(), show_list),
         TokenCommand::Revoke { name } => {
-            (Method::POST, format!("/admin/tokens/{}/revoke", parse(name)?), super::show_spread)
+            (Method::POST, format!("/admin/tokens/{}/revoke", parse(name)?), |answer| {
+                super::show_spread(answer).and_then(|()| show_open(answer))
+            })
         }
         TokenCommand::Whoami => {
             (Method::GET, "/whoami".into(), |token| output::table(&HEADINGS, vec![row(token).into()]))
@@ -73,7 +76,19 @@ pub async fn token(to: &Connection, command: &TokenCommand) -> Result<(), Failur
     };
     let usual = if method == Method::GET { TIMEOUT } else { LONG_TIMEOUT };
     let answer = call(to, method, &path, usual).await?.document(&path)?;
-    if to.as_json { output::json(&answer) } else { show(&answer) }
+    if to.as_json { output::json(&answer) } else { show(&answer) }?;
+    let is_open = |node: &Value| {
+        node["state"] == "first_token" || (node["state"] == "unreachable" && answer["committed"] == false)
+    };
+    if matches!(command, TokenCommand::Revoke { .. }) && items(&answer["nodes"]).any(is_open) {
+        let failure = Failure::failed(
+            "admin",
+            "the token may still open some nodes",
+            "see to the nodes that are listed",
+        );
+        return Err(failure.of_node(ErrorCode::UnknownOutcome, true, true));
+    }
+    Ok(())
 }
 
 /// Not by the command line's parser, whose error would repeat a token that was given as a name.
@@ -134,8 +149,28 @@ fn row(token: &Value) -> [String; 5] {
 
 fn show_list(answer: &Value) -> Result<(), Failure> {
     output::table(&HEADINGS, items(&answer["tokens"]).map(|token| row(token).into()).collect())?;
-    if answer["mode"] != "require" {
-        output::line(&format!("this node lets everybody in: access.tokens is {}", answer["mode"]))?;
+    for node in items(&answer["nodes"]) {
+        match text(&node["state"]).as_str() {
+            "first_token" => output::line(&format!(
+                "node {} still accepts its revoked first token: replace that file, and reload it",
+                node["node"]
+            ))?,
+            "unreachable" => output::line(&format!("node {} was not reached", node["node"]))?,
+            _ => {}
+        }
+    }
+    show_open(answer)
+}
+
+/// One node that requires no token opens the whole cluster.
+fn show_open(answer: &Value) -> Result<(), Failure> {
+    for node in
+        items(&answer["nodes"]).filter(|node| node["mode"].as_str().is_some_and(|mode| mode != "require"))
+    {
+        output::line(&format!(
+            "node {} lets everybody in: its access.tokens is {}",
+            node["node"], node["mode"]
+        ))?;
     }
     Ok(())
 }

@@ -30,6 +30,7 @@ complete -c duramen-archiver -n "__fish_duramen_archiver_needs_command" -s h -l 
 complete -c duramen-archiver -n "__fish_duramen_archiver_needs_command" -s V -l version -d 'Print version'
 complete -c duramen-archiver -n "__fish_duramen_archiver_needs_command" -f -a "run" -d 'Archive everything in the data directory of a node that is not running, so that `--latest` restores all of it'
 complete -c duramen-archiver -n "__fish_duramen_archiver_needs_command" -f -a "orphans" -d 'List uploaded segments that no manifest names; the branch must not be in use while they are deleted'
+complete -c duramen-archiver -n "__fish_duramen_archiver_needs_command" -f -a "expire" -d 'Delete segments that no restore within the window needs, a week after finding them; run it daily'
 complete -c duramen-archiver -n "__fish_duramen_archiver_needs_command" -f -a "completions" -d 'Print a completion script for a shell'
 complete -c duramen-archiver -n "__fish_duramen_archiver_needs_command" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand run" -l data -d 'The node\'s data directory' -r -F
@@ -42,10 +43,18 @@ complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand orphan
 complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand orphans" -l delete -d 'Delete them; without it nothing is changed'
 complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand orphans" -l json -d 'Print JSON, one document a line'
 complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand orphans" -s h -l help -d 'Print help'
+complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand expire" -l window -d 'How far back restores reach, such as 30d; the archive remembers it' -r
+complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand expire" -l floor -d 'Move the floor to this instant at once, instead of by at most two days: RFC 3339, or relative as -31d' -r
+complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand expire" -l archive -d 'The archive: s3://bucket/prefix, gs://…, az://…, file:///directory. Options follow as a query, like `s3://bucket?endpoint=http://127.0.0.1:9000&path_style=true&allow_http=true`' -r
+complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand expire" -l delete -d 'Move the floor and delete; without it nothing is changed'
+complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand expire" -l yes -d 'Don\'t ask before the first floor, a shorter window, or --floor'
+complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand expire" -l json -d 'Print JSON, one document a line'
+complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand expire" -s h -l help -d 'Print help'
 complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand completions" -l archive -d 'The archive: s3://bucket/prefix, gs://…, az://…, file:///directory. Options follow as a query, like `s3://bucket?endpoint=http://127.0.0.1:9000&path_style=true&allow_http=true`' -r
 complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand completions" -l json -d 'Print JSON, one document a line'
 complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand completions" -s h -l help -d 'Print help'
-complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand help; and not __fish_seen_subcommand_from run orphans completions help" -f -a "run" -d 'Archive everything in the data directory of a node that is not running, so that `--latest` restores all of it'
-complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand help; and not __fish_seen_subcommand_from run orphans completions help" -f -a "orphans" -d 'List uploaded segments that no manifest names; the branch must not be in use while they are deleted'
-complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand help; and not __fish_seen_subcommand_from run orphans completions help" -f -a "completions" -d 'Print a completion script for a shell'
-complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand help; and not __fish_seen_subcommand_from run orphans completions help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand help; and not __fish_seen_subcommand_from run orphans expire completions help" -f -a "run" -d 'Archive everything in the data directory of a node that is not running, so that `--latest` restores all of it'
+complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand help; and not __fish_seen_subcommand_from run orphans expire completions help" -f -a "orphans" -d 'List uploaded segments that no manifest names; the branch must not be in use while they are deleted'
+complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand help; and not __fish_seen_subcommand_from run orphans expire completions help" -f -a "expire" -d 'Delete segments that no restore within the window needs, a week after finding them; run it daily'
+complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand help; and not __fish_seen_subcommand_from run orphans expire completions help" -f -a "completions" -d 'Print a completion script for a shell'
+complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand help; and not __fish_seen_subcommand_from run orphans expire completions help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'

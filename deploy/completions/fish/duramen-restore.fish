@@ -1,6 +1,6 @@
 # Print an optspec for argparse to handle cmd's options that are independent of any subcommand.
 function __fish_duramen_restore_global_optspecs
-    string join \n archive= endpoint= path-style= region= allow-http anonymous checksum= request-timeout= attempts= json h/help V/version
+    string join \n archive= endpoint= path-style= region= allow-http anonymous checksum= request-timeout= attempts= ignore-floor json h/help V/version
 end
 
 function __fish_duramen_restore_needs_command
@@ -36,6 +36,7 @@ complete -c duramen-restore -n "__fish_duramen_restore_needs_command" -l request
 complete -c duramen-restore -n "__fish_duramen_restore_needs_command" -l attempts -d 'How often a request is tried [default: 6; branch, hydrate, verify, export and repair wait 10 minutes for the store]' -r
 complete -c duramen-restore -n "__fish_duramen_restore_needs_command" -l allow-http -d 'An endpoint on another machine may be spoken to without TLS'
 complete -c duramen-restore -n "__fish_duramen_restore_needs_command" -l anonymous -d 'S3 requests go unsigned, for a public bucket'
+complete -c duramen-restore -n "__fish_duramen_restore_needs_command" -l ignore-floor -d 'Try an instant that has expired: it works while its segments are there, or once they are put back'
 complete -c duramen-restore -n "__fish_duramen_restore_needs_command" -l json -d 'Print JSON instead of tables and sentences'
 complete -c duramen-restore -n "__fish_duramen_restore_needs_command" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c duramen-restore -n "__fish_duramen_restore_needs_command" -s V -l version -d 'Print version'
@@ -64,6 +65,7 @@ complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand list" -l
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand list" -s v -l verbose -d 'Show each shard too'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand list" -l allow-http -d 'An endpoint on another machine may be spoken to without TLS'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand list" -l anonymous -d 'S3 requests go unsigned, for a public bucket'
+complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand list" -l ignore-floor -d 'Try an instant that has expired: it works while its segments are there, or once they are put back'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand list" -l json -d 'Print JSON instead of tables and sentences'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand list" -s h -l help -d 'Print help'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand plan" -l branch -d 'This very branch; else the one that the history of DURAMEN_BRANCH, or of main, went on as' -r
@@ -85,6 +87,7 @@ complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand plan" -l
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand plan" -s v -l verbose -d 'Show each shard too'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand plan" -l allow-http -d 'An endpoint on another machine may be spoken to without TLS'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand plan" -l anonymous -d 'S3 requests go unsigned, for a public bucket'
+complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand plan" -l ignore-floor -d 'Try an instant that has expired: it works while its segments are there, or once they are put back'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand plan" -l json -d 'Print JSON instead of tables and sentences'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand plan" -s h -l help -d 'Print help'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand branch" -l branch -d 'This very branch; else the one that the history of DURAMEN_BRANCH, or of main, went on as' -r
@@ -107,6 +110,7 @@ complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand branch" 
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand branch" -s v -l verbose -d 'Show each shard too'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand branch" -l allow-http -d 'An endpoint on another machine may be spoken to without TLS'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand branch" -l anonymous -d 'S3 requests go unsigned, for a public bucket'
+complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand branch" -l ignore-floor -d 'Try an instant that has expired: it works while its segments are there, or once they are put back'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand branch" -l json -d 'Print JSON instead of tables and sentences'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand branch" -s h -l help -d 'Print help'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hydrate" -l branch -d 'This very branch; else the one that the history of DURAMEN_BRANCH, or of main, went on as' -r
@@ -134,6 +138,7 @@ complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hydrate"
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hydrate" -s v -l verbose -d 'Show each shard too'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hydrate" -l allow-http -d 'An endpoint on another machine may be spoken to without TLS'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hydrate" -l anonymous -d 'S3 requests go unsigned, for a public bucket'
+complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hydrate" -l ignore-floor -d 'Try an instant that has expired: it works while its segments are there, or once they are put back'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hydrate" -l json -d 'Print JSON instead of tables and sentences'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hydrate" -s h -l help -d 'Print help'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand verify" -l branch -d 'This very branch; else the one that the history of DURAMEN_BRANCH, or of main, went on as' -r
@@ -154,6 +159,7 @@ complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand verify" 
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand verify" -l dry-run -d 'Do not write the verdict into the archive'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand verify" -l allow-http -d 'An endpoint on another machine may be spoken to without TLS'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand verify" -l anonymous -d 'S3 requests go unsigned, for a public bucket'
+complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand verify" -l ignore-floor -d 'Try an instant that has expired: it works while its segments are there, or once they are put back'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand verify" -l json -d 'Print JSON instead of tables and sentences'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand verify" -s h -l help -d 'Print help'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand export" -l branch -d 'This very branch; else the one that the history of DURAMEN_BRANCH, or of main, went on as' -r
@@ -180,6 +186,7 @@ complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand export" 
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand export" -l latest-per-shard -d 'At the end of each shard on its own: more than --latest, and not causal between shards'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand export" -l allow-http -d 'An endpoint on another machine may be spoken to without TLS'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand export" -l anonymous -d 'S3 requests go unsigned, for a public bucket'
+complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand export" -l ignore-floor -d 'Try an instant that has expired: it works while its segments are there, or once they are put back'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand export" -l json -d 'Print JSON instead of tables and sentences'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand export" -s h -l help -d 'Print help'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand show" -l archive -d 'The archive: s3://bucket/prefix, gs://…, az://…, file:///directory' -r
@@ -194,6 +201,7 @@ complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand show" -l
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand show" -l attempts -d 'How often a request is tried [default: 6; branch, hydrate, verify, export and repair wait 10 minutes for the store]' -r
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand show" -l allow-http -d 'An endpoint on another machine may be spoken to without TLS'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand show" -l anonymous -d 'S3 requests go unsigned, for a public bucket'
+complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand show" -l ignore-floor -d 'Try an instant that has expired: it works while its segments are there, or once they are put back'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand show" -l json -d 'Print JSON instead of tables and sentences'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand show" -s h -l help -d 'Print help'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand check" -l archive -d 'The archive: s3://bucket/prefix, gs://…, az://…, file:///directory' -r
@@ -208,6 +216,7 @@ complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand check" -
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand check" -l attempts -d 'How often a request is tried [default: 6; branch, hydrate, verify, export and repair wait 10 minutes for the store]' -r
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand check" -l allow-http -d 'An endpoint on another machine may be spoken to without TLS'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand check" -l anonymous -d 'S3 requests go unsigned, for a public bucket'
+complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand check" -l ignore-floor -d 'Try an instant that has expired: it works while its segments are there, or once they are put back'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand check" -l json -d 'Print JSON instead of tables and sentences'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand check" -s h -l help -d 'Print help'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and not __fish_seen_subcommand_from list release help" -l archive -d 'The archive: s3://bucket/prefix, gs://…, az://…, file:///directory' -r
@@ -222,6 +231,7 @@ complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; an
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and not __fish_seen_subcommand_from list release help" -l attempts -d 'How often a request is tried [default: 6; branch, hydrate, verify, export and repair wait 10 minutes for the store]' -r
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and not __fish_seen_subcommand_from list release help" -l allow-http -d 'An endpoint on another machine may be spoken to without TLS'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and not __fish_seen_subcommand_from list release help" -l anonymous -d 'S3 requests go unsigned, for a public bucket'
+complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and not __fish_seen_subcommand_from list release help" -l ignore-floor -d 'Try an instant that has expired: it works while its segments are there, or once they are put back'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and not __fish_seen_subcommand_from list release help" -l json -d 'Print JSON instead of tables and sentences'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and not __fish_seen_subcommand_from list release help" -s h -l help -d 'Print help'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and not __fish_seen_subcommand_from list release help" -f -a "list" -d 'Lists all holds'
@@ -239,6 +249,7 @@ complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; an
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and __fish_seen_subcommand_from list" -l attempts -d 'How often a request is tried [default: 6; branch, hydrate, verify, export and repair wait 10 minutes for the store]' -r
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and __fish_seen_subcommand_from list" -l allow-http -d 'An endpoint on another machine may be spoken to without TLS'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and __fish_seen_subcommand_from list" -l anonymous -d 'S3 requests go unsigned, for a public bucket'
+complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and __fish_seen_subcommand_from list" -l ignore-floor -d 'Try an instant that has expired: it works while its segments are there, or once they are put back'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and __fish_seen_subcommand_from list" -l json -d 'Print JSON instead of tables and sentences'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and __fish_seen_subcommand_from list" -s h -l help -d 'Print help'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and __fish_seen_subcommand_from release" -l archive -d 'The archive: s3://bucket/prefix, gs://…, az://…, file:///directory' -r
@@ -253,6 +264,7 @@ complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; an
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and __fish_seen_subcommand_from release" -l attempts -d 'How often a request is tried [default: 6; branch, hydrate, verify, export and repair wait 10 minutes for the store]' -r
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and __fish_seen_subcommand_from release" -l allow-http -d 'An endpoint on another machine may be spoken to without TLS'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and __fish_seen_subcommand_from release" -l anonymous -d 'S3 requests go unsigned, for a public bucket'
+complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and __fish_seen_subcommand_from release" -l ignore-floor -d 'Try an instant that has expired: it works while its segments are there, or once they are put back'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and __fish_seen_subcommand_from release" -l json -d 'Print JSON instead of tables and sentences'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and __fish_seen_subcommand_from release" -s h -l help -d 'Print help'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand hold; and __fish_seen_subcommand_from help" -f -a "list" -d 'Lists all holds'
@@ -272,6 +284,7 @@ complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand repair" 
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand repair" -l dry-run -d 'Say what would be done and change nothing'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand repair" -l allow-http -d 'An endpoint on another machine may be spoken to without TLS'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand repair" -l anonymous -d 'S3 requests go unsigned, for a public bucket'
+complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand repair" -l ignore-floor -d 'Try an instant that has expired: it works while its segments are there, or once they are put back'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand repair" -l json -d 'Print JSON instead of tables and sentences'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand repair" -s h -l help -d 'Print help'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand completions" -l archive -d 'The archive: s3://bucket/prefix, gs://…, az://…, file:///directory' -r
@@ -286,6 +299,7 @@ complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand completi
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand completions" -l attempts -d 'How often a request is tried [default: 6; branch, hydrate, verify, export and repair wait 10 minutes for the store]' -r
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand completions" -l allow-http -d 'An endpoint on another machine may be spoken to without TLS'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand completions" -l anonymous -d 'S3 requests go unsigned, for a public bucket'
+complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand completions" -l ignore-floor -d 'Try an instant that has expired: it works while its segments are there, or once they are put back'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand completions" -l json -d 'Print JSON instead of tables and sentences'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand completions" -s h -l help -d 'Print help'
 complete -c duramen-restore -n "__fish_duramen_restore_using_subcommand help; and not __fish_seen_subcommand_from list plan branch hydrate verify export show check hold repair completions help" -f -a "list" -d 'Lists branches, recovery windows and named restore points'

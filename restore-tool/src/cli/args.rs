@@ -73,6 +73,9 @@ pub(crate) struct Common {
     /// How often a request is tried [default: 6; branch, hydrate, verify, export and repair wait 10 minutes for the store]
     #[arg(long, global = true, help_heading = STORE, value_name = "N")]
     pub attempts: Option<u32>,
+    /// Try an instant that has expired: it works while its segments are there, or once they are put back
+    #[arg(long, global = true, help_heading = STORE)]
+    pub ignore_floor: bool,
     /// Print JSON instead of tables and sentences
     #[arg(long, global = true, display_order = LAST)]
     pub json: bool,

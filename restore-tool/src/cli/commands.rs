@@ -35,6 +35,7 @@ pub(crate) async fn run(cli: Cli) -> Result {
     };
     let store =
         Store::open(url, &common.store_options(&command), Arc::clone(&clock), Random::from_system()).await?;
+    let store = if common.ignore_floor { store.ignoring_floor() } else { store };
     let now = clock.now();
     match command {
         Command::List { shown } => {

@@ -79,6 +79,12 @@ fn one_branch(text: &mut String, branch: &BranchListing) {
     if branch.is_copy {
         line!(text, "  copy       no command takes it for where the log went on");
     }
+    if branch.has_lapsed {
+        return line!(text, "  lapsed     expiry keeps nothing for it");
+    }
+    if branch.kept_until.is_some() {
+        line!(text, "  kept       until {}, and longer if a node writes to it", instant(branch.kept_until));
+    }
     if let Some(later) = &branch.went_on_as {
         line!(text, "  went on    as {later}");
     }
@@ -91,7 +97,8 @@ fn one_branch(text: &mut String, branch: &BranchListing) {
         line!(text, "  holds      {}", holds_what(content));
     }
     for point in &branch.restore_points {
-        line!(text, "  point      {} = {}", point.name, when::format(point.time));
+        let expired = if Some(point.time) < branch.earliest { ", expired" } else { "" };
+        line!(text, "  point      {} = {}{expired}", point.name, when::format(point.time));
     }
 }
 

@@ -1,17 +1,11 @@
 //! The names that restores make for branches: `main-20261121t142959-000123`, `copy-main-…`, and `…-2` where one is taken.
 
+use duramen_archive::Branch;
 use duramen_client::when;
 use duramen_types::{BranchName, HybridTime};
 
-/// What begins the name of a branch that nobody goes on with: a copy to look at, or to practise on.
-const COPY: &str = "copy-";
 /// The longest branch name.
 const LONGEST: usize = 63;
-
-/// Whether nobody goes on with the branch, by its name.
-pub(crate) fn is_copy(name: &BranchName) -> bool {
-    name.as_str().starts_with(COPY)
-}
 
 /// Whether the name ends in an instant, as a restore's own names do.
 pub(crate) fn has_instant(name: &BranchName) -> bool {
@@ -38,8 +32,8 @@ pub(crate) fn numbered(parent: &BranchName, time: HybridTime, copy: bool, number
     }
     let parent = parent.as_str();
     // A copy that somebody goes on with is none any more.
-    let parent = base(parent.strip_prefix(COPY).filter(|rest| !rest.is_empty()).unwrap_or(parent));
-    let kind = if copy { COPY } else { "" };
+    let parent = base(parent.strip_prefix(Branch::COPY).filter(|rest| !rest.is_empty()).unwrap_or(parent));
+    let kind = if copy { Branch::COPY } else { "" };
     let room = LONGEST.saturating_sub(kind.len()).saturating_sub(end.len()).saturating_sub(1);
     let parent: String = parent.chars().take(room).collect();
     BranchName::parse(&format!("{kind}{parent}-{end}"))

@@ -23,7 +23,7 @@ const LOOK_BACK: [Duration; 3] =
 pub(super) async fn after(store: &Store, from: &BranchName) -> Result<Branches> {
     let names = Branch::list(store).await?;
     let mut branches = Branches { unreadable: lost(store, &names).await?, ..Branches::default() };
-    let others: Vec<_> = names.into_iter().filter(|name| name != from && !name::is_copy(name)).collect();
+    let others: Vec<_> = names.into_iter().filter(|name| name != from && !Branch::is_copy(name)).collect();
     let mut described = BTreeMap::new();
     let read = |name: BranchName| async move { (Branch::open_if_present(store, &name).await, name) };
     let mut read = stream::iter(others).map(read).buffered(AT_ONCE);
@@ -166,7 +166,8 @@ pub(crate) async fn last_entry(view: &BranchView) -> Result<Option<HybridTime>> 
         if last >= Some(row.row.last_time) {
             break;
         }
-        let mut found = None;
+        // Near enough, if the segment has expired.
+        let mut found = Some(row.row.last_time);
         each_entry(view, &row, |entry| {
             if entry.head.body.is_user() {
                 found = Some(entry.time);

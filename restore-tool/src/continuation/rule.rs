@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use duramen_archive::Branch;
 use duramen_types::{BranchName, HybridTime, Index};
 
 use super::name;
@@ -89,7 +90,7 @@ impl Branches {
     /// Where anything else was cut and is used, or may be, only a person knows.
     pub(crate) fn rule(&self, from: &BranchName) -> Ruling {
         let mut ruling = self.follow(from, from);
-        let unreadable = self.unreadable.keys().filter(|name| *name != from && !name::is_copy(name));
+        let unreadable = self.unreadable.keys().filter(|name| *name != from && !Branch::is_copy(name));
         let unreadable: Vec<_> = unreadable.cloned().collect();
         if !unreadable.is_empty() && ruling.open.is_empty() {
             ruling.open.push(ruling.branch.clone());
@@ -129,7 +130,7 @@ impl Branches {
     ) -> impl Iterator<Item = &'a BranchName> {
         let is_child = move |known: &Known| known.fork.as_ref().is_some_and(|fork| fork.parent == *parent);
         let names = self.known.iter().filter(move |(_, known)| is_child(known)).map(|(name, _)| name);
-        names.filter(move |name| *name != root && !name::is_copy(name))
+        names.filter(move |name| *name != root && !Branch::is_copy(name))
     }
 
     /// Whether the branch has user entries, of its own or where it went on; also where that can't be said.

@@ -6,19 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_archive::{Blocking, BranchView, ObjectKey, Outline, ShardView, Store, ViewRow, ViewSnapshot};
+use duramen_archive::{Blocking, BranchView, ObjectKey, Outline, Store, ViewRow, ViewSnapshot};
 use duramen_failpoint::Point;
-use duramen_types::{ArchiveId, Hash, Index, counted};
+use duramen_types::{ArchiveId, Hash, Index, ShardId, counted};
 use duramen_wal::datadir::DataDir;
 use duramen_wal::durable::{self, Staged};
 use duramen_wal::{Disk, File};
 use futures::executor::block_on;
-use futures::stream::{self, StreamExt, TryStreamExt};
+use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use tokio::sync::Mutex;
 
 use super::{Details, HydrateOptions, MAX_PARALLELISM};
 use crate::object::{DiskSource, open_segment};
-use crate::{Error, Plan, Reach, Result, Step};
+use crate::{Error, Plan, Reach, Result, Step, plan};
 
 /// What one request brings.
 const PIECE: u64 = 8 << 20;
@@ -40,22 +40,21 @@ pub(super) struct Fetched {
 /// An object to have.
 enum Wanted {
     Segment(ViewRow),
-    /// With the history that it is of, in which there may be an earlier one.
-    Snapshot(ShardView, ViewSnapshot),
+    Snapshot(ViewSnapshot),
 }
 
 impl Wanted {
     fn key(&self) -> ObjectKey {
         match self {
             Self::Segment(row) => row.key(),
-            Self::Snapshot(_, snapshot) => snapshot.key(),
+            Self::Snapshot(snapshot) => snapshot.key(),
         }
     }
 
     fn bytes(&self) -> u64 {
         match self {
             Self::Segment(row) => row.row.bytes,
-            Self::Snapshot(_, snapshot) => snapshot.row.bytes,
+            Self::Snapshot(snapshot) => snapshot.row.bytes,
         }
     }
 
@@ -68,7 +67,7 @@ impl Wanted {
     }
 }
 
-/// Brings every object that the branch reaches into `hydrated/`.
+/// Brings every object that the branch's cut needs into `hydrated/`.
 pub(super) async fn fetch(
     view: &BranchView,
     dir: &DataDir,
@@ -90,7 +89,7 @@ pub(super) async fn fetch(
     };
     let wanted = wanted(view, &details.plan).await?;
     let parallelism = options.parallelism.clamp(1, MAX_PARALLELISM);
-    wanted.try_for_each_concurrent(parallelism, |wanted| work.have(wanted)).await?;
+    wanted.try_for_each_concurrent(parallelism, |wanted| work.bring(wanted)).await?;
     let (fetched, _) = work.progress.into_inner();
     Ok(fetched)
 }
@@ -140,27 +139,29 @@ pub(super) async fn count(
     Ok(counted)
 }
 
-/// The objects that hold the history up to the plan's cut, shard by shard.
+/// The objects that the plan's cut needs, shard by shard.
 async fn wanted(view: &BranchView, plan: &Plan) -> Result<impl futures::Stream<Item = Result<Wanted>>> {
-    let mut shards = Vec::new();
-    for shard in view.shard_ids() {
-        let planned = plan.shards.iter().find(|planned| planned.shard == shard);
-        let end = planned.map(|planned| planned.cut.end).unwrap_or_default();
-        shards.push((end, view.readable(shard).await?));
-    }
-    let shards = stream::iter(shards.into_iter().map(Ok));
-    Ok(shards.and_then(async |(end, rows)| objects(rows, end).await).try_flatten())
+    let shards =
+        stream::iter(plan.shards.clone()).map(|planned| objects(view, planned.shard, planned.cut.end));
+    let shards: Vec<_> = shards.buffered(plan::SHARDS_AT_ONCE).try_collect().await?;
+    Ok(stream::iter(shards).flatten())
 }
 
-/// The objects of one shard that hold its history before `end`, in order; one manifest page in memory.
-async fn objects(rows: ShardView, end: Index) -> Result<impl futures::Stream<Item = Result<Wanted>>> {
-    let snapshot = rows.snapshot_at(end).await?.map(|snapshot| Ok(Wanted::Snapshot(rows.clone(), snapshot)));
-    let cursor = rows.cursor(Index::ZERO, None);
-    let segments = stream::try_unfold(cursor, move |mut cursor| async move {
-        let row = cursor.next().await?.filter(|row| row.visible.start < end);
-        Ok(row.map(|row| (Wanted::Segment(row), cursor)))
+/// Those of one shard, in order; one manifest page in memory.
+async fn objects(
+    view: &BranchView,
+    shard: ShardId,
+    end: Index,
+) -> Result<BoxStream<'static, Result<Wanted>>> {
+    let rows = view.readable(shard).await?;
+    let needs = plan::history(view).needs(&rows, end).await?;
+    // A later one is damaged.
+    let snapshot = rows.snapshot_at(needs.replayed).await?.map(|snapshot| Ok(Wanted::Snapshot(snapshot)));
+    let segments = stream::try_unfold(rows.cursor(needs.start(), None), move |mut cursor| async move {
+        Ok(cursor.next().await?.filter(|row| row.visible.start < end).map(|row| (row, cursor)))
     });
-    Ok(stream::iter(snapshot).chain(segments))
+    let needed = segments.try_filter(move |row| std::future::ready(needs.has(row)));
+    Ok(stream::iter(snapshot).chain(needed.map_ok(Wanted::Segment)).boxed())
 }
 
 struct Work<'a> {
@@ -177,23 +178,9 @@ struct Work<'a> {
 }
 
 impl Work<'_> {
-    /// Makes sure that the object is there; of a snapshot that is damaged in the archive an earlier one, if there is any: the
-    /// segments hold what follows it.
-    async fn have(&self, mut wanted: Wanted) -> Result<()> {
-        while let Err(error) = self.bring(&wanted).await {
-            let Wanted::Snapshot(rows, snapshot) = &wanted else { return Err(error) };
-            if !error.is_damage() {
-                return Err(error);
-            }
-            tracing::warn!(%error, "a damaged snapshot is not restored: the segments hold the same");
-            let Some(before) = rows.snapshot_before(snapshot).await? else { break };
-            wanted = Wanted::Snapshot(rows.clone(), before);
-        }
-        Ok(())
-    }
-
     /// Downloads the object unless it is there under its name, which it gets only when it is whole and verified.
-    async fn bring(&self, wanted: &Wanted) -> Result<()> {
+    async fn bring(&self, wanted: Wanted) -> Result<()> {
+        let wanted = &wanted;
         let path = self.hydrated.join(wanted.key().to_string());
         if is_present(self.options.blocking, &self.disk, &path, wanted.bytes()).await? {
             self.keep(&path).await?;
@@ -224,7 +211,7 @@ impl Work<'_> {
                 self.download(wanted, file, |_| {}).await?;
                 self.verify(row, file).await
             }
-            Wanted::Snapshot(_, snapshot) => {
+            Wanted::Snapshot(snapshot) => {
                 let mut hasher = blake3::Hasher::new();
                 self.download(wanted, file, |piece| {
                     hasher.update(piece);

@@ -4,7 +4,8 @@
 //!
 //! 1. `restore.json` is written: from then on the directory does not start ([`duramen_wal::datadir`]).
 //! 2. The branch is created with one PUT, which protects what it reaches, and taken with another: nobody else restores to it.
-//! 3. Every archived segment of the branch, and the snapshots it begins with, are downloaded, verified and renamed into
+//!    Then the floor is looked at, once.
+//! 3. The segments that the cut needs, and the snapshots it begins with, are downloaded, verified and renamed into
 //!    `hydrated/<key>`, where the archive reader finds them under the keys that they have in the archive.
 //! 4. What the archive's manifests say of them is summed up in `outline/`: a node reads them also while the archive is away.
 //! 5. `node.json` binds the directory to the branch, with a cluster id of its own.
@@ -24,9 +25,9 @@ use duramen_wal::datadir::{self, DataDir, FORMAT_VERSION, NodeDescription, Resto
 use duramen_wal::{Disk, RealDisk};
 use serde::{Deserialize, Serialize};
 
-use crate::branch::{self, Guard};
 use crate::continuation::name;
-use crate::{Error, Observer, Plan, Position, Reach, Result, Target, plan};
+use crate::expiry::{self, Guard};
+use crate::{Error, Observer, Plan, Position, Reach, Result, Target, branch, plan};
 
 /// The most downloads that run at once, each of which holds up to about 12 MiB; and the most shards that are verified at once.
 pub const MAX_PARALLELISM: usize = 16;
@@ -99,6 +100,9 @@ pub(crate) struct Details {
     pub cluster: ClusterId,
     pub started: HybridTime,
     pub plan: Plan,
+    /// The floor had not passed the cut when the branch was there: expiry knows of it.
+    #[serde(default)]
+    pub looked: bool,
 }
 
 /// Restores `parent` at `target` into the directory `to`, as a new branch that a node can be started on.
@@ -119,13 +123,12 @@ pub async fn hydrate(
             return dry_run::of_new(store, parent, target, to, options).await;
         }
         // Nothing is made there before it can say that a restore has begun: until then it is as empty as it was.
-        let guard = Guard::place(store, parent, &format!("being restored to {}", to.display())).await?;
-        let begun = begin(store, parent, target, to, options).await;
-        let note = guard.release().await;
-        let (dir, details) = begun?;
-        let resumed = false;
-        let report = finish(store, &dir, details, resumed, options).await?;
-        return Ok(HydrateReport { note, ..report });
+        let restore = async {
+            let (dir, details) = begin(store, parent, target, to, options).await?;
+            let resumed = false;
+            finish(store, &dir, details, resumed, options).await
+        };
+        return holding(store, parent, to, restore).await;
     }
     let dir = open(&options.disk, to)?;
     if let Some(restore) = dir.restore()? {
@@ -133,7 +136,7 @@ pub async fn hydrate(
         // Whoever goes on with a copy after a loss would find it left out of account after the next.
         let other_name = match &options.branch {
             Some(name) => *name != details.branch,
-            None => options.copy != name::is_copy(&details.branch),
+            None => options.copy != Branch::is_copy(&details.branch),
         };
         if details.parent != *parent || details.plan.target != *target || other_name {
             let at = when::format(details.plan.time);
@@ -182,10 +185,26 @@ async fn go_on(
     match options.dry_run {
         true => dry_run::of_begun(store, dir, details, options).await,
         false => {
+            identity(store, dir, &details).await?;
+            // Only the branch itself keeps its cut once the floor has passed that.
+            let held = if details.looked { &details.branch } else { &details.parent }.clone();
             let resumed = true;
-            finish(store, dir, details, resumed, options).await
+            holding(store, &held, dir.root(), finish(store, dir, details, resumed, options)).await
         }
     }
+}
+
+/// Restores under a hold on `branch`.
+async fn holding(
+    store: &Store,
+    branch: &BranchName,
+    to: &Path,
+    restore: impl Future<Output = Result<HydrateReport>>,
+) -> Result<HydrateReport> {
+    let guard = Guard::place(store, branch, &format!("being restored to {}", to.display())).await?;
+    let report = Box::pin(restore).await;
+    let note = guard.release().await;
+    report.map(|report| HydrateReport { note: expiry::both(report.note, note), ..report })
 }
 
 /// Refuses a directory that is a node's or has other things in it, before anything is written there; gives whether a restore has
@@ -288,6 +307,7 @@ async fn choose(
         cluster: ClusterId::from_random(store.random().bytes16()),
         started: store.clock().now(),
         plan,
+        looked: false,
     };
     // A name that is taken is refused before anything is written.
     if let Some(found) = Branch::open_if_present(store, &details.branch).await? {
@@ -339,16 +359,21 @@ async fn check_same(store: &Store, found: &Branch, parent: &Branch, details: &De
 async fn finish(
     store: &Store,
     dir: &DataDir,
-    details: Details,
+    mut details: Details,
     resumed: bool,
     options: &HydrateOptions,
 ) -> Result<HydrateReport> {
     let identity = identity(store, dir, &details).await?;
-    let mut trouble = None;
     if resumed {
-        trouble = ensure_branch(store, &details, options).await?;
+        ensure_branch(store, &details, options).await?;
     }
     let view = BranchView::open(store, &details.branch).await?;
+    // The branch's own cut is kept for good, unless it is a copy.
+    let parent = view.line().find(|branch| branch.name == details.parent && !details.looked);
+    let floor = expiry::look(store, parent.unwrap_or(view.branch()), &details.plan).await?;
+    if !std::mem::replace(&mut details.looked, true) {
+        note(dir, store, &details, "nothing is downloaded yet".to_owned())?;
+    }
     let fetched = fetch::fetch(&view, dir, &details, options).await?;
     fetch::outline(&view, dir, options).await?;
     note(dir, store, &details, "everything is downloaded and verified".to_owned())?;
@@ -365,7 +390,11 @@ async fn finish(
     duramen_failpoint::reached(Point::HydrateBound);
     dir.activate(store.clock().now())?;
     duramen_failpoint::reached(Point::HydrateActivated);
-    Ok(HydrateReport { resumed, note: trouble, ..report(details, fetched) })
+    Ok(HydrateReport {
+        resumed,
+        note: expiry::note_on_copy(floor.as_ref(), view.branch()),
+        ..report(details, fetched)
+    })
 }
 
 /// Of a restore that ran through at the first attempt.
@@ -385,22 +414,15 @@ async fn identity(store: &Store, dir: &DataDir, details: &Details) -> Result<Ide
 }
 
 /// The branch may be missing where the first run was interrupted just before its PUT: the plan is then checked again.
-async fn ensure_branch(store: &Store, details: &Details, options: &HydrateOptions) -> Result<Option<String>> {
+async fn ensure_branch(store: &Store, details: &Details, options: &HydrateOptions) -> Result<()> {
     let parent = Branch::open(store, &details.parent).await?;
     if let Some(found) = Branch::open_if_present(store, &details.branch).await? {
         check_same(store, &found, &parent, details).await?;
-        take_branch(store, details).await?;
-        return Ok(None);
+        return take_branch(store, details).await;
     }
-    let guard = Guard::place(store, &details.parent, "a restore goes on").await?;
-    let made = async {
-        let view = BranchView::open(store, &details.parent).await?;
-        plan(&view, &Target::Position(Position::from(&details.plan))).await?;
-        create_branch(store, &view, details, &options.creator).await
-    };
-    let made = made.await;
-    let note = guard.release().await;
-    made.map(|()| note)
+    let view = BranchView::open(store, &details.parent).await?;
+    plan(&view, &Target::Position(Position::from(&details.plan))).await?;
+    create_branch(store, &view, details, &options.creator).await
 }
 
 /// Writes down how far the restore is.

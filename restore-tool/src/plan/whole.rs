@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_archive::{BranchView, ClosedTimes, ObjectKey, SegmentError, ViewRow};
+use duramen_archive::{BranchView, ClosedTimes, ObjectKey, Present, SegmentError, ViewRow, uncommitted};
 use duramen_types::{HybridTime, ShardId};
 
-use super::{Present, plan_here};
+use super::plan_here;
+use crate::expiry::Notes;
 use crate::object::named;
-use crate::verify::uncommitted;
 use crate::{Error, Result, Target};
 
 /// How many damaged objects are gone round: each costs a look at the whole archive.
@@ -64,16 +64,17 @@ async fn latest(view: &BranchView, error: &Error) -> Result<Option<HybridTime>> 
     Ok(None)
 }
 
-/// The first segment of a shard that is missing, of another size than it should be, or known to be damaged.
+/// The first segment of a shard that is lost, of another size than it should be, or known to be damaged.
 async fn first_lacking(
     view: &BranchView,
     shard: ShardId,
     damaged: &BTreeSet<String>,
 ) -> Result<Option<ViewRow>> {
     let mut cursor = view.readable(shard).await?.cursor(duramen_types::Index::ZERO, None);
-    let mut present = Present::new(view.store());
+    let (mut present, mut notes) = (Present::new(view.store()), Notes::default());
     while let Some(row) = cursor.next().await? {
-        let is_there = present.size_of(&row).await? == Some(row.row.bytes);
+        let is_there =
+            present.size_of(&row).await? == Some(row.row.bytes) || notes.have(view.store(), &row).await?;
         if !is_there || damaged.contains(&row.key().to_string()) {
             return Ok(Some(row));
         }

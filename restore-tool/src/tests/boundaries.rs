@@ -91,7 +91,11 @@ async fn check(world: &World, time: HybridTime, outcome: Outcome, number: usize)
     let reached = before.iter().filter_map(|key| match key {
         ObjectKey::Segment { shard, first, .. } => {
             let end = world.expected(usize::from(shard.get()), time).end;
-            (*first < end).then(|| key.to_string())
+            // The meta shard has no records: a snapshot stands for all before it.
+            let is_summed_up = shard.get() == 0 && before.iter().any(|other| {
+                matches!(other, ObjectKey::Snapshot { shard: of, index, .. } if of == shard && first < index && *index <= end)
+            });
+            (*first < end && !is_summed_up).then(|| key.to_string())
         }
         _ => None,
     });

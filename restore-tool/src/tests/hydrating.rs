@@ -15,17 +15,19 @@ fn options() -> HydrateOptions {
     HydrateOptions { parallelism: 1, ..HydrateOptions::new(NodeId::new(3)) }
 }
 
-/// Every segment is in the directory, byte for byte.
+/// Every segment with records is in the directory, byte for byte.
 async fn check(world: &World, dir: &Path) {
     let mut count = 0;
     for key in world.keys().await {
-        if let ObjectKey::Segment { .. } = key {
+        if let ObjectKey::Segment { shard, .. } = key
+            && shard.get() > 0
+        {
             let copy = std::fs::read(dir.join("hydrated").join(key.to_string())).unwrap();
             assert!(copy == world.read(&key).await, "{key}");
             count += 1;
         }
     }
-    assert_eq!(count, 15);
+    assert_eq!(count, 10);
     let opened = DataDir::open(Arc::new(RealDisk), dir).unwrap();
     let node = opened.node().unwrap().unwrap();
     assert_eq!((node.node, node.shards), (NodeId::new(3), SHARDS));
@@ -39,7 +41,7 @@ async fn a_hydrated_directory_holds_the_archive_verbatim() {
     let dir = tempfile::tempdir().unwrap();
     let to = dir.path().join("data");
     let report = hydrate(&world.store, &name("main"), &Target::Latest, &to, &options()).await.unwrap();
-    assert_eq!((report.fetched.segments, report.fetched.snapshots, report.present.objects()), (15, 3, 0));
+    assert_eq!((report.fetched.segments, report.fetched.snapshots, report.present.objects()), (11, 3, 0));
     check(&world, &to).await;
     let again = hydrate(&world.store, &name("main"), &Target::Latest, &to, &options()).await.unwrap_err();
     assert!(matches!(again, Error::AlreadyRestored { .. }), "{again}");
@@ -70,8 +72,8 @@ async fn a_branch_is_restored_to_one_directory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_that_is_killed_at_any_object_is_finished_by_running_it_again() {
     let (world, _) = World::filled().await;
-    // 18 objects of one piece each: two steps for every one of them, and the plan.
-    for steps in 1..=37 {
+    // 14 objects of one piece each: two steps for every one of them, and the plan.
+    for steps in 1..=29 {
         let dir = tempfile::tempdir().unwrap();
         let to = dir.path().join("data");
         let (seen, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(Notify::new()));
@@ -112,7 +114,7 @@ async fn a_restore_that_is_killed_at_any_object_is_finished_by_running_it_again(
             hydrate(&world.store, &name("main"), &Target::Latest, &to, &named).await.unwrap()
         };
         assert!(report.resumed);
-        assert_eq!(report.fetched.objects() + report.present.objects(), 18);
+        assert_eq!(report.fetched.objects() + report.present.objects(), 14);
         assert!(report.present.objects() + 1 >= (steps - 1) / 2, "{steps}: {report:?}");
         check(&world, &to).await;
     }
@@ -151,6 +153,6 @@ async fn another_target_does_not_go_on_with_a_half_restored_directory() {
     assert!(matches!(DataDir::open(Arc::new(RealDisk), to), Err(datadir::Error::HalfRestored { .. })));
     world.replace(&key, Some(good)).await;
     let report = resume(&world.store, to, &options()).await.unwrap();
-    assert!(report.present.objects() > 0 && report.fetched.objects() < 18);
+    assert!(report.present.objects() > 0 && report.fetched.objects() < 14);
     check(&world, to).await;
 }

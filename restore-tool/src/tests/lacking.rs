@@ -90,8 +90,8 @@ async fn without_a_segment_an_instant_before_it_is_named() {
     let segments: Vec<_> =
         world.keys().await.into_iter().filter(|key| matches!(key, ObjectKey::Segment { .. })).collect();
     assert_eq!(segments.len(), 15);
-    // Before the first of a shard there is nothing.
-    for key in segments.chunks(5).flat_map(|shard| &shard[1..]) {
+    // Before the first of a shard there is nothing, and the meta shard needs none before its snapshot.
+    for key in segments.chunks(5).flat_map(|shard| &shard[1..]).skip(3) {
         let good = world.read(key).await;
         for bad in [None, Some(good.slice(..good.len() / 2))] {
             world.replace(key, bad).await;

@@ -36,7 +36,7 @@ async fn a_plan_is_a_position_and_finds_what_it_reaches() {
     let planned = plan(&view, &Target::Latest).await.unwrap();
     assert_eq!((planned.time, planned.consistent), (latest, true));
     let reach = planned.reach.unwrap();
-    assert_eq!((reach.segments, reach.snapshots), (15, 3));
+    assert_eq!((reach.segments, reach.snapshots), (11, 3));
     let json = serde_json::to_string(&planned).unwrap();
     let again: Position = json.parse().unwrap();
     let again = plan(&view, &Target::Position(again)).await.unwrap();

@@ -16,14 +16,12 @@ mod replay;
 mod said;
 mod trace;
 
-pub(crate) use part::uncommitted;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use duramen_archive::{
-    Branch, BranchView, Depth, FormatError, Identity, ObjectKey, Owner, SegmentError, Store, Verdict,
+    Branch, BranchView, Depth, Floor, FormatError, Identity, ObjectKey, Owner, SegmentError, Store, Verdict,
     VerifiedShard,
 };
 use duramen_failpoint::Point;
@@ -36,7 +34,7 @@ use uuid::Uuid;
 use newest::Newest;
 
 use crate::object::named;
-use crate::{Error, MAX_PARALLELISM, Observer, Result, Step};
+use crate::{Error, MAX_PARALLELISM, Observer, Result, Step, expiry};
 
 /// How an archive is verified.
 #[derive(Debug, Clone)]
@@ -87,6 +85,7 @@ pub(crate) struct Context {
     pub identity: Identity,
     pub branch: BranchName,
     pub owner: Option<Owner>,
+    pub floor: Option<Floor>,
     pub options: VerifyOptions,
     /// The clean verdict that this verification goes on from.
     pub base: Option<Verdict>,
@@ -194,13 +193,18 @@ fn plain(error: &duramen_archive::Error) -> String {
 /// Verifies `branch` with its ancestors, and records a verdict in the archive.
 ///
 /// Damage is no error: it is in the report, each finding with the object that it concerns. An error means that the
-/// archive could not be looked at, or has no such branch, and no trace of one. Reads only, but for the verdict; safe while
+/// archive could not be looked at, or has no such branch, and no trace of one. Reads only, but for the verdict and a hold; safe while
 /// nodes write.
 ///
 /// What is found is looked at again, because it may have been altered on the way here. Two looks that find the same settle it, and so
 /// does one that finds nothing; only that one makes a clean verdict. After four that differ the findings are what all of them have in
 /// common, and if there is no such thing the outcome is [`Error::Inconclusive`].
 pub async fn verify(store: &Store, branch: &BranchName, options: &VerifyOptions) -> Result<VerifyReport> {
+    let verify = Box::pin(settle(store, branch, options));
+    if options.record { expiry::reading(store, branch, "being verified", verify).await } else { verify.await }
+}
+
+async fn settle(store: &Store, branch: &BranchName, options: &VerifyOptions) -> Result<VerifyReport> {
     let start = store.clock().monotonic();
     let mut looks = Vec::new();
     loop {
@@ -236,6 +240,7 @@ async fn look(
         identity,
         branch: branch.clone(),
         owner: None,
+        floor: None,
         options: options.clone(),
         base: None,
         verdict_claims: BTreeMap::new(),
@@ -245,6 +250,7 @@ async fn look(
         objects: AtomicU64::new(0),
         bytes: AtomicU64::new(0),
     };
+    context.floor = context.absorb(&ObjectKey::Archive, Floor::newest(store).await)?.flatten();
     beside::holds(&context).await?;
     beside::branches(&context).await?;
     let (earlier, all) = beside::verdicts(&context).await?;

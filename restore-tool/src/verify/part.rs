@@ -1,18 +1,17 @@
 //! One shard: every member of the line with the part that the branch has of it, oldest first.
 
 mod checkpoints;
+mod expired;
 mod missing;
 mod objects;
 mod rows;
-
-pub(crate) use missing::uncommitted;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_archive::{
-    Branch, BranchView, History, HistoryError, HistoryPoint, Manifest, ObjectKey, SegmentRow, ShardView,
-    VerifiedShard, ViewCursor, ViewRow, paths::ShardFolder,
+    Branch, BranchView, History, HistoryError, HistoryPoint, Manifest, Needs, ObjectKey, SegmentRow,
+    ShardView, VerifiedShard, ViewCursor, ViewRow, paths::ShardFolder,
 };
 use duramen_client::when;
 use duramen_state::ShardState;
@@ -22,6 +21,7 @@ use futures::TryStreamExt;
 use super::base::Verified;
 use super::replay::Replay;
 use super::{Context, identity};
+use crate::expiry::Notes;
 use crate::{Result, plan, point};
 use checkpoints::Checkpoints;
 
@@ -58,6 +58,8 @@ pub(super) async fn verify_shard(
         rows,
         tip: HistoryPoint::genesis(shard),
         whole: true,
+        notes: Some(Notes::default()),
+        needs: None,
     };
     let ancestry = &view.branch().ancestry;
     let at = usize::from(shard.get());
@@ -102,6 +104,10 @@ struct Walk<'a> {
     tip: HistoryPoint,
     /// Whether everything up to the tip was there.
     whole: bool,
+    /// `None` once one of them was found damaged.
+    notes: Option<Notes>,
+    /// What the floor keeps; found when the first expired segment is met.
+    needs: Option<Needs>,
 }
 
 impl Walk<'_> {
@@ -332,7 +338,7 @@ impl Walk<'_> {
             return Ok(());
         }
         let key = row.key();
-        if !self.segment(&key, &row, manifest).await? {
+        if self.has_expired(&row).await? || !self.segment(&key, &row, manifest).await? {
             self.replay.lose();
         }
         Ok(())

@@ -46,7 +46,8 @@ impl Said {
             };
             let mut cursor = rows.cursor(item.end, None);
             while let Some(Some(row)) = context.absorb(key, cursor.next().await)? {
-                if row.row.first < item.end || !row.row.has_user_entries {
+                // The user entries of a clipped segment may lie behind the cut.
+                if row.row.first < item.end || row.is_clipped() || !row.row.has_user_entries {
                     continue;
                 }
                 if row.row.last_time <= item.closed {
@@ -138,7 +139,11 @@ async fn in_segment(context: &Context, row: &ViewRow, item: &ClosedShard) -> Res
         }
         Ok::<_, SegmentError>(None)
     };
-    Ok(context.absorb_segment(&row.key(), found.await)?.flatten())
+    match found.await {
+        // Whether it should be there, the walk through its shard says.
+        Err(SegmentError::Store(error)) if error.is_missing() && context.floor.is_some() => Ok(None),
+        found => Ok(context.absorb_segment(&row.key(), found)?.flatten()),
+    }
 }
 
 fn contradicted(context: &Context, key: &ObjectKey, item: &ClosedShard, why: &str) {

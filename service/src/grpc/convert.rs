@@ -134,7 +134,11 @@ pub(super) fn tenant_info(info: &TenantInfo) -> v1::TenantInfo {
 }
 
 pub(super) fn restore_point(info: &RestorePointInfo) -> v1::RestorePoint {
-    v1::RestorePoint { name: info.name.to_string(), time: info.time.as_micros() }
+    v1::RestorePoint {
+        name: info.name.to_string(),
+        time: info.time.as_micros(),
+        kept_until: info.kept_until.map(|time| time.as_micros()),
+    }
 }
 
 /// Adds a record as it came.

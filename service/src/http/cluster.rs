@@ -117,11 +117,18 @@ pub(crate) struct RestorePointJson {
     name: String,
     /// The hybrid time that it stands for, microseconds since 1970.
     time: u64,
+    /// Until when it can be restored at least; absent where the archive is not known to expire.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kept_until: Option<u64>,
 }
 
 impl From<RestorePointInfo> for RestorePointJson {
     fn from(info: RestorePointInfo) -> Self {
-        Self { name: info.name.to_string(), time: info.time.as_micros() }
+        Self {
+            name: info.name.to_string(),
+            time: info.time.as_micros(),
+            kept_until: info.kept_until.map(|time| time.as_micros()),
+        }
     }
 }
 

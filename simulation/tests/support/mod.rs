@@ -38,7 +38,9 @@ fn next() -> u64 {
 /// On a thread of its own: hash maps keep what they drew first for as long as their thread lives.
 pub fn seeded<T: Send>(seed: u64, body: impl FnOnce() -> T + Send) -> T {
     STATE.store(seed, Ordering::Relaxed);
-    std::thread::scope(|scope| match scope.spawn(body).join() {
+    // As a main thread has: without optimisation, a node's start takes megabytes.
+    let thread = std::thread::Builder::new().stack_size(8 << 20);
+    std::thread::scope(|scope| match thread.spawn_scoped(scope, body).expect("a thread can be had").join() {
         Ok(result) => result,
         Err(panic) => std::panic::resume_unwind(panic),
     })

@@ -20,6 +20,8 @@ module "node" {
   operator_cidrs     = var.operator_cidrs
 
   access_secret_arn = var.access_secret_arn
+
+  expiry = var.window_days == null ? null : { window_days = var.window_days, policy_arn = module.archive.expiry_policy_arn }
 }
 
 module "monitoring" {

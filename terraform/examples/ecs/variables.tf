@@ -97,3 +97,9 @@ variable "image" {
     error_message = "Name a digest, or a tag other than latest: a restarted task must be what was deployed."
   }
 }
+
+variable "window_days" {
+  description = "How far back restores reach. With it, what no such restore needs is deleted; without, the archive keeps everything."
+  type        = number
+  default     = null
+}

@@ -15,14 +15,6 @@ locals {
       Resource = var.kms_key_arn
     }
   ]
-  read_key_statements = var.kms_key_arn == null ? [] : [
-    {
-      Sid      = "ReadWithTheKey"
-      Effect   = "Allow"
-      Action   = "kms:Decrypt"
-      Resource = var.kms_key_arn
-    }
-  ]
 
   read_statements = [
     {
@@ -37,6 +29,17 @@ locals {
       Action    = "s3:ListBucket"
       Resource  = local.bucket_arn
       Condition = { StringLike = { "s3:prefix" = ["${var.prefix}/*"] } }
+    },
+  ]
+
+  # A hold keeps expiry away from what is being read. It lapses by itself, so nobody needs to remove one.
+  hold_statements = [
+    {
+      Sid       = "PlaceHolds"
+      Effect    = "Allow"
+      Action    = "s3:PutObject"
+      Resource  = "${local.bucket_arn}/${var.prefix}/holds/*"
+      Condition = { Null = { "s3:if-none-match" = "false" } }
     },
   ]
 
@@ -58,7 +61,7 @@ locals {
     Version = "2012-10-17"
     Statement = concat(local.read_statements, [
       {
-        # Manifests that say what was removed.
+        # Floors, and notes of what has expired.
         Sid       = "CreateOnly"
         Effect    = "Allow"
         Action    = "s3:PutObject"
@@ -77,12 +80,12 @@ locals {
 
   restore_policy = {
     Version   = "2012-10-17"
-    Statement = concat(local.read_statements, local.read_key_statements)
+    Statement = concat(local.read_statements, local.hold_statements, local.key_statements)
   }
 
   verify_policy = {
     Version = "2012-10-17"
-    Statement = concat(local.read_statements, [
+    Statement = concat(local.read_statements, local.hold_statements, [
       {
         # What it found, beside what it looked at.
         Sid       = "RecordVerdicts"

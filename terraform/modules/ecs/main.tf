@@ -79,7 +79,7 @@ locals {
     ]
   }
   # By the beginning of their streams.
-  logs = { for prefix in concat([for number, _ in var.nodes : "node-${number}"], ["hydrate", "verify"]) : prefix => {
+  logs = { for prefix in concat([for number, _ in var.nodes : "node-${number}"], ["hydrate", "verify", "expire"]) : prefix => {
     logConfiguration = {
       logDriver = "awslogs"
       options = {

@@ -74,6 +74,17 @@ variable "verify_policy_arns" {
   }
 }
 
+variable "expiry" {
+  description = "Deletes daily what no restore of the last `window_days` needs, with the output `expiry_policy_arn` of the module archive. All nodes and tools must be newer than 0.1.0. See docs/EXPIRY.md."
+  type        = object({ window_days = number, policy_arn = string })
+  default     = null
+
+  validation {
+    condition     = var.expiry == null || can(regex("^[1-9][0-9]{0,3}$", var.expiry.window_days))
+    error_message = "window_days is a whole number from 1 to 9999."
+  }
+}
+
 variable "verify_schedule" {
   description = "When what is new in the archive is verified, as EventBridge Scheduler writes it, in UTC; it begins within six hours after. An alarm complains after eight days without."
   type        = string

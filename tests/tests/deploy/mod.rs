@@ -121,7 +121,7 @@ fn unit_names() -> Result<Vec<String>> {
 }
 
 #[test]
-fn every_unit_is_installed_and_every_timer_starts_a_service_that_verifies_and_is_told_of() -> Result<()> {
+fn every_unit_is_installed_and_every_timer_is_told_of() -> Result<()> {
     let installed: BTreeSet<String> = assets().into_iter().map(|(_, to)| to).collect();
     for name in unit_names()? {
         ensure!(
@@ -130,6 +130,11 @@ fn every_unit_is_installed_and_every_timer_starts_a_service_that_verifies_and_is
         );
         let Some(service) = name.strip_suffix(".timer") else { continue };
         let unit = text(&format!("deploy/systemd/{service}.service"));
+        if service == "duramen-expire" {
+            ensure!(!unit.contains("duramen.env") && !unit.contains("User=duramen"), "the node could delete");
+            ensure!(text("docs/EXPIRY.md").contains(&name));
+            continue;
+        }
         let verifies = directives(&unit, "ExecStart");
         ensure!(verifies.iter().all(|command| command.contains("verify --full")), "{name}: {verifies:?}");
         for page in ["docs/RECOVERY.md", "docs/operations/RUNBOOK.md"] {

@@ -36,6 +36,12 @@ async fn a_rolling_restart_from_off_to_require_locks_nobody_out() -> Result<()> 
             restart(&mut cluster, at)?;
             let node = &cluster.nodes[at];
             soon(|| ask(node, &revoked, LIST, status))?;
+            let open = if mode == "accept" { 3 } else { 2 - at };
+            soon(|| {
+                let listed = ctl(node, "token list")?;
+                ensure!(listed.matches("lets everybody in").count() == open, "{listed}");
+                Ok(())
+            })?;
             let missing = ctl_json(node, "token missing")?["missing"].take();
             let reasons: Vec<_> = missing
                 .as_array()
@@ -90,7 +96,9 @@ async fn a_token_is_revoked_without_a_majority_and_the_authority_changes_under_r
     assert_eq!(next(&mut answers).await?, "ok");
     second.kill_9()?;
     third.kill_9()?;
-    let revoked = ctl_json(first, "token revoke shop")?;
+    let ran = Tool::ctl(first)?.line("token revoke shop --json").run()?;
+    assert_eq!(ran.code, 3);
+    let revoked: Value = serde_json::from_str(&ran.stdout)?;
     assert!(revoked["committed"] == false && revoked["nodes"][2]["state"] == "unreachable", "{revoked}");
     assert_eq!(next(&mut answers).await?, "ended");
     ask(first, &token, LIST, 401)?;

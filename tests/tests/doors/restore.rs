@@ -13,7 +13,7 @@ async fn after_a_restore_clients_wait_and_go_on_and_no_revoked_token_lives_again
     ask(&node, &kept, "POST default/streams/s/records x", 200)?;
     ctl(&node, "restore-point create before")?;
     ctl(&node, "archive flush")?;
-    let later = create(&node, "later")?;
+    let (later, leaked) = (create(&node, "later")?, create(&node, "leaked")?);
     ctl(&node, "tenant limit default --streams 7")?;
     if ctl_json(&node, "token revoke revoked")?["archived"] != true {
         ctl(&node, "archive flush")?;
@@ -40,9 +40,11 @@ async fn after_a_restore_clients_wait_and_go_on_and_no_revoked_token_lives_again
             .then_some(())
             .context("it has not asked yet")
     })?;
+    assert!(node.admin_get("/health")?.1.contains("accept-restored"));
+    ctl(&node, "token revoke leaked")?;
     ctl(&node, "token accept-restored")?;
     assert_eq!(waiting.await?.offsets.start.get(), 1);
-    for (token, status) in [(&kept, 200), (&revoked, 401), (&admin, 401)] {
+    for (token, status) in [(&kept, 200), (&revoked, 401), (&leaked, 401), (&admin, 401)] {
         ask(&node, token, LIST, status)?;
     }
     assert_eq!(ctl_json(&node, "tenant limit default")?["limits"]["streams"], 7);

@@ -22,6 +22,7 @@ fn planted_secrets_are_nowhere() -> Result<()> {
         &format!("status --token-file {token}"),
         &format!("token revoke {token}"),
         "token list --json",
+        &format!("token whoami {token}"),
         "token revoke shop",
         "audit --json",
         "read access~0 --tenant duramen",

@@ -66,12 +66,36 @@ fn the_first_token_is_a_private_file_and_a_node_does_not_open_by_accident() -> R
     reload(&mut node, r#""act":"reload""#)?;
     ask(&node, &old, LIST, 401)?;
     ask(&node, &node.first_token(), LIST, 200)?;
+    std::fs::write(&file, &old)?;
+    reload(&mut node, r#""act":"reload""#)?;
+    assert!(ctl(&node, "token list")?.contains("still accepts its revoked first token"));
+    assert!(node.admin_get("/health")?.1.contains("was revoked"));
 
     let refusal = restart(&mut node, "").err().context("it starts with open doors")?;
     assert!(format!("{refusal:#}").contains("has required tokens"), "{refusal:#}");
     node.set("access.tokens", "off");
     node.start_again()?;
     ask(&node, "", LIST, 200).map(drop)
+}
+
+#[test]
+fn a_repeated_request_changes_no_token_and_a_loop_of_refusals_is_summed_up() -> Result<()> {
+    let (directory, mut node) = guarded(|settings| settings)?;
+    let file = directory.path().join("token");
+    let create = |more: &str| {
+        ctl_json(&node, &format!("token create shop --allow read --out {} {more}", file.display()))
+    };
+    assert_eq!(create("--expires 1d")?, create("--expires 1d")?);
+    assert!(create("--expires 90d").is_err() && create("").is_err());
+    for _ in 0..100 {
+        ask(&node, std::fs::read_to_string(&file)?.trim(), "DELETE default/streams/s", 403)?;
+    }
+    node.terminate()?;
+    node.start_again()?;
+    let count = |line| Ok(serde_json::from_str::<Value>(line)?["count"].as_u64().unwrap_or(1));
+    let trail = ctl(&node, "audit --actor shop --json")?;
+    assert!(trail.lines().count() < 100 && trail.lines().map(count).sum::<Result<u64>>()? == 100, "{trail}");
+    Ok(())
 }
 
 #[test]

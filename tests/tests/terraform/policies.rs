@@ -120,6 +120,27 @@ fn each_role_has_the_policy_of_its_work_and_no_other() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn with_a_window_one_daily_task_may_delete() -> Result<()> {
+    let Some(terraform) = Terraform::find()? else { return Ok(()) };
+    std::fs::write(terraform.example("ecs").join("terraform.tfvars"), "window_days = 45")?;
+    let resources = terraform.apply("ecs", "acme-duramen")?;
+    let of = |kind| only(&resources, kind, "expiry");
+    let (role, attached, task) =
+        (of("aws_iam_role")?, of("aws_iam_role_policy_attachment")?, of("aws_ecs_task_definition")?);
+    ensure!(attached["policy_arn"] == of("aws_iam_policy")?["arn"] && attached["role"] == role["name"]);
+    ensure!(task["task_role_arn"] == role["arn"]);
+    ensure!(
+        of("aws_scheduler_schedule")?["target"][0]["ecs_parameters"][0]["task_definition_arn"] == task["arn"]
+    );
+    ensure!(
+        task["container_definitions"]
+            .as_str()
+            .is_some_and(|text| text.contains(r#"["expire","--window","45d","--delete","--yes"]"#))
+    );
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_may_fetch_its_package_and_nothing_beside_it() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
@@ -221,8 +242,19 @@ async fn a_node_can_append_and_archive_but_not_delete_and_a_reader_can_only_read
     refused("a verifier's branch", verifier.restore(&bucket, &["branch", "mine", "--latest"]))?;
     let store = verifier.store(&bucket)?;
     refused("a verifier's delete", store.delete(&verdicts[0].location).await.map_err(Into::into))?;
-    let other = Path::from("duramen/holds/of-a-verifier");
-    refused("a verifier's hold", store.put(&other, "x".into()).await.map_err(Into::into))?;
+
+    // Once the archive expires, readers place holds.
+    let expire = duramen_tests::Tool::archiver(&bucket.archive_url("duramen"))?
+        .bucket(&bucket)
+        .line("expire --window 30d --delete --yes");
+    let as_role =
+        |role: &Session| role.0.iter().fold(expire.clone(), |tool, (name, value)| tool.variable(name, value));
+    as_role(&reader).fail(1, &["permission denied"])?;
+    as_role(&expiry).succeed()?;
+    reader.restore(&bucket, &["export", "--all", "--latest"])?;
+    verifier.restore(&bucket, &["verify"])?;
+    let holds = bucket.store().list(Some(&Path::from("duramen/holds"))).try_collect::<Vec<_>>().await?;
+    ensure!(holds.len() == 4, "two are of the branches that were refused: {holds:?}");
 
     // Who expires deletes, inside the archive only.
     let theirs = expiry.store(&bucket)?;

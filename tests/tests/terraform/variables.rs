@@ -146,6 +146,7 @@ fn wrong(module: &str) -> Vec<(&'static str, String, &'static str)> {
             let more = vec![
                 text("name", "internal-acme", "may not begin with internal-"),
                 text("verify_policy_arns", "{ archive = \"made-up\" }", "ARNs of IAM policies"),
+                text("expiry", "{ window_days = 0, policy_arn = \"a\" }", "whole number"),
                 text("verify_policy_arns", "{}", "the verification may do nothing"),
                 text("task", "{ cpu = 2 }", "at least 256 CPU units"),
                 text("task", "{ memory = 1024.5 }", "at least 256 CPU units"),

@@ -8,7 +8,7 @@ use duramen_tests::{Bucket, Deadline, NodeSettings, programs, run, tool};
 
 use super::load::Load;
 use super::prometheus::Prometheus;
-use super::{dashboards, filled_in, is_of_a_cluster, panels, workspace};
+use super::{dashboards, filled_in, is_of_a_cluster, is_optional, panels, workspace};
 
 /// The sides of an alert's comparison that come from metrics: they must have values for it to be able to fire.
 fn sides(expression: &str) -> Vec<String> {
@@ -107,7 +107,7 @@ fn every_query_of_every_panel_and_alert_gives_data_on_a_node_in_use() -> Result<
             queries.insert(side, format!("alert {}", alert["name"]));
         }
     }
-    queries.retain(|query, _| !is_of_a_cluster(query));
+    queries.retain(|query, _| !is_of_a_cluster(query) && !is_optional(query));
     let answered = prometheus.wait_until(Deadline::after_secs(180), || {
         if load.goes_on().is_err() {
             return Ok(());

@@ -7,6 +7,7 @@ mod cluster;
 mod faults;
 mod live;
 mod load;
+mod optional;
 mod prometheus;
 mod scene;
 
@@ -52,6 +53,13 @@ fn filled_in(query: &str) -> String {
 /// Only nodes that have others give it data.
 fn is_of_a_cluster(query: &str) -> bool {
     query.contains("duramen_cluster_")
+}
+
+/// Only nodes with certificates, tokens or expiry give it data.
+fn is_optional(query: &str) -> bool {
+    ["duramen_certificate_", "duramen_token_", "duramen_audit_", "duramen_archive_floor_"]
+        .iter()
+        .any(|part| query.contains(part))
 }
 
 /// Every name that begins like a metric of a node.

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::load::agent;
 use super::prometheus::Prometheus;
-use super::{is_of_a_cluster, text};
+use super::{is_of_a_cluster, is_optional, text};
 
 /// Before it is looked again at a condition.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -71,7 +71,9 @@ impl Scene {
         let names = prometheus.client().alerts()?;
         let mut unseen: BTreeSet<String> = names
             .iter()
-            .filter(|rule| !rule["query"].as_str().is_some_and(is_of_a_cluster))
+            .filter(|rule| {
+                !rule["query"].as_str().is_some_and(|query| is_of_a_cluster(query) || is_optional(query))
+            })
             .filter_map(|rule| rule["name"].as_str().map(str::to_owned))
             .collect();
         ensure!(unseen.len() >= 11, "Prometheus has the alerts {unseen:?}");
@@ -142,7 +144,7 @@ impl Scene {
     }
 }
 
-/// The alerts as they are, but for how long they wait, how far they look back, two ages of a day and of a week, and a number of entries
+/// The alerts as they are, but for how long they wait, how far they look back, ages of days, and a number of entries
 /// that takes a slow machine minutes.
 pub fn hurried() -> String {
     let mut rules = text("grafana/alerts/duramen.yaml");
@@ -153,6 +155,9 @@ pub fn hurried() -> String {
         ("for: 1m\n", "for: 1s\n"),
         ("for: 2m\n", "for: 1s\n"),
         ("for: 5m\n", "for: 1s\n"),
+        ("for: 1h\n", "for: 1s\n"),
+        ("offset 3d", "offset 5s"),
+        ("< 14 * 86400", "< 60 * 86400"),
         ("> 86400\n", "> 10\n"),
         ("> 691200\n", "> 10\n"),
         ("> 10000\n", "> 500\n"),

@@ -3,8 +3,8 @@
 use duramen_state::ApplyError;
 use duramen_types::{DecodeError, EntryId, Index, Offset, ShardId, StreamId};
 
-use crate::SegmentError;
 use crate::segment::local_advice;
+use crate::{ObjectKey, SegmentError};
 
 /// History that can't be read, or contradicts itself.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +39,15 @@ pub enum HistoryError {
 }
 
 impl HistoryError {
+    /// The object that is not there, if that is what is wrong.
+    pub fn missing(&self) -> Option<ObjectKey> {
+        match self {
+            Self::Archive(crate::Error::Missing(at))
+            | Self::Segment(SegmentError::Store(crate::Error::Missing(at))) => ObjectKey::parse(&at.key),
+            _ => None,
+        }
+    }
+
     /// Whether the same read may succeed later.
     pub const fn is_retryable(&self) -> bool {
         match self {

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use duramen_types::{EntryBody, HybridTime, Offset, StreamId};
+use duramen_types::{EntryBody, HybridTime, Index, Offset, StreamId};
 
 use super::stream::batches_of;
 use super::{History, Result};
@@ -35,7 +35,25 @@ impl History {
         time: HybridTime,
     ) -> Result<Option<Offset>> {
         let Some(first) = view.first_after(time).await? else { return Ok(None) };
-        let mut cursor = view.cursor(first.visible.start, Some(stream));
+        match self.later_from(view, stream, &range, time, first.visible.start).await {
+            // What the stream had there is trimmed.
+            Err(error) if self.has_expired(&error).await? => {
+                let start = self.position_of(view, stream, range.start).await?;
+                self.later_from(view, stream, &range, time, start).await
+            }
+            found => found,
+        }
+    }
+
+    async fn later_from(
+        &self,
+        view: &ShardView,
+        stream: StreamId,
+        range: &Range<Offset>,
+        time: HybridTime,
+        start: Index,
+    ) -> Result<Option<Offset>> {
+        let mut cursor = view.cursor(start, Some(stream));
         while let Some(row) = cursor.next().await? {
             let reader = self.open(&row).await?;
             let rows = self.stream_rows(&row, &reader, stream, range.start).await?;
@@ -58,7 +76,7 @@ impl History {
     }
 
     /// The stream's first batch at or after `from` before which it was given at least `bytes` bytes; `end` where that is
-    /// none before `end`. Reads the entry tables between, and no batch.
+    /// none before `end`. Reads the entry tables between, and no batch. `from` must not be trimmed.
     pub async fn forward_to_bytes(
         &self,
         view: &ShardView,

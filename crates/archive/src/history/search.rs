@@ -1,57 +1,95 @@
 //! Finding offsets: which segment holds one, and which one is the first of a timestamp.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use duramen_types::batch::Batch;
-use duramen_types::{Index, Offset, StreamId};
+use duramen_types::{Index, Offset, SegmentId, StreamId};
+use parking_lot::Mutex;
 
 use super::stream::{batches_of, created};
 use super::{History, HistoryError, Result};
 use crate::{BlockBatch, ShardView, ViewRow};
 
+/// Where a search for an offset has ended.
+#[derive(Debug)]
+pub(super) struct Found {
+    /// No earlier segment holds the offset.
+    pub position: Index,
+    /// A later segment that may hold it, and can't be read.
+    pub unread: Option<ViewRow>,
+}
+
+/// The segments that searches could not read; each is asked for once.
+pub(super) type Unread = Mutex<BTreeMap<SegmentId, HistoryError>>;
+
 impl History {
     /// A log index at or before the segment that holds `offset` of `stream`, and not before the one that precedes it.
-    ///
-    /// A binary search over the segments that may hold the stream: about one request for each halving, none for
-    /// segments whose directories are cached.
     pub(super) async fn position_of(
         &self,
         view: &ShardView,
         stream: StreamId,
         offset: Offset,
     ) -> Result<Index> {
-        let (mut from, mut to) = (created(stream), view.tip().end);
-        let mut position = from;
+        let errors = Unread::default();
+        let Found { position, unread } = self.search(view, stream, offset, view.tip().end, &errors).await?;
+        match unread.and_then(|row| Some((errors.into_inner().remove(&row.row.id)?, row))) {
+            Some((error, row)) if self.has_expired(&error).await? => Ok(row.visible.end),
+            Some((error, _)) => Err(error),
+            None => Ok(position),
+        }
+    }
+
+    /// A binary search over the segments before `to` that may hold the stream: about one request for each halving, none for
+    /// segments whose directories are cached.
+    ///
+    /// It goes on behind a segment that can't be read: whatever is kept of a stream lies behind its expired segments.
+    pub(super) async fn search(
+        &self,
+        view: &ShardView,
+        stream: StreamId,
+        offset: Offset,
+        mut to: Index,
+        errors: &Unread,
+    ) -> Result<Found> {
+        let mut from = created(stream);
+        let mut found = Found { position: from, unread: None };
         while offset > Offset::ZERO && from < to {
             let middle = from.plus(to.since(from) / 2);
-            match self.first_with(view, stream, middle..to).await? {
-                Some((row, first)) if first <= offset => {
-                    position = row.visible.start;
+            match self.first_with(view, stream, middle..to, errors).await? {
+                Some((row, None)) => (from, found.unread) = (row.visible.end, Some(row)),
+                Some((row, Some(first))) if first <= offset => {
+                    found = Found { position: row.visible.start, unread: None };
                     from = row.visible.end;
                 }
                 Some((row, _)) => to = middle.min(row.visible.start),
                 None => to = middle,
             }
         }
-        Ok(position)
+        Ok(found)
     }
 
-    /// The first segment of `range` that holds records of the stream, and the offset of the first of them there.
+    /// The first segment of `range` that holds records of the stream, with the first of their offsets; or that can't be read.
     async fn first_with(
         &self,
         view: &ShardView,
         stream: StreamId,
         range: Range<Index>,
-    ) -> Result<Option<(ViewRow, Offset)>> {
+        errors: &Unread,
+    ) -> Result<Option<(ViewRow, Option<Offset>)>> {
         let mut cursor = view.cursor(range.start, Some(stream));
-        while let Some(row) = cursor.next().await? {
-            if row.visible.start >= range.end {
-                break;
+        while let Some(row) = cursor.next().await?.filter(|row| row.visible.start < range.end) {
+            if errors.lock().contains_key(&row.row.id) {
+                return Ok(Some((row, None)));
             }
-            let reader = self.open(&row).await?;
-            let rows = self.stream_rows(&row, &reader, stream, Offset::ZERO).await?;
-            if let Some(first) = rows.first() {
-                return Ok(Some((row, first.first)));
+            let rows = async { self.stream_rows(&row, &self.open(&row).await?, stream, Offset::ZERO).await };
+            match rows.await.map(|rows| rows.first().map(|first| first.first)) {
+                Ok(None) => {}
+                Err(error) if error.is_damage() => {
+                    errors.lock().insert(row.row.id, error);
+                    return Ok(Some((row, None)));
+                }
+                first => return Ok(Some((row, first?))),
             }
         }
         Ok(None)

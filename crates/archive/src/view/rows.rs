@@ -112,7 +112,9 @@ impl ShardView {
 
     /// The first segment that may hold an entry with a time later than `time`; all before it end at or before it.
     pub async fn first_after(&self, time: HybridTime) -> Result<Option<ViewRow>> {
-        for part in self.parts.iter() {
+        // An ancestor's segment may go on beyond `time`, though what the view has of it does not.
+        let from = self.parts.iter().rposition(|part| part.rows.start().time <= time).unwrap_or_default();
+        for part in self.parts.iter().skip(from) {
             if let Some(row) = part.rows.first_after(time).await?
                 && row.first < part.range.end
             {

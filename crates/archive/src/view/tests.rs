@@ -112,7 +112,11 @@ async fn a_cut_within_a_segment_shows_its_beginning() {
     assert_eq!(segments(&child).await, expected(&[("main", 0, 6), ("child", 6, 8)]));
     let view = child.shard(ONE).await.unwrap();
     let after = view.first_after(HybridTime::from_micros(65)).await.unwrap().unwrap();
-    assert_eq!(after.visible.start, Index::ZERO, "it may: the clipped segment ends at 100");
+    assert_eq!(
+        after.visible.start,
+        Index::new(6),
+        "the clipped segment ends at 100, and its part here at 60"
+    );
     let found = view.cursor(Index::ZERO, Some(StreamId::new(4))).next().await.unwrap().unwrap();
     assert_eq!(found.row.hash, hash);
 }

@@ -29,6 +29,8 @@ const BATCH: usize = 200;
 const SUMMED: Duration = Duration::from_secs(60);
 const HOSTS: usize = 1000;
 const NAMED: usize = 10;
+/// So many refused acts of one token get a record each between two sums.
+const SINGLY: u64 = 20;
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Entry {
@@ -74,6 +76,8 @@ pub(super) struct Trail {
     news: Arc<Notify>,
     writing: tokio::sync::Mutex<()>,
     refused: Mutex<Refused>,
+    /// The node's uptime at the next sum, and the counts by token.
+    refused_acts: Mutex<(Duration, BTreeMap<Option<String>, u64>)>,
 }
 
 #[derive(Debug, Default)]
@@ -92,6 +96,7 @@ impl Trail {
             news: Arc::default(),
             writing: tokio::sync::Mutex::default(),
             refused: Mutex::default(),
+            refused_acts: Mutex::default(),
         }
     }
 
@@ -155,8 +160,37 @@ impl Node {
         trail.news.notify_one();
     }
 
-    /// Sums up the refused logins, if that is due.
+    /// Audits a refused act, or only counts it if its token has had many.
+    pub(super) fn audit_refused(&self, entry: &Entry) {
+        let count = *self
+            .access()
+            .trail
+            .refused_acts
+            .lock()
+            .1
+            .entry(entry.actor.clone())
+            .and_modify(|count| *count += 1)
+            .or_insert(1);
+        if count <= SINGLY {
+            self.audit(entry);
+        }
+    }
+
+    fn sum_up_refused_acts(&self) {
+        let mut refused = self.access().trail.refused_acts.lock();
+        if self.uptime() < refused.0 {
+            return;
+        }
+        let (_, acts) = std::mem::replace(&mut *refused, (self.uptime() + SUMMED, BTreeMap::new()));
+        drop(refused);
+        for (actor, count) in acts.into_iter().filter(|(_, count)| *count > SINGLY) {
+            self.audit(&Entry { actor, count: Some(count - SINGLY), ..Entry::of_node("more", "refused") });
+        }
+    }
+
+    /// Sums up refused logins and acts, if that is due.
     pub(super) fn audit_refusals(&self) {
+        self.sum_up_refused_acts();
         let mut refused = self.access().trail.refused.lock();
         if refused.count == 0 || self.uptime() < refused.due {
             return;
@@ -194,6 +228,7 @@ impl Node {
     /// Before the node stops.
     pub(crate) async fn finish_audit(&self) {
         self.access().trail.refused.lock().due = Duration::ZERO;
+        self.access().trail.refused_acts.lock().0 = Duration::ZERO;
         self.audit_refusals();
         if !matches!(timeout(PERIOD * 2, self.write_audit()).await, Ok(Ok(()))) {
             tracing::warn!("the last audit records could not be appended: only their lines remain");

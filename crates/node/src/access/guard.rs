@@ -198,7 +198,7 @@ impl Guard {
         allowed: Result<()>,
         run: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        self.count_operation(tenant.filter(|_| allowed.is_ok()))?;
+        let allowed = self.count_operation(tenant.filter(|_| allowed.is_ok())).and(allowed);
         let entry = Entry {
             actor: self.token().map(|token| token.name.to_string()),
             from: Some(self.0.caller.from.to_string()),
@@ -207,11 +207,12 @@ impl Guard {
             outcome: Code::UnknownOutcome.as_str(),
             ..entry
         };
+        if let Err(refusal) = allowed {
+            self.node().audit_refused(&Entry { outcome: refusal.code.as_str(), ..entry });
+            return Err(refusal);
+        }
         let mut act = Act(self.node(), entry);
-        let result = match allowed {
-            Ok(()) => run.await,
-            Err(refusal) => Err(refusal),
-        };
+        let result = run.await;
         act.1.outcome = result.as_ref().map_or_else(|error| error.code.as_str(), |_| "ok");
         result
     }

@@ -73,6 +73,27 @@ impl Known {
         }
     }
 
+    /// Whether tokens of a restored history may be waiting for `accept-restored`.
+    pub(super) fn may_wait(&self) -> bool {
+        !self.stored.table.accepted && self.of_parent.as_ref().is_none_or(|hashes| !hashes.is_empty())
+    }
+
+    /// What an operator has to mend on a node with this `access.tokens`.
+    pub(super) fn trouble(&self, mode: Option<Tokens>) -> Option<&'static str> {
+        let of_others = |token: &Token| token.node.is_some_and(|node| node != self.node);
+        if self.own.as_ref().is_some_and(|own| self.stored.restrictions.revoked.contains(&own.hash)) {
+            Some(
+                "this node's first token was revoked, and still opens it: replace its file, then reload the node",
+            )
+        } else if mode.is_none() && self.stored.table.tokens.iter().any(of_others) {
+            Some("other nodes use tokens, and this one lets everybody in: set access.tokens")
+        } else if mode == Some(Tokens::Require) && self.of_parent.is_some() && self.may_wait() {
+            Some("clients of the restored history wait for `duramenctl token accept-restored`")
+        } else {
+            None
+        }
+    }
+
     /// The one that it replaces is revoked.
     pub(super) fn set_own(&mut self, hash: Option<TokenHash>) {
         let Some(new) = hash.map(|hash| Arc::new(Token::first(self.node, hash))) else { return };

@@ -22,6 +22,7 @@ const LARGEST: u64 = 8 << 20;
 const GLANCE: Duration = Duration::from_millis(300);
 /// How long an answer waits for the log, and then for the archive.
 const PATIENCE: Duration = Duration::from_secs(3);
+const REPEATED_WITHIN: Duration = Duration::from_secs(600);
 const CENTURY: u64 = 36_500 * 24 * 3600;
 
 /// A token to make. The caller keeps the secret, so a lost answer can be asked for again.
@@ -58,6 +59,17 @@ fn invalid<T>(message: impl Into<String>) -> Result<T> {
     Err(Error::new(Code::InvalidArgument, message))
 }
 
+/// Whether `token` is a second request for `known`. Its expiry is a little later then.
+fn repeats(token: &Token, known: &Token, now: HybridTime) -> bool {
+    let expires_alike = match (known.expires, token.expires) {
+        (Some(first), Some(second)) => {
+            first > now && first.since(second).max(second.since(first)) < REPEATED_WITHIN
+        }
+        (first, second) => first == second,
+    };
+    expires_alike && *known == Token { expires: known.expires, ..token.clone() }
+}
+
 impl Node {
     pub(super) fn show_token(&self, token: &Token) -> Value {
         let Token { name, allow, tenant, streams, expires, .. } = token;
@@ -67,9 +79,11 @@ impl Node {
 
     pub(super) async fn tokens(&self) -> Value {
         let _ = timeout(GLANCE, self.refresh()).await;
-        let mut tokens = self.access().known.read().effective().tokens;
+        self.access().sync.forget_answers();
+        let table = self.access().known.read().effective();
+        let (nodes, mut tokens) = (self.nodes(&table.restrictions).await, table.tokens);
         tokens.sort_by(|one, other| one.name.cmp(&other.name));
-        json!({ "mode": self.access().mode, "tokens": Vec::from_iter(tokens.iter().map(|token| self.show_token(token))) })
+        json!({ "mode": self.access().mode, "nodes": nodes, "tokens": Vec::from_iter(tokens.iter().map(|token| self.show_token(token))) })
     }
 
     pub(super) async fn create_token(&self, token: Token) -> Result<Value> {
@@ -91,10 +105,10 @@ impl Node {
         let largest = LARGEST.min(self.access().config.load().wal.segment_size.as_u64() / 4);
         self.change_table(|table| {
             match table.named(name) {
-                Some(known) if *known == Token { expires: known.expires, ..token.clone() } => return Ok(()),
+                Some(known) if repeats(&token, known, self.wall_time()) => return Ok(()),
                 Some(_) => {
                     return invalid(format!(
-                        "token {name} exists already: revoke it, or choose another name"
+                        "token {name} exists already, and can't be changed: make another, then revoke this one"
                     ));
                 }
                 None => {}
@@ -115,7 +129,7 @@ impl Node {
         })
         .await?;
         self.archive_table().await;
-        Ok(self.show_token(&token))
+        Ok(self.show_token(self.access().known.read().stored.table.named(name).unwrap_or(&token)))
     }
 
     pub(super) async fn revoke_token(&self, name: &TokenName) -> Result<Value> {
@@ -134,7 +148,11 @@ impl Node {
         if find().is_none() {
             self.refresh().await?;
         }
-        let Some(hash) = find() else {
+        let mut found = find();
+        if found.is_none() && self.access().known.read().may_wait() {
+            found = self.parents_table().await?.and_then(|table| table.named(name).map(|token| token.hash));
+        }
+        let Some(hash) = found else {
             return invalid(format!(
                 "there is no token {name}, or it is revoked already: see `duramenctl token list`"
             ));
@@ -185,9 +203,17 @@ impl Node {
     /// Applies restrictions wherever that is possible now, and says where. The rest follows by itself.
     async fn spread(&self, restrictions: Restrictions) -> Value {
         self.restrict(&restrictions);
+        let nodes = self.nodes(&restrictions).await;
+        let committed = matches!(timeout(PATIENCE, self.change_table(|_| Ok(()))).await, Ok(Ok(())));
+        let archived = committed && self.archive_table().await;
+        json!({ "nodes": nodes, "committed": committed, "archived": self.has_archive().then_some(archived) })
+    }
+
+    /// How far `restrictions` are in force on each node.
+    async fn nodes(&self, restrictions: &Restrictions) -> Vec<Value> {
         let (here, mut nodes) = futures::join!(self.save(), self.tell_others());
         nodes.insert(0, (self.number(), Some(here)));
-        let nodes = Vec::from_iter(nodes.into_iter().map(|(node, heard)| {
+        Vec::from_iter(nodes.into_iter().map(|(node, heard)| {
             let state = match heard {
                 None => "unreachable",
                 Some(heard) if heard.first_token.is_some_and(|own| restrictions.revoked.contains(&own)) => {
@@ -196,11 +222,8 @@ impl Node {
                 Some(heard) if heard.saved => "saved",
                 Some(_) => "in_memory",
             };
-            json!({ "node": node, "state": state })
-        }));
-        let committed = matches!(timeout(PATIENCE, self.change_table(|_| Ok(()))).await, Ok(Ok(())));
-        let archived = committed && self.archive_table().await;
-        json!({ "nodes": nodes, "committed": committed, "archived": self.has_archive().then_some(archived) })
+            json!({ "node": node, "state": state, "mode": heard.map(|heard| heard.mode) })
+        }))
     }
 
     /// Whether a restore after the loss of everything would find the table as it is now.

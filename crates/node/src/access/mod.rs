@@ -75,6 +75,10 @@ impl Access {
             trail: audit::Trail::new(Arc::clone(metrics)),
         })
     }
+
+    pub(crate) fn trouble(&self) -> Option<&'static str> {
+        self.known.read().trouble(self.config.load().access.tokens)
+    }
 }
 
 /// Starts what a node does for this by itself. The log, the disk, the archive and other nodes each hold up only one part.
@@ -86,7 +90,11 @@ pub(crate) fn start(node: &Node) {
             audit::write(&node),
             regularly(&node, async |node| node.sweep()),
             regularly(&node, async |node| _ = node.save().await),
-            regularly(&node, async |node| _ = node.tell_others().await),
+            regularly(&node, async |node| {
+                if node.access().known.read().stored.restrictions != table::Restrictions::default() {
+                    node.tell_others().await;
+                }
+            }),
             regularly(&node, async |node| node.complete_table().await),
             regularly(&node, async |node| node.look_at_parent().await),
         );

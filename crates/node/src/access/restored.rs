@@ -62,7 +62,7 @@ impl Node {
     }
 
     /// `None` where the branch has no parent.
-    async fn parents_table(&self) -> Result<Option<Table>> {
+    pub(super) async fn parents_table(&self) -> Result<Option<Table>> {
         let (view, history) = self.archive()?.history().await?;
         let ancestors: Vec<BranchName> =
             view.branch().ancestry.iter().rev().map(|ancestor| ancestor.branch.clone()).collect();
@@ -82,7 +82,7 @@ impl Node {
             }
         }
         // An earlier restore of the same parent may have revoked some. What drills did does not count.
-        others.retain(|other| !other.as_str().starts_with("copy-"));
+        others.retain(|other| !Branch::is_copy(other));
         for branch in others {
             match newest(&history, &branch).await {
                 Err(error) if error.code == Code::Corruption => {
@@ -113,6 +113,10 @@ async fn newest(history: &History, branch: &BranchName) -> Result<Option<Table>>
             last.filter(|last| view.branch().start(shard).is_some_and(|start| start.end <= last.index)),
         )
     };
-    let found = find.await.map_err(|error| archive_error(&error))?;
+    let found = match find.await {
+        // A copy that has lapsed.
+        Err(error) if matches!(history.has_expired(&error).await, Ok(true)) => None,
+        found => found.map_err(|error| archive_error(&error))?,
+    };
     found.map(|found| Table::decode(&first_value(&stream, found.batch)?)).transpose()
 }

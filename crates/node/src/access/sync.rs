@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use super::table::{Restrictions, Table, encode};
 use crate::Node;
 use crate::api::{Code, Result};
+use crate::config::Tokens;
 use crate::node::reserved;
 use crate::peers::{Answer, Kind, shown};
 
@@ -40,6 +41,14 @@ pub(super) struct Heard {
     pub(super) saved: bool,
     /// No revocation applies to this one there.
     pub(super) first_token: Option<TokenHash>,
+    pub(super) mode: Tokens,
+}
+
+impl Sync {
+    /// Has the next [`Node::tell_others`] ask every node.
+    pub(super) fn forget_answers(&self) {
+        self.told.lock().clear();
+    }
 }
 
 impl Node {
@@ -151,14 +160,13 @@ impl Node {
             matches!(written.await, Ok(Ok(())))
         };
         let saved = timeout(PATIENCE, write).await.unwrap_or_default();
-        Heard { saved, first_token: access.known.read().own.as_ref().map(|own| own.hash) }
+        Heard { saved, mode: access.mode, first_token: access.known.read().own.as_ref().map(|own| own.hash) }
     }
 
     /// Sends the restrictions to each other node that may lack some; gives the nodes, and their answers.
     pub(super) async fn tell_others(&self) -> Vec<(u64, Option<Heard>)> {
         let access = self.access();
-        let has_any = access.known.read().stored.restrictions != Restrictions::default();
-        let Some(peers) = self.peers().filter(|_| has_any) else { return Vec::new() };
+        let Some(peers) = self.peers() else { return Vec::new() };
         let tell = async |replica| {
             let (process, version) = (peers.greeting(replica)?.process, access.known.read().version);
             let last = access.sync.told.lock().get(&replica).copied();

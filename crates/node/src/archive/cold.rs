@@ -9,7 +9,8 @@ use duramen_state::ShardState;
 use duramen_types::batch::Batch;
 use duramen_types::{HybridTime, Index, Offset, ShardId, StreamId};
 
-use super::{ArchiveTask, restored};
+use super::ArchiveTask;
+use super::restored::Readable;
 use crate::api::{Code, Error, Result, StreamRef};
 
 /// How long one step of a read waits for the store.
@@ -26,8 +27,9 @@ impl ArchiveTask {
         if view.tip().time <= time {
             return Ok(None);
         }
+        self.check_kept(time).await?;
         let history = &readable.history;
-        let cut = self.bounded(history.cut_at_time(&view, time)).await?;
+        let cut = self.within(&readable, history.cut_at_time(&view, time)).await?;
         // What history::state_at does, in steps: a long replay is no outage.
         let mut state = self.bounded(history.nearest_state(&view, cut)).await?;
         let mut segments = view.cursor(state.end(), None);
@@ -43,7 +45,7 @@ impl ArchiveTask {
                 history.advance(&view, &mut state, end).await?;
                 Ok(())
             };
-            self.bounded(step).await?;
+            self.within(&readable, step).await?;
         }
         Ok(Some(Arc::new(state)))
     }
@@ -57,7 +59,13 @@ impl ArchiveTask {
         }
         let view = self.view(&opened.view, shard).await?;
         // A long replay is no outage: only who asked for it waits.
-        opened.history.state_at(&view, end).await.map_err(|error| archive_error(&error))
+        match opened.history.state_at(&view, end).await {
+            Err(error) if matches!(opened.history.has_expired(&error).await, Ok(true)) => Err(Error::new(
+                Code::NotCovered,
+                "the node was away for longer than the archive's window: start it on an empty data directory",
+            )),
+            state => state.map_err(|error| archive_error(&error)),
+        }
     }
 
     /// The state at the end of the shard's archived history, where a replay of the local log begins.
@@ -111,7 +119,7 @@ impl ArchiveTask {
         let readable = self.readable().await?;
         let view = self.view(&readable.view, shard).await?;
         let found = readable.history.offset_at_timestamp(&view, stream, from..end, timestamp);
-        match (self.bounded(found).await?, readable.rest) {
+        match (self.within(&readable, found).await?, readable.rest) {
             // It may be in what is not here.
             (None, Some(rest)) if !self.continues(shard, view.tip().end) => Err(rest),
             (found, _) => Ok(found),
@@ -190,6 +198,22 @@ impl ArchiveTask {
             .is_some_and(|shard| !shard.has_others() || shard.is_leader())
     }
 
+    /// Like [`Self::bounded`]; what a restore did not bring is no damage.
+    async fn within<T>(
+        &self,
+        readable: &Readable,
+        work: impl Future<Output = std::result::Result<T, HistoryError>>,
+    ) -> Result<T> {
+        let done = tokio::time::timeout(STORE_TIMEOUT, work).await.map_err(|_| self.no_answer())?;
+        done.map_err(|error| {
+            readable
+                .rest
+                .clone()
+                .filter(|_| error.missing().is_some())
+                .unwrap_or_else(|| archive_error(&error))
+        })
+    }
+
     /// Gives up waiting for the store after a while; whoever asked may ask again.
     pub(super) async fn bounded<T>(
         &self,
@@ -231,7 +255,7 @@ impl ColdReader {
     pub async fn next(&mut self) -> Result<Option<(Offset, Batch, HybridTime)>> {
         let next = tokio::time::timeout(STORE_TIMEOUT, self.reader.next()).await;
         let found = next.map_err(|_| no_answer(&self.url))?.map_err(|error| {
-            if let Some(rest) = self.rest.as_ref().filter(|_| restored::is_elsewhere(&error)) {
+            if let Some(rest) = self.rest.as_ref().filter(|_| error.missing().is_some()) {
                 return rest.clone();
             }
             let mut error = archive_error(&error);

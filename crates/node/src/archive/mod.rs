@@ -2,6 +2,7 @@
 
 mod cold;
 mod cuts;
+mod floor;
 mod lag;
 mod open;
 mod remembered;
@@ -302,7 +303,7 @@ impl ArchiveTask {
             }
         }
         // What else is due on the schedule.
-        let _ = tokio::time::timeout(STORE_TIMEOUT, self.shared.look_at_verification()).await;
+        let _ = tokio::time::timeout(STORE_TIMEOUT, self.shared.look_around()).await;
         Ok(serde_json::json!({ "snapshots": written }))
     }
 

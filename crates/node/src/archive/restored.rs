@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use duramen_archive::{Blocking, BranchView, History, HistoryError, SegmentError, Store};
+use duramen_archive::{Blocking, BranchView, History, Store};
 use duramen_types::{ArchiveId, BranchName, Clock};
 use duramen_wal::datadir::DataDir;
 use futures::FutureExt as _;
@@ -69,16 +69,6 @@ pub async fn open_restored(
             tracing::warn!(%error, "what a restore brought can't be read without the archive");
             None
         }
-    }
-}
-
-/// Whether something is not here, and may be in the archive: a damaged copy that a repair has removed.
-pub(super) const fn is_elsewhere(error: &HistoryError) -> bool {
-    match error {
-        HistoryError::Archive(error) | HistoryError::Segment(SegmentError::Store(error)) => {
-            error.is_missing()
-        }
-        _ => false,
     }
 }
 

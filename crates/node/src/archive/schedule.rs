@@ -1,4 +1,4 @@
-//! What happens on `archive.snapshot_schedule`: snapshots of shards that changed, and a look at the last verification.
+//! What happens on `archive.snapshot_schedule`: snapshots of shards that changed, and a look at verdicts and the floor.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const RETRY: Duration = Duration::from_secs(60);
 pub(super) struct Schedule {
     /// `archive.snapshot_schedule`, which may change while the node runs.
     cron: watch::Sender<String>,
-    outcome: Mutex<Outcome>,
+    pub(super) outcome: Mutex<Outcome>,
     /// The verdicts that were read, by id.
     verdicts: tokio::sync::Mutex<BTreeMap<uuid::Uuid, Verdict>>,
 }
@@ -61,13 +61,15 @@ pub(super) struct Outcome {
     pub(super) verified: Option<HybridTime>,
     /// The objects that were found altered or missing, and not found right since by a verification as deep.
     pub(super) findings: u64,
+    pub(super) expiry: Option<super::floor::Expiry>,
+    pub(super) looked_at_floor: Option<HybridTime>,
 }
 
 /// Works on the schedule until the tasks are to end.
 pub(super) async fn run(shared: Arc<Shared>, opened: Arc<Opened>) {
     let clock = Arc::clone(shared.clock.wall());
     shared.schedule.outcome.lock().snapshots = Some(clock.now());
-    shared.look_at_verification().await;
+    shared.look_around().await;
     let mut schedule = shared.schedule.cron.subscribe();
     let running = Arc::new(tokio::sync::Mutex::new(()));
     let mut last = clock.now();
@@ -110,7 +112,7 @@ async fn run_once(shared: Arc<Shared>, opened: Arc<Opened>, running: Arc<tokio::
         }
     };
     tokio::select! {
-        () = taken => shared.look_at_verification().await,
+        () = taken => shared.look_around().await,
         () = shared.stopping.cancelled() => {}
     }
 }
@@ -143,6 +145,12 @@ impl Shared {
             self.schedule.outcome.lock().snapshots = Some(self.clock.wall().now());
         }
         complete
+    }
+
+    /// Reads what other programs have written to the archive.
+    pub(super) async fn look_around(&self) {
+        self.look_at_floor(Duration::ZERO).await;
+        self.look_at_verification().await;
     }
 
     /// Reads what the branch's verifications come to; one listing, and the verdicts that are new since the last full one.

@@ -47,6 +47,8 @@ impl ArchiveTask {
             closed_through: seconds(shared.closing.through()),
             snapshots: seconds(schedule.snapshots),
             verified: seconds(schedule.verified),
+            floor: seconds(schedule.expiry.map(|expiry| expiry.floor)),
+            expired: seconds(schedule.expiry.map(|expiry| expiry.written)),
             findings: schedule.findings,
             cache_hits,
             cache_misses,

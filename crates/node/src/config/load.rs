@@ -280,15 +280,13 @@ fn known_section(name: &str) -> bool {
 
 /// What is planned and can't be configured yet: naming it must not look like having it.
 fn unavailable(key: &str) -> Option<String> {
+    if key.starts_with("archive.") && key.contains("expir") {
+        return Some("expiry is no setting of a node: `duramen-archiver expire` does it".to_owned());
+    }
     let planned = [
         ("encrypt", "encryption of the archive"),
         ("kms", "encryption of the archive"),
         ("merg", "merging of archived segments"),
-        ("expir", "expiry of archived history"),
-        ("token", "access tokens"),
-        ("auth", "access tokens"),
-        ("tls", "TLS"),
-        ("cert", "TLS"),
     ];
     let (_, feature) = planned.into_iter().find(|(part, _)| key.contains(part))?;
     Some(format!("{feature} is not available in this version: take the setting out to start without it"))

@@ -244,7 +244,7 @@ section! {
         check_interval: Duration = 60 * SECOND, in 10 * SECOND => DAY;
         /// Memory, in bytes, for blocks read from the archive.
         cache: ByteSize = ByteSize::mib(64), in ByteSize::mib(1) => ByteSize::tib(1);
-        /// How far back `as_of` may go. Restores go back as far as the archive does.
+        /// How far back `as_of` may go. Restores go back as far as the archive does. Keep it within the window of expiry, if that runs.
         recovery_window: Duration = 30 * DAY, in 60 * SECOND => 36_500 * DAY;
     }
 }

@@ -211,13 +211,12 @@ fn features_that_do_not_exist_yet_are_refused_as_such() {
         "[archive]\nencryption_key = \"x\"\n",
         "[encryption]\nkey = \"x\"\n",
         "[archive]\nmerge_fan_in = 32\n",
-        "[listen]\ntls_certificate = \"x\"\n",
-        "[tokens]\n",
     ] {
         let found = problems(&file(text));
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].contains("is not available in this version"), "{found:?}");
     }
+    assert!(problems(&file("[access]\ntoken = \"require\"\n"))[0].contains("did you mean access.tokens?"));
 }
 
 #[test]

@@ -245,7 +245,16 @@ async fn enter(
             )));
         }
     };
-    let state = history.state_at(&shard_view, end).await?;
+    let state = match history.state_at(&shard_view, end).await {
+        // The local log reaches back beyond the floor. Any archived state within it will do.
+        Err(error) if log.purged.is_some() && history.has_expired(&error).await? => {
+            let state = history.state_at(&shard_view, shard_view.tip().end.min(log.end)).await?;
+            let is_own =
+                state.applied().is_some_and(|id| around.wal.term_of(shard, id.index) == Some(id.term));
+            is_own.then_some(state).ok_or(error)?
+        }
+        state => state?,
+    };
     let records = seed(around, state.clone(), &log)?;
     if records.is_empty() {
         return Ok((shard, state));

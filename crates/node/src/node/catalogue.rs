@@ -241,13 +241,21 @@ impl Node {
         let ticks = self.shards().iter().map(|shard| self.tick(shard));
         let time = super::append::latest(futures::future::try_join_all(ticks).await?);
         self.meta(ControlOp::CreateRestorePoint { name: name.clone(), time }, name.as_str()).await?;
-        Ok(RestorePointInfo { name, time })
+        Ok(self.restore_point(name, time))
+    }
+
+    fn restore_point(&self, name: RestorePointName, time: duramen_types::HybridTime) -> RestorePointInfo {
+        RestorePointInfo {
+            name,
+            time,
+            kept_until: self.0.archive.as_ref().and_then(|archive| archive.kept_until(time)),
+        }
     }
 
     pub async fn restore_points(&self) -> Result<Vec<RestorePointInfo>> {
         self.settle(self.shard(ShardId::META)).await?;
         let state = self.shard(ShardId::META).view.state.read();
-        Ok(state.restore_points().map(|(name, time)| RestorePointInfo { name: name.clone(), time }).collect())
+        Ok(state.restore_points().map(|(name, time)| self.restore_point(name.clone(), time)).collect())
     }
 
     /// Commits an entry whose only effect is its time; gives the time.

@@ -121,6 +121,12 @@ impl Node {
             }),
             self.check("local_files", || self.damages().condition()),
         ];
+        if let Some(detail) = self.0.archive.as_ref().and_then(|archive| archive.shorter_window()) {
+            checks.push(self.check("recovery_window", || (Condition::Degraded, detail)));
+        }
+        if let Some(detail) = self.access().trouble() {
+            checks.push(self.check("access", || (Condition::Degraded, detail.to_owned())));
+        }
         if self.0.membership.is_some() {
             checks.push(self.check("cluster", || match self.unfit() {
                 Some(reason) => (Condition::Degraded, reason),

@@ -139,7 +139,8 @@ impl Node {
             Limit::Bytes(bytes) => {
                 let behind =
                     BytesBefore { offset: local, bytes: first.map_or(stream.bytes, |row| row.before) };
-                let known = found.get(&id).copied().filter(|known| known.bytes <= bytes);
+                let known =
+                    found.get(&id).copied().filter(|known| known.bytes <= bytes && known.offset >= trimmed);
                 let kept = archive.first_within(shard.id, id, trimmed, known, behind, bytes).await?;
                 found.insert(id, kept);
                 // Only a batch that alone exceeds the limit could leave nothing.

@@ -186,6 +186,11 @@ metrics! {
     ARCHIVE_SNAPSHOT = "duramen_archive_snapshot_timestamp_seconds", Kind::Gauge, "seconds", [],
         "When a run of `archive.snapshot_schedule` last left every changed shard with a snapshot, seconds since 1970; \
          before the first run, when the archive was opened; 0 before that.";
+    ARCHIVE_FLOOR = "duramen_archive_floor_seconds", Kind::Gauge, "seconds", [],
+        "The archive's floor, in seconds since 1970: earlier instants have expired. 0 where expiry has never run. Looked up on \
+         `archive.snapshot_schedule`.";
+    ARCHIVE_EXPIRED = "duramen_archive_expiry_timestamp_seconds", Kind::Gauge, "seconds", [],
+        "When expiry wrote that floor; 0 where it has never run.";
     ARCHIVE_VERIFIED = "duramen_archive_verification_timestamp_seconds", Kind::Gauge, "seconds", [],
         "The time of the last full verification of the branch (`verify --full`, also with `--since`; a quick one does not count), \
          seconds since 1970, as of the last run of `archive.snapshot_schedule`; 0 if there was none.";

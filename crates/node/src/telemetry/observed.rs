@@ -35,6 +35,8 @@ pub struct ArchiveUse {
     pub closed_through: f64,
     pub snapshots: f64,
     pub verified: f64,
+    pub floor: f64,
+    pub expired: f64,
     pub findings: u64,
     pub cache_hits: u64,
     pub cache_misses: u64,
@@ -77,6 +79,8 @@ pub struct Observed {
     closed: Gauge,
     snapshots: Gauge,
     verified: Gauge,
+    floor: Gauge,
+    expired: Gauge,
     findings: Gauge,
     cache: [Counter; 2],
     tenants: Mutex<BTreeMap<String, TenantGauges>>,
@@ -114,6 +118,8 @@ impl Observed {
             closed: registry.gauge(names::ARCHIVE_CLOSED, &[]),
             snapshots: registry.gauge(names::ARCHIVE_SNAPSHOT, &[]),
             verified: registry.gauge(names::ARCHIVE_VERIFIED, &[]),
+            floor: registry.gauge(names::ARCHIVE_FLOOR, &[]),
+            expired: registry.gauge(names::ARCHIVE_EXPIRED, &[]),
             findings: registry.gauge(names::ARCHIVE_FINDINGS, &[]),
             cache: ["hit", "miss"].map(|result| registry.counter(names::ARCHIVE_CACHE, &[result])),
             tenants: Mutex::default(),
@@ -230,6 +236,8 @@ impl Observed {
         self.closed.set(of.closed_through);
         self.snapshots.set(of.snapshots);
         self.verified.set(of.verified);
+        self.floor.set(of.floor);
+        self.expired.set(of.expired);
         self.findings.set(float(of.findings));
         self.cache[0].absolute(of.cache_hits);
         self.cache[1].absolute(of.cache_misses);

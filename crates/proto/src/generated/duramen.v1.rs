@@ -296,6 +296,9 @@ pub struct RestorePoint {
     /// The hybrid time that it stands for, microseconds since 1970.
     #[prost(uint64, tag = "2")]
     pub time: u64,
+    /// Until when it can be restored at least; absent where the archive is not known to expire.
+    #[prost(uint64, optional, tag = "3")]
+    pub kept_until: ::core::option::Option<u64>,
 }
 /// What an append waits for before it is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -1,31 +1,13 @@
 //! Manifests that are missing: between others, and at the end, where nothing but other objects speaks of them.
 
-use duramen_archive::{Branch, Manifest, ObjectKey, Store, paths::ShardFolder};
-use duramen_types::{Index, ManifestNumber};
-use futures::TryStreamExt as _;
+use duramen_archive::{Branch, Manifest, uncommitted};
+use duramen_types::ManifestNumber;
 
 use super::Walk;
 use crate::Result;
 
 /// How many numbers of missing manifests are named one by one.
 const NAMED_MISSING: u64 = 16;
-
-/// The segment that follows the end of a shard's history, where the manifest that would be next is not there.
-///
-/// Where a closed object speaks of entries behind the end, that manifest was there. A node that could not upload closes times ahead of
-/// what is archived; but then there is no segment.
-pub(crate) async fn uncommitted(store: &Store, next: &ObjectKey, end: Index) -> Result<Option<ObjectKey>> {
-    let ObjectKey::Manifest { branch, shard, .. } = next else { return Ok(None) };
-    let folder = ShardFolder::Segments.prefix(branch, *shard);
-    let listed = store.list(&folder, Some(&format!("{folder}{end:020}"))).try_next().await?;
-    let segment = listed.and_then(|object| object.key);
-    let segment = segment.filter(|key| matches!(key, ObjectKey::Segment { first, .. } if *first == end));
-    match segment {
-        // It may have been committed a moment ago.
-        Some(segment) if store.size(next).await.is_err_and(|error| error.is_missing()) => Ok(Some(segment)),
-        _ => Ok(None),
-    }
-}
 
 impl Walk<'_> {
     /// Why an object under a later number than the next is no sign of missing manifests; `None` where it is.

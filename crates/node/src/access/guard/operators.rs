@@ -111,7 +111,7 @@ impl Guard {
         let entry = Entry {
             token: Some(token.name.to_string()),
             tenant: token.tenant.as_ref().map(ToString::to_string),
-            detail: Some(json!({ "allow": token.allow, "streams": token.streams }).to_string()),
+            detail: Some(json!({ "allow": token.allow, "streams": token.streams, "expires": token.expires.map(crate::time::rfc3339) }).to_string()),
             ..Entry::of("create_token")
         };
         self.administer(entry, self.node().create_token(token)).await

@@ -106,6 +106,8 @@ metrics! {
         "How long ago the latest instant is that can be restored.";
     "snapshot_age", "Seconds", Source::Age(prometheus::ARCHIVE_SNAPSHOT), With::Archive,
         "Since every changed shard had a snapshot.";
+    "expiry_age", "Seconds", Source::Age(prometheus::ARCHIVE_EXPIRED), With::Archive,
+        "Since expiry last wrote a floor; absent where it has never run.";
     "verification_age", "Seconds", Source::Unverified, With::Archive,
         "Since the last full verification of the branch that the node knows of; before the first, since the node started.";
     "verification_findings", "Count", Source::Now(prometheus::ARCHIVE_FINDINGS), With::Archive,

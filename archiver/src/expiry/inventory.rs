@@ -1,0 +1,94 @@
+//! The holds and branches of an archive, and the proof that none of them is lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use duramen_archive::{
+    Branch, BranchView, ClosedTimes, Floor, History, HistoryOptions, Hold, Identity, ObjectKey, SegmentCache,
+    Store, Verdict, paths, uncommitted,
+};
+use duramen_types::{BranchName, HybridTime};
+
+use super::{Error, Result};
+
+const CACHE_BYTES: usize = 64 << 20;
+
+pub(super) struct Inventory {
+    pub identity: Identity,
+    pub history: History,
+    pub holds: Vec<Hold>,
+    pub lines: BTreeMap<BranchName, Line>,
+}
+
+/// A branch with its ancestors.
+pub(super) struct Line {
+    pub view: BranchView,
+    /// What `--latest` restores.
+    pub latest: HybridTime,
+    /// When it was made, or any of its shards last written.
+    pub written: HybridTime,
+}
+
+impl Inventory {
+    pub(super) async fn take(store: &Store, floor: Option<&Floor>) -> Result<Self> {
+        // What speaks of branches is read before them: a restore writes its branch, and then drops its hold.
+        let mut spoken_of = seen_by_verdicts(store).await?;
+        let holds = Hold::list(store).await?;
+        spoken_of.extend(holds.iter().map(|hold| hold.branch.clone()));
+        spoken_of.extend(floor.iter().flat_map(|floor| floor.branches.keys().cloned()));
+        let of_all = [paths::BRANCHES, paths::HOLDS, paths::VERDICTS, paths::CHECKS];
+        let folders =
+            store.folders("").await?.into_iter().filter(|folder| !of_all.contains(&&*format!("{folder}/")));
+        spoken_of.extend(folders.filter_map(|folder| BranchName::parse(&folder).ok()));
+        let names = Branch::list(store).await?;
+        if let Some(lost) = spoken_of.into_iter().find(|name| !names.contains(name)) {
+            return Err(Error::NotWhole(format!("{} is missing", ObjectKey::Branch(lost))));
+        }
+        let mut lines = BTreeMap::new();
+        for view in BranchView::open_all(store, &names).await? {
+            lines.insert(view.branch().name.clone(), Line::of(view).await?);
+        }
+        let (identity, cache) = (Identity::open(store).await?, SegmentCache::new(CACHE_BYTES));
+        let history = History::new(store.clone(), identity.archive, cache, HistoryOptions::default());
+        Ok(Self { identity, history, holds, lines })
+    }
+
+    /// Whether there are holds or branches now that this lacks.
+    pub(super) async fn has_grown(&self, store: &Store) -> Result<bool> {
+        Ok(Hold::list(store).await?.iter().any(|hold| !self.holds.contains(hold))
+            || Branch::list(store).await?.iter().any(|name| !self.lines.contains_key(name)))
+    }
+}
+
+impl Line {
+    async fn of(view: BranchView) -> Result<Self> {
+        let closed = ClosedTimes::of(&view).await?;
+        for (&shard, later) in &closed.beyond {
+            let log = view.log(shard).await?;
+            let next = ObjectKey::Manifest { branch: log.branch().clone(), shard, number: log.next_number() };
+            if uncommitted(view.store(), &next, log.tip().end).await?.is_some() {
+                return Err(Error::NotWhole(format!("{next} is missing, and {later} is there")));
+            }
+        }
+        let written = closed.shards.values().copied().fold(view.branch().created, Ord::max);
+        Ok(Self { view, latest: closed.latest(), written })
+    }
+}
+
+/// The branches that any verification has seen. The manifests that the last one of each branch saw must be there.
+async fn seen_by_verdicts(store: &Store) -> Result<BTreeSet<BranchName>> {
+    let (mut branches, mut manifests) = (BTreeSet::new(), BTreeMap::new());
+    for (_, verdict) in Verdict::each(store).await? {
+        let verdict = verdict?;
+        for key in verdict.newest.iter().filter_map(|key| ObjectKey::parse(key)) {
+            branches.extend(key.branch().cloned());
+            if let ObjectKey::Manifest { branch, shard, .. } = &key {
+                manifests.insert((branch.clone(), *shard), key);
+            }
+        }
+        branches.insert(verdict.branch);
+    }
+    for key in manifests.values() {
+        store.size(key).await?;
+    }
+    Ok(branches)
+}

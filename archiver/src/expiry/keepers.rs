@@ -1,0 +1,125 @@
+//! Who keeps segments of a shard: each branch from its floor on, and each hold from an older floor.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use duramen_archive::{Floor, History, HistoryError, Kept, Needs, ShardView, ViewRow};
+use duramen_types::{BranchName, Index, ShardId};
+
+use super::inventory::Inventory;
+use super::{Error, Reason, Result, floor};
+
+/// A history that is kept from a cut on.
+pub(super) struct Keeper {
+    rows: ShardView,
+    needs: Needs,
+    /// Why its cut lies before the floor, if it does.
+    reason: Option<Reason>,
+}
+
+impl Keeper {
+    /// Those first who would keep a segment whatever becomes of the others.
+    pub(super) async fn all(inventory: &Inventory, floor: &Floor, shard: ShardId) -> Result<Vec<Self>> {
+        let mut wanted = Vec::new();
+        for (name, line) in &inventory.lines {
+            let Some(kept) = floor.kept(line.view.branch()) else { continue };
+            let reason =
+                (kept.time < floor.time).then(|| Reason::Branch { branch: name.clone(), from: kept.time });
+            wanted.push((reason, name, kept.end(shard)));
+        }
+        for hold in inventory.holds.iter().filter(|hold| floor::counts(hold, floor)) {
+            let branch = inventory.lines[&hold.branch].view.branch();
+            let kept = match floor.of_hold(hold.id) {
+                0 => Kept::default(),
+                number => Floor::read(inventory.history.store(), number)
+                    .await?
+                    .kept(branch)
+                    .unwrap_or_else(|| Kept::from_start(branch)),
+            };
+            let reason = Reason::Hold { id: hold.id, purpose: hold.reason.clone(), until: hold.deadline };
+            wanted.push((Some(reason), &hold.branch, kept.end(shard)));
+        }
+        wanted.sort();
+        let (mut keepers, mut known) = (Vec::new(), BTreeSet::new());
+        for (reason, branch, cut) in wanted {
+            if known.insert((branch, cut)) {
+                let rows = inventory.lines[branch].view.shard(shard).await?;
+                keepers.push(Self::of(&inventory.history, branch, rows, cut, reason).await?);
+            }
+        }
+        Ok(keepers)
+    }
+
+    async fn of(
+        history: &History,
+        branch: &BranchName,
+        rows: ShardView,
+        cut: Index,
+        reason: Option<Reason>,
+    ) -> Result<Self> {
+        if rows.tip().end < cut {
+            let shard = rows.shard();
+            return Err(Error::NotWhole(format!(
+                "shard {shard} of branch {branch} lacks manifests that a floor has seen"
+            )));
+        }
+        match proven_needs(history, &rows, cut).await {
+            // It was made behind the floor's back. It keeps all that is left, and stops no other branch's expiry.
+            Err(error) if history.has_expired(&error).await? => Ok(Self {
+                rows,
+                needs: Needs::default(),
+                reason: Some(Reason::LateBranch { branch: branch.clone() }),
+            }),
+            needs => Ok(Self { needs: needs?, rows, reason }),
+        }
+    }
+
+    /// Where this history's part of what `branch` wrote ends.
+    fn end_in(&self, branch: &BranchName) -> Option<Index> {
+        self.rows.parts().find(|(name, _)| *name == branch).map(|(_, part)| part.end)
+    }
+
+    /// Why it keeps a segment, if it does.
+    pub(super) fn keeps(&self, whole: &ViewRow) -> Option<Reason> {
+        let visible = whole.row.first..self.end_in(&whole.branch)?.min(whole.row.end);
+        let row = ViewRow {
+            shard: whole.shard,
+            branch: whole.branch.clone(),
+            row: Arc::clone(&whole.row),
+            visible,
+        };
+        if row.visible.is_empty() || !self.needs.has(&row) {
+            return None;
+        }
+        Some(match (self.needs.stream_in(&row), &self.reason) {
+            (Some(need), reason) if reason.is_none() || !need.has_retention => {
+                Reason::Stream { stream: need.name.clone(), has_retention: need.has_retention }
+            }
+            (_, reason) => reason.clone().unwrap_or(Reason::Replay),
+        })
+    }
+
+    pub(super) fn keeps_snapshot(&self, branch: &BranchName, index: Index) -> bool {
+        self.end_in(branch).is_some_and(|end| (self.needs.replayed..=end).contains(&index))
+    }
+}
+
+/// What the cut needs, from the older of its two last snapshots on. They are all that will stand for the entries before them, so the
+/// older is replayed to the newer first.
+async fn proven_needs(
+    history: &History,
+    rows: &ShardView,
+    cut: Index,
+) -> std::result::Result<Needs, HistoryError> {
+    let Some(newer) = rows.snapshot_at(cut).await? else { return Ok(Needs::default()) };
+    let Some(older) = rows.snapshot_before(&newer).await? else { return Ok(Needs::default()) };
+    let mut state = history.snapshot(&older).await?;
+    history.advance(rows, &mut state, newer.row.index).await?;
+    if state != history.snapshot(&newer).await? {
+        let reason = format!("replaying from {} gives another state", older.key());
+        return Err(HistoryError::Inconsistent { object: newer.key().to_string(), reason });
+    }
+    let mut needs = history.needs(rows, cut).await?;
+    needs.replayed = needs.replayed.min(older.row.index);
+    needs.doubt.take().map_or(Ok(needs), Err)
+}

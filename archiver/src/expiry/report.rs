@@ -1,0 +1,183 @@
+//! What a run says, to programs and to people.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use duramen_archive::{Floor, SegmentRow};
+use duramen_client::when;
+use duramen_types::{BranchName, HybridTime, counted};
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::survey::Survey;
+use super::{DAY, Options};
+
+/// How many reasons people are shown.
+const SHOWN: usize = 10;
+
+/// What a run did, or would do. Times are microseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Report {
+    pub dry_run: bool,
+    pub window_seconds: u64,
+    pub floor: HybridTime,
+    /// `None` in the first run, which only writes its floor.
+    pub last_floor: Option<HybridTime>,
+    /// By how much the floor is earlier than the window allows.
+    pub behind_seconds: u64,
+    /// From when each branch is kept; `None` for a copy that has lapsed.
+    pub branches: BTreeMap<BranchName, Option<HybridTime>>,
+    pub deleted: Amount,
+    /// Dispensable, and to be deleted from `waiting_until` on, if runs are daily.
+    pub waiting: Amount,
+    pub waiting_until: Option<HybridTime>,
+    /// What is younger than the floor.
+    pub within: Amount,
+    /// What is older and kept, the largest first. A segment counts for one of its reasons.
+    pub stays: Vec<Stays>,
+}
+
+/// Some segments.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+pub struct Amount {
+    pub segments: u64,
+    pub bytes: u64,
+}
+
+/// The segments that stay for one reason.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Stays {
+    #[serde(flatten)]
+    pub reason: Reason,
+    #[serde(flatten)]
+    pub amount: Amount,
+}
+
+/// Why a segment stays.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(tag = "reason", rename_all = "snake_case")]
+pub enum Reason {
+    /// The stream had not trimmed its records there at the floor.
+    Stream {
+        stream: String,
+        has_retention: bool,
+    },
+    /// It is a shard's first, or follows one of the last two snapshots before the floor.
+    Replay,
+    /// The branch has no instant as late as the floor.
+    Branch {
+        branch: BranchName,
+        from: HybridTime,
+    },
+    /// The branch was made at an instant that had expired.
+    LateBranch {
+        branch: BranchName,
+    },
+    Hold {
+        id: Uuid,
+        purpose: String,
+        until: HybridTime,
+    },
+}
+
+impl Amount {
+    pub(super) const fn add(&mut self, row: &SegmentRow) {
+        self.segments += 1;
+        self.bytes += row.bytes;
+    }
+}
+
+impl Report {
+    pub(super) fn of(mut survey: Survey, floor: Floor, last: Option<&Floor>, options: &Options) -> Self {
+        let mut stays: Vec<_> =
+            survey.stays.into_iter().map(|(reason, amount)| Stays { reason, amount }).collect();
+        stays.sort_by_key(|stays| Reverse(stays.amount.bytes));
+        let mut noted = floor.written;
+        if last.is_none() {
+            // The next run notes and deletes.
+            (noted, survey.going) = (noted.after(DAY), Amount::default());
+        }
+        Self {
+            dry_run: !options.delete,
+            window_seconds: floor.window_seconds,
+            floor: floor.time,
+            last_floor: last.map(|last| last.time),
+            behind_seconds: floor.written.before(floor.window()).before(DAY).since(floor.time).as_secs(),
+            deleted: survey.going,
+            waiting: survey.waiting,
+            waiting_until: survey
+                .first_due
+                .map(|due| noted.after(Duration::from_secs(due - floor.age_seconds))),
+            within: survey.within,
+            stays,
+            branches: floor
+                .branches
+                .into_iter()
+                .map(|(name, kept)| (name, kept.map(|kept| kept.time)))
+                .collect(),
+        }
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let moved = match self.last_floor.map(|last| self.floor.since(last).as_secs()) {
+            None => "the first".to_owned(),
+            Some(0) => "as last time".to_owned(),
+            Some(seconds) => {
+                format!("{} later than last time", when::format_days(Duration::from_secs(seconds)))
+            }
+        };
+        let window = when::format_days(Duration::from_secs(self.window_seconds));
+        write!(f, "floor {} (window {window}), {moved}", second(self.floor))?;
+        if self.behind_seconds > 2 * DAY.as_secs() {
+            let days = self.behind_seconds / DAY.as_secs();
+            write!(f, "\n  it is {days} days behind the window; --floor TIME catches up at once")?;
+        }
+        let (now, later) =
+            if self.dry_run { ("would go now:", "would go later:") } else { ("deleted:", "will go:") };
+        write!(f, "\n{now:<24}{}\n{later:<24}{}", self.deleted, self.waiting)?;
+        if let Some(time) = self.waiting_until {
+            write!(f, ", from {:.10} on", when::format(time))?;
+        }
+        write!(f, "\n{:<24}{}", "within the window:", self.within)?;
+        for (at, Stays { reason, amount }) in self.stays.iter().take(SHOWN).enumerate() {
+            let head = if at == 0 { "stays before the floor:" } else { "" };
+            write!(f, "\n{head:<24}{:>10}  {reason}", ByteSize(amount.bytes).to_string())?;
+        }
+        if self.stays.len() > SHOWN {
+            write!(f, "\n{:<36}and {} more: see --json", "", self.stays.len() - SHOWN)?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Amount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:>10}  in {}", ByteSize(self.bytes).to_string(), counted(self.segments, "segment"))
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Stream { stream, has_retention: false } => write!(f, "stream {stream} has no retention"),
+            Self::Stream { stream, .. } => write!(f, "stream {stream}, within its retention"),
+            Self::Replay => f.write_str("shards' first segments, and those since the last two snapshots"),
+            Self::Branch { branch, from } => {
+                write!(f, "branch {branch}, idle since {:.10}", when::format(*from))
+            }
+            Self::LateBranch { branch } => {
+                write!(f, "branch {branch}, made at an expired instant: verify it")
+            }
+            Self::Hold { id, purpose, until } => write!(f, "hold {id} {purpose:?}, until {}", second(*until)),
+        }
+    }
+}
+
+fn second(time: HybridTime) -> String {
+    format!("{:.19}Z", when::format(time))
+}

@@ -1,0 +1,116 @@
+//! Goes through every segment of an archive: is it there, and who keeps it? Writes nothing.
+
+use std::collections::BTreeMap;
+
+use duramen_archive::paths::ShardFolder;
+use duramen_archive::{Expired, Floor, ManifestLog, ObjectKey, Present, ViewRow};
+use duramen_types::{HybridTime, Index};
+use futures::TryStreamExt as _;
+
+use super::inventory::Inventory;
+use super::keepers::Keeper;
+use super::{Amount, Error, Reason, Result, WAIT};
+
+/// How many missing objects are named.
+const NAMED: usize = 10;
+
+#[derive(Default)]
+pub(super) struct Survey {
+    /// The notes that have news.
+    pub notes: Vec<Expired>,
+    /// Noted a week ago, dispensable still, and there.
+    pub due: Vec<ObjectKey>,
+    pub going: Amount,
+    /// Dispensable, and not due; the floor's age at which the first of it is.
+    pub waiting: Amount,
+    pub first_due: Option<u64>,
+    /// What is older than the floor and kept, and what is younger.
+    pub stays: BTreeMap<Reason, Amount>,
+    pub within: Amount,
+    lacking: Vec<String>,
+}
+
+impl Survey {
+    pub(super) async fn of(inventory: &Inventory, floor: &Floor) -> Result<Self> {
+        let mut survey = Self::default();
+        for shard in inventory.identity.shard_ids() {
+            let keepers = Keeper::all(inventory, floor, shard).await?;
+            for line in inventory.lines.values() {
+                let log = line.view.log(shard).await?;
+                survey.segments(log, &keepers, floor).await?;
+                survey.snapshots(log, &keepers).await?;
+            }
+        }
+        if survey.lacking.is_empty() { Ok(survey) } else { Err(Error::NotWhole(survey.lacking.join(", "))) }
+    }
+
+    /// Those that one branch wrote to one shard.
+    async fn segments(&mut self, log: &ManifestLog, keepers: &[Keeper], floor: &Floor) -> Result<()> {
+        let (store, branch, shard) = (log.store(), log.branch(), log.shard());
+        let old = Expired::of(store, branch, shard).await?;
+        if old.ranges.last().is_some_and(|last| last.end > log.tip().end) {
+            return Err(Error::NotWhole(format!("manifests are missing that {} has seen", old.key())));
+        }
+        let (mut note, mut has_news) = (old.successor(), false);
+        let (mut cursor, mut present) = (log.rows().cursor(Index::ZERO, None), Present::new(store));
+        while let Some(row) = cursor.next().await? {
+            let seen = ViewRow { shard, branch: branch.clone(), visible: row.first..row.end, row };
+            let (row, size) = (&*seen.row, present.size_of(&seen).await?);
+            let mut due =
+                old.at(row.first).map(|noted| if noted.due > floor.age_seconds { noted.due } else { 0 });
+            if due.is_none() {
+                self.expect(&seen.key(), row.bytes, size);
+            }
+            // Plans read when a history begins from its first segments.
+            let is_first = row.first == Index::ZERO || row.first_time == HybridTime::ZERO;
+            let keeper = || {
+                keepers.iter().find_map(|keeper| keeper.keeps(&seen)).or(is_first.then_some(Reason::Replay))
+            };
+            match size.map(|_| keeper()) {
+                None => {}
+                Some(Some(_)) if row.last_time > floor.time => self.within.add(row),
+                Some(Some(reason)) => self.stays.entry(reason).or_default().add(row),
+                Some(None) if due == Some(0) => {
+                    self.going.add(row);
+                    self.due.push(seen.key());
+                }
+                Some(None) => {
+                    has_news |= due.is_none();
+                    due = due.or(Some(floor.age_seconds + WAIT.as_secs()));
+                    self.first_due = self.first_due.or(due).min(due);
+                    self.waiting.add(row);
+                }
+            }
+            if let Some(due) = due {
+                note.push(row, due);
+            }
+        }
+        self.notes.extend(has_news.then_some(note));
+        Ok(())
+    }
+
+    async fn snapshots(&mut self, log: &ManifestLog, keepers: &[Keeper]) -> Result<()> {
+        let (branch, shard) = (log.branch(), log.shard());
+        let mut kept = log.rows().snapshots().await?;
+        kept.retain(|row| keepers.iter().any(|keeper| keeper.keeps_snapshot(branch, row.index)));
+        if kept.is_empty() {
+            return Ok(());
+        }
+        let listed = log.store().list(&ShardFolder::Snapshots.prefix(branch, shard), None);
+        let sizes: BTreeMap<_, _> = listed.map_ok(|object| (object.path, object.bytes)).try_collect().await?;
+        for row in kept {
+            let key = row.key(branch, shard);
+            self.expect(&key, row.bytes, sizes.get(&key.to_string()).copied());
+        }
+        Ok(())
+    }
+
+    fn expect(&mut self, key: &ObjectKey, bytes: u64, found: Option<u64>) {
+        self.lacking.push(match found {
+            _ if found == Some(bytes) || self.lacking.len() > NAMED => return,
+            _ if self.lacking.len() == NAMED => "and more".to_owned(),
+            Some(found) => format!("{key} has {found} bytes instead of {bytes}"),
+            None => format!("{key} is missing"),
+        });
+    }
+}

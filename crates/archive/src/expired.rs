@@ -1,0 +1,96 @@
+//! `{branch}/shard-{shard}/expired/{number}`: the segments that expiry has found dispensable.
+//!
+//! A note is durable a week before its segments go. By it, readers tell an expired segment from a lost one.
+
+use bytes::Bytes;
+use duramen_types::{BranchName, DecodeError, Index, ShardId};
+use serde::{Deserialize, Serialize};
+
+use crate::document::Document;
+use crate::paths::ShardFolder;
+use crate::{FormatError, MAX_PUT_BYTES, ObjectKey, Result, SegmentRow, Store};
+
+const DOCUMENT: Document = Document { format: "duramen-expired", oldest: 1, version: 1 };
+
+/// All that was ever found dispensable of the segments that one branch wrote to one shard.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Expired {
+    pub branch: BranchName,
+    pub shard: ShardId,
+    /// From 1; 0 where there is no note.
+    pub number: u64,
+    /// In order.
+    pub ranges: Vec<Noted>,
+}
+
+/// Whole segments, one after the other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Noted {
+    pub first: Index,
+    pub end: Index,
+    /// The [`Floor::age_seconds`](crate::Floor::age_seconds) from which they may be deleted; 0 once that has passed.
+    pub due: u64,
+}
+
+impl Expired {
+    /// The newest note, or an empty one. One listing, and one read.
+    pub async fn of(store: &Store, branch: &BranchName, shard: ShardId) -> Result<Self> {
+        let Some(key) = store.last(&ShardFolder::Expired.prefix(branch, shard)).await? else {
+            return Ok(Self { branch: branch.clone(), shard, number: 0, ranges: Vec::new() });
+        };
+        let note = Self::decode(&store.get(&key, MAX_PUT_BYTES).await?);
+        match note.map_err(|error| store.unreadable(&key, error))? {
+            note if note.key() == key => Ok(note),
+            _ => {
+                Err(store
+                    .unreadable(&key, DecodeError::invalid(DOCUMENT.format, "it belongs under another key")))
+            }
+        }
+    }
+
+    /// Whether an object is a segment that expiry may have deleted.
+    pub async fn has(store: &Store, key: &ObjectKey) -> Result<bool> {
+        let ObjectKey::Segment { branch, shard, first, .. } = key else { return Ok(false) };
+        Ok(Self::of(store, branch, *shard).await?.at(*first).is_some())
+    }
+
+    /// The range that holds an index.
+    pub fn at(&self, index: Index) -> Option<&Noted> {
+        let found = self.ranges.get(self.ranges.partition_point(|range| range.end <= index));
+        found.filter(|range| range.first <= index)
+    }
+
+    /// An empty note with the next number.
+    #[must_use]
+    pub fn successor(&self) -> Self {
+        let number = self.number.saturating_add(1);
+        Self { branch: self.branch.clone(), shard: self.shard, number, ranges: Vec::new() }
+    }
+
+    /// Adds a segment that lies behind all others.
+    pub fn push(&mut self, row: &SegmentRow, due: u64) {
+        match self.ranges.last_mut() {
+            Some(last) if (last.end, last.due) == (row.first, due) => last.end = row.end,
+            _ => self.ranges.push(Noted { first: row.first, end: row.end, due }),
+        }
+    }
+
+    pub fn key(&self) -> ObjectKey {
+        ObjectKey::Expired { branch: self.branch.clone(), shard: self.shard, number: self.number }
+    }
+
+    /// [`Error::Exists`](crate::Error::Exists) if another run was first.
+    pub async fn write(&self, store: &Store) -> Result<()> {
+        store.create(&self.key(), self.encode()).await
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        DOCUMENT.encode(self)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
+        Ok(DOCUMENT.decode(bytes)?)
+    }
+}

@@ -1,0 +1,69 @@
+//! Which segments are there, by listings.
+
+use std::fmt;
+
+use duramen_types::{BranchName, Index};
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+
+use crate::paths::ShardFolder;
+use crate::{Listed, ObjectKey, Result, Store, ViewRow};
+
+/// The segments that are there of one shard, to be asked for in their order.
+pub struct Present {
+    store: Store,
+    /// The branch whose folder is listed.
+    branch: Option<BranchName>,
+    listed: stream::BoxStream<'static, Result<Listed>>,
+    ahead: Option<Listed>,
+}
+
+impl Present {
+    pub fn new(store: &Store) -> Self {
+        Self { store: store.clone(), branch: None, listed: stream::empty().boxed(), ahead: None }
+    }
+
+    /// The size of a segment that comes after all that were asked for before.
+    pub async fn size_of(&mut self, row: &ViewRow) -> Result<Option<u64>> {
+        if self.branch.as_ref() != Some(&row.branch) {
+            let folder = ShardFolder::Segments.prefix(&row.branch, row.shard);
+            let before = format!("{folder}{:020}", row.row.first);
+            (self.listed, self.ahead) = (self.store.list(&folder, Some(&before)).boxed(), None);
+            self.branch = Some(row.branch.clone());
+        }
+        let key = row.key().to_string();
+        loop {
+            match &self.ahead {
+                Some(found) if found.path == key => return Ok(Some(found.bytes)),
+                Some(found) if found.path > key => return Ok(None),
+                Some(_) | None => {}
+            }
+            match self.listed.try_next().await? {
+                Some(next) => self.ahead = Some(next),
+                None => return Ok(None),
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Present {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Present").field("ahead", &self.ahead).finish_non_exhaustive()
+    }
+}
+
+/// The segment that follows the end of a shard's history, where the manifest that would be next is not there.
+///
+/// Where a closed object speaks of entries behind the end, that manifest was there. A node that could not upload closes times ahead of
+/// what is archived; but then there is no segment.
+pub async fn uncommitted(store: &Store, next: &ObjectKey, end: Index) -> Result<Option<ObjectKey>> {
+    let ObjectKey::Manifest { branch, shard, .. } = next else { return Ok(None) };
+    let folder = ShardFolder::Segments.prefix(branch, *shard);
+    let listed = store.list(&folder, Some(&format!("{folder}{end:020}"))).try_next().await?;
+    let segment = listed.and_then(|object| object.key);
+    let segment = segment.filter(|key| matches!(key, ObjectKey::Segment { first, .. } if *first == end));
+    match segment {
+        // It may have been committed a moment ago.
+        Some(segment) if store.size(next).await.is_err_and(|error| error.is_missing()) => Ok(Some(segment)),
+        _ => Ok(None),
+    }
+}

@@ -1,0 +1,132 @@
+//! What a reader does so that expiry takes nothing from under it: it writes a hold or a branch, and then looks at the floor.
+//!
+//! Expiry writes its floor, and then lists holds and branches. So at least one of the two sees the other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_archive::{Branch, Expired, Floor, Hold, Kept, Store, ViewRow};
+use duramen_client::when;
+use duramen_failpoint::Point;
+use duramen_types::{BranchName, HybridTime};
+use tokio::task::JoinSet;
+use uuid::Uuid;
+
+use crate::{Error, Plan, Result};
+
+/// For how long a hold outlives its reader, and how often it is renewed.
+const HOLD: Duration = Duration::from_secs(6 * 3600);
+const RENEWAL: Duration = Duration::from_secs(3600);
+
+/// Makes sure that the newest floor keeps the plan's cut of `branch`; gives that floor.
+pub(crate) async fn look(store: &Store, branch: &Branch, plan: &Plan) -> Result<Option<Floor>> {
+    check(store, branch, |kept| kept.covers(plan.shards.iter().map(|planned| planned.cut.end))).await
+}
+
+pub(crate) async fn check(
+    store: &Store,
+    branch: &Branch,
+    is_kept: impl FnOnce(&Kept) -> bool,
+) -> Result<Option<Floor>> {
+    let Some(floor) = Floor::look(store).await? else { return Ok(None) };
+    let kept = floor.kept(branch);
+    if kept.as_ref().is_some_and(is_kept) {
+        return Ok(Some(floor));
+    }
+    let (url, branch) = (Arc::clone(store.url()), branch.name.clone());
+    Err(Error::Expired { url, branch, earliest: kept.map(|kept| kept.time) })
+}
+
+/// Until when a copy is kept at least, if nothing is written to it after `latest`.
+pub(crate) fn copy_kept_until(
+    floor: Option<&Floor>,
+    branch: &Branch,
+    latest: HybridTime,
+) -> Option<HybridTime> {
+    floor
+        .filter(|_| Branch::is_copy(&branch.name))
+        .map(|floor| latest.max(branch.created).after(floor.window()))
+}
+
+pub(crate) fn note_on_copy(floor: Option<&Floor>, branch: &Branch) -> Option<String> {
+    let until = when::format(copy_kept_until(floor, branch, HybridTime::ZERO)?);
+    Some(format!("the archive keeps this copy until {until}, and longer if a node writes to it"))
+}
+
+pub(crate) fn both(one: Option<String>, other: Option<String>) -> Option<String> {
+    one.into_iter().chain(other).reduce(|one, other| format!("{one}; {other}"))
+}
+
+/// The notes of expiry on one shard, read as its rows are gone through.
+#[derive(Default)]
+pub(crate) struct Notes(Option<Expired>);
+
+impl Notes {
+    pub(crate) async fn have(&mut self, store: &Store, row: &ViewRow) -> duramen_archive::Result<bool> {
+        let note = match self.0.take().filter(|note| note.branch == row.branch) {
+            Some(note) => note,
+            None => Expired::of(store, &row.branch, row.shard).await?,
+        };
+        Ok(self.0.insert(note).at(row.row.first).is_some())
+    }
+}
+
+/// A hold on a branch, renewed until this is released or dropped.
+pub(crate) struct Guard {
+    store: Store,
+    id: Uuid,
+    /// A task of its own: an export blocks while nobody reads its output.
+    renewing: JoinSet<()>,
+}
+
+impl Guard {
+    pub(crate) async fn place(store: &Store, branch: &BranchName, reason: &str) -> Result<Self> {
+        // A branch that does not exist gets no hold.
+        Branch::open(store, branch).await?;
+        let hold = Hold::place(store, branch, reason, HOLD).await?;
+        duramen_failpoint::reached(Point::BranchHeld);
+        let mut guard = Self { store: store.clone(), id: hold.id, renewing: JoinSet::new() };
+        let store = store.clone();
+        guard.renewing.spawn(async move {
+            loop {
+                tokio::time::sleep(RENEWAL).await;
+                if let Err(error) = hold.renew(&store, HOLD).await {
+                    tracing::warn!(%error, "the hold could not be renewed; it is tried again in an hour");
+                }
+            }
+        });
+        Ok(guard)
+    }
+
+    /// Drops the hold; where that fails, what to know about it.
+    pub(crate) async fn release(mut self) -> Option<String> {
+        self.renewing.shutdown().await;
+        let error = Hold::release(&self.store, self.id).await.err()?;
+        let deadline = when::format(self.store.clock().now().after(HOLD));
+        Some(format!("hold {} could not be removed ({error}); it lapses by itself by {deadline}", self.id))
+    }
+}
+
+/// Reads under a hold, if the archive expires and one may be written.
+pub(crate) async fn reading<T>(
+    store: &Store,
+    branch: &BranchName,
+    reason: &str,
+    read: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    match Floor::look(store).await {
+        Err(error) if error.is_retryable() => return Err(error.into()),
+        // The reader says better what is wrong with the archive.
+        Ok(None) | Err(_) => return read.await,
+        Ok(Some(_)) => {}
+    }
+    let guard = Guard::place(store, branch, reason).await;
+    if let Some(error) = guard.as_ref().err().filter(|error| !error.is_not_found()) {
+        tracing::warn!(%error, "reading without a hold: if it takes more than a week, expiry may make it fail");
+    }
+    let done = read.await;
+    if let Ok(guard) = guard {
+        guard.release().await;
+    }
+    done
+}

@@ -1,0 +1,30 @@
+//! Segments that are left out, because expiry may have deleted them.
+
+use duramen_archive::ViewRow;
+
+use super::Walk;
+use crate::{Result, plan};
+
+impl Walk<'_> {
+    /// Whether the segment is noted as expired. One that a kept instant needs is verified whatever a note says.
+    pub(super) async fn has_expired(&mut self, row: &ViewRow) -> Result<bool> {
+        let (context, Some(notes)) = (self.context, &mut self.notes) else { return Ok(false) };
+        let is_noted = context.absorb(&row.key(), notes.have(&context.store, row).await)?;
+        if is_noted.is_none() {
+            self.notes = None;
+        }
+        let kept = context.floor.as_ref().and_then(|floor| floor.kept(self.view.branch()));
+        let (Some(true), Some(kept), Some(rows)) = (is_noted, kept, &self.rows) else {
+            return Ok(is_noted == Some(true));
+        };
+        let needs = match self.needs.take() {
+            Some(needs) => needs,
+            None => plan::history(self.view).needs(rows, kept.end(self.shard).min(rows.tip().end)).await?,
+        };
+        let needs = self.needs.insert(needs);
+        Ok(match &needs.doubt {
+            Some(doubt) => doubt.missing() != Some(row.key()),
+            None => !needs.has(row),
+        })
+    }
+}

@@ -1,0 +1,294 @@
+//! An archive with its branches' nodes, and a machine that runs expiry.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use duramen::Node;
+use duramen::api::{AppendPayload, AppendRequest};
+use duramen::config::Config;
+use duramen_archive::{Blocking, Branch, BranchView, ClosedTimes, Depth, Floor, ObjectKey, Operation, Store};
+use duramen_archiver::expiry::{self, Options, Report};
+use duramen_restore::{ExportFormat, HydrateOptions, Observer, Streams, Target, VerifyOptions};
+use duramen_simulation::{FaultyStore, SimClock, World, observe, stream_ref};
+use duramen_types::{BranchName, Clock, HybridTime, Index, NodeId, Offset, batch, shard_of};
+use duramen_wal::sim::SimDisk;
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+
+use crate::model::{DAY, Line, Model, Moment, Record, Values, WINDOW};
+
+pub const DELETE: Options = Options { window: Some(WINDOW), floor: None, delete: true };
+const STREAMS: [&str; 4] = ["a", "b", "c", "d"];
+
+pub struct Estate<'a> {
+    pub world: &'a World,
+    pub store: Store,
+    pub random: StdRng,
+    pub model: Arc<Mutex<Model>>,
+    pub disks: BTreeMap<BranchName, SimDisk>,
+    pub config: Config,
+    /// How expiry reaches the store, and by how much its clock is ahead.
+    pub way: Arc<FaultyStore>,
+    pub ahead: Duration,
+}
+
+#[derive(Debug)]
+struct Ahead(Arc<SimClock>, Duration);
+
+impl Clock for Ahead {
+    fn now(&self) -> HybridTime {
+        self.0.now().after(self.1)
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.0.monotonic()
+    }
+}
+
+pub fn main() -> BranchName {
+    BranchName::default()
+}
+
+impl<'a> Estate<'a> {
+    pub fn new(world: &'a World, seed: u64) -> Self {
+        let model =
+            Arc::new(Mutex::new(Model { lines: [(main(), Line::default())].into(), ..Model::default() }));
+        let way = Arc::new(FaultyStore::new(Arc::clone(&world.objects) as _, seed));
+        let (watching, clock) = (Arc::clone(&model), Arc::clone(&world.clock));
+        way.watch(move |operation, path| {
+            let mut model = watching.lock();
+            model.writes += 1;
+            if operation == Operation::Delete {
+                model.delete(&ObjectKey::parse(path.as_ref()).expect("it is the archive's"), clock.now());
+            }
+        });
+        let mut config = duramen_simulation::config();
+        // Segments end where the game says.
+        config.archive.segment_age = Duration::from_secs(3600);
+        config.archive.recovery_window = DAY * 1000;
+        let (random, disks) = (StdRng::seed_from_u64(seed), [(main(), world.disk.clone())].into());
+        Self { world, store: world.store(), random, model, disks, config, way, ahead: Duration::ZERO }
+    }
+
+    pub fn now(&self) -> HybridTime {
+        self.world.clock.now()
+    }
+
+    pub fn deleted(&self) -> u64 {
+        self.model.lock().deleted
+    }
+
+    pub fn last(&self, branch: &BranchName) -> Moment {
+        self.model.lock().lines[branch].moments.last().cloned().unwrap_or_default()
+    }
+
+    pub async fn floor(&self) -> Result<Floor> {
+        Floor::newest(&self.store).await?.context("there is no floor")
+    }
+
+    pub async fn expire(&self, options: Options) -> Result<Report, expiry::Error> {
+        let clock = Arc::new(Ahead(Arc::clone(&self.world.clock), self.ahead));
+        let store = Store::new(Arc::clone(&self.way) as _, "".into(), clock, self.world.random.clone());
+        Box::pin(expiry::expire(&store, &options)).await
+    }
+
+    pub async fn start(&self, branch: &BranchName) -> Result<Node> {
+        let mut config = self.config.clone();
+        config.archive.branch = Some(branch.clone());
+        Ok(Box::pin(Node::start_in(self.world.beside(self.disks[branch].clone()), &config)).await?)
+    }
+
+    /// Appends, trims and deletes at random; `snapshots` is the chance of one after each cut.
+    pub async fn work(&mut self, node: &Node, branch: &BranchName, snapshots: f64) -> Result<()> {
+        let mut moment = self.last(branch);
+        for _ in 0..self.random.random_range(1..=3) {
+            for _ in 0..self.random.random_range(1..=4) {
+                self.operate(node, branch, &mut moment).await?;
+                let mut model = self.model.lock();
+                let line = model.lines.get_mut(branch).context("its line")?;
+                line.written = moment.time;
+                line.moments.push(moment.clone());
+            }
+            node.archive_flush().await?;
+            if self.random.random_bool(snapshots) {
+                node.snapshot().await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn operate(&mut self, node: &Node, branch: &BranchName, moment: &mut Moment) -> Result<()> {
+        let name = *STREAMS.choose(&mut self.random).context("a stream")?;
+        let (stream, records) = (stream_ref(name), moment.streams.entry(name.to_owned()).or_default());
+        match (
+            records.choose(&mut self.random).map(|record| record.offset + 1),
+            self.random.random_range(0..10),
+        ) {
+            (Some(_), 0) => {
+                moment.time = node.delete_stream(&stream).await?;
+                records.clear();
+            }
+            (Some(to), 1..5) => {
+                moment.time = node.trim_stream(&stream, Offset::new(to)).await?.1;
+                records.retain(|record| record.offset >= to);
+            }
+            _ => {
+                // So large that the local log lets go of them.
+                let values = [(); 2].map(|()| format!("{:<2000}", self.random.random::<u32>()));
+                let batch = values
+                    .clone()
+                    .map(|value| batch::Record { value: Some(value.into()), ..batch::Record::default() });
+                let shard = shard_of(&stream.tenant, &stream.name, 2);
+                let appended = node
+                    .append_and_wait(AppendRequest::new(stream, AppendPayload::Records(batch.into())))
+                    .await?;
+                let index = Index::new(node.status().await.shards[usize::from(shard.get())].applied - 1);
+                moment.time = appended.time;
+                let record =
+                    |(offset, value)| Record { offset, value, place: (branch.clone(), shard, index) };
+                records.extend((appended.first.get()..).zip(values).map(record));
+            }
+        }
+        moment.streams.retain(|_, records| !records.is_empty());
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        Ok(())
+    }
+
+    /// A node of `main` works, and stops.
+    pub async fn shift(&mut self) -> Result<()> {
+        let node = self.start(&main()).await?;
+        self.work(&node, &main(), 1.0).await?;
+        stop(node).await
+    }
+
+    /// Days on which all goes well.
+    pub async fn days(&mut self, days: u32) -> Result<()> {
+        for _ in 0..days {
+            self.shift().await?;
+            self.expire(DELETE).await?;
+            tokio::time::sleep(DAY).await;
+        }
+        Ok(())
+    }
+
+    /// A new disk for `branch`, and how to restore to it.
+    pub fn hydrating(&mut self, branch: &BranchName) -> HydrateOptions {
+        let disk = SimDisk::new(self.random.random());
+        self.disks.insert(branch.clone(), disk.clone());
+        let defaults = HydrateOptions::new(NodeId::new(1));
+        HydrateOptions {
+            branch: Some(branch.clone()),
+            disk: Arc::new(disk),
+            blocking: Blocking::Inline,
+            ..defaults
+        }
+    }
+
+    pub fn branched(&self, parent: &BranchName, time: HybridTime, branch: &BranchName) {
+        let mut model = self.model.lock();
+        let moments =
+            model.lines[parent].moments.iter().filter(|moment| moment.time <= time).cloned().collect();
+        model.lines.insert(branch.clone(), Line { moments, written: self.now() });
+    }
+
+    /// The node has the model's last moment, and gives any other that has not expired.
+    pub async fn check_node(&mut self, node: &Node, branch: &BranchName) -> Result<()> {
+        let with_records =
+            |values: Values| values.into_iter().filter(|(_, values)| !values.is_empty()).collect::<Values>();
+        let found = observe::now(node).await?.into_iter().map(|(name, seen)| (name, seen.values)).collect();
+        ensure!(with_records(found) == self.last(branch).values(), "the node of {branch} has other records");
+        let moment =
+            self.model.lock().lines[branch].moments.choose(&mut self.random).cloned().context("a moment")?;
+        match observe::as_of(node, moment.time, STREAMS.map(String::from)).await {
+            Err(error)
+                if format!("{error:#}").contains("the earliest is")
+                    && moment.time < self.now().before(WINDOW) => {}
+            found => ensure!(with_records(found?) == moment.values(), "{branch} as of {}", moment.time),
+        }
+        Ok(())
+    }
+
+    /// Every moment from the floor on restores, on every branch; the one before does too, or has expired.
+    pub async fn check_restores(&self) -> Result<()> {
+        let (floor, lines) = (self.floor().await?, self.model.lock().lines.clone());
+        for (name, line) in lines {
+            let view = BranchView::open(&self.store, &name).await?;
+            let Some(kept) = floor.kept(view.branch()) else {
+                ensure!(
+                    Branch::is_copy(&name) && line.written < self.now().before(WINDOW),
+                    "{name} lapsed early"
+                );
+                continue;
+            };
+            let latest = ClosedTimes::of(&view).await?.latest();
+            ensure!(
+                kept.time <= latest.min(self.now().before(WINDOW)),
+                "{name} is kept from {} only",
+                kept.time
+            );
+            let first = line.moments.iter().rposition(|moment| moment.time <= kept.time).unwrap_or_default();
+            for (at, moment) in line.moments.iter().enumerate().skip(first.saturating_sub(1)) {
+                let time = if at == first { moment.time.max(kept.time) } else { moment.time };
+                let restored = async {
+                    duramen_restore::plan(&view, &Target::Time(time)).await?;
+                    export(self.store.clone(), name.clone(), time, Observer::default()).await
+                };
+                match restored.await.with_context(|| format!("{name} at {time}")) {
+                    Err(error) if has_expired(&error) && (at < first || self.floor().await? != floor) => {}
+                    found => ensure!(found? == moment.values(), "{name} at {time} has other records"),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub async fn verify(&self) -> Result<()> {
+        self.check_restores().await?;
+        for listed in duramen_restore::list(&self.store).await?.branches {
+            ensure!(listed.problems.is_empty(), "{listed:?}");
+            for since in [true, false] {
+                let options = VerifyOptions { since, ..VerifyOptions::new(Depth::Full) };
+                let report = duramen_restore::verify(&self.store, &listed.name, &options).await?;
+                ensure!(report.is_clean(), "{}: {:?}", listed.name, report.verdict.findings);
+            }
+        }
+        Ok(())
+    }
+}
+
+pub async fn stop(node: Node) -> Result<()> {
+    Ok(node.shutdown(Duration::from_secs(20)).await?)
+}
+
+pub fn has_expired(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(duramen_restore::Error::Expired { .. }))
+}
+
+pub async fn export(
+    store: Store,
+    branch: BranchName,
+    time: HybridTime,
+    observer: Observer,
+) -> Result<Values> {
+    let (mut lines, mut values, target) = (Vec::new(), Values::new(), Target::Time(time));
+    duramen_restore::export(
+        &store,
+        &branch,
+        &target,
+        &Streams::All,
+        ExportFormat::Jsonl,
+        &mut lines,
+        &observer,
+    )
+    .await?;
+    for line in serde_json::Deserializer::from_slice(&lines).into_iter::<serde_json::Value>() {
+        let line = line?;
+        let text = |name| line[name].as_str().map(str::to_owned).context(name);
+        values.entry(text("stream")?).or_default().push(text("value")?);
+    }
+    Ok(values)
+}

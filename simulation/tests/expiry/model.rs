@@ -1,0 +1,78 @@
+//! What was written, and what of it is promised. It knows nothing of floors.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use duramen_archive::{Branch, ObjectKey};
+use duramen_types::{BranchName, HybridTime, Index, ShardId};
+
+pub const DAY: Duration = Duration::from_secs(24 * 3600);
+pub const WINDOW: Duration = DAY.saturating_mul(2);
+
+#[derive(Debug, Clone)]
+pub struct Record {
+    pub offset: u64,
+    pub value: String,
+    /// Where its entry is.
+    pub place: (BranchName, ShardId, Index),
+}
+
+/// The streams that have records at an instant.
+#[derive(Debug, Clone, Default)]
+pub struct Moment {
+    pub time: HybridTime,
+    pub streams: BTreeMap<String, Vec<Record>>,
+}
+
+/// Values by stream.
+pub type Values = BTreeMap<String, Vec<String>>;
+
+impl Moment {
+    pub fn values(&self) -> Values {
+        let values = |records: &[Record]| records.iter().map(|record| record.value.clone()).collect();
+        self.streams.iter().map(|(name, records)| (name.clone(), values(records))).collect()
+    }
+
+    fn needs(&self, key: &ObjectKey) -> bool {
+        let ObjectKey::Segment { branch, shard, first, end, .. } = key else { return true };
+        let mut places = self.streams.values().flatten().map(|record| &record.place);
+        places.any(|place| (&place.0, &place.1) == (branch, shard) && (first..end).contains(&&place.2))
+    }
+}
+
+/// A branch's archived moments, with those of its ancestors.
+#[derive(Debug, Clone, Default)]
+pub struct Line {
+    pub moments: Vec<Moment>,
+    pub written: HybridTime,
+}
+
+#[derive(Debug, Default)]
+pub struct Model {
+    pub lines: BTreeMap<BranchName, Line>,
+    /// What readers are reading.
+    pub reading: Vec<Moment>,
+    /// PUTs and DELETEs of expiry, and the segments that it deleted.
+    pub writes: u64,
+    pub deleted: u64,
+}
+
+impl Model {
+    /// The moments within the window, and the last of each branch; nothing of a copy that was left alone for a window.
+    pub fn promised(&self, now: HybridTime) -> impl Iterator<Item = (&BranchName, &Moment)> {
+        let begin = now.before(WINDOW);
+        let alive =
+            self.lines.iter().filter(move |(name, line)| !Branch::is_copy(name) || line.written >= begin);
+        alive.flat_map(move |(name, line)| {
+            let first = line.moments.iter().rposition(|moment| moment.time <= begin).unwrap_or_default();
+            line.moments[first..].iter().map(move |moment| (name, moment))
+        })
+    }
+
+    pub fn delete(&mut self, key: &ObjectKey, now: HybridTime) {
+        let mut moments = self.promised(now).map(|(_, moment)| moment).chain(&self.reading);
+        assert!(!moments.any(|moment| moment.needs(key)), "{key} is deleted, and needed");
+        drop(moments);
+        self.deleted += u64::from(matches!(key, ObjectKey::Segment { first, end, .. } if first < end));
+    }
+}

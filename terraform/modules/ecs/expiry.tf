@@ -1,0 +1,98 @@
+# Daily expiry of the archive, if var.expiry asks for it. It runs as the verification does, with the only role that may delete.
+
+locals {
+  expiry_family = "${var.name}-expire"
+}
+
+resource "aws_iam_role" "expiry" {
+  count = var.expiry == null ? 0 : 1
+
+  name               = local.expiry_family
+  assume_role_policy = local.task_trust
+  tags               = var.tags
+}
+
+resource "aws_iam_role_policy_attachment" "expiry" {
+  count = length(aws_iam_role.expiry)
+
+  role       = aws_iam_role.expiry[0].name
+  policy_arn = var.expiry.policy_arn
+}
+
+resource "aws_ecs_task_definition" "expiry" {
+  count = length(aws_iam_role.expiry)
+
+  family                   = local.expiry_family
+  requires_compatibilities = ["FARGATE"]
+  network_mode             = "awsvpc"
+  cpu                      = 512
+  memory                   = 2048
+  execution_role_arn       = aws_iam_role.execution.arn
+  task_role_arn            = aws_iam_role.expiry[0].arn
+  tags                     = var.tags
+
+  container_definitions = jsonencode([merge(local.container, local.restore, local.logs["expire"], {
+    name       = "expire"
+    entryPoint = ["/usr/bin/duramen-archiver"]
+    command    = ["expire", "--window", "${var.expiry.window_days}d", "--delete", "--yes"]
+  })])
+
+  runtime_platform {
+    operating_system_family = "LINUX"
+    cpu_architecture        = local.cpu_architecture
+  }
+}
+
+resource "aws_iam_role_policy" "run_expiry" {
+  count = length(aws_iam_role.expiry)
+
+  name = "run-expiry"
+  role = aws_iam_role.scheduler.id
+
+  policy = jsonencode({
+    Version = "2012-10-17"
+    Statement = [
+      {
+        Effect    = "Allow"
+        Action    = "ecs:RunTask"
+        Resource  = aws_ecs_task_definition.expiry[0].arn
+        Condition = { ArnEquals = { "ecs:cluster" = aws_ecs_cluster.this.arn } }
+      },
+      {
+        Effect    = "Allow"
+        Action    = "iam:PassRole"
+        Resource  = aws_iam_role.expiry[0].arn
+        Condition = { StringEquals = { "iam:PassedToService" = "ecs-tasks.amazonaws.com" } }
+      },
+    ]
+  })
+}
+
+resource "aws_scheduler_schedule" "expiry" {
+  #checkov:skip=CKV_AWS_297:It says when and what to run; there is nothing in it to keep secret
+  count = length(aws_iam_role.expiry)
+
+  name                = local.expiry_family
+  description         = "Daily expiry of the archive"
+  schedule_expression = "cron(0 0 * * ? *)"
+
+  flexible_time_window {
+    mode                      = "FLEXIBLE"
+    maximum_window_in_minutes = 60
+  }
+
+  target {
+    arn      = aws_ecs_cluster.this.arn
+    role_arn = aws_iam_role.scheduler.arn
+
+    ecs_parameters {
+      task_definition_arn = aws_ecs_task_definition.expiry[0].arn
+      launch_type         = "FARGATE"
+
+      network_configuration {
+        subnets         = local.subnets
+        security_groups = [aws_security_group.verify.id]
+      }
+    }
+  }
+}

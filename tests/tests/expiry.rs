@@ -1,0 +1,244 @@
+//! Expiry with real parts: an S3 server, a node that never stops, and the programs. `simulation/tests/expiry.rs` has the mishaps.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use duramen::config::Config;
+use duramen::{Environment, Node};
+use duramen_archive::{Depth, Random, Store};
+use duramen_archiver::expiry::{Options, expire};
+use duramen_restore::{HydrateOptions, Target, VerifyOptions};
+use duramen_simulation::{observe, stream_ref};
+use duramen_tests::{Bucket, Deadline, NodeSettings, Tool, setting};
+use duramen_types::{BranchName, Clock, HybridTime, NodeId, RetentionPolicy, StreamConfig, SystemClock};
+use futures::TryStreamExt as _;
+use rand::distr::{Alphanumeric, SampleString as _};
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use serde_json::Value;
+
+use crate::embedded;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+const MINUTE: Duration = Duration::from_secs(60);
+const STREAMS: [&str; 2] = ["a", "b"];
+
+/// The machine's clock, and time that the test lets pass.
+#[derive(Debug, Default)]
+struct Moved(SystemClock, AtomicU64);
+
+impl Moved {
+    fn pass(&self, time: Duration) {
+        self.1.fetch_add(time.as_secs(), Ordering::Relaxed);
+    }
+
+    fn passed(&self) -> Duration {
+        Duration::from_secs(self.1.load(Ordering::Relaxed))
+    }
+}
+
+impl Clock for Moved {
+    fn now(&self) -> HybridTime {
+        self.0.now().after(self.passed())
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.0.monotonic() + self.passed()
+    }
+}
+
+/// Runs expiry daily from now on, with its floor never behind `last`; gives how many segments were deleted.
+pub fn expire_through(url: &str, last: HybridTime) -> Result<u64> {
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let clock = Arc::new(Moved::default());
+        let store =
+            Store::open(url, &Default::default(), Arc::clone(&clock) as _, Random::from_system()).await?;
+        let mut deleted = 0;
+        for _ in 0..10 {
+            clock.pass(DAY);
+            deleted += expire(&store, &Options { window: Some(MINUTE), floor: Some(last), delete: true })
+                .await?
+                .deleted
+                .segments;
+        }
+        Ok(deleted)
+    })
+}
+
+/// Skips the pauses of retention until it has trimmed everything.
+async fn trimmed(node: &Node) -> Result<()> {
+    for name in STREAMS {
+        for look in 0.. {
+            if node.describe_stream(&stream_ref(name)).await.map(|info| info.first == info.next)? {
+                break;
+            }
+            ensure!(look < 6000, "retention does nothing");
+            if look % 200 == 0 {
+                tokio::time::pause();
+                tokio::time::advance(Duration::from_secs(10)).await;
+                tokio::time::resume();
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+    Ok(())
+}
+
+/// `DURAMEN_TEST_EXPIRY_MIB=1024` is the full size, with 50 restores.
+#[tokio::test]
+async fn after_ten_weeks_the_archive_stands_still_and_its_window_restores() -> Result<()> {
+    const DAYS: usize = 70;
+    const RECORDS: usize = 16;
+    let mib: usize = setting("DURAMEN_TEST_EXPIRY_MIB")?.unwrap_or(32);
+    let (bucket, directory, clock) = (Bucket::create()?, tempfile::tempdir()?, Arc::new(Moved::default()));
+    let store = Store::new(bucket.store(), "log".into(), Arc::clone(&clock) as _, Random::from_system());
+    let environment = || Environment {
+        clock: Arc::clone(&clock) as _,
+        store: Some(store.clone()),
+        ..Environment::machine()
+    };
+    let mut config = Config::default();
+    (config.node.data, config.archive.url) = (directory.path().join("node"), Some(bucket.archive_url("log")));
+    (config.cluster.shards, config.local_retention.bytes.0) = (Some(1), 0);
+    (config.wal.segment_size.0, config.log.batch_limit.0) = (8 << 20, 2 << 20);
+    let node = Node::start_in(environment(), &config).await?;
+    for name in STREAMS {
+        let retention = RetentionPolicy { age_seconds: Some(60), bytes: None };
+        node.create_stream(&stream_ref(name), StreamConfig { retention, ..StreamConfig::default() }).await?;
+    }
+    let (mut random, mut sizes, mut today) = (StdRng::seed_from_u64(1), Vec::new(), Vec::new());
+    let options = Options { window: Some(MINUTE * 10), floor: None, delete: true };
+    for _ in 0..DAYS {
+        clock.pass(DAY - MINUTE * 2);
+        today.clear();
+        for name in STREAMS.iter().cycle().take(RECORDS) {
+            let value = Alphanumeric.sample_string(&mut random, (mib << 20).div_ceil(DAYS * RECORDS));
+            today.push((embedded::append(&node, name, value.clone()).await?.time, *name, value));
+        }
+        clock.pass(MINUTE * 2);
+        trimmed(&node).await?;
+        node.archive_flush().await?;
+        node.snapshot().await?;
+        expire(&store, &options).await?;
+        sizes.push(store.list("", None).try_fold(0, async |sum, object| Ok(sum + object.bytes)).await?);
+    }
+    let weekly: Vec<_> = sizes.iter().skip(6).step_by(7).collect();
+    println!("bytes in the archive after each week: {weekly:?}");
+    ensure!(*weekly[9] < weekly[2] + weekly[0] / 3, "it grows: {weekly:?}");
+    node.shutdown(MINUTE).await?;
+
+    let main = BranchName::default();
+    ensure!(duramen_restore::verify(&store, &main, &VerifyOptions::new(Depth::Full)).await?.is_clean());
+    for _ in 0..(mib / 10).min(50) {
+        let time = HybridTime::from_micros(
+            random.random_range(today[0].0.as_micros()..=today[RECORDS - 1].0.as_micros()),
+        );
+        let copy = tempfile::tempdir()?;
+        config.node.data = copy.path().to_owned();
+        let options = HydrateOptions { copy: true, ..HydrateOptions::new(NodeId::new(1)) };
+        duramen_restore::hydrate(&store, &main, &Target::Time(time), copy.path(), &options).await?;
+        let node = Node::start_in(environment(), &config).await?;
+        // Its retention may trim at once.
+        let found = observe::as_of(&node, time, STREAMS.map(String::from)).await?;
+        for name in STREAMS {
+            let written = today.iter().filter(|record| record.0 <= time && record.1 == name);
+            ensure!(written.map(|record| &record.2).eq(&found[name]), "stream {name} at {time}");
+        }
+        node.shutdown(MINUTE).await?;
+    }
+    Ok(())
+}
+
+#[test]
+fn an_operator_is_asked_first_and_everybody_is_told_what_has_expired() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let (archive, copy) = (directory.path().join("archive"), directory.path().join("copy"));
+    let url = format!("file://{}", archive.display());
+    let settings =
+        |data| NodeSettings::in_directory(data).archive_in_directory(&archive).set("cluster.shards", "1");
+    let data = directory.path().join("node");
+    let node = settings(&data).start()?;
+    let ctl = |line: &str| Tool::ctl(&node)?.line(line).input("x\n").succeed();
+    let json = |said: String| serde_json::from_str::<Value>(&said);
+    let [archiver, restore] =
+        [Tool::archiver(&url)?, Tool::restore(&url)?].map(|tool| move |line: &str| tool.clone().line(line));
+    let mut then = String::new();
+    for round in 0..8 {
+        ctl(if round == 1 { "append audit" } else { "append clicks" })?;
+        if round == 2 {
+            then = json(ctl("restore-point create then --json")?)?["time"].to_string().replace('"', "");
+        }
+        ctl("archive flush")?;
+        ctl("snapshot")?;
+    }
+    ctl("stream trim clicks 6")?;
+    ctl("archive flush")?;
+
+    // Before anything expires, a restore fetches only what it needs, and that is enough.
+    let needed = |target| {
+        anyhow::Ok(
+            json(restore(&format!("plan --json {target}")).succeed()?)?["shards"][1]["reach"]["segments"]
+                .as_u64(),
+        )
+    };
+    ensure!(needed("--latest")?.is_some_and(|segments| segments < 6));
+    restore("hydrate --latest --copy --to").args([&copy]).succeed()?;
+    let closed = format!(
+        "s3://away?endpoint=http://{}&path_style=true&anonymous=true",
+        duramen_tests::free_addresses::<1>()?[0]
+    );
+    let alone = settings(&copy).set("archive.url", &closed).start()?;
+    for stream in ["audit", "clicks"] {
+        ensure!(Tool::ctl(&alone)?.line("read").args([stream]).succeed()?.lines().count() == 1);
+    }
+    drop(alone);
+
+    archiver("expire").fail(2, &["--window"])?;
+    archiver("expire --window 30").fail(2, &["30d"])?;
+    archiver("expire --window 30d --floor -1d").fail(2, &["within the window"])?;
+    archiver("expire --window 30d --delete").fail(2, &["this release or newer", "--yes"])?;
+    ensure!(
+        json(archiver("expire --window 30d --json").succeed()?)?["dry_run"] == true
+            && !archive.join("_floors").exists()
+    );
+    archiver("expire --window 30d --delete --yes").succeed()?;
+    ensure!(archiver("expire --delete").succeed()?.contains("window 30d"));
+    archiver("expire --window 3d --delete").fail(2, &["was 30d", "--yes"])?;
+
+    let backup = directory.path().join("backup");
+    duramen_tests::copy_directory(&archive, &backup)?;
+    ensure!(expire_through(&url, SystemClock::new().now())? >= 4);
+    let said = archiver("expire").succeed()?;
+    ensure!(said.contains("stream default/audit has no retention"), "{said}");
+    restore("verify --full").succeed()?;
+    for command in ["plan", "branch", "export clicks"] {
+        restore(&format!("{command} --target-name then")).fail(4, &["the earliest is"])?;
+    }
+    ctl("snapshot")?;
+    Tool::ctl(&node)?
+        .line(&format!("read clicks --as-of {then}"))
+        .fail(1, &["the earliest is", "not_covered"])?;
+    ensure!(ctl("restore-point create now")?.to_lowercase().contains("restored until"));
+    ensure!(node.admin_get("/health")?.1.contains("expiry keeps 1m"));
+    Deadline::after(MINUTE).wait(|| {
+        node.admin_page("/stats")?["duramen_archive_floor_seconds"]
+            .as_f64()
+            .filter(|floor| *floor > 0.0)
+            .context("no floor")
+    })?;
+
+    // As from a bucket's old versions.
+    restore("plan --target-name then --ignore-floor").fail(3, &["/segments/"])?;
+    duramen_tests::run(std::process::Command::new("cp").arg("-r").arg(backup.join("main")).arg(&archive))?;
+    ensure!(restore("export clicks --target-name then --ignore-floor").succeed()?.lines().count() == 2);
+    Ok(())
+}
+
+#[test]
+fn the_model_of_the_rules_holds() -> Result<()> {
+    let Some(python) = duramen_tests::tool("python3")? else { return Ok(()) };
+    let model = duramen_tests::workspace().join("archiver/src/expiry/model.py");
+    duramen_tests::run(std::process::Command::new(python).arg(model)).map(drop)
+}

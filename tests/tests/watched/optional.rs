@@ -1,0 +1,57 @@
+//! The alerts of what is off by default fire on a node that has it all, and is neglected.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use duramen_tests::{Authority, Deadline, NodeSettings, SmallDisk, Tool, tool};
+
+use super::is_optional;
+use super::prometheus::Prometheus;
+use super::scene::{append, hurried, records};
+
+#[test]
+fn certificates_tokens_the_audit_trail_and_expiry_have_alerts_that_fire() -> Result<()> {
+    let (Some(program), Some(disk)) = (tool("prometheus")?, SmallDisk::mount(64 << 20)?) else {
+        return Ok(());
+    };
+    let (directory, authority) = (tempfile::tempdir()?, Authority::new()?);
+    let (pair, archive, rules) =
+        (authority.for_loopback()?, directory.path().join("archive"), directory.path().join("rules.yaml"));
+    let node = NodeSettings::in_directory(&disk.path().join("data"))
+        .archive_in_directory(&archive)
+        .set("cluster.shards", "1")
+        .set("log.batch_limit", "1MiB")
+        .set("wal.segment_size", "4MiB")
+        .set("wal.reserve", "32MiB")
+        .set("access.tokens", "accept")
+        .set("listen.certificate", &pair.certificate)
+        .set("listen.key", &pair.key)
+        .start()?;
+    let ctl = Tool::ctl(&node)?.variable("DURAMEN_ADMIN", &node.admin_url().replace("http", "https"));
+    let ctl = |line| ctl.clone().line(line).args(["--ca".into(), authority.file()]);
+    let token = ctl("token create brief --allow observe --expires 1d").succeed()?;
+    ctl("status").variable("DURAMEN_TOKEN", token.trim()).succeed()?;
+    Tool::archiver(&format!("file://{}", archive.display()))?
+        .line("expire --window 30d --delete --yes")
+        .succeed()?;
+    ctl("snapshot").succeed()?;
+    std::fs::write(&pair.key, "")?;
+    ensure!(std::fs::write(disk.path().join("filler"), vec![0; 64 << 20]).is_err());
+
+    std::fs::write(&rules, hurried().replace("audit_failures_total[15s]", "audit_failures_total[10m]"))?;
+    let mut prometheus = Prometheus::start(&program, &[("test", node.admin_url())], &rules)?;
+    let (client, mut seen) = (prometheus.client(), BTreeSet::new());
+    prometheus.wait_until(Deadline::after_secs(180), || {
+        for bytes in [500_000, 1] {
+            append(&records(&node, "filling"), &"x".repeat(bytes))?;
+        }
+        ctl("token revoke nobody").run()?;
+        let mut alerts = client.alerts()?;
+        alerts.retain(|rule| rule["query"].as_str().is_some_and(is_optional));
+        seen.extend(
+            alerts.iter().filter(|rule| rule["state"] == "firing").map(|rule| rule["name"].to_string()),
+        );
+        ensure!(seen.len() == alerts.len().max(5), "only {seen:?} fired");
+        Ok(())
+    })
+}
