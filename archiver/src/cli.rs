@@ -80,10 +80,13 @@ pub struct Expire {
     /// Move the floor to this instant at once, instead of by at most two days: RFC 3339, or relative as -31d
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = instant)]
     pub floor: Option<HybridTime>,
+    /// Go on without this segment, snapshot or branch file, which is gone for good; the archive remembers it
+    #[arg(long, value_name = "KEY")]
+    pub lost: Vec<String>,
     /// Move the floor and delete; without it nothing is changed
     #[arg(long)]
     pub delete: bool,
-    /// Don't ask before the first floor, a shorter window, or --floor
+    /// Don't ask before the first floor, a shorter window, --floor or --lost
     #[arg(long, requires = "delete")]
     pub yes: bool,
 }

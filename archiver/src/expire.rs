@@ -9,7 +9,12 @@ use duramen_client::when;
 use crate::cli::Expire;
 
 pub async fn run(store: &Store, arguments: &Expire, json: bool) -> anyhow::Result<()> {
-    let options = Options { window: arguments.window, floor: arguments.floor, delete: arguments.delete };
+    let options = Options {
+        window: arguments.window,
+        floor: arguments.floor,
+        delete: arguments.delete,
+        lost: &arguments.lost,
+    };
     if options.delete && !arguments.yes {
         confirm(store, &options).await?;
     }
@@ -18,9 +23,9 @@ pub async fn run(store: &Store, arguments: &Expire, json: bool) -> anyhow::Resul
     crate::say(&if json { serde_json::to_string(&report)? } else { format!("{report}{end}") })
 }
 
-async fn confirm(store: &Store, options: &Options) -> anyhow::Result<()> {
+async fn confirm(store: &Store, options: &Options<'_>) -> anyhow::Result<()> {
     let is_shorter = |last: &Floor| options.window.is_some_and(|window| window < last.window());
-    let warning = match Floor::newest(store).await? {
+    let warning = match Floor::newest(store).await.map_err(Error::from)? {
         None => {
             "From the first delete on, all nodes and tools on this archive must be of this release or newer"
                 .to_owned()
@@ -29,6 +34,7 @@ async fn confirm(store: &Store, options: &Options) -> anyhow::Result<()> {
             format!("The window was {} until now", when::format_days(last.window()))
         }
         Some(_) if options.floor.is_some() => "The floor never goes back".to_owned(),
+        Some(_) if !options.lost.is_empty() => "What only a lost branch needed will be deleted".to_owned(),
         Some(_) => return Ok(()),
     };
     let report = expire(store, &Options { delete: false, ..*options }).await?;

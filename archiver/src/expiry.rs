@@ -6,6 +6,7 @@
 mod floor;
 mod inventory;
 mod keepers;
+mod lost;
 mod report;
 mod survey;
 
@@ -16,6 +17,7 @@ use duramen_types::{BranchName, HybridTime, Index, SegmentId, ShardId};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use self::inventory::Inventory;
+use self::lost::Lost;
 pub use self::report::{Amount, Reason, Report, Stays};
 use self::survey::Survey;
 
@@ -26,13 +28,15 @@ const DELETES_AT_ONCE: usize = 16;
 
 /// How a run goes.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Options {
+pub struct Options<'a> {
     /// How far back restores reach; without one, as in the last floor.
     pub window: Option<Duration>,
     /// Where the floor goes, however far that is from the last one.
     pub floor: Option<HybridTime>,
     /// Without it, nothing is written or deleted.
     pub delete: bool,
+    /// Keys of objects, or folders of segments, that are gone for good.
+    pub lost: &'a [String],
 }
 
 /// Why a run stopped. Nothing that is needed was deleted.
@@ -42,8 +46,8 @@ pub enum Error {
     #[error("{0}")]
     Usage(String),
     #[error(
-        "nothing was deleted, because the archive is not whole: {0}. If it is being copied, wait; else `duramen-restore verify \
-         --full` says what to put back"
+        "nothing was deleted, because the archive is not whole: {0}. If it is being copied, wait. Else put that back, or see \
+         \"Nothing expires\" in the runbook"
     )]
     NotWhole(String),
     #[error("another run wrote {0} first; this one has deleted nothing. One run a day is enough")]
@@ -73,10 +77,10 @@ impl From<duramen_archive::Error> for Error {
 /// Runs expiry once, on all branches. Safe beside nodes, restores and other runs.
 ///
 /// A run that can't do its work writes no floor, so that one alert covers all that stops it.
-pub async fn expire(store: &Store, options: &Options) -> Result<Report> {
+pub async fn expire(store: &Store, options: &Options<'_>) -> Result<Report> {
     Identity::open(store).await?;
     let last = Floor::newest(store).await?;
-    let inventory = Inventory::take(store, last.as_ref()).await?;
+    let inventory = Inventory::take(store, last.as_ref(), Lost::new(last.as_ref(), options.lost)?).await?;
     let floor = floor::next(store, last.as_ref(), &inventory, options).await?;
     let mut survey = Survey::of(&inventory, &floor).await?;
     if options.delete {
@@ -87,7 +91,7 @@ pub async fn expire(store: &Store, options: &Options) -> Result<Report> {
     }
     if options.delete && last.is_some() {
         if inventory.has_grown(store).await? {
-            survey = Survey::of(&Inventory::take(store, Some(&floor)).await?, &floor).await?;
+            survey = Survey::of(&Inventory::take(store, Some(&floor), inventory.lost).await?, &floor).await?;
         }
         for note in &survey.notes {
             note.write(store).await?;

@@ -58,10 +58,11 @@ pub fn expire_through(url: &str, last: HybridTime) -> Result<u64> {
         let mut deleted = 0;
         for _ in 0..10 {
             clock.pass(DAY);
-            deleted += expire(&store, &Options { window: Some(MINUTE), floor: Some(last), delete: true })
-                .await?
-                .deleted
-                .segments;
+            deleted +=
+                expire(&store, &Options { window: Some(MINUTE), floor: Some(last), delete: true, lost: &[] })
+                    .await?
+                    .deleted
+                    .segments;
         }
         Ok(deleted)
     })
@@ -109,7 +110,7 @@ async fn after_ten_weeks_the_archive_stands_still_and_its_window_restores() -> R
         node.create_stream(&stream_ref(name), StreamConfig { retention, ..StreamConfig::default() }).await?;
     }
     let (mut random, mut sizes, mut today) = (StdRng::seed_from_u64(1), Vec::new(), Vec::new());
-    let options = Options { window: Some(MINUTE * 10), floor: None, delete: true };
+    let options = Options { window: Some(MINUTE * 10), floor: None, delete: true, lost: &[] };
     for _ in 0..DAYS {
         clock.pass(DAY - MINUTE * 2);
         today.clear();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use duramen_archive::{Branch, Floor, History, Hold, Kept, Store};
+use duramen_archive::{Branch, Floor, Hold, Kept, Store, Witness};
 use duramen_client::when;
 use duramen_types::HybridTime;
 use uuid::Uuid;
@@ -18,16 +18,21 @@ pub(super) async fn next(
     store: &Store,
     last: Option<&Floor>,
     inventory: &Inventory,
-    options: &Options,
+    options: &Options<'_>,
 ) -> Result<Floor> {
     let Some(window) = options.window.or(last.map(Floor::window)) else {
         return Err(Error::Usage("how far back shall restores reach? Give --window, such as 30d".to_owned()));
     };
     let now = store.clock().now();
-    let passed = last.map_or(Duration::ZERO, |last| now.since(last.written).min(STEP));
+    let written = inventory.lines.values().map(|line| line.written).max().unwrap_or_default();
+    let (runs, writers) =
+        (heard(last.map(|last| last.runs), now), heard(last.map(|last| last.writers), written));
+    // The writers take over where the runs' clock was ahead once. They may have been idle at the first floor, by up to a step.
+    let age_seconds = runs.seconds.max(writers.seconds.saturating_sub(STEP.as_secs()));
+    let passed =
+        Duration::from_secs(last.map_or(0, |last| age_seconds.saturating_sub(last.age_seconds))).min(STEP);
     let behind = |time: HybridTime| time.before(window).before(DAY);
-    // By the clocks of those who write the archive.
-    let witnessed = behind(inventory.lines.values().map(|line| line.written).max().unwrap_or_default());
+    let witnessed = behind(written);
     let time = match (options.floor, last) {
         (Some(typed), _) => checked(typed, last, now.before(window))?,
         (None, None) => behind(now).min(witnessed),
@@ -41,18 +46,29 @@ pub(super) async fn next(
         number: last.map_or(1, |last| last.number + 1),
         nonce: Uuid::from_bytes(store.random().bytes16()),
         written: now,
-        age_seconds: last.map_or(0, |last| last.age_seconds) + passed.as_secs(),
+        age_seconds,
+        runs,
+        writers,
         window_seconds: window.as_secs(),
         time,
         branches: BTreeMap::new(),
         holds: BTreeMap::new(),
+        lost: inventory.lost.keys(),
     };
     let holds = inventory.holds.iter().filter(|hold| counts(hold, &floor));
     floor.holds = holds.map(|hold| (hold.id, last.map_or(0, |last| last.of_hold(hold.id)))).collect();
     for (name, line) in &inventory.lines {
-        floor.branches.insert(name.clone(), kept(&inventory.history, line, last, time).await?);
+        floor.branches.insert(name.clone(), kept(inventory, line, last, time).await?);
     }
     Ok(floor)
+}
+
+fn heard(last: Option<Witness>, shows: HybridTime) -> Witness {
+    let last = last.unwrap_or(Witness { latest: shows, seconds: 0 });
+    Witness {
+        latest: last.latest.max(shows),
+        seconds: last.seconds + shows.since(last.latest).min(STEP).as_secs(),
+    }
 }
 
 /// Whether a hold still counts. The floor has to confirm its lapse, as this machine's clock may be ahead.
@@ -76,7 +92,7 @@ fn checked(typed: HybridTime, last: Option<&Floor>, window_begins: HybridTime) -
 
 /// A branch is kept from `time`, or from its latest instant if that is earlier; never from before the last floor's.
 async fn kept(
-    history: &History,
+    inventory: &Inventory,
     line: &Line,
     last: Option<&Floor>,
     time: HybridTime,
@@ -93,8 +109,8 @@ async fn kept(
         return Ok(Some(before));
     }
     for shard in line.view.shard_ids() {
-        match history.cut_at_time(&line.view.shard(shard).await?, kept.time).await {
-            Err(error) if history.has_expired(&error).await? => return Ok(Some(before)),
+        match inventory.history.cut_at_time(&line.view.shard(shard).await?, kept.time).await {
+            Err(error) if inventory.excuses(&error).await? => return Ok(Some(before)),
             cut => kept.ends.push(cut?.max(before.end(shard))),
         }
     }

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_archive::{
-    Branch, BranchView, ClosedTimes, Floor, History, HistoryOptions, Hold, Identity, ObjectKey, SegmentCache,
-    Store, Verdict, paths, uncommitted,
+    Branch, BranchView, ClosedTimes, Floor, History, HistoryError, HistoryOptions, Hold, Identity, ObjectKey,
+    SegmentCache, Store, Verdict, paths, uncommitted,
 };
 use duramen_types::{BranchName, HybridTime};
 
-use super::{Error, Result};
+use super::{Error, Lost, Result};
 
 const CACHE_BYTES: usize = 64 << 20;
 
@@ -16,6 +16,7 @@ pub(super) struct Inventory {
     pub identity: Identity,
     pub history: History,
     pub holds: Vec<Hold>,
+    pub lost: Lost,
     pub lines: BTreeMap<BranchName, Line>,
 }
 
@@ -29,19 +30,25 @@ pub(super) struct Line {
 }
 
 impl Inventory {
-    pub(super) async fn take(store: &Store, floor: Option<&Floor>) -> Result<Self> {
+    pub(super) async fn take(store: &Store, floor: Option<&Floor>, lost: Lost) -> Result<Self> {
         // What speaks of branches is read before them: a restore writes its branch, and then drops its hold.
-        let mut spoken_of = seen_by_verdicts(store).await?;
+        let mut spoken_of = seen_by_verdicts(store, &lost).await?;
         let holds = Hold::list(store).await?;
         spoken_of.extend(holds.iter().map(|hold| hold.branch.clone()));
         spoken_of.extend(floor.iter().flat_map(|floor| floor.branches.keys().cloned()));
         let of_all = [paths::BRANCHES, paths::HOLDS, paths::VERDICTS, paths::CHECKS];
         let folders =
             store.folders("").await?.into_iter().filter(|folder| !of_all.contains(&&*format!("{folder}/")));
-        spoken_of.extend(folders.filter_map(|folder| BranchName::parse(&folder).ok()));
+        let folders: Vec<_> = folders.filter_map(|folder| BranchName::parse(&folder).ok()).collect();
         let names = Branch::list(store).await?;
-        if let Some(lost) = spoken_of.into_iter().find(|name| !names.contains(name)) {
-            return Err(Error::NotWhole(format!("{} is missing", ObjectKey::Branch(lost))));
+        for name in spoken_of.iter().chain(&folders).filter(|name| !names.contains(name)) {
+            let key = ObjectKey::Branch(name.clone());
+            // A node may be writing there, whatever was accepted.
+            if folders.contains(name) {
+                return Err(Error::NotWhole(format!("{key} is missing, and the folder {name}/ is there")));
+            } else if !lost.has(&key) {
+                return Err(Error::NotWhole(format!("{key} is missing")));
+            }
         }
         let mut lines = BTreeMap::new();
         for view in BranchView::open_all(store, &names).await? {
@@ -49,7 +56,13 @@ impl Inventory {
         }
         let (identity, cache) = (Identity::open(store).await?, SegmentCache::new(CACHE_BYTES));
         let history = History::new(store.clone(), identity.archive, cache, HistoryOptions::default());
-        Ok(Self { identity, history, holds, lines })
+        Ok(Self { identity, history, holds, lost, lines })
+    }
+
+    /// Whether what can't be read has expired, or is accepted as lost.
+    pub(super) async fn excuses(&self, error: &HistoryError) -> Result<bool> {
+        Ok(error.is_damage() && self.lost.is_in(&error.to_string())
+            || self.history.has_expired(error).await?)
     }
 
     /// Whether there are holds or branches now that this lacks.
@@ -75,7 +88,7 @@ impl Line {
 }
 
 /// The branches that any verification has seen. The manifests that the last one of each branch saw must be there.
-async fn seen_by_verdicts(store: &Store) -> Result<BTreeSet<BranchName>> {
+async fn seen_by_verdicts(store: &Store, lost: &Lost) -> Result<BTreeSet<BranchName>> {
     let (mut branches, mut manifests) = (BTreeSet::new(), BTreeMap::new());
     for (_, verdict) in Verdict::each(store).await? {
         let verdict = verdict?;
@@ -87,6 +100,7 @@ async fn seen_by_verdicts(store: &Store) -> Result<BTreeSet<BranchName>> {
         }
         branches.insert(verdict.branch);
     }
+    manifests.retain(|(branch, _), _| !lost.has(&ObjectKey::Branch(branch.clone())));
     for key in manifests.values() {
         store.size(key).await?;
     }

@@ -28,7 +28,9 @@ impl Keeper {
             wanted.push((reason, name, kept.end(shard)));
         }
         for hold in inventory.holds.iter().filter(|hold| floor::counts(hold, floor)) {
-            let branch = inventory.lines[&hold.branch].view.branch();
+            let Some(branch) = inventory.lines.get(&hold.branch).map(|line| line.view.branch()) else {
+                continue;
+            };
             let kept = match floor.of_hold(hold.id) {
                 0 => Kept::default(),
                 number => Floor::read(inventory.history.store(), number)
@@ -44,14 +46,14 @@ impl Keeper {
         for (reason, branch, cut) in wanted {
             if known.insert((branch, cut)) {
                 let rows = inventory.lines[branch].view.shard(shard).await?;
-                keepers.push(Self::of(&inventory.history, branch, rows, cut, reason).await?);
+                keepers.push(Self::of(inventory, branch, rows, cut, reason).await?);
             }
         }
         Ok(keepers)
     }
 
     async fn of(
-        history: &History,
+        inventory: &Inventory,
         branch: &BranchName,
         rows: ShardView,
         cut: Index,
@@ -63,12 +65,12 @@ impl Keeper {
                 "shard {shard} of branch {branch} lacks manifests that a floor has seen"
             )));
         }
-        match proven_needs(history, &rows, cut).await {
-            // It was made behind the floor's back. It keeps all that is left, and stops no other branch's expiry.
-            Err(error) if history.has_expired(&error).await? => Ok(Self {
+        match proven_needs(&inventory.history, &rows, cut).await {
+            // What it needs can't be told. It keeps all that is left, and stops no other branch's expiry.
+            Err(error) if inventory.excuses(&error).await? => Ok(Self {
                 rows,
                 needs: Needs::default(),
-                reason: Some(Reason::LateBranch { branch: branch.clone() }),
+                reason: Some(Reason::BrokenBranch { branch: branch.clone() }),
             }),
             needs => Ok(Self { needs: needs?, rows, reason }),
         }

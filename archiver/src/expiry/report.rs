@@ -28,6 +28,8 @@ pub struct Report {
     pub last_floor: Option<HybridTime>,
     /// By how much the floor is earlier than the window allows.
     pub behind_seconds: u64,
+    /// The time of an earlier run, if this machine's clock is more than an hour before it.
+    pub later_clock: Option<HybridTime>,
     /// From when each branch is kept; `None` for a copy that has lapsed.
     pub branches: BTreeMap<BranchName, Option<HybridTime>>,
     pub deleted: Amount,
@@ -72,8 +74,8 @@ pub enum Reason {
         branch: BranchName,
         from: HybridTime,
     },
-    /// The branch was made at an instant that had expired.
-    LateBranch {
+    /// The branch lacks something that has expired or is lost, so it keeps all that is left.
+    BrokenBranch {
         branch: BranchName,
     },
     Hold {
@@ -91,7 +93,7 @@ impl Amount {
 }
 
 impl Report {
-    pub(super) fn of(mut survey: Survey, floor: Floor, last: Option<&Floor>, options: &Options) -> Self {
+    pub(super) fn of(mut survey: Survey, floor: Floor, last: Option<&Floor>, options: &Options<'_>) -> Self {
         let mut stays: Vec<_> =
             survey.stays.into_iter().map(|(reason, amount)| Stays { reason, amount }).collect();
         stays.sort_by_key(|stays| Reverse(stays.amount.bytes));
@@ -106,6 +108,7 @@ impl Report {
             floor: floor.time,
             last_floor: last.map(|last| last.time),
             behind_seconds: floor.written.before(floor.window()).before(DAY).since(floor.time).as_secs(),
+            later_clock: Some(floor.runs.latest).filter(|latest| latest.since(floor.written) > DAY / 24),
             deleted: survey.going,
             waiting: survey.waiting,
             waiting_until: survey
@@ -136,6 +139,13 @@ impl fmt::Display for Report {
         if self.behind_seconds > 2 * DAY.as_secs() {
             let days = self.behind_seconds / DAY.as_secs();
             write!(f, "\n  it is {days} days behind the window; --floor TIME catches up at once")?;
+        }
+        if let Some(time) = self.later_clock {
+            write!(
+                f,
+                "\n  an earlier run took the time for {}: that clock or this one is wrong",
+                second(time)
+            )?;
         }
         let (now, later) =
             if self.dry_run { ("would go now:", "would go later:") } else { ("deleted:", "will go:") };
@@ -170,8 +180,8 @@ impl fmt::Display for Reason {
             Self::Branch { branch, from } => {
                 write!(f, "branch {branch}, idle since {:.10}", when::format(*from))
             }
-            Self::LateBranch { branch } => {
-                write!(f, "branch {branch}, made at an expired instant: verify it")
+            Self::BrokenBranch { branch } => {
+                write!(f, "branch {branch} lacks objects, and keeps all others: verify it")
             }
             Self::Hold { id, purpose, until } => write!(f, "hold {id} {purpose:?}, until {}", second(*until)),
         }

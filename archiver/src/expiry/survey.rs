@@ -9,7 +9,7 @@ use futures::TryStreamExt as _;
 
 use super::inventory::Inventory;
 use super::keepers::Keeper;
-use super::{Amount, Error, Reason, Result, WAIT};
+use super::{Amount, Error, Lost, Reason, Result, WAIT};
 
 /// How many missing objects are named.
 const NAMED: usize = 10;
@@ -37,15 +37,21 @@ impl Survey {
             let keepers = Keeper::all(inventory, floor, shard).await?;
             for line in inventory.lines.values() {
                 let log = line.view.log(shard).await?;
-                survey.segments(log, &keepers, floor).await?;
-                survey.snapshots(log, &keepers).await?;
+                survey.segments(log, &keepers, floor, &inventory.lost).await?;
+                survey.snapshots(log, &keepers, &inventory.lost).await?;
             }
         }
         if survey.lacking.is_empty() { Ok(survey) } else { Err(Error::NotWhole(survey.lacking.join(", "))) }
     }
 
     /// Those that one branch wrote to one shard.
-    async fn segments(&mut self, log: &ManifestLog, keepers: &[Keeper], floor: &Floor) -> Result<()> {
+    async fn segments(
+        &mut self,
+        log: &ManifestLog,
+        keepers: &[Keeper],
+        floor: &Floor,
+        lost: &Lost,
+    ) -> Result<()> {
         let (store, branch, shard) = (log.store(), log.branch(), log.shard());
         let old = Expired::of(store, branch, shard).await?;
         if old.ranges.last().is_some_and(|last| last.end > log.tip().end) {
@@ -58,7 +64,7 @@ impl Survey {
             let (row, size) = (&*seen.row, present.size_of(&seen).await?);
             let mut due =
                 old.at(row.first).map(|noted| if noted.due > floor.age_seconds { noted.due } else { 0 });
-            if due.is_none() {
+            if due.is_none() && !lost.has(&seen.key()) {
                 self.expect(&seen.key(), row.bytes, size);
             }
             // Plans read when a history begins from its first segments.
@@ -67,6 +73,9 @@ impl Survey {
                 keepers.iter().find_map(|keeper| keeper.keeps(&seen)).or(is_first.then_some(Reason::Replay))
             };
             match size.map(|_| keeper()) {
+                None if due.is_none() && keeper().is_none() => {
+                    (has_news, due) = (true, Some(floor.age_seconds + WAIT.as_secs()))
+                }
                 None => {}
                 Some(Some(_)) if row.last_time > floor.time => self.within.add(row),
                 Some(Some(reason)) => self.stays.entry(reason).or_default().add(row),
@@ -89,10 +98,11 @@ impl Survey {
         Ok(())
     }
 
-    async fn snapshots(&mut self, log: &ManifestLog, keepers: &[Keeper]) -> Result<()> {
+    async fn snapshots(&mut self, log: &ManifestLog, keepers: &[Keeper], lost: &Lost) -> Result<()> {
         let (branch, shard) = (log.branch(), log.shard());
         let mut kept = log.rows().snapshots().await?;
         kept.retain(|row| keepers.iter().any(|keeper| keeper.keeps_snapshot(branch, row.index)));
+        kept.retain(|row| !lost.has(&row.key(branch, shard)));
         if kept.is_empty() {
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! `_floors/{number}`: from where on each branch is kept. Each run of expiry writes the next one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +24,9 @@ pub struct Floor {
     pub written: HybridTime,
     /// Expiry's own clock: the time since the first floor, without the jumps of machines' clocks.
     pub age_seconds: u64,
+    /// What the age is made of: the clocks of expiry's runs, and the times that nodes wrote.
+    pub runs: Witness,
+    pub writers: Witness,
     pub window_seconds: u64,
     /// A branch that is being written is kept from this instant on.
     pub time: HybridTime,
@@ -31,6 +34,17 @@ pub struct Floor {
     pub branches: BTreeMap<BranchName, Option<Kept>>,
     /// See [`Floor::of_hold`].
     pub holds: BTreeMap<Uuid, u64>,
+    /// Objects whose loss an operator has accepted.
+    pub lost: BTreeSet<String>,
+}
+
+/// A source of time, of which no stretch counts twice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Witness {
+    /// The latest time that it has ever shown, and how much of the way there was believed.
+    pub latest: HybridTime,
+    pub seconds: u64,
 }
 
 /// The earliest cut of a branch that can be restored.

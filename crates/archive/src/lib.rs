@@ -30,7 +30,7 @@ pub use closed::{Closed, ClosedShard, ClosedTimes};
 pub use describe::describe;
 pub use error::{At, Error, Operation, Result};
 pub use expired::{Expired, Noted};
-pub use floor::{Floor, Kept};
+pub use floor::{Floor, Kept, Witness};
 pub use frame::FormatError;
 pub use hold::Hold;
 pub use identity::{Identity, MAX_SHARDS};

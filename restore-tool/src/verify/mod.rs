@@ -115,7 +115,8 @@ impl Context {
 
     /// Finds what earlier verdicts saw and is gone; comes last.
     async fn find_missing(&self) -> Result<()> {
-        let found = self.keys_found();
+        let mut found = self.keys_found();
+        found.extend(self.floor.iter().flat_map(|floor| floor.lost.iter().cloned()));
         for (name, verdict) in self.newest.missing() {
             let Some(key) = ObjectKey::parse(&name).filter(|_| !found.contains(&name)) else { continue };
             // A listing may be behind.
@@ -269,6 +270,9 @@ async fn look(
     context.base = since;
     let view = open(&context).await?;
     if let Some(view) = &view {
+        if context.floor.as_ref().is_some_and(|floor| floor.kept(view.branch()).is_none()) {
+            tracing::warn!(%branch, "this copy has lapsed, and can't be restored: only what is left of it is verified");
+        }
         let key = ObjectKey::Owner(branch.clone());
         context.owner = context.absorb(&key, Owner::read(store, branch).await)?.flatten();
         identity::settle(&mut context, view).await?;

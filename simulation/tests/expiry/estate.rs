@@ -21,7 +21,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use crate::model::{DAY, Line, Model, Moment, Record, Values, WINDOW};
 
-pub const DELETE: Options = Options { window: Some(WINDOW), floor: None, delete: true };
+pub const DELETE: Options<'_> = Options { window: Some(WINDOW), floor: None, delete: true, lost: &[] };
 const STREAMS: [&str; 4] = ["a", "b", "c", "d"];
 
 pub struct Estate<'a> {
@@ -90,7 +90,7 @@ impl<'a> Estate<'a> {
         Floor::newest(&self.store).await?.context("there is no floor")
     }
 
-    pub async fn expire(&self, options: Options) -> Result<Report, expiry::Error> {
+    pub async fn expire(&self, options: Options<'_>) -> Result<Report, expiry::Error> {
         let clock = Arc::new(Ahead(Arc::clone(&self.world.clock), self.ahead));
         let store = Store::new(Arc::clone(&self.way) as _, "".into(), clock, self.world.random.clone());
         Box::pin(expiry::expire(&store, &options)).await
@@ -122,17 +122,18 @@ impl<'a> Estate<'a> {
     }
 
     async fn operate(&mut self, node: &Node, branch: &BranchName, moment: &mut Moment) -> Result<()> {
-        let name = *STREAMS.choose(&mut self.random).context("a stream")?;
+        let name = *STREAMS.choose_weighted(&mut self.random, |name| if *name == "d" { 1 } else { 4 })?;
         let (stream, records) = (stream_ref(name), moment.streams.entry(name.to_owned()).or_default());
         match (
             records.choose(&mut self.random).map(|record| record.offset + 1),
             self.random.random_range(0..10),
         ) {
-            (Some(_), 0) => {
+            // The records of one stream outlive the window by weeks.
+            (Some(_), 0) if name != "d" => {
                 moment.time = node.delete_stream(&stream).await?;
                 records.clear();
             }
-            (Some(to), 1..5) => {
+            (Some(to), dice @ 1..5) if name != "d" || dice == 1 => {
                 moment.time = node.trim_stream(&stream, Offset::new(to)).await?.1;
                 records.retain(|record| record.offset >= to);
             }
@@ -161,7 +162,7 @@ impl<'a> Estate<'a> {
     /// A node of `main` works, and stops.
     pub async fn shift(&mut self) -> Result<()> {
         let node = self.start(&main()).await?;
-        self.work(&node, &main(), 1.0).await?;
+        self.work(&node, &main(), 0.8).await?;
         stop(node).await
     }
 

@@ -8,7 +8,7 @@ use duramen_archive::{BranchView, Depth, History, Hold, ObjectKey, SegmentCache,
 use duramen_archiver::expiry::{Error, Options, Reason, Report};
 use duramen_restore::{BranchOptions, Observer, Target, VerifyOptions};
 use duramen_simulation::{FaultyStore, Weather, stream_ref};
-use duramen_types::BranchName;
+use duramen_types::{BranchName, ShardId};
 use duramen_wal::Disk as _;
 use futures::TryStreamExt as _;
 use object_store::ObjectStoreExt as _;
@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use crate::estate::{DELETE, Estate, export, has_expired, main, stop};
 use crate::model::{DAY, WINDOW};
 
-const DRY: Options = Options { delete: false, ..DELETE };
+const DRY: Options<'_> = Options { delete: false, ..DELETE };
 const SLOW: Weather = Weather { latency: Duration::from_millis(20), ..Weather::clear() };
 
 pub async fn play(estate: &mut Estate<'_>, seed: u64) -> Result<&'static str> {
@@ -94,15 +94,18 @@ async fn kills(estate: &mut Estate<'_>) -> Result<()> {
 }
 
 async fn clock_ahead(estate: &mut Estate<'_>) -> Result<()> {
-    estate.ahead = DAY * 60;
     for _ in 0..7 {
-        for _ in 0..3 {
+        // A second machine has the right time.
+        for days in [60, 0, 60] {
+            estate.ahead = DAY * days;
             ensure!(estate.expire(DELETE).await?.floor <= estate.now().before(WINDOW));
         }
         ensure!(estate.deleted() == 0 || estate.floor().await?.number > 20, "the week's wait was cut short");
         estate.days(1).await?;
     }
     estate.ahead = Duration::ZERO;
+    let floor = estate.floor().await?.time;
+    until(estate, |report| report.floor > floor && report.later_clock.is_some()).await?;
     Ok(())
 }
 
@@ -165,11 +168,37 @@ async fn half_copied(estate: &mut Estate<'_>) -> Result<()> {
             matches!(&run, Err(Error::NotWhole(said)) if said.contains(path.as_ref())),
             "{path}: {run:?}"
         );
+        if ["/segments/", "/snapshots/", "branches/side"].contains(&part) && is_missing {
+            estate.expire(Options { lost: &[path.to_string()], ..DRY }).await?;
+        }
         objects.put(&path, bytes.into()).await?;
     }
     ensure!(estate.model.lock().writes == writes, "it wrote to an archive that is not whole");
     Hold::release(&estate.store, hold.id).await?;
-    ensure!(is_due(&estate.expire(DELETE).await?));
+    // Without the snapshot at its floor, a shard keeps all that is left until the floor has passed two others.
+    let rows = BranchView::open(&estate.store, &main()).await?.shard(ShardId::new(1)).await?;
+    let snapshots = rows.snapshots().await?;
+    let floor = estate.expire(DRY).await?.floor;
+    let key = snapshots.iter().rfind(|snapshot| snapshot.row.time <= floor).context("a snapshot")?.key();
+    let bytes = estate.store.get(&key, 1 << 20).await?;
+    estate.store.delete(&key).await?;
+    ensure!(estate.expire(DELETE).await.is_err());
+    estate.expire(Options { lost: &[key.to_string()], ..DELETE }).await?;
+    estate.days(2).await?;
+    estate.store.create(&key, bytes).await?;
+    // Without notes, what was deleted looks lost.
+    until(estate, is_due).await?;
+    estate.expire(DELETE).await?;
+    for key in keys(&estate.store, "/expired/").await? {
+        estate.store.delete(&key).await?;
+    }
+    ensure!(estate.expire(DELETE).await.is_err());
+    estate
+        .expire(Options {
+            lost: &[0, 1, 2].map(|shard| format!("main/shard-000{shard}/segments/")),
+            ..DELETE
+        })
+        .await?;
     Ok(())
 }
 
@@ -239,7 +268,10 @@ async fn drills(estate: &mut Estate<'_>) -> Result<()> {
     }
     let listed = duramen_restore::list(&estate.store).await?.branches;
     ensure!(listed[0].has_lapsed && listed[7].kept_until > Some(estate.now()));
-    Ok(())
+    let node = estate.start(&listed[0].name).await?;
+    sleep(Duration::from_secs(1)).await;
+    ensure!(node.health().await.checks.iter().any(|check| check.detail.contains("has lapsed")));
+    stop(node).await
 }
 
 /// As a tool of 0.1.0 makes one, or `--ignore-floor`: within the week, that undoes the notes.
@@ -264,7 +296,15 @@ async fn late_branch(estate: &mut Estate<'_>) -> Result<()> {
 
 /// Without checkpoints, a node takes its state from the archive.
 async fn old_local_log(estate: &mut Estate<'_>) -> Result<()> {
-    estate.days(8).await?;
+    estate.days(4).await?;
+    // Local segments go after a round, which needs the node to run for so long.
+    estate.config.archive.segment_age = Duration::from_secs(1);
+    let node = estate.start(&main()).await?;
+    while node.status().await.shards[1..].iter().any(|shard| shard.local_first == 0) {
+        estate.work(&node, &main(), 0.0).await?;
+        sleep(Duration::from_secs(3)).await;
+    }
+    stop(node).await?;
     estate.config.local_retention.bytes = bytesize::ByteSize::gib(1);
     estate.config.local_retention.age = None;
     estate.days(18).await?;

@@ -35,6 +35,8 @@ fn certificates_tokens_the_audit_trail_and_expiry_have_alerts_that_fire() -> Res
         .line("expire --window 30d --delete --yes")
         .succeed()?;
     ctl("snapshot").succeed()?;
+    // With its archive the node could make room.
+    std::fs::rename(&archive, directory.path().join("away"))?;
     std::fs::write(&pair.key, "")?;
     ensure!(std::fs::write(disk.path().join("filler"), vec![0; 64 << 20]).is_err());
 

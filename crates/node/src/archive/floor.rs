@@ -21,6 +21,8 @@ pub(super) struct Expiry {
     window: Duration,
     /// The earliest instant that is kept.
     earliest: HybridTime,
+    /// The branch is a copy, and a floor kept nothing for it since this node started.
+    has_lapsed: bool,
 }
 
 impl Shared {
@@ -35,14 +37,18 @@ impl Shared {
         {
             return;
         }
-        let before = self.shorter_window();
+        let before = self.trouble_with_expiry();
         match tokio::time::timeout(STORE_TIMEOUT, Floor::look(&self.store)).await {
             Ok(Ok(Some(floor))) => {
-                let earliest = floor.kept(opened.view.branch()).map_or(floor.time, |kept| kept.time);
+                let kept = floor.kept(opened.view.branch());
+                let has_lapsed =
+                    kept.is_none() || self.schedule.outcome().expiry.is_some_and(|known| known.has_lapsed);
+                let earliest = kept.map_or(floor.time, |kept| kept.time);
                 self.schedule.outcome.lock().expiry = Some(Expiry {
                     floor: floor.time,
                     written: floor.written,
                     window: floor.window(),
+                    has_lapsed,
                     earliest,
                 });
             }
@@ -50,12 +56,15 @@ impl Shared {
             Ok(Ok(None)) | Err(_) => {}
         }
         self.schedule.outcome.lock().looked_at_floor = Some(now);
-        if let Some(detail) = self.shorter_window().filter(|_| before.is_none()) {
-            tracing::warn!(detail, "the archive keeps less than archive.recovery_window");
+        if let Some(detail) = self.trouble_with_expiry().filter(|_| before.is_none()) {
+            tracing::warn!(detail, "the archive keeps less than this node relies on");
         }
     }
 
-    fn shorter_window(&self) -> Option<String> {
+    fn trouble_with_expiry(&self) -> Option<String> {
+        if self.schedule.outcome().expiry?.has_lapsed {
+            return Some("this node's branch is a copy that has lapsed, and its archived history may be gone: make a new copy".to_owned());
+        }
         let (kept, wanted) = (self.schedule.outcome().expiry?.window, self.settings.archive.recovery_window);
         (kept < wanted).then(|| {
             format!(
@@ -70,8 +79,8 @@ impl Shared {
 
 impl ArchiveTask {
     /// What is wrong, if the archive keeps less than the node promises.
-    pub fn shorter_window(&self) -> Option<String> {
-        self.shared.shorter_window()
+    pub fn trouble_with_expiry(&self) -> Option<String> {
+        self.shared.trouble_with_expiry()
     }
 
     /// Until when an instant can be restored at least; `None` where nothing is known to expire.

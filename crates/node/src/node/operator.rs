@@ -121,8 +121,8 @@ impl Node {
             }),
             self.check("local_files", || self.damages().condition()),
         ];
-        if let Some(detail) = self.0.archive.as_ref().and_then(|archive| archive.shorter_window()) {
-            checks.push(self.check("recovery_window", || (Condition::Degraded, detail)));
+        if let Some(detail) = self.0.archive.as_ref().and_then(|archive| archive.trouble_with_expiry()) {
+            checks.push(self.check("expiry", || (Condition::Degraded, detail)));
         }
         if let Some(detail) = self.access().trouble() {
             checks.push(self.check("access", || (Condition::Degraded, detail.to_owned())));
