@@ -45,9 +45,10 @@ complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand orphan
 complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand orphans" -s h -l help -d 'Print help'
 complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand expire" -l window -d 'How far back restores reach, such as 30d; the archive remembers it' -r
 complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand expire" -l floor -d 'Move the floor to this instant at once, instead of by at most two days: RFC 3339, or relative as -31d' -r
+complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand expire" -l lost -d 'Go on without this segment, snapshot or branch file, which is gone for good; the archive remembers it' -r
 complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand expire" -l archive -d 'The archive: s3://bucket/prefix, gs://…, az://…, file:///directory. Options follow as a query, like `s3://bucket?endpoint=http://127.0.0.1:9000&path_style=true&allow_http=true`' -r
 complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand expire" -l delete -d 'Move the floor and delete; without it nothing is changed'
-complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand expire" -l yes -d 'Don\'t ask before the first floor, a shorter window, or --floor'
+complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand expire" -l yes -d 'Don\'t ask before the first floor, a shorter window, --floor or --lost'
 complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand expire" -l json -d 'Print JSON, one document a line'
 complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand expire" -s h -l help -d 'Print help'
 complete -c duramen-archiver -n "__fish_duramen_archiver_using_subcommand completions" -l archive -d 'The archive: s3://bucket/prefix, gs://…, az://…, file:///directory. Options follow as a query, like `s3://bucket?endpoint=http://127.0.0.1:9000&path_style=true&allow_http=true`' -r
