@@ -1,7 +1,7 @@
 //! Who may do what, how much of it, and who did. `docs/ACCESS.md` is the manual, ADR 20 has the reasons.
 //!
-//! A request gets a [`Guard`] at the [`gate`], and interfaces reach the node through that alone. The [`table`] says who may; this node's
-//! copy is [`known`], and [`sync`] keeps copy, log and other nodes in step. [`meters`] count against limits.
+//! A request gets a [`Guard`] at the `gate`, and interfaces reach the node through that alone. The `table` says who may; this node's
+//! copy is `known`, and `sync` keeps copy, log and other nodes in step. `meters` count against limits.
 
 mod audit;
 mod bucket;
