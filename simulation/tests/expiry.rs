@@ -29,6 +29,8 @@ fn main() -> Result<()> {
     }
     let Some(seed) = support::setting(SEED) else {
         let first: u64 = support::setting("DURAMEN_SIM_FIRST").unwrap_or(0);
+        // In this history, segments that a branch has saved become dispensable a second time.
+        runner::again(SEED, 632)?;
         let count: u64 = support::setting("DURAMEN_EXPIRY_SEEDS").unwrap_or(24);
         return runner::for_each(first..first + count, |seed| {
             runner::again(SEED, seed).map(|said| println!("{said}"))

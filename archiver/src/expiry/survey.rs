@@ -13,6 +13,8 @@ use super::{Amount, Error, Lost, Reason, Result, WAIT};
 
 /// How many missing objects are named.
 const NAMED: usize = 10;
+/// When a noted segment is due that somebody needs again: never. Its week begins anew once it is dispensable.
+const SAVED: u64 = u64::MAX;
 
 #[derive(Default)]
 pub(super) struct Survey {
@@ -72,7 +74,11 @@ impl Survey {
             let keeper = || {
                 keepers.iter().find_map(|keeper| keeper.keeps(&seen)).or(is_first.then_some(Reason::Replay))
             };
-            match size.map(|_| keeper()) {
+            let kept = size.map(|_| keeper());
+            if matches!(kept, Some(Some(_))) && due.is_some_and(|due| due != SAVED) {
+                (has_news, due) = (true, Some(SAVED));
+            }
+            match kept {
                 None if due.is_none() && keeper().is_none() => {
                     (has_news, due) = (true, Some(floor.age_seconds + WAIT.as_secs()))
                 }
@@ -84,6 +90,7 @@ impl Survey {
                     self.due.push(seen.key());
                 }
                 Some(None) => {
+                    due = due.filter(|due| *due != SAVED);
                     has_news |= due.is_none();
                     due = due.or(Some(floor.age_seconds + WAIT.as_secs()));
                     self.first_due = self.first_due.or(due).min(due);
