@@ -148,6 +148,7 @@ fn the_longest_line_fits_into_a_pipes_atomic_write() {
         closed_through: 1.0 / 3.0,
         snapshots: 1.0 / 3.0,
         verified: 1.0 / 3.0,
+        expired: 1.0 / 3.0,
         findings: u64::MAX,
         ..ArchiveUse::default()
     };
