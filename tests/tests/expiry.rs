@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use duramen::config::Config;
 use duramen::{Environment, Node};
-use duramen_archive::{Depth, Random, Store};
+use duramen_archive::{Depth, Floor, Random, Store};
 use duramen_archiver::expiry::{Options, expire};
 use duramen_restore::{HydrateOptions, Target, VerifyOptions};
 use duramen_simulation::{observe, stream_ref};
@@ -55,6 +55,10 @@ pub fn expire_through(url: &str, last: HybridTime) -> Result<u64> {
         let clock = Arc::new(Moved::default());
         let store =
             Store::open(url, &Default::default(), Arc::clone(&clock) as _, Random::from_system()).await?;
+        // Days that an earlier call let pass don't count again.
+        clock.pass(
+            Floor::newest(&store).await?.map_or(Duration::ZERO, |floor| floor.written.since(clock.now())),
+        );
         let mut deleted = 0;
         for _ in 0..10 {
             clock.pass(DAY);

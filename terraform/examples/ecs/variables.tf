@@ -102,4 +102,9 @@ variable "window_days" {
   description = "How far back restores reach. With it, what no such restore needs is deleted; without, the archive keeps everything."
   type        = number
   default     = null
+
+  validation {
+    condition     = var.window_days == null || can(regex("^[1-9][0-9]{0,3}$", var.window_days))
+    error_message = "A whole number from 1 to 9999."
+  }
 }
