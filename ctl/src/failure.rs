@@ -68,7 +68,7 @@ impl Failure {
                 ErrorCode::UnknownOutcome,
                 true,
                 UNKNOWN_OUTCOME,
-                "it may or may not have been done, or be yet",
+                "it may or may not have been done, and may still happen",
             ),
             false => (ErrorCode::Unavailable, false, FAILED, "nothing was changed"),
         };

@@ -44,6 +44,7 @@ services:
     <<: *node
     environment:
       <<: *environment
+      DURAMEN_NODE__ID: "2"
       DURAMEN_LISTEN__ADVERTISE_PEERS: duramen-2:7701
     ports: ["127.0.0.1:7720:7700", "127.0.0.1:7722:7702"]
     volumes: ["duramen-2:/var/lib/duramen"]
@@ -52,6 +53,7 @@ services:
     <<: *node
     environment:
       <<: *environment
+      DURAMEN_NODE__ID: "3"
       DURAMEN_LISTEN__ADVERTISE_PEERS: duramen-3:7701
     ports: ["127.0.0.1:7730:7700", "127.0.0.1:7732:7702"]
     volumes: ["duramen-3:/var/lib/duramen"]

@@ -22,12 +22,19 @@ struct Running {
 }
 
 /// A node without an archive.
-static NODE: LazyLock<Running> = LazyLock::new(|| Running::start(false));
+static NODE: LazyLock<Running> = LazyLock::new(|| Running::start(Archive::Without));
 /// One with an archive, for what operators ask of it.
-static OPERATED: LazyLock<Running> = LazyLock::new(|| Running::start(true));
+static OPERATED: LazyLock<Running> = LazyLock::new(|| Running::start(Archive::With));
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Archive {
+    With,
+    Without,
+}
 
 impl Running {
-    fn start(archives: bool) -> Self {
+    fn start(archive: Archive) -> Self {
+        let archives = archive == Archive::With;
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()

@@ -21,6 +21,6 @@ pub use clock::SimClock;
 pub use count::{Bill, CountingStore};
 pub use driver::driver;
 pub use model::{Log, Past, Seen, Stream};
-pub use player::{Player, stream_ref};
+pub use player::{Player, local_append, stream_ref};
 pub use store::{FaultyStore, Weather};
 pub use world::{World, config};

@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use anyhow::{Context, Result, ensure};
-use duramen::Node;
-use duramen::api::{Code, Error, StreamRef};
+use bytes::Bytes;
+use duramen::api::{AppendPayload, AppendRequest, Code, Error, StreamRef};
+use duramen::{NO_TIMESTAMP, Node};
+use duramen_types::batch::Record;
 use duramen_types::{Acknowledgement, HybridTime, ProducerId, StreamName, TenantName};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -19,6 +21,13 @@ use crate::{Log, Past, Seen, Stream, observe};
 
 const CURSORS: [&str; 3] = ["billing", "späte Leser", "audit"];
 const TOKENS: [&str; 3] = ["lease 7", "Schlüssel", "x"];
+
+/// An append of one record that asks for `local`.
+pub fn local_append(stream: &str, value: impl Into<Bytes>) -> AppendRequest {
+    let record = Record { value: Some(value.into()), timestamp: NO_TIMESTAMP, ..Record::default() };
+    let request = AppendRequest::new(stream_ref(stream), AppendPayload::Records(vec![record]));
+    AppendRequest { acknowledgement: Some(Acknowledgement::Local), ..request }
+}
 
 pub fn stream_ref(name: &str) -> StreamRef {
     StreamRef {
@@ -164,7 +173,7 @@ impl Player {
         stream.pending = Some(Pending { to, after: node.latest_time(), answer: None });
         match operation.await {
             Ok(answer) => {
-                stream.settle(node.latest_time(), true);
+                stream.made(node.latest_time());
                 Ok(Some(answer))
             }
             Err(error) if error.code == Code::UnknownOutcome => {
@@ -285,10 +294,12 @@ impl Tracked {
     }
 
     /// The pending change, if any, was made by `by`, or never.
-    fn settle(&mut self, by: HybridTime, made: bool) {
-        if let Some(Pending { to, after, .. }) = self.pending.take()
-            && made
-        {
+    fn settle(&mut self, by: HybridTime, was_made: bool) {
+        if was_made { self.made(by) } else { self.pending = None }
+    }
+
+    fn made(&mut self, by: HybridTime) {
+        if let Some(Pending { to, after, .. }) = self.pending.take() {
             self.now = to;
             self.past.push(after, by, self.now.as_ref());
         }

@@ -152,8 +152,8 @@ impl FaultyStore {
     }
 
     /// How long a request takes, and what happens to it.
-    async fn fault(&self, writes: bool) -> Fault {
-        let (latency, fault) = self.state.lock().draw(writes);
+    async fn fault(&self, access: Access) -> Fault {
+        let (latency, fault) = self.state.lock().draw(access);
         tokio::time::sleep(latency).await;
         fault
     }
@@ -163,8 +163,16 @@ impl FaultyStore {
     }
 }
 
+/// What a request does to the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Read,
+    Write,
+}
+
 impl State {
-    fn draw(&mut self, writes: bool) -> (Duration, Fault) {
+    fn draw(&mut self, access: Access) -> (Duration, Fault) {
+        let writes = access == Access::Write;
         let Weather { latency, down, .. } = self.weather;
         let longest = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         let took = Duration::from_micros(self.random.random_range(0..=longest));
@@ -235,7 +243,7 @@ impl fmt::Debug for FaultyStore {
 #[async_trait]
 impl ObjectStore for FaultyStore {
     async fn put_opts(&self, path: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
-        let fault = self.fault(true).await;
+        let fault = self.fault(Access::Write).await;
         if let Some(error) = refused(fault, path.as_ref()) {
             return Err(error);
         }
@@ -272,7 +280,7 @@ impl ObjectStore for FaultyStore {
     }
 
     async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
-        let fault = self.fault(false).await;
+        let fault = self.fault(Access::Read).await;
         if let Some(error) = refused(fault, path.as_ref()) {
             return Err(error);
         }
@@ -303,7 +311,7 @@ impl ObjectStore for FaultyStore {
             let (inner, state) = (Arc::clone(&inner), Arc::clone(&state));
             async move {
                 let path = path?;
-                let (latency, fault) = state.lock().draw(true);
+                let (latency, fault) = state.lock().draw(Access::Write);
                 tokio::time::sleep(latency).await;
                 match (refused(fault, path.as_ref()), fault) {
                     (Some(error), _) => return Err(error),
@@ -351,7 +359,7 @@ impl FaultyStore {
     ) -> BoxStream<'static, Result<ObjectMeta>> {
         let (state, prefix) = (Arc::clone(&self.state), prefix.map(ToString::to_string).unwrap_or_default());
         async move {
-            let (latency, fault) = state.lock().draw(false);
+            let (latency, fault) = state.lock().draw(Access::Read);
             tokio::time::sleep(latency).await;
             if let Some(error) = refused(fault, &prefix) {
                 return Err(error);

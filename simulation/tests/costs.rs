@@ -5,13 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use duramen::api::{AppendPayload, AppendRequest, ReadFrom, ReadRequest};
+use duramen::Node;
+use duramen::api::{ReadFrom, ReadRequest};
 use duramen::config::Config;
-use duramen::{NO_TIMESTAMP, Node};
-use duramen_simulation::{Bill, CountingStore, FaultyStore, Weather, World, stream_ref};
-use duramen_types::batch::Record;
-use duramen_types::{Acknowledgement, HybridTime, ShardId, shard_of};
+use duramen_simulation::{Bill, CountingStore, FaultyStore, Weather, World, local_append, stream_ref};
+use duramen_types::{HybridTime, ShardId, shard_of};
 
 /// What is counted, and how many of it are an hour.
 const COUNTED: Duration = Duration::from_secs(600);
@@ -36,15 +34,7 @@ fn world() -> (World, Arc<CountingStore>) {
 }
 
 async fn append(node: &Node, stream: &str) {
-    let value = Some(Bytes::from_static(b"a record of an ordinary size"));
-    let request = AppendRequest {
-        acknowledgement: Some(Acknowledgement::Local),
-        ..AppendRequest::new(
-            stream_ref(stream),
-            AppendPayload::Records(vec![Record { value, timestamp: NO_TIMESTAMP, ..Record::default() }]),
-        )
-    };
-    node.append_and_wait(request).await.unwrap();
+    node.append_and_wait(local_append(stream, "a record of an ordinary size")).await.unwrap();
 }
 
 /// A stream for each of the default's shards.

@@ -3,12 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use bytes::Bytes;
-use duramen::api::{AppendPayload, AppendRequest};
-use duramen::{NO_TIMESTAMP, Node};
-use duramen_simulation::{World, config, observe, stream_ref};
-use duramen_types::batch::Record;
-use duramen_types::{Acknowledgement, ShardId, shard_of};
+use duramen::Node;
+use duramen_simulation::{World, config, local_append, observe, stream_ref};
+use duramen_types::{ShardId, shard_of};
 use futures::TryStreamExt as _;
 use object_store::path::Path;
 use object_store::{ObjectStore as _, ObjectStoreExt as _};
@@ -19,16 +16,7 @@ const SHUTDOWN: Duration = Duration::from_secs(20);
 /// A record to a stream of each shard.
 async fn append_everywhere(node: &Node, streams: &[String]) -> Result<()> {
     for stream in streams {
-        let record = Record {
-            value: Some(Bytes::from(vec![b'x'; 4000])),
-            timestamp: NO_TIMESTAMP,
-            ..Record::default()
-        };
-        let request = AppendRequest {
-            acknowledgement: Some(Acknowledgement::Local),
-            ..AppendRequest::new(stream_ref(stream), AppendPayload::Records(vec![record]))
-        };
-        node.append_and_wait(request).await?;
+        node.append_and_wait(local_append(stream, vec![b'x'; 4000])).await?;
     }
     Ok(())
 }

@@ -94,13 +94,11 @@ fn check(help: &mut Help, command: &str) -> Result<()> {
 #[test]
 fn every_command_that_a_document_shows_exists_with_its_options() -> Result<()> {
     let root = workspace();
-    let mut documents: Vec<_> =
-        ["README.md", "CONTRIBUTING.md", "SECURITY.md", "CHANGELOG.md"].map(|name| root.join(name)).to_vec();
-    for file in std::fs::read_dir(root.join("docs"))? {
-        documents.push(file?.path());
-    }
-    for file in std::fs::read_dir(root.join("docs/adr"))? {
-        documents.push(file?.path());
+    let mut documents = Vec::new();
+    for folder in ["", "deploy", "docs", "docs/adr", "docs/operations"] {
+        for file in std::fs::read_dir(root.join(folder))? {
+            documents.push(file?.path());
+        }
     }
     documents.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
     let mut help = Help { known: BTreeMap::new() };

@@ -101,7 +101,8 @@ impl Shared {
         range: Range<Index>,
         max_bytes: u64,
     ) -> Result<Option<Vec<(EntryId, Bytes)>>, Error> {
-        Ok(match self.step(shard, range, max_bytes, true)? {
+        let is_first = true;
+        Ok(match self.step(shard, range, max_bytes, is_first)? {
             Step::Cached(entries) => {
                 add(&self.counters.cache_hits, entries.len() as u64);
                 Some(entries)

@@ -262,7 +262,8 @@ impl Disk for SimDisk {
         inner.next_inode += 1;
         inner.inodes.insert(inode, Inode::default());
         inner.change_name(NameChange::Create { path: path.to_owned(), inode })?;
-        Ok(self.handle(inode, inner.life, true))
+        let writable = true;
+        Ok(self.handle(inode, inner.life, writable))
     }
 
     fn open(&self, path: &Path) -> io::Result<File> {

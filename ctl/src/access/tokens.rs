@@ -86,7 +86,8 @@ pub async fn token(to: &Connection, command: &TokenCommand) -> Result<(), Failur
             "the token may still open some nodes",
             "see to the nodes that are listed",
         );
-        return Err(failure.of_node(ErrorCode::UnknownOutcome, true, true));
+        let (retryable, may_have_had_effect) = (true, true);
+        return Err(failure.of_node(ErrorCode::UnknownOutcome, retryable, may_have_had_effect));
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ const LISTED: usize = 5;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
     Missing,
-    /// It may be there, or be yet.
+    /// It may be there, or may still arrive.
     Unknown,
     /// It is there, and not in the archive yet.
     NotArchived,

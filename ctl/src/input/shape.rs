@@ -139,12 +139,12 @@ const LATEST: u64 = 253_402_300_799_999;
 mod tests {
     use super::*;
 
-    fn shape(stream: bool, key: bool, timestamp: bool) -> Shape {
-        let field = |name: &str, given: bool| given.then(|| name.to_owned());
+    fn shape(fields: &[&str]) -> Shape {
+        let field = |name: &str| fields.contains(&name).then(|| name.to_owned());
         Shape {
-            stream_field: field("net", stream),
-            key_field: field("id", key),
-            timestamp_field: field("time", timestamp),
+            stream_field: field("net"),
+            key_field: field("id"),
+            timestamp_field: field("time"),
             ..Shape::default()
         }
     }
@@ -161,26 +161,26 @@ mod tests {
     #[test]
     fn fields_of_a_json_line_give_stream_key_and_timestamp() {
         let line = br#"{"id":"uw1","net":"uw","time":1517363399650,"mag":0.31}"#.to_vec();
-        let (named, record) = shape(true, true, true).record(line.clone(), 7).unwrap().unwrap();
+        let (named, record) = shape(&["net", "id", "time"]).record(line.clone(), 7).unwrap().unwrap();
         assert_eq!(named.stream.unwrap().as_str(), "uw");
         assert_eq!((record.key.as_deref(), record.timestamp), (Some(&b"uw1"[..]), 1_517_363_399_650));
         assert_eq!(record.value.as_deref(), Some(&line[..]), "the value is the line as it is");
         let line = br#"{"id":5,"time":"2018-01-31T01:49:59.650Z"}"#.to_vec();
-        let (_, record) = shape(false, true, true).record(line, 7).unwrap().unwrap();
+        let (_, record) = shape(&["id", "time"]).record(line, 7).unwrap().unwrap();
         assert_eq!((record.key.as_deref(), record.timestamp), (Some(&b"5"[..]), 1_517_363_399_650));
-        assert_eq!(shape(true, false, false).record(b" \r".to_vec(), 7), Ok(None));
+        assert_eq!(shape(&["net"]).record(b" \r".to_vec(), 7), Ok(None));
     }
 
     #[test]
     fn a_line_without_what_was_asked_for_is_refused() {
         for (shape, line, part) in [
-            (shape(true, false, false), r#"{"id":"a"}"#, "names no stream"),
-            (shape(true, false, false), r#"{"net":"a/b"}"#, "contains '/'"),
-            (shape(false, true, false), r#"{"net":"a"}"#, "no field \"id\""),
-            (shape(false, false, true), r#"{"time":1.5}"#, "no whole number"),
-            (shape(false, false, true), r#"{"time":"soon"}"#, "not a time"),
-            (shape(false, false, true), r#"{"net":"a"}"#, "is no time"),
-            (shape(false, false, true), "[1]", "no JSON object"),
+            (shape(&["net"]), r#"{"id":"a"}"#, "names no stream"),
+            (shape(&["net"]), r#"{"net":"a/b"}"#, "contains '/'"),
+            (shape(&["id"]), r#"{"net":"a"}"#, "no field \"id\""),
+            (shape(&["time"]), r#"{"time":1.5}"#, "no whole number"),
+            (shape(&["time"]), r#"{"time":"soon"}"#, "not a time"),
+            (shape(&["time"]), r#"{"net":"a"}"#, "is no time"),
+            (shape(&["time"]), "[1]", "no JSON object"),
             (Shape { import: true, ..Shape::default() }, r#"{"id":"a"}"#, "unknown field"),
         ] {
             let message = shape.record(line.into(), 7).unwrap_err();
@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn a_number_that_looks_like_another_unit_is_refused_unless_its_unit_is_said() {
         let time = |text: &str, timestamp_unit| {
-            let shape = Shape { timestamp_unit, ..shape(false, false, true) };
+            let shape = Shape { timestamp_unit, ..shape(&["time"]) };
             let line = format!("{{\"time\":{text}}}").into_bytes();
             shape.record(line, 7).map(|record| record.unwrap().1.timestamp)
         };

@@ -95,7 +95,7 @@ impl Player {
         match acknowledged(node, request).await {
             Ok(appended) => {
                 stream.owed = None;
-                stream.settle(node.latest_time(), true);
+                stream.made(node.latest_time());
                 stream.note_answer(producer.id, appended.time);
                 let records = appended.next.get().saturating_sub(appended.first.get());
                 check_place(&appended, base, u32::try_from(records)?)?;

@@ -108,7 +108,8 @@ impl Node {
                 Some(known) if repeats(&token, known, self.wall_time()) => return Ok(()),
                 Some(_) => {
                     return invalid(format!(
-                        "token {name} exists already, and can't be changed: make another, then revoke this one"
+                        "token {name} exists already, and can't be changed: make another, then revoke \
+                         this one"
                     ));
                 }
                 None => {}

@@ -21,8 +21,8 @@ const fn loopback(port: u16) -> SocketAddr {
 section! {
     /// Which node this is, and where its files are.
     Node ["node"] {
-        /// The node's number, unique in its cluster. It is written into the data directory when that is made; a
-        /// node refuses to start on another node's directory.
+        /// The node's number in logs, traces and CloudWatch: give each node of a cluster its own. It is written into the
+        /// data directory when that is made; a lone node refuses to start on another node's directory.
         id: u64 = 1, in 1 => (1 << 48) - 1;
         /// The directory that holds everything the node keeps on the local disk; created if absent. One process
         /// at a time may use it.

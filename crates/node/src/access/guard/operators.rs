@@ -108,10 +108,12 @@ impl Guard {
 
     pub async fn create_token(&self, new: NewToken) -> Result<Value> {
         let token = new.at(self.node().wall_time());
+        let expires = token.expires.map(crate::time::rfc3339);
+        let detail = json!({ "allow": token.allow, "streams": token.streams, "expires": expires });
         let entry = Entry {
             token: Some(token.name.to_string()),
             tenant: token.tenant.as_ref().map(ToString::to_string),
-            detail: Some(json!({ "allow": token.allow, "streams": token.streams, "expires": token.expires.map(crate::time::rfc3339) }).to_string()),
+            detail: Some(detail.to_string()),
             ..Entry::of("create_token")
         };
         self.administer(entry, self.node().create_token(token)).await

@@ -69,7 +69,11 @@ impl Handshakes {
             let mut said = self.said.lock();
             if said.is_none_or(|at| at.elapsed() > SAY_AGAIN) {
                 *said = Some(Instant::now());
-                tracing::warn!(%address, %error, "no TLS with a peer: if that is a node, compare [peers] on both");
+                tracing::warn!(
+                    %address,
+                    %error,
+                    "no TLS with a peer: if that is a node, compare [peers] on both"
+                );
             }
         })
     }
