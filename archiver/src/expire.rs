@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal as _, stdin};
 
-use duramen_archive::{Floor, Store};
+use duramen_archive::{Branch, Floor, Store};
 use duramen_archiver::expiry::{Error, Options, expire};
 use duramen_client::when;
 
@@ -25,12 +25,13 @@ pub async fn run(store: &Store, arguments: &Expire, json: bool) -> anyhow::Resul
 
 async fn confirm(store: &Store, options: &Options<'_>) -> anyhow::Result<()> {
     let is_shorter = |last: &Floor| options.window.is_some_and(|window| window < last.window());
-    let warning = match Floor::newest(store).await.map_err(Error::from)? {
+    let last = Floor::newest(store).await.map_err(Error::from)?;
+    let mut warning = match &last {
         None => {
             "From the first delete on, all nodes and tools on this archive must be of this release or newer"
                 .to_owned()
         }
-        Some(last) if is_shorter(&last) => {
+        Some(last) if is_shorter(last) => {
             format!("The window was {} until now", when::format_days(last.window()))
         }
         Some(_) if options.floor.is_some() => "The floor never goes back".to_owned(),
@@ -38,6 +39,13 @@ async fn confirm(store: &Store, options: &Options<'_>) -> anyhow::Result<()> {
         Some(_) => return Ok(()),
     };
     let report = expire(store, &Options { delete: false, ..*options }).await?;
+    if let Some(time) = report.idle_since {
+        warning +=
+            &format!(". The archive's last write was at {}: check this machine's clock", when::format(time));
+    }
+    if last.is_none() {
+        warning += &copies(store).await.map_err(Error::from)?;
+    }
     let warning =
         format!("instants of {} before {} will expire. {warning}", store.url(), when::format(report.floor));
     if !stdin().is_terminal() {
@@ -50,4 +58,23 @@ async fn confirm(store: &Store, options: &Options<'_>) -> anyhow::Result<()> {
         "y" | "yes" => Ok(()),
         _ => Err(Error::Usage("nothing was changed".to_owned()).into()),
     }
+}
+
+/// Names the branches that will lapse, if there are any: in 0.1.0, `copy-` was a name like any other.
+async fn copies(store: &Store) -> duramen_archive::Result<String> {
+    let mut names = Vec::new();
+    for name in Branch::list(store).await?.into_iter().filter(Branch::is_copy) {
+        if Branch::open(store, &name).await?.lapses() {
+            names.push(name.to_string());
+        }
+    }
+    Ok(if names.is_empty() {
+        String::new()
+    } else {
+        format!(
+            ". Copies are kept for one window after their last write: {}. To keep one for good, run `duramen-restore branch \
+             NAME --branch COPY --latest` first",
+            names.join(", ")
+        )
+    })
 }

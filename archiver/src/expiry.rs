@@ -80,7 +80,8 @@ impl From<duramen_archive::Error> for Error {
 pub async fn expire(store: &Store, options: &Options<'_>) -> Result<Report> {
     Identity::open(store).await?;
     let last = Floor::newest(store).await?;
-    let inventory = Inventory::take(store, last.as_ref(), Lost::new(last.as_ref(), options.lost)?).await?;
+    let lost = Lost::new(store, last.as_ref(), options.lost).await?;
+    let inventory = Inventory::take(store, last.as_ref(), lost).await?;
     let floor = floor::next(store, last.as_ref(), &inventory, options).await?;
     let mut survey = Survey::of(&inventory, &floor).await?;
     if options.delete {

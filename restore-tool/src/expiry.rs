@@ -43,9 +43,7 @@ pub(crate) fn copy_kept_until(
     branch: &Branch,
     latest: HybridTime,
 ) -> Option<HybridTime> {
-    floor
-        .filter(|_| Branch::is_copy(&branch.name))
-        .map(|floor| latest.max(branch.created).after(floor.window()))
+    floor.filter(|_| branch.lapses()).map(|floor| latest.max(branch.created).after(floor.window()))
 }
 
 pub(crate) fn note_on_copy(floor: Option<&Floor>, branch: &Branch) -> Option<String> {

@@ -1,5 +1,8 @@
 //! Expiry with real parts: an S3 server, a node that never stops, and the programs. `simulation/tests/expiry.rs` has the mishaps.
 
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,10 +11,10 @@ use anyhow::{Context as _, Result, ensure};
 use duramen::config::Config;
 use duramen::{Environment, Node};
 use duramen_archive::{Depth, Floor, Random, Store};
-use duramen_archiver::expiry::{Options, expire};
+use duramen_archiver::expiry::{Options, Report, expire};
 use duramen_restore::{HydrateOptions, Target, VerifyOptions};
 use duramen_simulation::{observe, stream_ref};
-use duramen_tests::{Bucket, Deadline, NodeSettings, Tool, setting};
+use duramen_tests::{Bucket, Deadline, NodeProcess, NodeSettings, Tool, setting};
 use duramen_types::{BranchName, Clock, HybridTime, NodeId, RetentionPolicy, StreamConfig, SystemClock};
 use futures::TryStreamExt as _;
 use rand::distr::{Alphanumeric, SampleString as _};
@@ -236,14 +239,137 @@ fn an_operator_is_asked_first_and_everybody_is_told_what_has_expired() -> Result
 
     // As from a bucket's old versions.
     restore("plan --target-name then --ignore-floor").fail(3, &["/segments/"])?;
-    duramen_tests::run(std::process::Command::new("cp").arg("-r").arg(backup.join("main")).arg(&archive))?;
+    duramen_tests::run(Command::new("cp").arg("-r").arg(backup.join("main")).arg(&archive))?;
     ensure!(restore("export clicks --target-name then --ignore-floor").succeed()?.lines().count() == 2);
     Ok(())
+}
+
+/// A node with one shard, its archive in a directory, and some segments with snapshots behind them.
+struct Small {
+    node: NodeProcess,
+    archive: PathBuf,
+    url: String,
+    _directory: tempfile::TempDir,
+}
+
+impl Small {
+    fn start() -> Result<Self> {
+        let directory = tempfile::tempdir()?;
+        let archive = directory.path().join("archive");
+        let settings = NodeSettings::in_directory(&directory.path().join("node"));
+        let settings = settings.archive_in_directory(&archive).set("cluster.shards", "1");
+        let (node, url) = (settings.start()?, format!("file://{}", archive.display()));
+        let small = Self { node, archive, url, _directory: directory };
+        small.write(2)?;
+        Ok(small)
+    }
+
+    fn ctl(&self, line: &str) -> Result<String> {
+        Tool::ctl(&self.node)?.line(line).input("x\n").succeed()
+    }
+
+    fn write(&self, segments: usize) -> Result<()> {
+        let lines = ["append clicks", "archive flush", "snapshot"].repeat(segments);
+        lines.into_iter().try_for_each(|line| self.ctl(line).map(drop))
+    }
+
+    fn expire(&self, line: &str) -> Result<Tool> {
+        Ok(Tool::archiver(&self.url)?.line("expire").line(line))
+    }
+
+    /// A run on a machine whose clock is so many days ahead, which may put the floor at the beginning of its window.
+    fn expire_ahead(&self, days: u32, window: Duration, floor: FloorIs) -> Result<Report> {
+        tokio::runtime::Runtime::new()?.block_on(async {
+            let clock = Arc::new(Moved::default());
+            clock.pass(DAY * days);
+            let floor = (floor == FloorIs::Typed).then(|| clock.now().before(window));
+            let store = Store::open(&self.url, &Default::default(), clock, Random::from_system()).await?;
+            Ok(expire(&store, &Options { window: Some(window), floor, delete: true, lost: &[] }).await?)
+        })
+    }
+}
+
+#[derive(PartialEq)]
+enum FloorIs {
+    Typed,
+    Found,
+}
+
+#[test]
+fn copies_are_named_before_they_lapse() -> Result<()> {
+    let small = Small::start()?;
+    Tool::restore(&small.url)?.line("branch copy-for-audit --latest").succeed()?;
+    small.expire("--window 1min --delete")?.fail(2, &["copy-for-audit", "duramen-restore branch"])?;
+    let report = small.expire_ahead(3, MINUTE, FloorIs::Typed)?;
+    let lapsed = report.branches.iter().filter(|(_, kept)| kept.is_none()).map(|(name, _)| name.as_str());
+    ensure!(lapsed.eq(["copy-for-audit"]) && report.to_string().contains("copy-for-audit"), "{report:?}");
+    ensure!(!small.expire_ahead(4, MINUTE, FloorIs::Found)?.to_string().contains("copy-for-audit"));
+    Ok(())
+}
+
+#[test]
+fn a_clock_that_is_ahead_is_doubted_and_costs_nothing_that_is_written_later() -> Result<()> {
+    let (small, window) = (Small::start()?, DAY * 30);
+    small.expire_ahead(0, window, FloorIs::Found)?;
+    let said = small.expire_ahead(60, window, FloorIs::Found)?.to_string();
+    ensure!(said.contains("check this machine's clock") && !said.contains("--floor"), "{said}");
+    small.expire_ahead(60, window, FloorIs::Typed)?;
+    small.write(1)?;
+    small.ctl("restore-point create later")?;
+    small.write(1)?;
+    small.expire("--delete")?.succeed()?;
+    Tool::restore(&small.url)?.line("plan --target-name later").succeed().map(drop)
+}
+
+#[test]
+fn a_lost_branch_that_is_back_counts_again() -> Result<()> {
+    let small = Small::start()?;
+    Tool::restore(&small.url)?.line("branch saved --latest").succeed()?;
+    small.expire("--window 30d --delete --yes")?.succeed()?;
+    let accept = small.expire("--delete --yes --lost branches/saved.json")?;
+    accept.fail(2, &["branches/saved.json", "is there"])?;
+    let file = small.archive.join("branches/saved.json");
+    let aside = small.archive.with_file_name("saved.json");
+    let mv = |from: &Path, to: &Path| duramen_tests::run(Command::new("mv").arg(from).arg(to));
+    mv(&file, &aside)?;
+    accept.succeed()?;
+    mv(&aside, &file)?;
+    small.expire("--delete")?.succeed()?;
+    mv(&file, &aside)?;
+    small.expire("--delete")?.fail(1, &["branches/saved.json is missing"]).map(drop)
+}
+
+#[test]
+fn a_segment_that_a_branch_has_saved_is_missed_like_any_other() -> Result<()> {
+    let small = Small::start()?;
+    small.ctl("restore-point create early")?;
+    small.ctl("stream trim clicks 2")?;
+    small.write(4)?;
+    small.ctl("stream trim clicks 6")?;
+    small.ctl("archive flush")?;
+    small.expire_ahead(1, MINUTE, FloorIs::Typed)?;
+    let waiting = small.expire_ahead(2, MINUTE, FloorIs::Typed)?.waiting.segments;
+    Tool::restore(&small.url)?.line("branch saved --target-name early --ignore-floor").succeed()?;
+    ensure!(small.expire_ahead(3, MINUTE, FloorIs::Typed)?.waiting.segments < waiting);
+    let segments = small.archive.join("main/shard-0001/segments").read_dir()?;
+    let segments = segments.map(|file| Ok(file?.path())).collect::<Result<BTreeSet<_>>>()?;
+    std::fs::remove_file(segments.iter().nth(1).context("the segment with the second record")?)?;
+    small.expire("--delete")?.fail(1, &["/segments/", "is missing"]).map(drop)
+}
+
+#[test]
+fn an_archive_without_a_branch_gets_no_floor() -> Result<()> {
+    let mut small = Small::start()?;
+    small.node.terminate()?;
+    for folder in ["main", "branches"] {
+        std::fs::remove_dir_all(small.archive.join(folder))?;
+    }
+    small.expire("--window 30d --delete --yes")?.fail(1, &["has no branch"]).map(drop)
 }
 
 #[test]
 fn the_model_of_the_rules_holds() -> Result<()> {
     let Some(python) = duramen_tests::tool("python3")? else { return Ok(()) };
     let model = duramen_tests::workspace().join("archiver/src/expiry/model.py");
-    duramen_tests::run(std::process::Command::new(python).arg(model)).map(drop)
+    duramen_tests::run(Command::new(python).arg(model)).map(drop)
 }

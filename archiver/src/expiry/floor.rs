@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use duramen_archive::{Branch, Floor, Hold, Kept, Store, Witness};
+use duramen_archive::{Floor, Hold, Kept, Store, Witness};
 use duramen_client::when;
 use duramen_types::HybridTime;
 use uuid::Uuid;
@@ -24,7 +24,7 @@ pub(super) async fn next(
         return Err(Error::Usage("how far back shall restores reach? Give --window, such as 30d".to_owned()));
     };
     let now = store.clock().now();
-    let written = inventory.lines.values().map(|line| line.written).max().unwrap_or_default();
+    let written = inventory.written()?;
     let (runs, writers) =
         (heard(last.map(|last| last.runs), now), heard(last.map(|last| last.writers), written));
     // The writers take over where the runs' clock was ahead once. They may have been idle at the first floor, by up to a step.
@@ -57,8 +57,10 @@ pub(super) async fn next(
     };
     let holds = inventory.holds.iter().filter(|hold| counts(hold, &floor));
     floor.holds = holds.map(|hold| (hold.id, last.map_or(0, |last| last.of_hold(hold.id)))).collect();
+    // A floor that was typed under a wrong clock stays where it is, but passes nothing more within the window.
+    let from = time.min(now.before(window));
     for (name, line) in &inventory.lines {
-        floor.branches.insert(name.clone(), kept(inventory, line, last, time).await?);
+        floor.branches.insert(name.clone(), kept(inventory, line, last, from).await?);
     }
     Ok(floor)
 }
@@ -98,7 +100,7 @@ async fn kept(
     time: HybridTime,
 ) -> Result<Option<Kept>> {
     let branch = line.view.branch();
-    if Branch::is_copy(&branch.name) && line.written < time {
+    if branch.lapses() && line.written.max(branch.created) < time {
         return Ok(None);
     }
     // A copy that had lapsed has been written to again.

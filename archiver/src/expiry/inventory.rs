@@ -25,7 +25,7 @@ pub(super) struct Line {
     pub view: BranchView,
     /// What `--latest` restores.
     pub latest: HybridTime,
-    /// When it was made, or any of its shards last written.
+    /// When any of its shards was last written; its cut or its beginning before that.
     pub written: HybridTime,
 }
 
@@ -59,6 +59,12 @@ impl Inventory {
         Ok(Self { identity, history, holds, lost, lines })
     }
 
+    /// When a node last wrote. Copies don't count: a drill may run on expiry's own machine, with the same wrong clock.
+    pub(super) fn written(&self) -> Result<HybridTime> {
+        let lines = self.lines.values().filter(|line| !line.view.branch().lapses());
+        lines.map(|line| line.written).max().ok_or_else(|| Error::NotWhole("it has no branch".to_owned()))
+    }
+
     /// Whether what can't be read has expired, or is accepted as lost.
     pub(super) async fn excuses(&self, error: &HistoryError) -> Result<bool> {
         Ok(error.is_damage() && self.lost.is_in(&error.to_string())
@@ -82,7 +88,8 @@ impl Line {
                 return Err(Error::NotWhole(format!("{next} is missing, and {later} is there")));
             }
         }
-        let written = closed.shards.values().copied().fold(view.branch().created, Ord::max);
+        let begun = view.branch().cut.as_ref().map_or(view.branch().created, |cut| cut.time);
+        let written = closed.shards.values().copied().fold(begun, Ord::max);
         Ok(Self { view, latest: closed.latest(), written })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use duramen_archive::{Floor, ObjectKey};
+use duramen_archive::{Branch, Floor, ObjectKey, Store};
 
 use super::{Error, Result};
 
@@ -11,7 +11,8 @@ use super::{Error, Result};
 pub(super) struct Lost(BTreeSet<String>);
 
 impl Lost {
-    pub(super) fn new(last: Option<&Floor>, typed: &[String]) -> Result<Self> {
+    /// Forgets branches that are back, as their next loss has not been accepted.
+    pub(super) async fn new(store: &Store, last: Option<&Floor>, typed: &[String]) -> Result<Self> {
         let is_known = |text: &String| {
             let key = ObjectKey::parse(text);
             text.ends_with("/segments/")
@@ -20,12 +21,27 @@ impl Lost {
                     Some(ObjectKey::Segment { .. } | ObjectKey::Snapshot { .. } | ObjectKey::Branch(_))
                 )
         };
-        match typed.iter().find(|text| !is_known(text)) {
-            Some(text) => Err(Error::Usage(format!(
-                "--lost {text:?}: give the key of a segment, a snapshot or a branch file, or a folder like main/shard-0001/segments/"
-            ))),
-            None => Ok(Self(last.into_iter().flat_map(|last| &last.lost).chain(typed).cloned().collect())),
+        if let Some(text) = typed.iter().find(|text| !is_known(text)) {
+            return Err(Error::Usage(format!(
+                "--lost {text:?}: give the key of a segment, a snapshot or a branch file, or a folder like \
+                 main/shard-0001/segments/"
+            )));
         }
+        let mut lost = BTreeSet::new();
+        for text in last.into_iter().flat_map(|last| &last.lost).chain(typed) {
+            let is_there = match ObjectKey::parse(text) {
+                Some(ObjectKey::Branch(name)) => Branch::open_if_present(store, &name).await?.is_some(),
+                _ => false,
+            };
+            if !is_there {
+                lost.insert(text.clone());
+            } else if typed.contains(text) {
+                return Err(Error::Usage(format!(
+                    "--lost {text}: that branch is there; leave the option out"
+                )));
+            }
+        }
+        Ok(Self(lost))
     }
 
     pub(super) fn has(&self, key: &impl ToString) -> bool {

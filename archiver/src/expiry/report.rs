@@ -30,8 +30,12 @@ pub struct Report {
     pub behind_seconds: u64,
     /// The time of an earlier run, if this machine's clock is more than an hour before it.
     pub later_clock: Option<HybridTime>,
+    /// When a node last wrote, if that is more than two days before this machine's time.
+    pub idle_since: Option<HybridTime>,
     /// From when each branch is kept; `None` for a copy that has lapsed.
     pub branches: BTreeMap<BranchName, Option<HybridTime>>,
+    /// The copies that lapse with this floor.
+    pub lapsing: Vec<BranchName>,
     pub deleted: Amount,
     /// Dispensable, and to be deleted from `waiting_until` on, if runs are daily.
     pub waiting: Amount,
@@ -102,7 +106,11 @@ impl Report {
             // The next run notes and deletes.
             (noted, survey.going) = (noted.after(DAY), Amount::default());
         }
+        let had_lapsed = |name| last.is_some_and(|last| last.branches.get(name).is_some_and(Option::is_none));
+        let lapsing = floor.branches.iter().filter(|(name, kept)| kept.is_none() && !had_lapsed(*name));
         Self {
+            lapsing: lapsing.map(|(name, _)| name.clone()).collect(),
+            idle_since: Some(floor.writers.latest).filter(|latest| floor.written.since(*latest) > DAY * 2),
             dry_run: !options.delete,
             window_seconds: floor.window_seconds,
             floor: floor.time,
@@ -138,7 +146,13 @@ impl fmt::Display for Report {
         write!(f, "floor {} (window {window}), {moved}", second(self.floor))?;
         if self.behind_seconds > 2 * DAY.as_secs() {
             let days = self.behind_seconds / DAY.as_secs();
-            write!(f, "\n  it is {days} days behind the window; --floor TIME catches up at once")?;
+            write!(f, "\n  it is {days} days behind the window; ")?;
+            match self.idle_since {
+                Some(time) => {
+                    write!(f, "the last write was at {}: check this machine's clock", second(time))?
+                }
+                None => f.write_str("--floor TIME catches up at once")?,
+            }
         }
         if let Some(time) = self.later_clock {
             write!(
@@ -146,6 +160,9 @@ impl fmt::Display for Report {
                 "\n  an earlier run took the time for {}: that clock or this one is wrong",
                 second(time)
             )?;
+        }
+        for name in &self.lapsing {
+            write!(f, "\n  branch {name} is a copy, and is not kept any longer")?;
         }
         let (now, later) =
             if self.dry_run { ("would go now:", "would go later:") } else { ("deleted:", "will go:") };

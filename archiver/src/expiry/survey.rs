@@ -66,7 +66,8 @@ impl Survey {
             let (row, size) = (&*seen.row, present.size_of(&seen).await?);
             let mut due =
                 old.at(row.first).map(|noted| if noted.due > floor.age_seconds { noted.due } else { 0 });
-            if due.is_none() && !lost.has(&seen.key()) {
+            let must_be_there = due.is_none_or(|due| due == SAVED);
+            if must_be_there && !lost.has(&seen.key()) {
                 self.expect(&seen.key(), row.bytes, size);
             }
             // Plans read when a history begins from its first segments.
@@ -79,7 +80,7 @@ impl Survey {
                 (has_news, due) = (true, Some(SAVED));
             }
             match kept {
-                None if due.is_none() && keeper().is_none() => {
+                None if must_be_there && keeper().is_none() => {
                     (has_news, due) = (true, Some(floor.age_seconds + WAIT.as_secs()))
                 }
                 None => {}

@@ -63,6 +63,11 @@ impl Branch {
         name.as_str().starts_with(Self::COPY)
     }
 
+    /// Whether expiry gives it up a window after its last write. A root is no copy of anything, whatever its name.
+    pub fn lapses(&self) -> bool {
+        self.cut.is_some() && Self::is_copy(&self.name)
+    }
+
     /// A branch that begins with nothing.
     pub fn root(store: &Store, name: BranchName, creator: &str) -> Self {
         Self {

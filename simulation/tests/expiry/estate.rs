@@ -90,9 +90,14 @@ impl<'a> Estate<'a> {
         Floor::newest(&self.store).await?.context("there is no floor")
     }
 
-    pub async fn expire(&self, options: Options<'_>) -> Result<Report, expiry::Error> {
+    /// The archive as expiry's machine sees it, without the model's checks.
+    pub fn store_ahead(&self) -> Store {
         let clock = Arc::new(Ahead(Arc::clone(&self.world.clock), self.ahead));
-        let store = Store::new(Arc::clone(&self.way) as _, "".into(), clock, self.world.random.clone());
+        Store::new(Arc::clone(&self.world.objects) as _, "".into(), clock, self.world.random.clone())
+    }
+
+    pub async fn expire(&self, options: Options<'_>) -> Result<Report, expiry::Error> {
+        let store = self.store_ahead().wrapped(|_| Arc::clone(&self.way) as _);
         Box::pin(expiry::expire(&store, &options)).await
     }
 

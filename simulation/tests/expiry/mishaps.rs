@@ -94,6 +94,11 @@ async fn kills(estate: &mut Estate<'_>) -> Result<()> {
 }
 
 async fn clock_ahead(estate: &mut Estate<'_>) -> Result<()> {
+    // A drill on that machine doesn't vouch for its clock.
+    estate.ahead = DAY * 60;
+    let (store, drill) = (estate.store_ahead(), BranchName::parse("copy-ahead")?);
+    duramen_restore::branch(&store, &main(), Some(&drill), &Target::Latest, &BranchOptions::default())
+        .await?;
     for _ in 0..7 {
         // A second machine has the right time.
         for days in [60, 0, 60] {
@@ -234,11 +239,16 @@ async fn resumed(estate: &mut Estate<'_>) -> Result<()> {
         (BranchName::parse("resumed")?, estate.last(&main()).time, watched(estate));
     let options = duramen_restore::HydrateOptions { observer, ..estate.hydrating(&name) };
     let (parent, target, to) = (main(), Target::Time(time), estate.config.node.data.clone());
+    let mut download = Box::pin(duramen_restore::hydrate(&store, &parent, &target, &to, &options));
     tokio::select! {
         () = begun.notified() => estate.branched(&parent, time, &name),
-        _ = duramen_restore::hydrate(&store, &parent, &target, &to, &options) => anyhow::bail!("it was too fast"),
+        _ = &mut download => anyhow::bail!("it was too fast"),
     }
-    estate.days(18).await?;
+    estate.days(3).await?;
+    let holds = Hold::list(&estate.store).await?;
+    ensure!(holds.iter().any(|hold| !hold.has_lapsed(estate.now())), "the download has no hold: {holds:?}");
+    drop(download);
+    estate.days(15).await?;
     duramen_restore::hydrate(&estate.store, &parent, &target, &to, &options).await?;
     let node = estate.start(&name).await?;
     estate.check_node(&node, &name).await?;
