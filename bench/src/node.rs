@@ -11,6 +11,7 @@ use duramen_client::{AppenderOptions, Client, ConnectOptions, Credentials};
 use duramen_tests::{Bucket, Deadline, Process, S3Server, ServerKind, Signal, s3_server};
 use duramen_types::{Acknowledgement, Clock as _, SystemClock, TenantName};
 use duramen_wal::{Disk as _, RealDisk};
+use reqwest::Method;
 use tempfile::TempDir;
 
 use crate::secure::Secure;
@@ -254,17 +255,32 @@ impl Target {
 
     /// What a page of the operators' port says.
     pub fn page(&self, path: &str) -> Result<serde_json::Value> {
-        let admin = self.admin.as_ref().context("the operators' address is not known")?;
-        let url = format!("{admin}{path}");
-        let Some(token) = self.credentials.token() else { return Ok(serde_json::from_str(&get(&url)?)?) };
+        if self.credentials.token().is_some() {
+            return self.ask(Method::GET, path);
+        }
+        Ok(serde_json::from_str(&get(&self.admin_url(path)?)?)?)
+    }
+
+    /// Has the node do something, by the operators' port.
+    pub fn post(&self, path: &str) -> Result<()> {
+        self.ask(Method::POST, path).map(drop)
+    }
+
+    fn admin_url(&self, path: &str) -> Result<String> {
+        Ok(format!("{}{path}", self.admin.as_ref().context("the operators' address is not known")?))
+    }
+
+    fn ask(&self, method: Method, path: &str) -> Result<serde_json::Value> {
         let ask = async {
             let client = reqwest::Client::builder()
                 .no_proxy()
                 .tls_backend_preconfigured(self.credentials.tls()?)
                 .build()?;
-            let answer =
-                client.get(url).bearer_auth(token.expose()).timeout(Duration::from_secs(30)).send().await?;
-            Ok(answer.error_for_status()?.json().await?)
+            let mut request = client.request(method, self.admin_url(path)?).timeout(Duration::from_secs(30));
+            if let Some(token) = self.credentials.token() {
+                request = request.bearer_auth(token.expose());
+            }
+            Ok(request.send().await?.error_for_status()?.json().await?)
         };
         // The caller may be on a runtime, or on none.
         let apart = || tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(ask);

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use duramen_types::{Clock as _, SystemClock};
+use duramen_types::{Clock as _, Offset, SystemClock};
 
 use super::{Bench, Workload, local};
 use crate::content::Content;
@@ -84,15 +84,15 @@ fn node_on_branch(bench: &Bench, archive: &Archive, branch: &str) -> Result<OwnN
     Ok(node)
 }
 
-/// An archive of `--archive-bytes`, or of what came in four minutes, whose node is stopped; and its bytes of values.
-async fn filled(bench: &Bench, name: &str, content: Content) -> Result<(Archive, u64)> {
+/// A stopped node, its archive of `--archive-bytes` or of what came in four minutes, and the bytes of values in that.
+async fn filled(bench: &Bench, name: &str, content: Content) -> Result<(OwnNode, Archive, u64)> {
     let (mut node, archive) = bench.archived(&KEEP_NOTHING)?;
     let how =
         Batches { bytes: bench.archive_bytes, seconds: Duration::from_secs(240), content, ..bench.batches() };
     let filled = produce::batches(&node.target()?, name, how).await?;
     until_archived(&node.target()?).await?;
     node.stop()?;
-    Ok((archive, filled.bytes))
+    Ok((node, archive, filled.bytes))
 }
 
 fn branched(archive: &Archive, bytes: u64, name: &str) -> Result<Measurement> {
@@ -105,7 +105,7 @@ fn branched(archive: &Archive, bytes: u64, name: &str) -> Result<Measurement> {
 pub async fn branch(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     // In the archive, where text takes a part of itself, and in the log until it is there.
     bench.maker.need(bench.archive_bytes)?;
-    let (archive, bytes) = filled(bench, &workload.name(), Content::Text).await?;
+    let (_, archive, bytes) = filled(bench, &workload.name(), Content::Text).await?;
     let mut all = Vec::new();
     for name in ["one", "two", "three"] {
         let measured = branched(&archive, bytes, name)?;
@@ -119,26 +119,51 @@ pub async fn hydrate(bench: &Bench, workload: Workload) -> Result<Vec<Measuremen
     let name = workload.name();
     // In the archive, in the log until it is there, and rebuilt.
     bench.maker.need(3 * bench.archive_bytes)?;
-    let (archive, bytes) = filled(bench, &name, Content::Mixed).await?;
+    let (_, archive, bytes) = filled(bench, &name, Content::Mixed).await?;
     let mut all = vec![branched(&archive, bytes, "elsewhere")?];
+    all.push(rebuilt(bench, &archive, &name, "rebuilt")?);
+    all.extend(rclone(bench, &archive)?);
+    Ok(all)
+}
+
+pub async fn hydrate_trimmed(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
+    let name = workload.name();
+    bench.maker.need(3 * bench.archive_bytes)?;
+    let (mut node, archive, _) = filled(bench, &name, Content::Mixed).await?;
+    let whole = rebuilt(bench, &archive, &name, "whole")?;
+    node.start()?;
+    let target = node.target()?;
+    let client = target.connect().await?;
+    for number in 0..bench.producers {
+        let stream = produce::stream(&name, number)?;
+        let tail = client.describe_stream(&stream).await?.tail;
+        client.trim_stream(&stream, Offset::new(tail.get() / 10 * 9)).await?;
+    }
+    // A restore replays all that follows the last snapshot.
+    target.post("/admin/archive/flush")?;
+    target.post("/admin/snapshot")?;
+    node.stop()?;
+    let trimmed = rebuilt(bench, &archive, &name, "trimmed")?;
+    let share = trimmed.seconds / whole.seconds;
+    Ok(vec![whole, trimmed.with("% of the time for all", share * 100.0)])
+}
+
+/// Hydrates the archive's end as `branch`, into a directory that goes afterwards.
+fn rebuilt(bench: &Bench, archive: &Archive, name: &str, branch: &str) -> Result<Measurement> {
     let directory = tempfile::tempdir_in(&bench.maker.directory)?;
     let running = Running::begin(None);
-    let done = restore::hydrate(&archive, "rebuilt", &directory.path().join("data"))?;
+    let done = restore::hydrate(archive, branch, &directory.path().join("data"))?;
     let setting = format!("{} objects, {} MiB, 16 at once, verified", done.objects, done.bytes >> 20);
     let counted = Counted { records: 0, bytes: done.bytes, latency: None };
-    let measured = running.end(&name, setting, counted);
+    let measured = running.end(name, setting, counted);
     let rate = measured.mib_per_second;
-    all.push(
-        measured.with("cpu s", done.cpu.as_secs_f64()).with("peak rss mib", done.peak as f64 / MIB).share(
-            "of object store GET",
-            rate,
-            bench.ceilings.store.map(|store| store.get_mib_per_second),
-        ),
-    );
-    if let Some(copied) = rclone(bench, &archive)? {
-        all.push(copied);
-    }
-    Ok(all)
+    let measured =
+        measured.with("cpu s", done.cpu.as_secs_f64()).with("peak rss mib", done.peak as f64 / MIB);
+    Ok(measured.share(
+        "of object store GET",
+        rate,
+        bench.ceilings.store.map(|store| store.get_mib_per_second),
+    ))
 }
 
 /// What `rclone copy` takes for the same objects, where there is an rclone.

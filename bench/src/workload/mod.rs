@@ -67,6 +67,8 @@ pub enum Workload {
     Branch,
     /// Rebuilds a node from --archive-bytes in the archive, and branches it
     Hydrate,
+    /// Rebuilds a node from --archive-bytes, then again once nine tenths of each stream are trimmed
+    HydrateTrimmed,
     /// The archiver alone, catching up --archive-bytes
     Archiver,
     /// Mixed load with an archive for --soak-seconds, consumers at the tail and far behind: what grows is an error
@@ -175,6 +177,7 @@ impl Workload {
                 | Self::Cold
                 | Self::Branch
                 | Self::Hydrate
+                | Self::HydrateTrimmed
                 | Self::Archiver
                 | Self::Soak
         )
@@ -211,6 +214,7 @@ impl Workload {
             Self::Cold => archive::cold(bench, self).await,
             Self::Branch => archive::branch(bench, self).await,
             Self::Hydrate => archive::hydrate(bench, self).await,
+            Self::HydrateTrimmed => archive::hydrate_trimmed(bench, self).await,
             Self::Archiver => archive::archiver(bench, self).await,
             Self::Soak => soak::run(bench, self).await,
             Self::Failover => cluster::failover(bench, self).await,
