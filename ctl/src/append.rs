@@ -33,7 +33,8 @@ const HELD: u64 = 64 << 20;
 const CREATED_AT_ONCE: usize = 64;
 
 /// Why an answer may be late.
-const BUSY: &str = "the node is busy, waits for its disk or for other nodes, or can't be reached";
+const BUSY: &str = "the node is busy, holds the tenant to a limit, waits for its disk, for other nodes or for `token \
+                    accept-restored`, or can't be reached";
 
 /// A record without its answer.
 #[derive(Debug)]

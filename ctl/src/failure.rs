@@ -142,11 +142,9 @@ impl Failure {
         if self.what.is_empty() {
             return;
         }
-        if as_json {
-            eprintln!("{}", json!({ "error": self.document() }));
-        } else {
-            eprintln!("{self}");
-        }
+        let said = if as_json { json!({ "error": self.document() }).to_string() } else { self.to_string() };
+        // It repeats what was typed, which may be a token in the wrong place.
+        eprintln!("{}", duramen_types::access::redacted(&said));
     }
 
     /// The same for programs.

@@ -13,7 +13,7 @@ use crate::wait::{Awaited, Patience};
 
 /// Why records may be late.
 const LATE: &str = "the node fetches what is no longer on its disk from the archive, which does not answer so far, or is \
-                    busy; in a cluster, the shard may have no leader";
+                    busy, or holds the tenant to a limit; in a cluster, the shard may have no leader";
 
 /// Sorts the arguments out.
 pub fn options(args: &ReadArgs) -> Result<ReadOptions, Failure> {

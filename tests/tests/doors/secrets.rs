@@ -30,11 +30,17 @@ fn planted_secrets_are_nowhere() -> Result<()> {
         runs.push(tool.clone().line(line));
     }
     runs.push(tool.clone().line("status").variable("DURAMEN_TOKEN", &token));
+    let nobody = duramen_tests::free_addresses::<1>()?[0];
+    for option in ["stream list --endpoint", "status --admin"] {
+        let url = format!("https://user:{token}@{nobody}");
+        runs.push(Tool::at(&duramen_tests::programs()?.duramenctl).line(option).args([url]));
+    }
     let validate = Tool::node()?.bucket(&bucket).line("--validate");
     for setting in [
         format!("listen.key={key}"),
         format!("access.admin_token_file={token}"),
         format!("access.tokens={token}"),
+        format!("telemetry.otlp_endpoint=http://{nobody}/?api_key={}", &token[8..]),
         format!("archive.endpoint=https://user:{}@127.0.0.1", &token[8..]),
     ] {
         runs.push(validate.clone().args(["--set", &setting]));

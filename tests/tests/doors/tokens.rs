@@ -83,18 +83,21 @@ fn a_repeated_request_changes_no_token_and_a_loop_of_refusals_is_summed_up() -> 
     let (directory, mut node) = guarded(|settings| settings)?;
     let file = directory.path().join("token");
     let create = |more: &str| {
-        ctl_json(&node, &format!("token create shop --allow read --out {} {more}", file.display()))
+        ctl_json(&node, &format!("token create shop --allow read,append --out {} {more}", file.display()))
     };
     assert_eq!(create("--expires 1d")?, create("--expires 1d")?);
     assert!(create("--expires 90d").is_err() && create("").is_err());
-    for _ in 0..100 {
-        ask(&node, std::fs::read_to_string(&file)?.trim(), "DELETE default/streams/s", 403)?;
+    // The second is refused only once the node has looked whether the stream exists.
+    for request in
+        ["DELETE default/streams/s", r#"PUT default/streams/s {"retention_bytes":1000000}"#].repeat(50)
+    {
+        ask(&node, std::fs::read_to_string(&file)?.trim(), request, 403)?;
     }
     node.terminate()?;
     node.start_again()?;
     let count = |line| Ok(serde_json::from_str::<Value>(line)?["count"].as_u64().unwrap_or(1));
     let trail = ctl(&node, "audit --actor shop --json")?;
-    assert!(trail.lines().count() < 100 && trail.lines().map(count).sum::<Result<u64>>()? == 100, "{trail}");
+    assert!(trail.lines().count() < 50 && trail.lines().map(count).sum::<Result<u64>>()? == 100, "{trail}");
     Ok(())
 }
 

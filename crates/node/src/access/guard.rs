@@ -63,11 +63,20 @@ impl Drop for Inner {
 }
 
 /// An act under way. It is audited when it ends, and also when nobody waits for its end any more.
-struct Act<'a>(&'a Node, Entry);
+struct Act<'a> {
+    node: &'a Node,
+    entry: Entry,
+    failure: Option<Code>,
+}
 
 impl Drop for Act<'_> {
     fn drop(&mut self) {
-        self.0.audit(&self.1);
+        self.entry.outcome = self.failure.map_or("ok", Code::as_str);
+        if self.failure.is_none_or(Code::may_have_had_effect) {
+            self.node.audit(&self.entry);
+        } else {
+            self.node.audit_refused(&self.entry);
+        }
     }
 }
 
@@ -203,17 +212,15 @@ impl Guard {
             actor: self.token().map(|token| token.name.to_string()),
             from: Some(self.0.caller.from.to_string()),
             request_id: Some(self.request_id().to_owned()),
-            // If the request is given up, it may still happen.
-            outcome: Code::UnknownOutcome.as_str(),
             ..entry
         };
-        if let Err(refusal) = allowed {
-            self.node().audit_refused(&Entry { outcome: refusal.code.as_str(), ..entry });
-            return Err(refusal);
-        }
-        let mut act = Act(self.node(), entry);
-        let result = run.await;
-        act.1.outcome = result.as_ref().map_or_else(|error| error.code.as_str(), |_| "ok");
+        // If the request is given up, it may still happen.
+        let mut act = Act { node: self.node(), entry, failure: Some(Code::UnknownOutcome) };
+        let result = match allowed {
+            Ok(()) => run.await,
+            Err(refusal) => Err(refusal),
+        };
+        act.failure = result.as_ref().err().map(|error| error.code);
         result
     }
 

@@ -69,9 +69,18 @@ config! {
 impl Config {
     /// Each setting with its value, for people.
     pub fn values(&self) -> BTreeMap<&'static str, Option<String>> {
-        let value =
-            |setting: &Setting<'_>| (setting.key, setting.value.show().as_deref().map(without_password));
+        let value = |setting: &Setting<'_>| {
+            (setting.key, setting.value.show().map(|value| self.without_secrets(&value)))
+        };
         self.clone().settings().iter().map(value).collect()
+    }
+
+    /// A value without a URL's password, and without the query of the collector's URL, where some vendors want their key.
+    fn without_secrets(&self, value: &str) -> String {
+        let query =
+            self.telemetry.otlp_endpoint.as_deref().and_then(|url| url.find('?').map(|at| &url[at..]));
+        let value = without_password(value);
+        query.filter(|query| query.len() > 1).map(|query| value.replace(query, "?***")).unwrap_or(value)
     }
 
     /// At a lower rate, a slowed session would time out and send everything again.
@@ -113,7 +122,7 @@ impl Loaded {
         for setting in config.settings() {
             let (section, name) = split(setting.key);
             let line = match setting.value.toml() {
-                Some(value) => format!("{name} = {}", without_password(&value)),
+                Some(value) => format!("{name} = {}", self.config.without_secrets(&value)),
                 None => format!("# {name} is not set"),
             };
             lines.push((section, line, self.source(setting.key).to_string()));
