@@ -29,13 +29,13 @@ fn show(cluster: &Value, as_json: bool) -> Result<(), Failure> {
         return output::json(cluster);
     }
     let row = |node: &Value| {
-        let silent = node["silent_seconds"].as_f64().unwrap_or_default();
         let state = text(&node["state"]);
+        let silent = node["silent_seconds"].as_f64().filter(|_| state != "up");
         vec![
             text(&node["node"]),
             text(&node["address"]),
             text(&node["zone"]),
-            if state == "up" { state } else { format!("{state} for {silent:.0} s") },
+            silent.map(|silent| format!("{state} for {silent:.0} s")).unwrap_or(state),
             if node["voter"].as_bool() == Some(true) { "voter" } else { "learns" }.to_owned(),
             text(&node["leads"]),
             text(&node["behind"]),
@@ -68,6 +68,11 @@ fn show(cluster: &Value, as_json: bool) -> Result<(), Failure> {
     if !without.is_empty() {
         let line = format!("no leader for shard {} now: electing one takes a majority", without.join(", "));
         output::line(&line)?;
+    }
+    let voters: Vec<_> = items(&cluster["nodes"]).filter(|node| node["voter"] == true).collect();
+    // A lone node has no address for peers.
+    if matches!(voters[..], [voter] if voter["address"] != "") {
+        output::line("only one node votes, so `quorum` is one disk")?;
     }
     if cluster["spreading"] == true {
         output::line("shards are being handed over, so that each node leads as many")?;

@@ -153,6 +153,10 @@ impl Connection {
             (Some(_), ..) => &mut self.endpoint,
             _ => return Ok(self),
         };
+        if cli.command.connection().2.is_some() && url.contains(',') {
+            let what = "--admin takes one node: each has its own health, status and view of the cluster";
+            return Err(Failure::usage(what, "name one that is up"));
+        }
         let mut credentials =
             Credentials::from_files_or_environment(cli.token_file.as_deref(), cli.ca.as_deref())?;
         if url.split(',').all(is_on_this_machine) {

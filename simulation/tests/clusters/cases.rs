@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use duramen::Node;
 use duramen::api;
 use duramen_node::shard::Checkpoint;
-use duramen_simulation::cluster::{Cluster, End, Machine};
+use duramen_simulation::cluster::{Cluster, DISK_LATENCY, End, Machine};
 use duramen_simulation::{Weather, stream_ref};
 use duramen_types::ShardId;
 use duramen_types::batch::Record;
@@ -17,7 +17,7 @@ use crate::game::Game;
 pub type Case = (&'static str, fn() -> Result<Game>);
 
 /// Each ends as a random history does: with all nodes up, and nothing lost.
-pub const ALL: [Case; 24] = [
+pub const ALL: [Case; 27] = [
     ("seven nodes go on without three", seven_nodes),
     ("a disk that was rolled back doesn't vote acknowledged records away", rolled_back),
     ("a copied directory ends beside its original", copied),
@@ -42,6 +42,9 @@ pub const ALL: [Case; 24] = [
     ("a reader that follows is told that its node is cut off", follow_cut_off),
     ("with one broken link the third node leads", broken_link),
     ("a node that can't open the archive says so and is given no shard", archive_not_opened),
+    ("a new node at another address gets its vote once the old one is taken off", no_fourth_voter),
+    ("a follower that catches up slowly calls no election", no_election_while_catching_up),
+    ("a member with a flipped bit in its log is told to join anew", damaged_log),
 ];
 
 pub const SECOND: Duration = Duration::from_secs(1);
@@ -171,6 +174,50 @@ fn damaged_checkpoint() -> Result<Game> {
     let Machine { disk, config, .. } = &game.cluster.machines[0];
     disk.flip_bit(&Checkpoint::path(&config.node.data.join("checkpoint"), SHARD), 40, 0)?;
     is_refused(&mut game.cluster, 0, "damaged")?;
+    Ok(game)
+}
+
+fn damaged_log() -> Result<Game> {
+    let mut game = three()?;
+    game.cluster.end(1, End::Killed);
+    let disk = &game.cluster.machines[1].disk;
+    let newest =
+        disk.files().into_iter().filter(|file| file.extension().is_some_and(|end| end == "wal")).max();
+    // In the first frame, behind the file's header.
+    disk.flip_bit(&newest.context("it has a log")?, 4096 + 50, 0)?;
+    is_refused(&mut game.cluster, 1, "damaged")?;
+    Ok(game)
+}
+
+fn no_fourth_voter() -> Result<Game> {
+    let mut game = three()?;
+    let cluster = &mut game.cluster;
+    let old = cluster.machines[2].look(Node::number).context("it runs")?;
+    cluster.end(2, End::Wiped);
+    cluster.machines[2].move_to("10.0.1.3:7701");
+    cluster.start(2);
+    cluster.wait(5 * SECOND)?;
+    let nodes = cluster.machines[0].look(Node::cluster).context("it runs")?.nodes;
+    ensure!(nodes.iter().map(|node| node.voter).eq([true, true, true, false]), "{nodes:?}");
+    cluster.ask(0, "the old node leaves", |node| async move { node.remove_node(old).await })??;
+    Ok(game)
+}
+
+fn no_election_while_catching_up() -> Result<Game> {
+    let mut game = three()?;
+    let terms = |cluster: &Cluster| {
+        cluster.machines[0]
+            .look(|node| node.positions().iter().map(|position| position.term).collect::<Vec<_>>())
+    };
+    let before = terms(&game.cluster);
+    game.cluster.end(2, End::Killed);
+    game.work(3 * SECOND)?;
+    game.cluster.machines[2].set_disk_latency(Duration::from_millis(100));
+    game.cluster.start(2);
+    game.work(5 * SECOND)?;
+    game.cluster.machines[2].set_disk_latency(DISK_LATENCY);
+    game.cluster.until("it catches up", PATIENCE, |cluster| Ok(cluster.is_whole()))?;
+    ensure!(terms(&game.cluster) == before, "the terms were {before:?}\n{}", game.cluster.describe());
     Ok(game)
 }
 
@@ -361,6 +408,9 @@ fn wiped_founder() -> Result<Game> {
     cluster.spoiled = Some(0);
     let changed = first_change(cluster, 0, Duration::ZERO)?;
     ensure!(changed.as_ref().is_err_and(|error| error.message.contains("--join")), "{changed:?}");
+    let read =
+        cluster.ask(0, "a look", |node| async move { node.describe_stream(&stream_ref("orders")).await })?;
+    ensure!(read.as_ref().is_err_and(|error| error.message.contains("--join")), "{read:?}");
     cluster.end(0, End::Wiped);
     (cluster.machines[0].config, cluster.spoiled) = (config, None);
     Ok(game)

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use duramen::Node;
 use duramen_simulation::Weather;
 use duramen_simulation::cluster::{Cluster, DISK_LATENCY, End, Traffic};
+use duramen_types::HybridTime;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
-use crate::game::Game;
+use crate::game::{Game, closed};
 
 /// How long clients append, and things go wrong.
 const TROUBLE: Duration = Duration::from_secs(25);
@@ -19,6 +20,7 @@ pub fn play(seed: u64) -> Result<String> {
     let mut game = Game::found(Cluster::new(if seed.is_multiple_of(4) { 5 } else { 3 }, seed), seed)?;
     let mut faults: BTreeMap<&str, u32> = BTreeMap::new();
     let end = game.cluster.now() + TROUBLE;
+    let mut was_closed = HybridTime::ZERO;
     while game.cluster.now() < end {
         let at = game.random.random_range(0..game.cluster.machines.len());
         let fault = happen(&mut game.cluster, at, &mut game.random);
@@ -27,6 +29,12 @@ pub fn play(seed: u64) -> Result<String> {
         *faults.entry(fault).or_default() += 1;
         let pause = Duration::from_millis(game.random.random_range(50..2000));
         game.work(pause)?;
+        let is_closed = closed(&game.cluster)?;
+        ensure!(
+            is_closed >= was_closed,
+            "the archive was closed through {was_closed}, and is through {is_closed}"
+        );
+        was_closed = is_closed;
     }
     mend(&mut game.cluster);
     Ok(format!("{}, {faults:?}", game.finish()?))

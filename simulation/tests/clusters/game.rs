@@ -11,7 +11,7 @@ use duramen_archive::{BranchView, ClosedTimes, Depth, Random, Store};
 use duramen_restore::VerifyOptions;
 use duramen_simulation::cluster::{Client, Cluster, Manner, Told};
 use duramen_simulation::{SimClock, observe, stream_ref};
-use duramen_types::{BranchName, shard_of};
+use duramen_types::{BranchName, HybridTime, shard_of};
 use object_store::path::Path;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -143,15 +143,21 @@ pub fn store(cluster: &Cluster) -> Store {
     )
 }
 
+/// Through which instant the archive has all shards.
+pub fn closed(cluster: &Cluster) -> Result<HybridTime> {
+    let (store, main) = (store(cluster), BranchName::default());
+    let read = async { ClosedTimes::of(&BranchView::open(&store, &main).await?).await };
+    Ok(tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(read)?.latest())
+}
+
 /// The leaders have written one history between them, and a restore of the latest soon has every record, as each node says.
 fn check_archive(cluster: &mut Cluster, clients: &[Client]) -> Result<()> {
     let store = store(cluster);
     let options = VerifyOptions { record: false, ..VerifyOptions::new(Depth::Full) };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
     let last = clients.iter().map(|client| client.time).max().unwrap_or_default();
-    let closed = async || ClosedTimes::of(&BranchView::open(&store, &BranchName::default()).await?).await;
     cluster.until("all shards are closed beyond the last record", WHOLE_AGAIN, |cluster| {
-        Ok(cluster.now().subsec_millis() == 0 && runtime.block_on(closed())?.latest() >= last)
+        Ok(cluster.now().subsec_millis() == 0 && closed(cluster)? >= last)
     })?;
     let until = cluster.now() + WHOLE_AGAIN;
     for machine in 0..cluster.machines.len() {

@@ -16,7 +16,7 @@ use crate::cases::{Case, PATIENCE, SECOND, cut_off, firsts, found, led, stop, th
 use crate::game::{Game, has_rescued, store, windows};
 use crate::support::setting;
 
-pub const ALL: [Case; 14] = [
+pub const ALL: [Case; 15] = [
     ("only plain batches that say `local` are answered ahead", only_plain_batches),
     ("the window has a size and an age", window_is_bounded),
     ("without a lease appends are held for two seconds", majority_away),
@@ -24,6 +24,7 @@ pub const ALL: [Case; 14] = [
     ("what a state from the leader displaces is rescued", leader_away_for_long),
     ("a power cut at each step of a rescue", leader_loses_power),
     ("what a lost disk had is reported until it is given up", leader_loses_disk),
+    ("a node that is down with records to rescue is not taken off", owing_node_leaves),
     ("a rescue into a deleted stream is counted", stream_deleted),
     ("a leader that stops or leaves has nothing to report", leader_stops),
     ("a leader whose disk stalls hands over", disk_stalls),
@@ -245,6 +246,17 @@ fn leader_loses_disk() -> Result<Game> {
     cluster.ask(0, "giving up", |node| async move { node.give_up_on(1).await })??;
     is_reported(cluster, &answer, WindowFate::GivenUp)?;
     Ok(game)
+}
+
+fn owing_node_leaves() -> Result<Game> {
+    let (mut game, answer) = answered_alone()?;
+    let cluster = &mut game.cluster;
+    cluster.end(0, End::Killed);
+    cluster.wait(3 * SECOND)?;
+    is_reported(cluster, &answer, WindowFate::PossiblyLost)?;
+    let left = cluster.ask(1, "leaving", |node| async move { node.remove_node(1).await })?;
+    ensure!(left.as_ref().is_err_and(|error| error.message.contains("--give-up 1")), "{left:?}");
+    is_rescued(game)
 }
 
 fn stream_deleted() -> Result<Game> {

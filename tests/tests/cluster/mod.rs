@@ -11,7 +11,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use duramen_client::{AppenderOptions, Client, ConnectOptions, ReadOptions};
-use duramen_tests::{Deadline, NodeProcess, NodeSettings, Shell, free_addresses, shell_blocks, workspace};
+use duramen_tests::{
+    Deadline, NodeProcess, NodeSettings, Shell, Tool, free_addresses, shell_blocks, workspace,
+};
 use duramen_types::StreamName;
 use duramen_types::batch::Record;
 use serde_json::Value;
@@ -226,6 +228,24 @@ async fn a_node_whose_disk_was_wiped_comes_back_by_itself() -> Result<()> {
 }
 
 #[test]
+fn each_node_takes_cursors_and_reads_of_the_past() -> Result<()> {
+    let cluster = Cluster::of_three()?;
+    let ctl = |at: usize, line: &str| Tool::ctl(&cluster.nodes[at % 3])?.line(line).input("x\n").succeed();
+    let json = |at, line: &str| anyhow::Ok(serde_json::from_str::<Value>(&ctl(at, line)?)?);
+    for at in 0..3 {
+        ctl(at, "append orders")?;
+        let then = json(at + 1, &format!("restore-point create after-{at} --json"))?["time"].to_string();
+        ctl(at + 2, &format!("cursor commit orders billing {}", at + 1))?;
+        ensure!(json(at, "cursor get orders billing --json")?["offset"] == at + 1);
+        ctl(at, &format!("stream trim orders {}", at + 1))?;
+        ensure!(ctl(at + 2, &format!("read orders --as-of {}", then.replace('"', "")))?.lines().count() == 1);
+    }
+    let two = format!("{},{}", cluster.nodes[0].admin_url(), cluster.nodes[1].admin_url());
+    let status = Tool::at(&duramen_tests::programs()?.duramenctl).line("cluster status --admin").args([two]);
+    status.fail(2, &["one node"]).map(drop)
+}
+
+#[test]
 fn a_node_leaves_and_the_last_one_stays() -> Result<()> {
     let cluster = Cluster::of_three()?;
     let status = cluster.status(0)?;
@@ -249,6 +269,7 @@ fn a_node_leaves_and_the_last_one_stays() -> Result<()> {
     }
     let status = cluster.status(0)?;
     ensure!(status["nodes"].as_array().map(Vec::len) == Some(1), "{status}");
+    ensure!(Tool::ctl(&cluster.nodes[0])?.line("cluster status").succeed()?.contains("`quorum` is one disk"));
     Deadline::after_secs(30).wait(|| {
         ensure!(leave(me)? == 400, "the last one can't leave");
         Ok(())

@@ -59,12 +59,14 @@ fn a_cluster_that_loses_its_nodes_sets_off_its_alerts_and_no_other_one_does() ->
     fires(&mut prometheus, "DuramenFollowerBehind")?;
     fires(&mut prometheus, "DuramenRecordsPossiblyLost")?;
     load.end()?;
-    let leave = format!("{}/admin/nodes/{number}/leave", cluster.nodes[third].admin_url());
-    prometheus.wait_until(Deadline::after_secs(60), || {
-        let status = agent().post(&leave).send_empty()?.status();
-        ensure!(status == 200, "node {number} can't leave: {status}");
-        Ok(())
-    })?;
+    for act in ["give-up", "leave"] {
+        let url = format!("{}/admin/nodes/{number}/{act}", cluster.nodes[third].admin_url());
+        prometheus.wait_until(Deadline::after_secs(60), || {
+            let status = agent().post(&url).send_empty()?.status();
+            ensure!(status == 200, "{url}: {status}");
+            Ok(())
+        })?;
+    }
     fires(&mut prometheus, "DuramenVotersMissing")?;
     let seen =
         format!("{firing} and ALERTS{{alertname=\"DuramenShardWithoutLeader\",alertstate=\"firing\"}}");

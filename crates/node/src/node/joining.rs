@@ -57,6 +57,7 @@ pub(super) async fn join(
         let greeted =
             addresses.iter().map(|address| greet(transport, address)).collect::<FuturesUnordered<_>>();
         let first = greeted.filter_map(std::future::ready).boxed().next().await;
+        let is_answered = first.is_some();
         if let Some((address, member)) = first {
             let enrolled = match check(config, &address, &member, store.as_ref()).await {
                 Err(StartError::Archive(error)) if error.is_retryable() => Err(error.to_string()),
@@ -69,6 +70,11 @@ pub(super) async fn join(
             }
         }
         let waits_for = match &store {
+            _ if is_answered => Some(
+                "the cluster answers, and gives this node no number. That takes a majority of its nodes: start \
+                 them. If they are gone, see the runbook, \"Cluster majority lost\""
+                    .to_owned(),
+            ),
             None => Some(
                 "none of them belongs to a cluster yet, and without an archive nobody can tell who \
                  is to found one: start one node without cluster.join (--join) first"

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duramen_types::{ArchiveId, ChainValue, ClusterId, DecodeError, HybridTime, Index, Reader, Writer};
 use serde::{Deserialize, Serialize};
 
-/// Both ends must have the same.
+/// Both ends must have the same. Raise it with each change of what nodes send each other, entries and archived states included.
 const PROTOCOL: u32 = 2;
 
 /// Who a node is, and how it is. The default is a node that belongs to no cluster yet.

@@ -180,6 +180,9 @@ impl Node {
 
     /// Waits until this node shows everything of the shard that was committed before.
     pub(super) async fn settle(&self, shard: &Shard) -> Result<()> {
+        if let Some(membership) = &self.0.membership {
+            self.check_not_missed(membership).map_err(|reason| Error::new(Code::Unavailable, reason))?;
+        }
         shard
             .settle()
             .await

@@ -52,7 +52,7 @@ impl Node {
     /// The replicas that shard 0 should have, where they are others than now.
     ///
     /// New nodes learn the log first. All that have it become voters in one change, as soon as that leaves an odd number or a majority of
-    /// those that are to be: two voters are worse than one.
+    /// those that are to be, and no more than all of them: two voters are worse than one, and four than three.
     fn wanted(&self, membership: &Membership, now: &Members, near: &BTreeSet<u64>) -> Option<Members> {
         let mut target = Members { is_changing: false, ..now.clone() };
         if now.is_changing {
@@ -84,7 +84,8 @@ impl Node {
             }
         }
         let voters = &voters - &replaced;
-        let is_majority = membership.majority() > 1 && voters.len() >= membership.majority();
+        let is_majority = membership.majority() > 1
+            && (membership.majority()..=membership.expected.len()).contains(&voters.len());
         if voters.len() % 2 == 1 || voters.len() == now.voters.len() || is_majority {
             (target.voters, target.replicas) = (voters, &target.replicas - &replaced);
         }
@@ -172,10 +173,11 @@ impl Node {
             let advice = format!("start node {}, or take that off first", away.join(", "));
             return Err(refused(format!("without node {number} no majority would be up: {advice}")));
         }
-        let is_up = meta.answering(2 * membership.lease).contains(&replica);
-        if is_up && self.possibly_lost().iter().any(|window| window.node == number) {
-            let advice = format!("try again, or drop them with `duramenctl rescued --give-up {number}`");
-            return Err(refused(format!("node {number} is still rescuing records: {advice}")));
+        if self.possibly_lost().iter().any(|window| window.node == number) {
+            return Err(refused(format!(
+                "node {number} may have records that nobody else has: let it run until it has rescued them, or \
+                 drop them with `duramenctl rescued --give-up {number}`"
+            )));
         }
         let change = async {
             if members.voters.contains(&replica) || members.is_changing {
