@@ -38,6 +38,7 @@ services:
   duramen:
     environment:
       <<: *cluster
+      DURAMEN_NODE__ID: "1"
       DURAMEN_LISTEN__ADVERTISE_PEERS: duramen:7701
 
   duramen-2:

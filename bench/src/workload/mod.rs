@@ -47,7 +47,7 @@ pub enum Workload {
     CatchUp,
     /// The same of batches of one record
     CatchUpSingle,
-    /// 1,000 records/s of one tenant: alone, beside a tenant that takes what it can, and beside one that is limited
+    /// 1,000 records/s of one tenant: alone, beside a tenant that is limited to 2 or 10 MiB/s, and beside one that takes what it can
     NoisyTenant,
     /// Starts with an empty directory, and with --local-bytes in it
     Restart,

@@ -10,14 +10,17 @@ use crate::node::Target;
 use crate::produce::{self, Batches, Schedule};
 use crate::report::Measurement;
 
-const LIMIT: &str = "limits.append_rate=10MiB";
+/// The lowest that a node takes by default, and one that is a load by itself.
+const LIMITS: [&str; 2] = ["limits.append_rate=2MiB", "limits.append_rate=10MiB"];
 /// The noise begins this much earlier, and ends as much later.
 const MARGIN: Duration = Duration::from_secs(1);
 
 pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let mut all = Vec::new();
     // The one that fills the disk comes last.
-    for (is_noisy, settings) in [(false, &[LIMIT][..]), (true, &[LIMIT]), (true, &[])] {
+    for (is_noisy, settings) in
+        [(false, &LIMITS[..1]), (true, &LIMITS[..1]), (true, &LIMITS[1..]), (true, &[])]
+    {
         let (node, _archive) = bench.fresh(settings)?;
         let (target, tenant) = (node.target()?, TenantName::parse("noisy")?);
         target.connect().await?.create_tenant(&tenant).await?;

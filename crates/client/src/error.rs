@@ -212,16 +212,24 @@ impl Error {
         }
     }
 
+    /// What happened, without what that means for the call.
+    pub(crate) fn reason(&self) -> String {
+        match self {
+            Self::UnknownOutcome { reason, .. } => reason.clone(),
+            other => other.to_string(),
+        }
+    }
+
     pub(crate) fn protocol(call: &'static str, effect: Effect, reason: impl Into<String>) -> Self {
         Self::Protocol { call, reason: reason.into(), may_have_had_effect: effect != Effect::None }
     }
 }
 
-/// Whether the request cannot have left this machine: no connection could be made.
+/// Whether the request cannot have left this machine: no connection could be made, or it closed while the request waited for it.
 fn never_sent(status: &Status) -> bool {
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {
-        if error.is::<tonic::ConnectError>() {
+        if error.is::<tonic::ConnectError>() || error.downcast_ref().is_some_and(hyper::Error::is_canceled) {
             return true;
         }
         source = error.source();
@@ -250,4 +258,25 @@ pub(crate) fn chain(error: &(dyn std::error::Error + 'static)) -> String {
         source = error.source();
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use tonic::body::Body;
+
+    use super::*;
+
+    /// As when a node stops in order just before a session is opened.
+    #[tokio::test]
+    async fn a_request_that_waited_for_a_connection_that_closed_had_no_effect() {
+        let (near, _far) = tokio::io::duplex(1 << 16);
+        let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near));
+        let (mut sender, connection) = handshake.await.unwrap();
+        let answer = sender.send_request(hyper::Request::new(Body::empty()));
+        drop(connection);
+        let status = Status::from_error(answer.await.unwrap_err().into());
+        let error = Error::from_status("the append", Effect::Once, "http://node", &status);
+        assert!(error.is_retryable() && !error.may_have_had_effect(), "{error}");
+    }
 }

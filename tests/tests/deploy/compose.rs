@@ -282,7 +282,7 @@ fn three_nodes_of_the_second_file_are_one_log() -> Result<()> {
         let before = all.len();
         all.extend(of_cluster.clone());
         ensure!(name == "duramen" || *all == *of_cluster, "{name} lacks something of the first: {all:#?}");
-        ensure!(all.len() == before + 3, "{name}: {all:#?}");
+        ensure!(all.len() == before + 4, "{name}: {all:#?}");
         for variable in all.keys() {
             check_variable("compose.cluster.yaml", variable);
         }

@@ -130,7 +130,7 @@ impl Task {
                 response.into_inner()
             }
             Err(error) => {
-                let done = self.pipeline.disconnected(error.may_have_had_effect(), &error.to_string());
+                let done = self.pipeline.disconnected(error.may_have_had_effect(), &error.reason());
                 self.tell(done);
                 return End::Broken(error);
             }
@@ -139,7 +139,7 @@ impl Task {
         let (may_be_taken, reason) = match &end {
             // A node that stops ends the session behind its last answer.
             End::Broken(error) => {
-                (error.node().is_none() || error.code() != ErrorCode::Unavailable, error.to_string())
+                (error.node().is_none() || error.code() != ErrorCode::Unavailable, error.reason())
             }
             End::Overtaken => (true, "another node leads by now".to_owned()),
             End::Finished | End::Idle => return end,
