@@ -11,6 +11,7 @@ mod produce;
 mod report;
 mod restore;
 mod secure;
+mod turns;
 mod usage;
 mod workload;
 

@@ -264,7 +264,7 @@ pub async fn scheduled_until(
         bytes: latencies.count() * record_bytes as u64,
         latency: Some(latencies.summary(From::Schedule)),
     };
-    Ok(running.end(workload, setting, counted))
+    Ok(Measurement { latencies: Some(latencies), ..running.end(workload, setting, counted) })
 }
 
 async fn send_on_schedule(

@@ -8,7 +8,7 @@ use duramen_types::{Clock as _, SystemClock};
 use serde::Serialize;
 
 use crate::ceiling::{Ceilings, Echo};
-use crate::latency::Summary;
+use crate::latency::{Latencies, Summary};
 use crate::node::Target;
 use crate::usage;
 
@@ -28,6 +28,9 @@ pub struct Measurement {
     pub mib_per_second: f64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency: Option<Summary>,
+    /// Those of a schedule, to be counted together with its other turns.
+    #[serde(skip)]
+    pub latencies: Option<Latencies>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server: Option<Usage>,
     pub client: Usage,
@@ -111,6 +114,7 @@ impl<'t> Running<'t> {
             records_per_second: counted.records as f64 / seconds,
             mib_per_second: mib / seconds,
             latency: counted.latency,
+            latencies: None,
             server,
             client: used(client, usage::memory(me).unwrap_or_default()),
             found: BTreeMap::new(),

@@ -18,6 +18,7 @@ use crate::content::{Content, record};
 use crate::node::{OwnNode, Target};
 use crate::produce::{Batches, Schedule, batches, scheduled, scheduled_until, stream};
 use crate::report::{Counted, Measurement, Running};
+use crate::turns::{against, together, turns};
 
 const NODES: usize = 3;
 const STREAM: &str = "bench-failover";
@@ -137,29 +138,39 @@ pub async fn rejoin(bench: &Bench, workload: Workload) -> Result<Vec<Measurement
     Ok(vec![measured.with("voter after s", seconds).with("mib sent to it", sent / MIB)])
 }
 
+/// Two clusters take turns; one of them has a follower stopped throughout.
 pub async fn stopped_follower(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
-    let (_archive, mut nodes) = cluster(bench)?;
+    const TURN: Duration = Duration::from_secs(20);
+    let name = workload.name();
+    let ((_archive, well), (_other_archive, mut nodes)) = (cluster(bench)?, cluster(bench)?);
+    until_healthy(&well).await?;
     until_healthy(&nodes).await?;
-    let (name, mut measured) = (workload.name(), Vec::new());
-    let well = ("all well", Signal::Continue, bench.sustained.min(PATIENCE / 2));
-    for (state, signal, seconds) in [well, ("a follower stopped", Signal::Stop, bench.sustained), well] {
-        let leader = leader(&nodes, &stream(&name, 0)?)?;
-        let target = nodes[leader].target()?;
-        let follower = &mut nodes[(leader + 1) % NODES];
-        follower.signal(signal)?;
-        let memory = async |after| {
-            tokio::time::sleep(after).await;
-            target.memory().map_or(0.0, |memory| memory.resident as f64 / MIB)
-        };
-        let run = scheduled(&target, &name, steady_schedule(seconds));
-        let (run, early, half) = tokio::join!(run, memory(seconds / 10), memory(seconds / 2));
-        follower.signal(Signal::Continue)?;
-        let mut run = run?.with("rss mib after a tenth", early).with("after half", half);
-        run.setting = format!("{NODES} nodes, {state}; {}", run.setting);
-        measured.push(run);
-        until_healthy(&nodes).await?;
-    }
-    Ok(measured)
+    let stream = stream(&name, 0)?;
+    let stopped = (leader(&nodes, &stream)? + 1) % NODES;
+    let target = nodes[leader(&nodes, &stream)?].target()?;
+    nodes[stopped].signal(Signal::Stop)?;
+    let (mut with_all, mut without_one) = (Vec::new(), Vec::new());
+    let measure = async {
+        for seconds in turns(bench.sustained, TURN) {
+            without_one.push(scheduled(&target, &name, steady_schedule(seconds)).await?);
+            let target = well[leader(&well, &stream)?].target()?;
+            with_all.push(scheduled(&target, &name, steady_schedule(seconds)).await?);
+        }
+        anyhow::Ok(())
+    };
+    let measured = measure.await;
+    nodes[stopped].signal(Signal::Continue)?;
+    measured?;
+    until_healthy(&nodes).await?;
+    let row = |state, mut all: Measurement, turns: &[Measurement]| {
+        let peak = |turn: usize| turns[turn].server.map_or(0.0, |server| server.peak_mib);
+        all.setting = format!("{NODES} nodes, {state}; {}", all.setting);
+        all.with("rss mib after a tenth", peak(turns.len() / 10)).with("after half", peak(turns.len() / 2))
+    };
+    Ok(vec![
+        row("all well", together(&with_all)?, &with_all),
+        row("a follower stopped", against(&without_one, &with_all)?, &without_one),
+    ])
 }
 
 /// An append that fails ends it with an error.

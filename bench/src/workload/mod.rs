@@ -47,7 +47,7 @@ pub enum Workload {
     CatchUp,
     /// The same of batches of one record
     CatchUpSingle,
-    /// 1,000 records/s of one tenant: alone, beside a tenant that is limited to 2 or 10 MiB/s, and beside one that takes what it can
+    /// 1,000 records/s of one tenant, in turns: alone, beside a tenant that is limited to 2 or 10 MiB/s, and beside one that takes what it can
     NoisyTenant,
     /// Starts with an empty directory, and with --local-bytes in it
     Restart,
@@ -79,7 +79,7 @@ pub enum Workload {
     IdleCluster,
     /// Three nodes with --local-bytes of history; one is wiped, and comes back
     Rejoin,
-    /// Three nodes at 10 MiB/s of 8 KiB records: all well, then a follower stopped for --sustained-seconds, then all well again
+    /// Three nodes with a follower stopped, and three that are well, in turns: each gets 10 MiB/s of 8 KiB records for --sustained-seconds
     StoppedFollower,
     /// Three nodes at 1,000 records/s over 8 streams; each is stopped and started in turn, ten times
     RollingRestart,

@@ -9,46 +9,62 @@ use super::{Bench, Workload};
 use crate::node::Target;
 use crate::produce::{self, Batches, Schedule};
 use crate::report::Measurement;
+use crate::turns::{against, together, turns};
 
 /// The lowest that a node takes by default, and one that is a load by itself.
 const LIMITS: [&str; 2] = ["limits.append_rate=2MiB", "limits.append_rate=10MiB"];
 /// The noise begins this much earlier, and ends as much later.
 const MARGIN: Duration = Duration::from_secs(1);
+const TURN: Duration = Duration::from_secs(5);
 
+/// A node for each limit, and one without noise, take turns.
 pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
-    let mut all = Vec::new();
-    // The one that fills the disk comes last.
-    for (is_noisy, settings) in
-        [(false, &LIMITS[..1]), (true, &LIMITS[..1]), (true, &LIMITS[1..]), (true, &[])]
-    {
-        let (node, _archive) = bench.fresh(settings)?;
-        let (target, tenant) = (node.target()?, TenantName::parse("noisy")?);
-        target.connect().await?.create_tenant(&tenant).await?;
-        let noisy = Target { tenant: Some(tenant), ..target.clone() };
-        let how = Batches { seconds: bench.seconds + 2 * MARGIN, ..bench.batches() };
-        // On a thread of its own, as another program would be.
-        let make_noise = move || {
-            tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()?
-                .block_on(produce::batches(&noisy, "noise", how))
-        };
-        let noise = is_noisy.then(|| tokio::task::spawn_blocking(make_noise));
-        tokio::time::sleep(MARGIN).await;
-        let how = Schedule {
-            producers: 1,
-            rate: 1000.0,
-            record_bytes: bench.record_bytes,
-            seconds: bench.seconds,
-            clock: SystemClock::new(),
-        };
-        let mut measured = produce::scheduled(&target, &workload.name(), how).await?;
-        measured.setting = "alone".to_owned();
-        if let Some(noise) = noise {
-            measured = measured.with("noise mib/s", noise.await??.mib_per_second);
-            measured.setting = format!("beside batches, {}", settings.first().unwrap_or(&"no limit"));
-        }
-        all.push(measured);
+    let (lone, _archive) = bench.fresh(&LIMITS[..1])?;
+    let (mut alone, mut limited) = (Vec::new(), Vec::new());
+    for limit in LIMITS {
+        let node = bench.fresh(&[limit])?;
+        limited.push((limit, neighbour(&node.0.target()?).await?, Vec::new(), node));
     }
+    for seconds in turns(bench.seconds, TURN) {
+        alone.push(quiet(bench, workload, &lone.target()?, seconds).await?);
+        for (_, noisy, measured, _) in &mut limited {
+            measured.push(beside(bench, workload, noisy, seconds).await?);
+        }
+    }
+    let mut all = vec![Measurement { setting: "alone".to_owned(), ..together(&alone)? }];
+    for (limit, _, measured, _) in limited {
+        all.push(Measurement { setting: format!("beside batches, {limit}"), ..against(&measured, &alone)? });
+    }
+    // It fills the disk: so it comes last, and has one turn.
+    let (node, _archive) = bench.fresh(&[])?;
+    let measured =
+        beside(bench, workload, &neighbour(&node.target()?).await?, bench.seconds.min(TURN)).await?;
+    let measured = against(&[measured], &alone[alone.len() - 1..])?;
+    all.push(Measurement { setting: "beside batches, no limit".to_owned(), ..measured });
     Ok(all)
+}
+
+async fn neighbour(target: &Target) -> Result<Target> {
+    let tenant = TenantName::parse("noisy")?;
+    target.connect().await?.create_tenant(&tenant).await?;
+    Ok(Target { tenant: Some(tenant), ..target.clone() })
+}
+
+async fn quiet(bench: &Bench, workload: Workload, target: &Target, seconds: Duration) -> Result<Measurement> {
+    tokio::time::sleep(MARGIN).await;
+    let (record_bytes, clock) = (bench.record_bytes, SystemClock::new());
+    let how = Schedule { producers: 1, rate: 1000.0, record_bytes, seconds, clock };
+    produce::scheduled(target, &workload.name(), how).await
+}
+
+async fn beside(bench: &Bench, workload: Workload, noisy: &Target, seconds: Duration) -> Result<Measurement> {
+    let (target, noisy) = (Target { tenant: None, ..noisy.clone() }, noisy.clone());
+    let how = Batches { seconds: seconds + 2 * MARGIN, ..bench.batches() };
+    // On a thread of its own, as another program would be.
+    let noise = tokio::task::spawn_blocking(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(produce::batches(&noisy, "noise", how))
+    });
+    let measured = quiet(bench, workload, &target, seconds).await?;
+    Ok(measured.with("noise mib/s", noise.await??.mib_per_second))
 }

@@ -1,0 +1,77 @@
+//! Settings that take turns, so that a host whose speed changes slows them all alike.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+
+use crate::latency::{From, Latencies};
+use crate::report::{Measurement, Usage};
+
+/// Cuts `total` into turns of at most `longest`.
+pub fn turns(total: Duration, longest: Duration) -> impl Iterator<Item = Duration> {
+    let count = u32::try_from(total.as_nanos().div_ceil(longest.as_nanos())).unwrap_or(u32::MAX);
+    (0..count).map(move |_| total / count)
+}
+
+/// One measurement of all turns of a schedule. Percentiles are of all records together.
+pub fn together(turns: &[Measurement]) -> Result<Measurement> {
+    let mut all = turns.last().context("nothing was measured")?.clone();
+    let mut latencies = Latencies::new()?;
+    for turn in turns {
+        latencies.add(turn.latencies.as_ref().context("a turn has no schedule")?)?;
+    }
+    let mean = |of: fn(&Measurement) -> f64| turns.iter().map(of).sum::<f64>() / turns.len() as f64;
+    all.latency = Some(latencies.summary(From::Schedule));
+    all.seconds = turns.iter().map(|turn| turn.seconds).sum();
+    all.records = turns.iter().map(|turn| turn.records).sum();
+    all.bytes = turns.iter().map(|turn| turn.bytes).sum();
+    all.records_per_second = mean(|turn| turn.records_per_second);
+    all.mib_per_second = mean(|turn| turn.mib_per_second);
+    all.server = used(turns.iter().filter_map(|turn| turn.server).collect());
+    all.client = used(turns.iter().map(|turn| turn.client).collect()).unwrap_or_default();
+    Ok(all)
+}
+
+fn used(turns: Vec<Usage>) -> Option<Usage> {
+    let count = turns.len() as f64;
+    Some(Usage {
+        resident_mib: turns.last()?.resident_mib,
+        cores: turns.iter().map(|turn| turn.cores / count).sum(),
+        cpu_ms_per_mib: turns.iter().map(|turn| Some(turn.cpu_ms_per_mib? / count)).sum(),
+        peak_mib: turns.into_iter().map(|turn| turn.peak_mib).fold(0.0, f64::max),
+    })
+}
+
+/// The same, with its p99 as a multiple of that of `base`: of all records, and the median of the pairs of turns.
+pub fn against(turns: &[Measurement], base: &[Measurement]) -> Result<Measurement> {
+    let p99 = |measured: &Measurement| measured.latency.map_or(f64::NAN, |latency| latency.p99);
+    let mut pairs: Vec<_> = turns.iter().zip(base).map(|(turn, base)| p99(turn) / p99(base)).collect();
+    pairs.sort_by(f64::total_cmp);
+    let all = together(turns)?;
+    let ratio = p99(&all) / p99(&together(base)?);
+    let median = f64::midpoint(pairs[(pairs.len() - 1) / 2], pairs[pairs.len() / 2]);
+    Ok(all.with("p99 against the first row", ratio).with("median of the pairs of turns", median))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::{Counted, Running};
+
+    fn turn(milliseconds: u64) -> Measurement {
+        let mut latencies = Latencies::new().unwrap();
+        (0..100).for_each(|_| latencies.record(Duration::from_millis(milliseconds)));
+        let counted = Counted { records: 100, bytes: 1, latency: Some(latencies.summary(From::Schedule)) };
+        Measurement { latencies: Some(latencies), ..Running::begin(None).end("", String::new(), counted) }
+    }
+
+    #[test]
+    fn one_bad_turn_shows_in_the_percentiles_and_not_in_the_median() {
+        let all = against(&[turn(2), turn(20), turn(2)], &[turn(2), turn(2), turn(2)]).unwrap();
+        assert_eq!(all.records, 300);
+        assert_eq!(all.found["p99 against the first row"].round(), 10.0);
+        assert_eq!(all.found["median of the pairs of turns"].round(), 1.0);
+        let cut: Vec<_> = turns(Duration::from_secs(12), Duration::from_secs(5)).collect();
+        assert_eq!(cut, [Duration::from_secs(4); 3]);
+    }
+}
