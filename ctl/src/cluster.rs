@@ -74,6 +74,12 @@ fn show(cluster: &Value, as_json: bool) -> Result<(), Failure> {
     if matches!(voters[..], [voter] if voter["address"] != "") {
         output::line("only one node votes, so `quorum` is one disk")?;
     }
+    for node in items(&cluster["nodes"]).filter(|node| node["voter"] == false && node["state"] == "up") {
+        output::line(&format!(
+            "node {} has no vote: it is catching up, waits for the place of another, or is one too many",
+            node["node"]
+        ))?;
+    }
     if cluster["spreading"] == true {
         output::line("shards are being handed over, so that each node leads as many")?;
     }
@@ -165,19 +171,26 @@ pub async fn wait_until_healthy(to: &Connection, longest: Duration, as_json: boo
         let is_refused = cluster.as_ref().is_err_and(Failure::is_of_access);
         let is_healthy = cluster.as_ref().is_ok_and(|cluster| cluster["healthy"].as_bool() == Some(true));
         if is_healthy || is_refused || Instant::now() + ASK_EVERY >= until {
-            show(&cluster?, as_json)?;
-            return if is_healthy {
-                Ok(())
-            } else {
-                let what = format!("the cluster is not healthy after {longest:?}");
-                Err(Failure::failed(
-                    "cluster",
-                    what,
-                    "start the nodes that are away, or take them off (`duramenctl node leave`) and out of cluster.join",
-                ))
-            };
+            let cluster = cluster?;
+            show(&cluster, as_json)?;
+            let what = format!("the cluster is not healthy after {longest:?}");
+            return if is_healthy { Ok(()) } else { Err(Failure::failed("cluster", what, advice(&cluster))) };
         }
         tokio::time::sleep(ASK_EVERY).await;
+    }
+}
+
+/// What to do about a cluster that stays unhealthy.
+fn advice(cluster: &Value) -> &'static str {
+    let any = |is: fn(&Value) -> bool| items(&cluster["nodes"]).any(is);
+    if any(|node| node["trouble"].is_string()) {
+        "see to the trouble that `duramenctl cluster status` names"
+    } else if shards(cluster).all(|shard| shard["leader"].is_null()) {
+        "start the nodes that are away (runbook, \"Cluster majority lost\")"
+    } else if any(|node| node["voter"] == false) && !any(|node| node["state"] != "up") {
+        "wait longer if a node is catching up; take off one that is too many (`duramenctl node leave`)"
+    } else {
+        "start the nodes that are away, or take them off (`duramenctl node leave`) and out of cluster.join"
     }
 }
 

@@ -17,7 +17,7 @@ use crate::game::Game;
 pub type Case = (&'static str, fn() -> Result<Game>);
 
 /// Each ends as a random history does: with all nodes up, and nothing lost.
-pub const ALL: [Case; 27] = [
+pub const ALL: [Case; 28] = [
     ("seven nodes go on without three", seven_nodes),
     ("a disk that was rolled back doesn't vote acknowledged records away", rolled_back),
     ("a copied directory ends beside its original", copied),
@@ -45,6 +45,7 @@ pub const ALL: [Case; 27] = [
     ("a new node at another address gets its vote once the old one is taken off", no_fourth_voter),
     ("a follower that catches up slowly calls no election", no_election_while_catching_up),
     ("a member with a flipped bit in its log is told to join anew", damaged_log),
+    ("a wiped node gets its vote back beside a node that has none", wiped_beside_a_spare),
 ];
 
 pub const SECOND: Duration = Duration::from_secs(1);
@@ -200,6 +201,26 @@ fn no_fourth_voter() -> Result<Game> {
     let nodes = cluster.machines[0].look(Node::cluster).context("it runs")?.nodes;
     ensure!(nodes.iter().map(|node| node.voter).eq([true, true, true, false]), "{nodes:?}");
     cluster.ask(0, "the old node leaves", |node| async move { node.remove_node(old).await })??;
+    Ok(game)
+}
+
+fn wiped_beside_a_spare() -> Result<Game> {
+    let mut game = three()?;
+    let cluster = &mut game.cluster;
+    let join = cluster.machines[0].config.cluster.join.clone().context("it names the others")?;
+    cluster.machines.push(Machine::new("10.0.0.4:7701", &join, cluster.objects.clone(), 4));
+    cluster.start(3);
+    cluster.wait(5 * SECOND)?;
+    cluster.end(2, End::Wiped);
+    cluster.start(2);
+    cluster.wait(20 * SECOND)?;
+    let spare = cluster.machines[3].look(Node::number).context("it runs")?;
+    let nodes = cluster.machines[0].look(Node::cluster).context("it runs")?.nodes;
+    let is_right = nodes.iter().all(|node| node.state == "up" && node.voter == (node.node != spare));
+    ensure!(nodes.len() == 4 && is_right, "{nodes:?}");
+    cluster.ask(0, "the spare leaves", |node| async move { node.remove_node(spare).await })??;
+    cluster.end(3, End::Wiped);
+    cluster.machines.pop();
     Ok(game)
 }
 
@@ -411,6 +432,8 @@ fn wiped_founder() -> Result<Game> {
     let read =
         cluster.ask(0, "a look", |node| async move { node.describe_stream(&stream_ref("orders")).await })?;
     ensure!(read.as_ref().is_err_and(|error| error.message.contains("--join")), "{read:?}");
+    (1..3).for_each(|at| cluster.end(at, End::Killed));
+    ensure!(first_change(cluster, 0, 10 * SECOND)?.is_err(), "it forgot that it was missed");
     cluster.end(0, End::Wiped);
     (cluster.machines[0].config, cluster.spoiled) = (config, None);
     Ok(game)

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use duramen::Node;
 use duramen::api::{AppendPayload, AppendRequest, Appended, Code, Error};
 use duramen::status::WindowFate;
 use duramen_restore::{BranchOptions, Target, branch};
@@ -16,7 +17,7 @@ use crate::cases::{Case, PATIENCE, SECOND, cut_off, firsts, found, led, stop, th
 use crate::game::{Game, has_rescued, store, windows};
 use crate::support::setting;
 
-pub const ALL: [Case; 15] = [
+pub const ALL: [Case; 16] = [
     ("only plain batches that say `local` are answered ahead", only_plain_batches),
     ("the window has a size and an age", window_is_bounded),
     ("without a lease appends are held for two seconds", majority_away),
@@ -25,6 +26,7 @@ pub const ALL: [Case; 15] = [
     ("a power cut at each step of a rescue", leader_loses_power),
     ("what a lost disk had is reported until it is given up", leader_loses_disk),
     ("a node that is down with records to rescue is not taken off", owing_node_leaves),
+    ("nor in the moment before its shard has another leader", leaves_before_the_election),
     ("a rescue into a deleted stream is counted", stream_deleted),
     ("a leader that stops or leaves has nothing to report", leader_stops),
     ("a leader whose disk stalls hands over", disk_stalls),
@@ -257,6 +259,25 @@ fn owing_node_leaves() -> Result<Game> {
     let left = cluster.ask(1, "leaving", |node| async move { node.remove_node(1).await })?;
     ensure!(left.as_ref().is_err_and(|error| error.message.contains("--give-up 1")), "{left:?}");
     is_rescued(game)
+}
+
+fn leaves_before_the_election() -> Result<Game> {
+    let mut game = Game::found(Cluster::new(3, 1), 1)?;
+    game.append()?;
+    let leads = |cluster: &Cluster, at: usize, shard: usize| {
+        cluster.machines[at].look(|node| node.positions()[shard].leads) == Some(true)
+    };
+    // The clients have opened a window in each data shard.
+    game.work(3 * SECOND)?;
+    let cluster = &mut game.cluster;
+    let first = (0..3).find(|at| leads(cluster, *at, 0)).context("shard 0 has a leader")?;
+    let dying = (0..3).find(|at| *at != first && (1..3).any(|shard| leads(cluster, *at, shard)));
+    let dying = dying.context("leaders are spread")?;
+    let number = cluster.machines[dying].look(Node::number).context("it runs")?;
+    cluster.end(dying, End::Killed);
+    let left = cluster.ask(first, "leaving", |node| async move { node.remove_node(number).await })?;
+    ensure!(left.as_ref().is_err_and(|error| error.message.contains("--give-up")), "{left:?}");
+    Ok(game)
 }
 
 fn stream_deleted() -> Result<Game> {

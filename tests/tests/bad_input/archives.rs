@@ -52,7 +52,8 @@ fn the_archive_of_another_cluster_is_refused_and_stays_as_it_is() -> Result<()> 
             "branch main of",
             &url("archive-two"),
             "is written by cluster",
-            "duramen-restore hydrate --to DIR --latest",
+            "--join",
+            "duramen-restore hydrate --to",
             "duramen-restore branch",
         ],
     )?;

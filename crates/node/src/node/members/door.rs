@@ -39,7 +39,7 @@ impl Node {
         }
         if let Some(other) = cluster.filter(|cluster| *cluster != peers.me.cluster) {
             if to != 0 {
-                membership.standing.lock().missed = Some((other, self.uptime()));
+                membership.standing.lock().note_missed(other, self.uptime());
             }
             return Err(format!(
                 "the node asked belongs to cluster {}, the asking one to {other}: check cluster.join",

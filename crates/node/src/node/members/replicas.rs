@@ -11,7 +11,7 @@ use super::{AT_FIRST, Membership, Node};
 use crate::api::{Code, Error, Result};
 use crate::peers::{AWAY_AFTER, Failed, Kind, Peer, shown};
 use crate::shard::{Members, Shard};
-use crate::status::ClusterStatus;
+use crate::status::{ClusterStatus, WindowFate};
 
 /// The place of a node that is away for so long is given to a new one at its address.
 const REPLACED_AFTER: Duration = Duration::from_secs(15);
@@ -51,8 +51,8 @@ impl Node {
 
     /// The replicas that shard 0 should have, where they are others than now.
     ///
-    /// New nodes learn the log first. All that have it become voters in one change, as soon as that leaves an odd number or a majority of
-    /// those that are to be, and no more than all of them: two voters are worse than one, and four than three.
+    /// New nodes learn the log first. Of those that have it, as many become voters in one change as leave an odd number, or a majority
+    /// of those that are to be and no more than all of them: two voters are worse than one, and four than three.
     fn wanted(&self, membership: &Membership, now: &Members, near: &BTreeSet<u64>) -> Option<Members> {
         let mut target = Members { is_changing: false, ..now.clone() };
         if now.is_changing {
@@ -71,22 +71,28 @@ impl Node {
             .filter(|replica| near.contains(replica) && peers.get(replica).is_some_and(|peer| !is_new(peer)))
             .copied()
             .collect();
-        let (mut voters, mut replaced) = (now.voters.clone(), BTreeSet::new());
+        let (mut voters, mut replaced, mut further) = (now.voters.clone(), BTreeSet::new(), Vec::new());
         let address = |replica: &u64| peers.get(replica).map(|peer| &peer.address);
-        for replica in &ready {
+        for replica in ready {
             // A new node at the address of another takes its place, once that is away for long.
             let before = || {
-                now.replicas.iter().filter(|other| *other != replica && address(other) == address(replica))
+                now.replicas.iter().filter(|other| **other != replica && address(other) == address(&replica))
             };
             if before().all(|other| membership.peers.is_silent(*other, REPLACED_AFTER)) {
                 replaced.extend(before().copied());
-                voters.insert(*replica);
+                if before().any(|other| now.voters.contains(other)) {
+                    voters.insert(replica);
+                } else {
+                    further.push(replica);
+                }
             }
         }
-        let voters = &voters - &replaced;
-        let is_majority = membership.majority() > 1
-            && (membership.majority()..=membership.expected.len()).contains(&voters.len());
-        if voters.len() % 2 == 1 || voters.len() == now.voters.len() || is_majority {
+        let mut voters = &voters - &replaced;
+        let majorities = membership.majority().max(2)..=membership.expected.len();
+        let is_sound =
+            |count: usize| count % 2 == 1 || count == now.voters.len() || majorities.contains(&count);
+        if let Some(more) = (0..=further.len()).rfind(|more| is_sound(voters.len() + more)) {
+            voters.extend(&further[..more]);
             (target.voters, target.replicas) = (voters, &target.replicas - &replaced);
         }
         (target != *now).then_some(target)
@@ -173,7 +179,9 @@ impl Node {
             let advice = format!("start node {}, or take that off first", away.join(", "));
             return Err(refused(format!("without node {number} no majority would be up: {advice}")));
         }
-        if self.possibly_lost().iter().any(|window| window.node == number) {
+        // If it died a moment ago, this waits for the next leaders, which report what it may have.
+        let windows = self.rescued().await?;
+        if windows.iter().any(|window| window.node == number && window.fate == WindowFate::PossiblyLost) {
             return Err(refused(format!(
                 "node {number} may have records that nobody else has: let it run until it has rescued them, or \
                  drop them with `duramenctl rescued --give-up {number}`"
@@ -200,6 +208,8 @@ impl Node {
             Error::new(Code::Unavailable, format!("node {number} is not off all shards yet: {advice}"))
         })?;
         changed.map_err(|error| {
+            let error =
+                if meta.is_leader() { error.to_string() } else { "shard 0 changes its leader".to_owned() };
             let reason =
                 format!("node {number} can't be taken off now: {error}; look at `duramenctl cluster status`");
             Error::new(Code::Unavailable, reason)

@@ -29,8 +29,8 @@ pub(super) struct Standing {
     agrees: BTreeMap<(ShardId, u64), bool>,
     /// Shards whose history here no majority confirms, each with a voter that has another one.
     disputed: BTreeMap<ShardId, u64>,
-    /// Another cluster that looks for one of its nodes at this one's address, and the uptime when it last did.
-    pub(super) missed: Option<(ClusterId, Duration)>,
+    /// Another cluster that looks for one of its nodes at this one's address, and until which uptime that counts.
+    missed: Option<(ClusterId, Duration)>,
     /// The uptime when an entry had last waited for the disk for too long.
     pub(super) stalled: Option<Duration>,
     pub(super) is_stopping: bool,
@@ -38,6 +38,12 @@ pub(super) struct Standing {
 }
 
 impl Standing {
+    /// A node that is missed from its start on was wiped: that stays true when those who miss it go down.
+    pub(super) fn note_missed(&mut self, by: ClusterId, uptime: Duration) {
+        let until = if uptime < AWAY_AFTER { Duration::MAX } else { uptime + AWAY_AFTER };
+        self.missed = Some((by, self.missed.map_or(until, |(_, before)| before.max(until))));
+    }
+
     pub(super) fn check_agreed(&self, shard: &Shard) -> api::Result<()> {
         let Some(other) = self.disputed.get(&shard.id) else { return Ok(()) };
         let what = format!("node {} has another history of shard {} than this one", shown(*other), shard.id);
@@ -99,7 +105,7 @@ impl Node {
 
     /// Refuses a second log where a cluster's node was: a wiped founder starts one, if it has no archive to stop it.
     pub(super) fn check_not_missed(&self, membership: &Membership) -> Result<(), String> {
-        let missed = membership.standing.lock().missed.filter(|(_, at)| self.uptime() < *at + AWAY_AFTER);
+        let missed = membership.standing.lock().missed.filter(|(_, until)| self.uptime() < *until);
         match missed.filter(|_| !self.has_archive() && self.shard(ShardId::META).voters() == 1) {
             Some((cluster, _)) => {
                 Err(format!("cluster {cluster} expects one of its nodes at this node's address. {JOIN_ANEW}"))

@@ -106,14 +106,14 @@ impl StartError {
         if !full {
             return match &self {
                 // Most often the directory was lost, and this is the node that the branch is waiting for.
-                Self::Archive(error @ duramen_archive::Error::Owned { branch, .. })
+                Self::Archive(duramen_archive::Error::Owned { url, branch, owner, .. })
                     if disk.open_read(&dir.join(datadir::NODE)).is_err() =>
                 {
                     Self::Other(format!(
-                        "the archive: {error}. If other nodes of that cluster are running, name them with \
-                         --join. If this is the node of branch {branch} and has lost its \
-                         data directory, rebuild that: `duramen-restore hydrate --to {} --latest --archive \
-                         {}`",
+                        "the archive: branch {branch} of {url} is written by cluster {owner}, and this data directory \
+                         is new. If other nodes of that cluster are left, name them with --join. For a copy beside \
+                         it, start on a branch of its own (`duramen-restore branch`). If no node is left, rebuild \
+                         the data directory: `duramen-restore hydrate --to {} --latest --archive {}`",
                         crate::shell::quoted(&dir.display().to_string()),
                         crate::shell::archive(config.archive.url.as_deref().unwrap_or_default())
                     ))
