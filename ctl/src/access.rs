@@ -4,6 +4,7 @@ mod audit;
 mod limits;
 mod tokens;
 
+use duramen_client::ErrorCode;
 use serde_json::Value;
 
 pub use self::audit::{AuditArgs, audit};
@@ -12,6 +13,19 @@ pub use self::tokens::{TokenCommand, token};
 use crate::cluster::{items, text};
 use crate::failure::Failure;
 use crate::output;
+
+/// Fails with `doubt` where a node could miss a revocation or a limit.
+fn check_spread(answer: &Value, doubt: &str) -> Result<(), Failure> {
+    let could_miss = |node: &Value| {
+        node["state"] == "first_token" || (node["state"] == "unreachable" && answer["committed"] == false)
+    };
+    if !items(&answer["nodes"]).any(could_miss) {
+        return Ok(());
+    }
+    let (retryable, may_have_had_effect) = (true, true);
+    let failure = Failure::failed("admin", doubt, "see to the nodes that are listed");
+    Err(failure.of_node(ErrorCode::UnknownOutcome, retryable, may_have_had_effect))
+}
 
 /// Shows where a revocation or a limit is in force.
 fn show_spread(answer: &Value) -> Result<(), Failure> {

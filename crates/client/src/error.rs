@@ -17,7 +17,7 @@ pub enum Error {
     #[error("{}", .0.message)]
     Node(Box<NodeError>),
     /// No connection could be made; nothing was sent.
-    #[error("no node answers at {endpoint}: {reason}")]
+    #[error("no node answers at {}: {reason}", duramen_types::access::redacted(endpoint))]
     Unreachable { endpoint: String, reason: String },
     /// The answer to a change was lost: it may have been carried out, or may be yet.
     #[error("{call} may or may not have been carried out: {reason}")]

@@ -57,8 +57,32 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// A message without the tokens that somebody typed in the wrong place.
+/// A message without the tokens that somebody typed in the wrong place, and without the secrets of its URLs.
 pub fn redacted(text: &str) -> String {
+    without_tokens(&without_secrets_of_urls(text))
+}
+
+/// Hides who logs in, and the query of an HTTP URL, where some services want their key.
+fn without_secrets_of_urls(mut text: &str) -> String {
+    let mut done = String::with_capacity(text.len());
+    while let Some((before, rest)) = text.split_once("://") {
+        done.extend([before, "://"]);
+        let ends = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '"' | '\\');
+        let mut url = rest.split(ends).next().unwrap_or(rest);
+        text = rest;
+        if let Some(at) = url.split('/').next().and_then(|host| host.rfind('@')) {
+            done.push_str("***");
+            (url, text) = (&url[at..], &rest[at..]);
+        }
+        if let Some(at) = url.find('?').filter(|_| before.ends_with("http") || before.ends_with("https")) {
+            done.extend([&url[..at], "?***"]);
+            text = &text[url.len()..];
+        }
+    }
+    done + text
+}
+
+fn without_tokens(text: &str) -> String {
     let mut parts = text.split(PREFIX);
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |done, part| {
@@ -140,6 +164,21 @@ mod tests {
         assert_eq!(Secret::parse(&format!("\u{feff}{text}\r\n")).unwrap().hash(), secret.hash());
         assert!(Secret::parse(&text[..71]).is_err());
         assert_eq!(redacted(&format!("duramen_added {text}: {secret:?}")), "duramen_added ***: ***");
+    }
+
+    #[test]
+    fn urls_keep_their_place_and_lose_their_secrets() {
+        for (said, shown) in [
+            ("at https://me:p@ss@host:1/x?key=k and", "at https://***@host:1/x?*** and"),
+            (r#"{"a":"\"http://h?key=k\"","b":"ä@b?"}"#, r#"{"a":"\"http://h?***\"","b":"ä@b?"}"#),
+            (
+                "s3://b/p@q?endpoint=http://me:pw@h&path_style=true",
+                "s3://b/p@q?endpoint=http://***@h&path_style=true",
+            ),
+            ("file:///a@b :// http://", "file:///a@b :// http://"),
+        ] {
+            assert_eq!(redacted(said), shown);
+        }
     }
 
     #[test]

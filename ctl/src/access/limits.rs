@@ -60,14 +60,16 @@ pub async fn limit(to: &Connection, args: &LimitArgs) -> Result<(), Failure> {
     } else {
         post(to, &path, &changes.into()).await?
     };
-    if to.as_json {
-        return output::json(&answer);
-    }
     let shown = |name| match (name, answer["limits"][name].as_u64()) {
         (_, None) => "none".to_owned(),
         ("append_rate" | "read_rate", Some(rate)) => format!("{}/s", ByteSize(rate)),
         (_, Some(most)) => most.to_string(),
     };
-    output::fields(all.map(|(name, _)| (name, shown(name))).into())?;
-    super::show_spread(&answer)
+    if to.as_json {
+        output::json(&answer)?;
+    } else {
+        output::fields(all.map(|(name, _)| (name, shown(name))).into())?;
+        super::show_spread(&answer)?;
+    }
+    super::check_spread(&answer, "some nodes may lack the limit")
 }

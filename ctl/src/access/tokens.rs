@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use duramen_client::ErrorCode;
 use duramen_types::access::{Secret, Streams};
 use duramen_types::{TenantName, TokenName};
 use reqwest::Method;
@@ -77,17 +76,8 @@ pub async fn token(to: &Connection, command: &TokenCommand) -> Result<(), Failur
     let usual = if method == Method::GET { TIMEOUT } else { LONG_TIMEOUT };
     let answer = call(to, method, &path, usual).await?.document(&path)?;
     if to.as_json { output::json(&answer) } else { show(&answer) }?;
-    let is_open = |node: &Value| {
-        node["state"] == "first_token" || (node["state"] == "unreachable" && answer["committed"] == false)
-    };
-    if matches!(command, TokenCommand::Revoke { .. }) && items(&answer["nodes"]).any(is_open) {
-        let failure = Failure::failed(
-            "admin",
-            "the token may still open some nodes",
-            "see to the nodes that are listed",
-        );
-        let (retryable, may_have_had_effect) = (true, true);
-        return Err(failure.of_node(ErrorCode::UnknownOutcome, retryable, may_have_had_effect));
+    if matches!(command, TokenCommand::Revoke { .. }) {
+        super::check_spread(&answer, "the token may still open some nodes")?;
     }
     Ok(())
 }
@@ -108,6 +98,7 @@ async fn create(to: &Connection, args: &CreateArgs) -> Result<(), Failure> {
     filled
         .map_err(|_| Failure::failed("runtime", "this machine gives no random bytes", "try another one"))?;
     let mut secret = Secret::from_random(random);
+    let made = secret.hash();
     if let Some(file) = &args.out {
         secret = keep(file, secret).map_err(|error| {
             Failure::usage(format!("{}: {error}", file.display()), "name another file with --out")
@@ -125,6 +116,11 @@ async fn create(to: &Connection, args: &CreateArgs) -> Result<(), Failure> {
     }
     let [_, rights, tenant, streams, expires] = row(&token);
     eprintln!("token {name} allows {rights}; tenant: {tenant}; streams: {streams}; expires: {expires}");
+    match args.out.as_deref().map(Path::display) {
+        Some(file) if secret.hash() == made => eprintln!("its secret is new, and is in {file}"),
+        Some(file) => eprintln!("its secret is the one that was in {file}"),
+        None => {}
+    }
     shown.map_or(Ok(()), output::line)
 }
 

@@ -25,6 +25,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use duramen_proto::COMMITTED_HEADER;
 use duramen_types::HybridTime;
+use duramen_types::access::redacted;
 use utoipa::OpenApi;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa_axum::router::OpenApiRouter;
@@ -122,13 +123,13 @@ async fn unknown_path(uri: axum::http::Uri) -> Failure {
 
 /// A path where nothing is, with where to look instead.
 pub(crate) fn nothing_at(uri: &axum::http::Uri, instead: &str) -> Failure {
-    let message = format!("there is nothing at {}: {instead}", uri.path());
+    let message = format!("there is nothing at {}: {instead}", redacted(uri.path()));
     Failure::from(Error::new(Code::Unimplemented, message)).with_status(StatusCode::NOT_FOUND)
 }
 
 /// The path is there, its method is not, in the shape of errors.
 pub(crate) async fn unknown_method(method: axum::http::Method, uri: axum::http::Uri) -> Failure {
-    let message = format!("{} does not take {method}", uri.path());
+    let message = format!("{} does not take {method}", redacted(uri.path()));
     Failure::from(Error::new(Code::Unimplemented, message)).with_status(StatusCode::METHOD_NOT_ALLOWED)
 }
 

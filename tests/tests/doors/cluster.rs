@@ -102,6 +102,7 @@ async fn a_token_is_revoked_without_a_majority_and_the_authority_changes_under_r
     assert!(revoked["committed"] == false && revoked["nodes"][2]["state"] == "unreachable", "{revoked}");
     assert_eq!(next(&mut answers).await?, "ended");
     ask(first, &token, LIST, 401)?;
+    Tool::ctl(first)?.line("tenant limit default --streams 9").fail(3, &["may lack the limit"])?;
     // It may be one that this node has not heard of.
     soon(|| ask(first, Secret::from_random([1; 32]).expose(), LIST, 503))?;
     second.start_again()?;

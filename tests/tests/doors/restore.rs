@@ -80,15 +80,14 @@ async fn after_a_restore_clients_wait_and_go_on_and_no_revoked_token_lives_again
 fn after_an_import_into_a_new_node_clients_keep_their_tokens_and_a_revoked_one_stays_out() -> Result<()> {
     const LIST: &str = "GET default/streams";
     let ((directory, old), (_other, new)) = (guarded(|settings| settings)?, guarded(|settings| settings)?);
-    let create = |node, name: &str| {
+    let create = |node, name: &str, secret: &str| {
         let file = directory.path().join(name);
-        ctl(
-            node,
-            &format!("token create {name} --tenant default --allow read,append --out {}", file.display()),
-        )?;
+        let line = format!("token create {name} --tenant default --allow read,append --out");
+        let ran = Tool::ctl(node)?.line(&line).args([&file]).run()?;
+        ensure!(ran.code == 0 && ran.stderr.contains(&format!("its secret is {secret}")), "{ran:?}");
         anyhow::Ok(std::fs::read_to_string(file)?.trim().to_owned())
     };
-    let (kept, revoked) = (create(&old, "kept")?, create(&old, "revoked")?);
+    let (kept, revoked) = (create(&old, "kept", "new")?, create(&old, "revoked", "new")?);
     ask(&old, &kept, "POST default/streams/s/records x", 200)?;
     ctl(&old, "token revoke revoked")?;
     ctl(&old, "archive flush")?;
@@ -96,7 +95,7 @@ fn after_an_import_into_a_new_node_clients_keep_their_tokens_and_a_revoked_one_s
     let exported = Tool::restore(&archive)?.line("export --all --latest").succeed()?;
 
     Tool::ctl(&new)?.line("append --import --all").input(exported).succeed()?;
-    ensure!(create(&new, "kept")? == kept);
+    ensure!(create(&new, "kept", "the one that was in")? == kept);
     ensure!(ask(&new, &kept, "GET default/streams/s/records", 200)?.contains(r#""value":"x""#));
     ask(&new, &revoked, LIST, 401).map(drop)
 }

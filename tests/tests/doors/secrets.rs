@@ -18,6 +18,7 @@ fn planted_secrets_are_nowhere() -> Result<()> {
     let key = std::fs::read_to_string(&pair.key)?;
     let mut runs = vec![tool.clone().line("read absent").variable("DURAMEN_TOKEN", &token)];
     runs.push(tool.clone().line("status").variable("DURAMEN_TOKEN", &token[..70]));
+    tool.clone().line(&format!("stream create {token}")).succeed()?;
     for line in [
         &format!("status --token-file {token}"),
         &format!("token revoke {token}"),
@@ -32,7 +33,7 @@ fn planted_secrets_are_nowhere() -> Result<()> {
     runs.push(tool.clone().line("status").variable("DURAMEN_TOKEN", &token));
     let nobody = duramen_tests::free_addresses::<1>()?[0];
     for option in ["stream list --endpoint", "status --admin"] {
-        let url = format!("https://user:{token}@{nobody}");
+        let url = format!("https://user:{}@{nobody}", &token[8..]);
         runs.push(Tool::at(&duramen_tests::programs()?.duramenctl).line(option).args([url]));
     }
     let validate = Tool::node()?.bucket(&bucket).line("--validate");
@@ -41,6 +42,8 @@ fn planted_secrets_are_nowhere() -> Result<()> {
         format!("access.admin_token_file={token}"),
         format!("access.tokens={token}"),
         format!("telemetry.otlp_endpoint=http://{nobody}/?api_key={}", &token[8..]),
+        format!("telemetry.otlp_endpoint=https://{nobody}/?api_key= {}", &token[8..]),
+        format!("archive.endpoint=http://{nobody}/?signature={}", &token[8..]),
         format!("archive.endpoint=https://user:{}@127.0.0.1", &token[8..]),
     ] {
         runs.push(validate.clone().args(["--set", &setting]));

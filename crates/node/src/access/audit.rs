@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_types::StreamConfig;
-use duramen_types::access::AUDIT_STREAM;
+use duramen_types::access::{AUDIT_STREAM, redacted};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::Notify;
@@ -156,7 +156,7 @@ impl Node {
         if waiting.len() >= if *outcome == "ok" { WAITING } else { WAITING / 2 } {
             return trail.metrics.access().audit_failed();
         }
-        waiting.push_back(record.to_string().into());
+        waiting.push_back(redacted(&record.to_string()).into());
         trail.news.notify_one();
     }
 

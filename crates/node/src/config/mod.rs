@@ -17,6 +17,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use bytesize::ByteSize;
+use duramen_types::access::redacted;
 pub use load::{Layers, Loaded, Problem, Problems, Source};
 pub use reference::reference;
 pub use sections::{
@@ -69,18 +70,8 @@ config! {
 impl Config {
     /// Each setting with its value, for people.
     pub fn values(&self) -> BTreeMap<&'static str, Option<String>> {
-        let value = |setting: &Setting<'_>| {
-            (setting.key, setting.value.show().map(|value| self.without_secrets(&value)))
-        };
+        let value = |setting: &Setting<'_>| (setting.key, setting.value.show().as_deref().map(redacted));
         self.clone().settings().iter().map(value).collect()
-    }
-
-    /// A value without a URL's password, and without the query of the collector's URL, where some vendors want their key.
-    fn without_secrets(&self, value: &str) -> String {
-        let query =
-            self.telemetry.otlp_endpoint.as_deref().and_then(|url| url.find('?').map(|at| &url[at..]));
-        let value = without_password(value);
-        query.filter(|query| query.len() > 1).map(|query| value.replace(query, "?***")).unwrap_or(value)
     }
 
     /// At a lower rate, a slowed session would time out and send everything again.
@@ -122,7 +113,7 @@ impl Loaded {
         for setting in config.settings() {
             let (section, name) = split(setting.key);
             let line = match setting.value.toml() {
-                Some(value) => format!("{name} = {}", self.config.without_secrets(&value)),
+                Some(value) => format!("{name} = {}", redacted(&value)),
                 None => format!("# {name} is not set"),
             };
             lines.push((section, line, self.source(setting.key).to_string()));
@@ -142,12 +133,6 @@ impl Loaded {
         text.push_str(&memory::memory(&self.config));
         text
     }
-}
-
-/// A value without what stands before the `@` of a URL's host.
-fn without_password(value: &str) -> String {
-    let user = value.split_once("://").and_then(|(_, rest)| rest.split('/').next()?.rsplit_once('@'));
-    user.map_or_else(|| value.to_owned(), |(user, _)| value.replacen(&format!("{user}@"), "***@", 1))
 }
 
 /// A key's section and name.

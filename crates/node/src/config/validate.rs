@@ -71,11 +71,11 @@ fn log_level(config: &Config, found: &mut Vec<(&'static str, String)>) {
 fn collector(config: &Config, found: &mut Vec<(&'static str, String)>) {
     let Some(endpoint) = &config.telemetry.otlp_endpoint else { return };
     let fits = Url::parse(endpoint).is_ok_and(|url| url.scheme() == "http" && url.has_host());
-    if !fits {
-        let message = format!(
-            "{endpoint:?} is not the address of a collector like \"http://127.0.0.1:4317\" (https is not available)"
-        );
-        found.push(("telemetry.otlp_endpoint", message));
+    if !fits || endpoint.parse::<http::Uri>().is_err() {
+        // It may hold a vendor's key, so it is not repeated.
+        let message =
+            "this is not the address of a collector like \"http://127.0.0.1:4317\" (https is not available)";
+        found.push(("telemetry.otlp_endpoint", message.to_owned()));
     }
 }
 

@@ -61,10 +61,9 @@ impl MakeWriter<'_> for Lines {
 
 impl Write for Line {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        match self.0 {
-            "" => io::stderr().write(text),
-            prefix => io::stderr().write_all(&marked(prefix, text)).map(|()| text.len()),
-        }
+        // A client may send its token as a name, and a library may quote a URL.
+        let said = duramen_types::access::redacted(&String::from_utf8_lossy(text));
+        io::stderr().write_all(&marked(self.0, said.as_bytes())).map(|()| text.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
