@@ -67,13 +67,14 @@ fn without_secrets_of_urls(mut text: &str) -> String {
     let mut done = String::with_capacity(text.len());
     while let Some((before, rest)) = text.split_once("://") {
         done.extend([before, "://"]);
-        let ends = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '"' | '\\');
-        let mut url = rest.split(ends).next().unwrap_or(rest);
+        let ends = |c: char| c.is_control() || matches!(c, '"' | '\\');
         text = rest;
-        if let Some(at) = url.split('/').next().and_then(|host| host.rfind('@')) {
+        // A password may have spaces.
+        if let Some(at) = rest.split(|c| ends(c) || c == '/').next().and_then(|host| host.rfind('@')) {
             done.push_str("***");
-            (url, text) = (&url[at..], &rest[at..]);
+            text = &rest[at..];
         }
+        let url = text.split(|c: char| ends(c) || c.is_whitespace()).next().unwrap_or(text);
         if let Some(at) = url.find('?').filter(|_| before.ends_with("http") || before.ends_with("https")) {
             done.extend([&url[..at], "?***"]);
             text = &text[url.len()..];
@@ -175,6 +176,7 @@ mod tests {
                 "s3://b/p@q?endpoint=http://me:pw@h&path_style=true",
                 "s3://b/p@q?endpoint=http://***@h&path_style=true",
             ),
+            ("https://me:two words@host?key=k and", "https://***@host?*** and"),
             ("file:///a@b :// http://", "file:///a@b :// http://"),
         ] {
             assert_eq!(redacted(said), shown);
