@@ -6,7 +6,7 @@ use std::time::Duration;
 use duramen::config::Config;
 use duramen::{Environment, Node};
 use duramen_archive::{Random, Store};
-use duramen_node::Position;
+use duramen_node::{Position, StartError};
 use duramen_types::{Acknowledgement, Clock};
 use duramen_wal::sim::SimDisk;
 use object_store::ObjectStore;
@@ -124,6 +124,8 @@ impl Machine {
                         *told = State::Failed(failure.to_string());
                     }
                 }
+                // As it should: the next start has all that it had.
+                Err(StartError::DiskFull { .. }) => *told.lock() = State::Stopped,
                 Err(error) => *told.lock() = State::Failed(error.to_string()),
             }
         });

@@ -111,6 +111,11 @@ impl Wires {
         inner.traffic = Traffic::FREE;
     }
 
+    /// Whether somebody still waits for a message that a cut has taken.
+    pub fn is_missing_any(&self) -> bool {
+        !self.0.lock().unheard.is_empty()
+    }
+
     /// The process there is gone: nobody is answered any more.
     pub fn unplug(&self, address: &str) {
         self.0.lock().doors.remove(address);

@@ -8,7 +8,7 @@ use duramen::Node;
 use duramen::api;
 use duramen_node::shard::Checkpoint;
 use duramen_simulation::cluster::{Cluster, DISK_LATENCY, End, Machine};
-use duramen_simulation::{Weather, stream_ref};
+use duramen_simulation::{Weather, observe, stream_ref};
 use duramen_types::ShardId;
 use duramen_types::batch::Record;
 
@@ -347,6 +347,8 @@ fn disk_full() -> Result<Game> {
     let before = game.cluster.ask(0, "its status", flushed)?;
     game.work(SECOND / 2)?;
     ensure!(game.cluster.ask(0, "its status", flushed)? <= before, "it takes entries into its reserve");
+    let read = game.cluster.ask(0, "a read", |node| async move { observe::now(&node).await.map(drop) })?;
+    ensure!(read.as_ref().is_err_and(|error| error.to_string().contains("behind the leader")), "{read:?}");
     disk.set_capacity(u64::MAX);
     game.cluster.machines[0].store.set(Weather::clear());
     Ok(game)

@@ -80,7 +80,7 @@ impl Game {
         let Self { mut cluster, clients, .. } = self;
         cluster.until("it is whole again", WHOLE_AGAIN, |cluster| {
             start_all(cluster);
-            Ok(cluster.is_whole() && has_rescued(cluster))
+            Ok(cluster.is_whole() && has_rescued(cluster) && !cluster.wires.is_missing_any())
         })?;
         let mut displaced = [0; 2];
         for machine in 0..size {

@@ -133,6 +133,7 @@ pub fn not_proposed(what: impl std::fmt::Display, reason: &NotProposed) -> Error
     let code = match reason {
         NotProposed::NotLeader(_)
         | NotProposed::NoLeader(_)
+        | NotProposed::Behind(_)
         | NotProposed::ShuttingDown
         | NotProposed::Refused(_) => Code::Unavailable,
         NotProposed::Log(error) if matches!(**error, duramen_wal::Error::DiskFull { .. }) => Code::DiskFull,

@@ -61,6 +61,8 @@ pub enum NotProposed {
     NotLeader(ShardId),
     #[error("no node leads shard {0} now: try again. A majority of the cluster's nodes has to be up for it")]
     NoLeader(ShardId),
+    #[error("this node is behind the leader of shard {0}: try again, or ask another node")]
+    Behind(ShardId),
     #[error("the node is shutting down: try again after its restart")]
     ShuttingDown,
     /// The shard's leader said so.

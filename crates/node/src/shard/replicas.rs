@@ -69,9 +69,8 @@ impl Shard {
                 {
                     let mut applied = self.view.watch();
                     let reached = applied.wait_for(|progress| progress.end >= Index::new(end));
-                    if tokio::time::timeout_at(until, reached).await.is_ok() {
-                        return Ok(());
-                    }
+                    let reached = tokio::time::timeout_at(until, reached).await;
+                    return reached.map(drop).map_err(|_| NotProposed::Behind(self.id));
                 }
             }
             if Instant::now() >= until {

@@ -157,7 +157,12 @@ pub fn write_sent(outcome: Option<Result<Outcome, NotProposed>>) -> Bytes {
             let item = u32::try_from(outcome.item).expect("an entry's batches are counted in 32 bits");
             out.u8(0).u64(outcome.id.index.get()).u64(outcome.id.term.get()).u32(item);
         }
-        Some(Err(NotProposed::NotLeader(_) | NotProposed::NoLeader(_) | NotProposed::ShuttingDown)) => {
+        Some(Err(
+            NotProposed::NotLeader(_)
+            | NotProposed::NoLeader(_)
+            | NotProposed::Behind(_)
+            | NotProposed::ShuttingDown,
+        )) => {
             out.u8(1);
         }
         Some(Err(NotProposed::Log(error))) => match &*error {
