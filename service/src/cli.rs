@@ -165,13 +165,12 @@ fn serve(args: &ServeArgs) -> ExitCode {
     let loaded = match loaded {
         Ok(loaded) => loaded,
         Err(problems) => {
-            let said = duramen_types::access::redacted(&problems.to_string());
             let mistakes = match problems.0.len() {
                 1 => "1 mistake".to_owned(),
                 count => format!("{count} mistakes"),
             };
             telemetry::print_error(&format!(
-                "{said}\n{mistakes}: nothing was started. docs/CONFIGURATION.md has every setting"
+                "{problems}\n{mistakes}: nothing was started. docs/CONFIGURATION.md has every setting"
             ));
             return ExitCode::from(EXIT_USAGE);
         }

@@ -59,6 +59,10 @@ impl fmt::Debug for Secret {
 
 /// A message without the tokens that somebody typed in the wrong place, and without the secrets of its URLs.
 pub fn redacted(text: &str) -> String {
+    // A URL in the query of another one may be encoded.
+    if text.contains("%3A%2F%2F") && text.contains("%40") {
+        return redacted(&text.replace("%3A%2F%2F", "://").replace("%40", "@"));
+    }
     without_tokens(&without_secrets_of_urls(text))
 }
 
@@ -75,7 +79,8 @@ fn without_secrets_of_urls(mut text: &str) -> String {
             text = &rest[at..];
         }
         let url = text.split(|c: char| ends(c) || c.is_whitespace()).next().unwrap_or(text);
-        if let Some(at) = url.find('?').filter(|_| before.ends_with("http") || before.ends_with("https")) {
+        let is_http = || before.trim_end_matches(['s', 'S']).to_ascii_lowercase().ends_with("http");
+        if let Some(at) = url.find('?').filter(|_| is_http()) {
             done.extend([&url[..at], "?***"]);
             text = &text[url.len()..];
         }
@@ -177,6 +182,8 @@ mod tests {
                 "s3://b/p@q?endpoint=http://***@h&path_style=true",
             ),
             ("https://me:two words@host?key=k and", "https://***@host?*** and"),
+            ("HTTPS://h/?key=k", "HTTPS://h/?***"),
+            ("s3://b/?endpoint=http%3A%2F%2Fme%3Apw%40h%3A1", "s3://b/?endpoint=http://***@h%3A1"),
             ("file:///a@b :// http://", "file:///a@b :// http://"),
         ] {
             assert_eq!(redacted(said), shown);

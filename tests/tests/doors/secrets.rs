@@ -36,6 +36,8 @@ fn planted_secrets_are_nowhere() -> Result<()> {
         let url = format!("https://user:{}@{nobody}", &token[8..]);
         runs.push(Tool::at(&duramen_tests::programs()?.duramenctl).line(option).args([url]));
     }
+    let away = format!("s3://b/p?endpoint=http://user:{}@{nobody}&region=x&attempts=1", &token[8..]);
+    runs.push(Tool::restore(&away)?.bucket(&bucket).line("list"));
     let validate = Tool::node()?.bucket(&bucket).line("--validate");
     for setting in [
         format!("listen.key={key}"),
@@ -45,6 +47,7 @@ fn planted_secrets_are_nowhere() -> Result<()> {
         format!("telemetry.otlp_endpoint=https://{nobody}/?api_key= {}", &token[8..]),
         format!("archive.endpoint=http://{nobody}/?signature={}", &token[8..]),
         format!("archive.endpoint=https://user:{}@127.0.0.1", &token[8..]),
+        format!("archive.url={}", away.replace("http://user:", "http%3A%2F%2Fuser%3A").replace('@', "%40")),
     ] {
         runs.push(validate.clone().args(["--set", &setting]));
     }

@@ -29,8 +29,9 @@ const fn priority(level: Level) -> &'static str {
 /// Prints why the program ends on standard error, as an error.
 pub fn print_error(message: &str) {
     let prefix = if *LISTENS { ERROR } else { "" };
+    let said = duramen_types::access::redacted(message) + "\n";
     // Where standard error is gone, nobody listens.
-    let _ = io::stderr().write_all(&marked(prefix, format!("{message}\n").as_bytes()));
+    let _ = io::stderr().write_all(&marked(prefix, said.as_bytes()));
 }
 
 /// Each line of the text with the prefix before it.

@@ -123,7 +123,8 @@ pub(crate) fn causes(error: &dyn std::error::Error) -> String {
         }
         next = cause.source();
     }
-    text
+    // Libraries repeat the endpoint, password and all.
+    duramen_types::access::redacted(&text)
 }
 
 #[cfg(test)]
