@@ -182,19 +182,55 @@ pub async fn wait_until_healthy(to: &Connection, longest: Duration, as_json: boo
 
 /// What to do about a cluster that stays unhealthy.
 fn advice(cluster: &Value) -> &'static str {
-    let any = |is: fn(&Value) -> bool| items(&cluster["nodes"]).any(is);
-    if any(|node| node["trouble"].is_string()) {
-        "see to the trouble that `duramenctl cluster status` names"
-    } else if shards(cluster).all(|shard| shard["leader"].is_null()) {
-        "start the nodes that are away (runbook, \"Cluster majority lost\")"
-    } else if any(|node| node["voter"] == false) && !any(|node| node["state"] != "up") {
-        "wait longer if a node is catching up; take off one that is too many (`duramenctl node leave`)"
-    } else {
-        "start the nodes that are away, or take them off (`duramenctl node leave`) and out of cluster.join"
+    // Nodes greet each second, and count as up for five.
+    let is_away = |node: &Value| node["state"] != "up" || node["silent_seconds"].as_f64() > Some(2.0);
+    let (away, here): (Vec<_>, Vec<_>) = items(&cluster["nodes"]).partition(|node| is_away(node));
+    if here.iter().any(|node| node["trouble"].is_string()) {
+        return "see to the trouble that `duramenctl cluster status` names";
+    }
+    if shards(cluster).all(|shard| shard["leader"].is_null()) {
+        return "start the nodes that are away (runbook, \"Cluster majority lost\")";
+    }
+    match (away.is_empty(), here.iter().all(|node| node["voter"] == true)) {
+        (true, true) => {
+            "wait longer; if cluster.join names more nodes than these, start them, or take them out of it and restart each node"
+        }
+        (true, false) => {
+            "wait longer if a node is catching up; add one more, or take off one that is too many (`duramenctl node leave`)"
+        }
+        (false, false) => {
+            "start the nodes that are away; a new node at the address of one takes its place by itself after 15 s"
+        }
+        (false, true) => {
+            "start the nodes that are away; for one that won't come back see the runbook, \"Cluster node lost\""
+        }
     }
 }
 
 pub async fn leave(to: &Connection, number: u64, as_json: bool) -> Result<(), Failure> {
     let path = format!("/admin/nodes/{number}/leave");
     show(&call(to, Method::POST, &path, LONG_TIMEOUT).await?.document(&path)?, as_json)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_advice_fits_why_a_cluster_is_not_healthy() {
+        let node =
+            |silent: f64, voter: bool| json!({ "state": "up", "silent_seconds": silent, "voter": voter });
+        let dead = json!({ "state": "down", "voter": true, "trouble": "it is stopping" });
+        for (others, expected) in [
+            (vec![node(0.5, true)], "cluster.join"),
+            (vec![node(0.5, false)], "too many"),
+            (vec![node(3.0, true), node(0.5, false)], "takes its place"),
+            (vec![dead], "won't come back"),
+        ] {
+            let nodes = [vec![node(0.0, true)], others].concat();
+            let said = advice(&json!({ "nodes": nodes, "shards": [{ "leader": 1 }] }));
+            assert!(said.contains(expected), "{said}");
+        }
+    }
 }

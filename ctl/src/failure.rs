@@ -103,6 +103,11 @@ impl Failure {
         matches!(self.code.parse(), Ok(ErrorCode::Unauthenticated | ErrorCode::PermissionDenied))
     }
 
+    /// Whether a node has said no, for good and without an effect.
+    pub fn is_refusal(&self) -> bool {
+        self.code.parse::<ErrorCode>().is_ok() && !self.retryable && !self.may_have_had_effect
+    }
+
     /// The same with the place where it happened.
     pub fn at(self, place: &str) -> Self {
         Self { what: format!("{place}: {}", self.what), ..self }

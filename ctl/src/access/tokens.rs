@@ -108,16 +108,22 @@ async fn create(to: &Connection, args: &CreateArgs) -> Result<(), Failure> {
         "name": name, "hash": secret.hash(), "allow": args.allow, "tenant": args.tenant, "streams": args.streams,
         "expires_in_seconds": args.expires.map(|time| time.as_secs().max(1)),
     });
-    let mut token = post(to, "/admin/tokens", &new).await?;
+    let is_new = secret.hash() == made;
+    let mut token = post(to, "/admin/tokens", &new).await.inspect_err(|failure| {
+        if let Some(file) = args.out.as_ref().filter(|_| is_new && failure.is_refusal()) {
+            // The next try would take it for a client's. If it stays, it opens nothing.
+            let _ = std::fs::remove_file(file);
+        }
+    })?;
     let shown = args.out.is_none().then(|| secret.expose());
     if to.as_json {
-        token["token"] = shown.into();
+        (token["token"], token["secret_is_new"]) = (shown.into(), is_new.into());
         return output::json(&token);
     }
     let [_, rights, tenant, streams, expires] = row(&token);
     eprintln!("token {name} allows {rights}; tenant: {tenant}; streams: {streams}; expires: {expires}");
     match args.out.as_deref().map(Path::display) {
-        Some(file) if secret.hash() == made => eprintln!("its secret is new, and is in {file}"),
+        Some(file) if is_new => eprintln!("its secret is new, and is in {file}"),
         Some(file) => eprintln!("its secret is the one that was in {file}"),
         None => {}
     }

@@ -87,6 +87,8 @@ fn after_an_import_into_a_new_node_clients_keep_their_tokens_and_a_revoked_one_s
         ensure!(ran.code == 0 && ran.stderr.contains(&format!("its secret is {secret}")), "{ran:?}");
         anyhow::Ok(std::fs::read_to_string(file)?.trim().to_owned())
     };
+    let refused = Tool::ctl(&old)?.line("token create kept --tenant absent --allow read --out");
+    refused.args([directory.path().join("kept")]).fail(1, &["absent"])?;
     let (kept, revoked) = (create(&old, "kept", "new")?, create(&old, "revoked", "new")?);
     ask(&old, &kept, "POST default/streams/s/records x", 200)?;
     ctl(&old, "token revoke revoked")?;
