@@ -85,7 +85,9 @@ fn a_repeated_request_changes_no_token_and_a_loop_of_refusals_is_summed_up() -> 
     let create = |more: &str| {
         ctl_json(&node, &format!("token create shop --allow read,append --out {} {more}", file.display()))
     };
-    assert_eq!(create("--expires 1d")?, create("--expires 1d")?);
+    let (mut first, mut second) = (create("--expires 1d")?, create("--expires 1d")?);
+    assert_eq!([first["secret_is_new"].take(), second["secret_is_new"].take()], [true, false]);
+    assert_eq!(first, second);
     assert!(create("--expires 90d").is_err() && create("").is_err());
     // The second is refused only once the node has looked whether the stream exists.
     for request in
