@@ -101,7 +101,7 @@ pub async fn one_at_a_time(
         bytes: latencies.count() * record_bytes as u64,
         latency: Some(latencies.summary(From::Call)),
     };
-    Ok(running.end(workload, setting, counted))
+    Ok(Measurement { latencies: Some(latencies), ..running.end(workload, setting, counted) })
 }
 
 /// How batches are sent.
@@ -200,7 +200,7 @@ pub async fn batches(target: &Target, workload: &str, how: Batches) -> Result<Me
         bytes: batches * batch_bytes,
         latency: Some(latencies.summary(if how.rate.is_some() { From::Schedule } else { From::Call })),
     };
-    Ok(running.end(workload, setting, counted))
+    Ok(Measurement { latencies: Some(latencies), ..running.end(workload, setting, counted) })
 }
 
 /// A schedule of single records, evenly spaced.

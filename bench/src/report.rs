@@ -28,7 +28,7 @@ pub struct Measurement {
     pub mib_per_second: f64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency: Option<Summary>,
-    /// Those of a schedule, to be counted together with its other turns.
+    /// Those of producers, to be counted together with their other turns.
     #[serde(skip)]
     pub latencies: Option<Latencies>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
-use crate::latency::{From, Latencies};
+use crate::latency::Latencies;
 use crate::report::{Measurement, Usage};
 
 /// Cuts `total` into turns of at most `longest`.
@@ -13,15 +13,15 @@ pub fn turns(total: Duration, longest: Duration) -> impl Iterator<Item = Duratio
     (0..count).map(move |_| total / count)
 }
 
-/// One measurement of all turns of a schedule. Percentiles are of all records together.
+/// One measurement of all turns. Percentiles are of all records together.
 pub fn together(turns: &[Measurement]) -> Result<Measurement> {
     let mut all = turns.last().context("nothing was measured")?.clone();
     let mut latencies = Latencies::new()?;
     for turn in turns {
-        latencies.add(turn.latencies.as_ref().context("a turn has no schedule")?)?;
+        latencies.add(turn.latencies.as_ref().context("a turn has no latencies")?)?;
     }
     let mean = |of: fn(&Measurement) -> f64| turns.iter().map(of).sum::<f64>() / turns.len() as f64;
-    all.latency = Some(latencies.summary(From::Schedule));
+    all.latency = all.latency.map(|last| latencies.summary(last.from));
     all.seconds = turns.iter().map(|turn| turn.seconds).sum();
     all.records = turns.iter().map(|turn| turn.records).sum();
     all.bytes = turns.iter().map(|turn| turn.bytes).sum();
@@ -45,17 +45,32 @@ fn used(turns: Vec<Usage>) -> Option<Usage> {
 /// The same, with its p99 as a multiple of that of `base`: of all records, and the median of the pairs of turns.
 pub fn against(turns: &[Measurement], base: &[Measurement]) -> Result<Measurement> {
     let p99 = |measured: &Measurement| measured.latency.map_or(f64::NAN, |latency| latency.p99);
-    let mut pairs: Vec<_> = turns.iter().zip(base).map(|(turn, base)| p99(turn) / p99(base)).collect();
+    compared(turns, base, "p99 against the first row", p99)
+}
+
+/// The same of its records a second.
+pub fn rate_against(turns: &[Measurement], base: &[Measurement]) -> Result<Measurement> {
+    compared(turns, base, "records/s against the row above", |measured| measured.records_per_second)
+}
+
+fn compared(
+    turns: &[Measurement],
+    base: &[Measurement],
+    name: &'static str,
+    figure: fn(&Measurement) -> f64,
+) -> Result<Measurement> {
+    let mut pairs: Vec<_> = turns.iter().zip(base).map(|(turn, base)| figure(turn) / figure(base)).collect();
     pairs.sort_by(f64::total_cmp);
     let all = together(turns)?;
-    let ratio = p99(&all) / p99(&together(base)?);
+    let ratio = figure(&all) / figure(&together(base)?);
     let median = f64::midpoint(pairs[(pairs.len() - 1) / 2], pairs[pairs.len() / 2]);
-    Ok(all.with("p99 against the first row", ratio).with("median of the pairs of turns", median))
+    Ok(all.with(name, ratio).with("median of the pairs of turns", median))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::latency::From;
     use crate::report::{Counted, Running};
 
     fn turn(milliseconds: u64) -> Measurement {

@@ -5,6 +5,7 @@ mod cluster;
 mod local;
 mod noisy;
 mod resources;
+mod secure;
 mod soak;
 
 use std::time::Duration;
@@ -47,6 +48,8 @@ pub enum Workload {
     CatchUp,
     /// The same of batches of one record
     CatchUpSingle,
+    /// What TLS and tokens cost `append-1`, `append-10` and `batches`: a node with them and one without, in turns
+    TlsAndTokens,
     /// 1,000 records/s of one tenant, in turns: alone, beside a tenant that is limited to 2 or 10 MiB/s, and beside one that takes what it can
     NoisyTenant,
     /// Starts with an empty directory, and with --local-bytes in it
@@ -205,6 +208,7 @@ impl Workload {
             Self::CatchUp => local::catch_up(bench, self, 100).await,
             Self::CatchUpSingle => local::catch_up(bench, self, 1).await,
             Self::Restart => resources::restart(bench, self).await,
+            Self::TlsAndTokens => secure::run(bench, self).await,
             Self::NoisyTenant => noisy::run(bench, self).await,
             Self::Idle => resources::idle(bench, self).await,
             Self::Streams => resources::streams(bench, self).await,
@@ -238,8 +242,12 @@ impl Bench {
 
     /// A fresh node of our own, with an archive if one is asked for.
     fn fresh(&self, settings: &[&str]) -> Result<(OwnNode, Option<Archive>)> {
+        self.fresh_of(&self.maker, settings)
+    }
+
+    fn fresh_of(&self, maker: &Maker, settings: &[&str]) -> Result<(OwnNode, Option<Archive>)> {
         let archive = self.archive.then(Archive::new).transpose()?;
-        Ok((self.maker.start(archive.as_ref(), settings)?, archive))
+        Ok((maker.start(archive.as_ref(), settings)?, archive))
     }
 
     /// A fresh node of our own with a fresh archive.
