@@ -1,6 +1,7 @@
 //! What gRPC and HTTP share: the node behind them, time limits, errors as they travel, records out of batches.
 
 mod door;
+mod linger;
 mod records;
 
 use std::future::Future;
@@ -9,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use duramen_types::HybridTime;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::Node;
@@ -18,6 +20,9 @@ use crate::telemetry::Metrics;
 
 pub(crate) use door::{Origin, guarded};
 pub(crate) use records::{Decompressed, Pieces, size};
+
+/// Requests without a valid token whose bodies are discarded at once. They count against no other limit; further ones are cut off.
+const STRANGERS: usize = 64;
 
 /// A node as its interfaces see it. Shared by all connections.
 #[derive(Debug)]
@@ -29,6 +34,7 @@ pub(crate) struct Edge {
     /// Cancelled when the node is to stop: long-running calls then end.
     pub(crate) stopping: CancellationToken,
     pub(crate) decompressed: Decompressed,
+    strangers: Semaphore,
     started: u64,
     requests: AtomicU64,
 }
@@ -48,6 +54,7 @@ impl Edge {
             config,
             stopping,
             decompressed: Decompressed::default(),
+            strangers: Semaphore::new(STRANGERS),
         }
     }
 

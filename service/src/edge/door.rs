@@ -12,6 +12,7 @@ use axum::{Extension, Router};
 use http_body_util::BodyExt as _;
 
 use super::Edge;
+use super::linger::Rest;
 use crate::access::{Caller, Entrance};
 use crate::http::Failure;
 use crate::telemetry::{Port, Protocol};
@@ -56,6 +57,7 @@ async fn enter(
     // Nothing behind this place can log it.
     let authorization = request.headers_mut().remove(header::AUTHORIZATION);
     let caller = Caller { from: client, request_id, entrance, lacks_tls };
+    let rest = (protocol == Protocol::Http && entrance != Entrance::Probe).then(|| Rest::of(&mut request));
     let mut response = match edge.node.enter(caller, authorization.as_ref().map(HeaderValue::as_bytes)).await
     {
         Ok(guard) => {
@@ -65,10 +67,18 @@ async fn enter(
                 let _open = &guard;
                 error
             };
-            next.run(request).await.map(|body| Body::new(body.map_err(keep)))
+            let response = next.run(request).await;
+            if let Some(rest) = rest {
+                rest.discard(&edge.stopping).await;
+            }
+            response.map(|body| Body::new(body.map_err(keep)))
         }
         Err(error) => {
             edge.metrics.failed(&error);
+            drop(request);
+            if let (Some(rest), Ok(_place)) = (rest, edge.strangers.try_acquire()) {
+                rest.discard(&edge.stopping).await;
+            }
             match protocol {
                 Protocol::Grpc => crate::grpc::status(&error).into_http(),
                 Protocol::Http => Failure::from(error).into_response(),

@@ -116,7 +116,7 @@ pub(super) async fn append_records(
     guard.may_append(&stream)?;
     let (head, body) = request.into_parts();
     let options = Options::of(&query, &head.headers)?;
-    let body = receive(&head, body, Limit::of_appends(&edge), &edge).await?;
+    let body = receive(&head, body, Limit::of_appends(&edge)).await?;
     let mut encoder = guard.encoder(stream.clone());
     let key = query.key.as_deref().or(text(&head.headers, KEY)?);
     let beside = Beside {

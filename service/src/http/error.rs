@@ -214,9 +214,9 @@ pub(crate) struct JsonBody<T>(pub(crate) T);
 impl<T: DeserializeOwned + Example> FromRequest<Arc<Edge>> for JsonBody<T> {
     type Rejection = Failure;
 
-    async fn from_request(request: Request, edge: &Arc<Edge>) -> Result<Self, Failure> {
+    async fn from_request(request: Request, _: &Arc<Edge>) -> Result<Self, Failure> {
         let (head, body) = request.into_parts();
-        let body = text::plain(receive(&head, body, Limit::SMALL, edge).await?, &head.headers)?;
+        let body = text::plain(receive(&head, body, Limit::SMALL).await?, &head.headers)?;
         if body.trim_ascii().is_empty() {
             return serde_json::from_slice(b"null").map(Self).map_err(|_| {
                 Failure::invalid(format!("the request has no body: send JSON like {}", T::EXAMPLE))

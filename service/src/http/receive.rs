@@ -1,23 +1,13 @@
 //! Receiving a whole body within its limit, and unpacking it.
 
-use std::time::Duration;
-
 use axum::body::{Body, HttpBody as _};
-use axum::http::header;
 use axum::http::request::Parts;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
-use tokio::time::timeout;
 
 use super::coding::{Coding, Unpacking};
 use super::error::Failure;
 use crate::edge::Edge;
-use crate::server::Room;
-
-/// How long the rest of a body that is too large is read.
-const LINGER: Duration = Duration::from_secs(30);
-/// For how long nothing of it may come.
-const LINGER_PAUSE: Duration = Duration::from_secs(2);
 
 /// How much a body may hold, as it comes and unpacked.
 #[derive(Debug, Clone, Copy)]
@@ -40,41 +30,26 @@ impl Limit {
 
 /// The whole body, unpacked, or the error that it is too large.
 ///
-/// A client that is still sending when the connection closes may never see the answer, so the rest of a body that is too large
-/// is read and dropped, as nginx does (`lingering_close`). One that asks before it sends (RFC 9110, 10.1.1) is told at once.
-///
 /// It is unpacked once all of it is there, and the caller is to do with it what it has to before it waits for anything: so no more than
 /// one for each thread is in memory beside the budget of what comes in.
-pub(super) async fn receive(head: &Parts, body: Body, limit: Limit, edge: &Edge) -> Result<Bytes, Failure> {
+pub(super) async fn receive(head: &Parts, body: Body, limit: Limit) -> Result<Bytes, Failure> {
     let coding = Coding::of(&head.headers)?;
-    let mut is_too_large = body.size_hint().lower() > limit.bytes;
-    let asks = head.headers.get(header::EXPECT);
-    if is_too_large && asks.is_some_and(|asks| asks.as_bytes().eq_ignore_ascii_case(b"100-continue")) {
+    if body.size_hint().lower() > limit.bytes {
         return Err(Failure::body_too_large(limit));
     }
     let most = usize::try_from(limit.bytes).unwrap_or(usize::MAX);
     let mut chunks = body.into_data_stream();
     let mut received = BytesMut::new();
-    while !is_too_large && let Some(chunk) = chunks.next().await {
+    while let Some(chunk) = chunks.next().await {
         let chunk = chunk.map_err(|error| Failure::body_ended(&error))?;
-        is_too_large = received.len().saturating_add(chunk.len()) > most;
-        if !is_too_large {
-            received.extend_from_slice(&chunk);
+        if received.len().saturating_add(chunk.len()) > most {
+            return Err(Failure::body_too_large(limit));
         }
+        received.extend_from_slice(&chunk);
     }
-    if !is_too_large {
-        let Some(coding) = coding else { return Ok(received.freeze()) };
-        return coding.unpack(&received, most).map_err(|error| match error {
-            Unpacking::TooLarge => Failure::body_too_large(limit),
-            Unpacking::Damaged(failure) => failure,
-        });
-    }
-    drop(received);
-    if let Some(room) = head.extensions.get::<Room>() {
-        room.waive();
-    }
-    let drop_rest = async { while let Ok(Some(Ok(_))) = timeout(LINGER_PAUSE, chunks.next()).await {} };
-    // Whether it ended, was cut, took too long or the node stops: the answer is the same.
-    let _ = timeout(LINGER, edge.stopping.run_until_cancelled(drop_rest)).await;
-    Err(Failure::body_too_large(limit))
+    let Some(coding) = coding else { return Ok(received.freeze()) };
+    coding.unpack(&received, most).map_err(|error| match error {
+        Unpacking::TooLarge => Failure::body_too_large(limit),
+        Unpacking::Damaged(failure) => failure,
+    })
 }

@@ -152,3 +152,37 @@ fn the_manuals_commands_work() -> Result<()> {
     );
     Ok(())
 }
+
+#[tokio::test]
+async fn a_client_that_sends_all_before_it_reads_learns_why_it_is_refused() -> Result<()> {
+    const PATH: &str = "/v1/tenants/default/streams/s/records";
+    let (_directory, node) = guarded(|settings| settings)?;
+    let (url, body) = (node.client_url(), vec![b'x'; 16 << 20]);
+    for (token, status) in [(String::new(), 401), (ctl(&node, "token create reader --allow read")?, 403)] {
+        let head = format!(
+            "POST {PATH} HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {token}\r\ncontent-length: {}\r\n",
+            body.len()
+        );
+        // One that asks first is told at once.
+        for rest in [[b"\r\n", &body[..]].concat(), b"expect: 100-continue\r\n\r\n".to_vec()] {
+            let (mut stream, mut answer) = (connect(&url)?, [0; 12]);
+            stream.write_all(&[head.as_bytes(), &rest].concat())?;
+            stream.read_exact(&mut answer)?;
+            assert_eq!(String::from_utf8_lossy(&answer), format!("HTTP/1.1 {status}"));
+        }
+
+        // Some clients take a reset for a failure, whatever answer came before it.
+        let stream = tokio::net::TcpStream::connect(&url["http://".len()..]).await?;
+        let (mut calls, connection) = h2::client::handshake(stream).await?;
+        tokio::spawn(connection);
+        let request =
+            hyper::Request::post(format!("{url}{PATH}")).header("authorization", format!("Bearer {token}"));
+        let (answer, mut sending) = calls.send_request(request.body(())?, false)?;
+        sending.send_data(bytes::Bytes::from(body.clone()), true)?;
+        assert_eq!(answer.await?.status(), status);
+        let reset = std::future::poll_fn(|context| sending.poll_reset(context));
+        let reset = tokio::time::timeout(Duration::from_millis(100), reset).await;
+        assert!(!matches!(reset, Ok(Ok(_))), "{reset:?}");
+    }
+    Ok(())
+}
