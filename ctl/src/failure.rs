@@ -103,6 +103,11 @@ impl Failure {
         matches!(self.code.parse(), Ok(ErrorCode::Unauthenticated | ErrorCode::PermissionDenied))
     }
 
+    /// Whether the stream lacks what its producer sent before, as it does after a restore.
+    pub fn may_follow_restore(&self) -> bool {
+        matches!(self.code.parse(), Ok(ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducer))
+    }
+
     /// Whether a node has said no, for good and without an effect.
     pub fn is_refusal(&self) -> bool {
         self.code.parse::<ErrorCode>().is_ok() && !self.retryable && !self.may_have_had_effect
@@ -248,7 +253,9 @@ fn advice(error: &Error) -> String {
             "another writer has taken over: find out which, and stop one of them".to_owned()
         }
         ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducer => {
-            "run the command again for what is missing; compare with the stream's tail first".to_owned()
+            "compare with the stream's tail, then run the command again for what is missing: a restore takes \
+             back lines that were acknowledged, too"
+                .to_owned()
         }
         ErrorCode::ConfigChanged => "run it again".to_owned(),
         ErrorCode::OutOfRange => format!(

@@ -65,14 +65,16 @@ impl Fates {
             (_, None) => {}
         }
         let is_unknown = self.failed.iter().any(|span| span.fate != Fate::Missing);
-        Err(first.with_lines(&self.sentence(), self.document(), is_unknown))
+        let sentence =
+            self.sentence(if first.may_follow_restore() { "were acknowledged" } else { "are appended" });
+        Err(first.with_lines(&sentence, self.document(), is_unknown))
     }
 
-    fn sentence(&self) -> String {
+    fn sentence(&self, of_others: &str) -> String {
         if let [Span { fate: Fate::Missing, first, last: None }] = self.failed[..] {
             return match first {
                 1 => "nothing was appended".to_owned(),
-                _ => format!("all lines before {first} are appended, and none from there on"),
+                _ => format!("all lines before {first} {of_others}, and none from there on"),
             };
         }
         let said = [
@@ -168,5 +170,13 @@ mod tests {
         let document = json!({ "missing": [[2, 2], [5, null]], "unknown": [[3, 3]] });
         assert_eq!(verdict("+-?+-").document()["lines"], document);
         assert!(Fates::default().verdict(Some(1)).is_ok());
+    }
+
+    #[test]
+    fn lines_that_a_restore_may_have_taken_back_are_not_called_appended() {
+        let mut told = Fates::default();
+        told.failed(3, Fate::Missing, || Failure::failed("out_of_order_sequence", "refused", "look"));
+        let said = told.verdict(Some(4)).unwrap_err().to_string();
+        assert!(said.contains("all lines before 3 were acknowledged"), "{said}");
     }
 }

@@ -114,7 +114,7 @@ fn a_producer_id_that_nobody_was_given_is_refused_with_how_to_get_one() -> Resul
     ensure!(asked.http("POST", &append(given), body)?.0 == 200, "what was allocated is taken");
     // The very next one is somebody else's to come.
     let refusal = (400, "invalid_argument");
-    let parts = ["append to default/orders", "was never allocated", "POST /v1/producers"];
+    let parts = ["append to default/orders", "was never allocated", "POST /v1/producers", "restored"];
     asked.http_refused(("POST", &append(given + 1)), body, refusal, &parts)?;
     let next = id(&asked)?;
     let (_, answer) = asked.http("POST", &append(next), body)?;

@@ -217,7 +217,8 @@ impl Node {
             Code::InvalidArgument,
             format!(
                 "append to {stream}: producer {id} was never allocated: ask the node for an id \
-                 (AllocateProducer, POST /v1/producers), and use that"
+                 (AllocateProducer, POST /v1/producers), and use that. If the cluster was restored to a time \
+                 before it got this one, what it appended is gone"
             ),
         ))
     }
