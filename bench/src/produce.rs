@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use duramen_client::{AckFuture, Appender, AppenderOptions, Client};
+use duramen_client::{AckFuture, AppendOptions, Appender, AppenderOptions, Client};
 use duramen_types::{Clock as _, StreamName, SystemClock};
 use futures::future::try_join_all;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -56,15 +56,21 @@ async fn producers(
     .await
 }
 
+/// How single records are sent.
+#[derive(Debug, Clone, Copy)]
+pub struct Singles {
+    pub producers: usize,
+    /// What they share at most.
+    pub connections: usize,
+    pub record_bytes: usize,
+    /// Whether each record is a call of its own, and not part of a session.
+    pub as_calls: bool,
+    pub seconds: Duration,
+}
+
 /// Producers that each send a record when the one before it is acknowledged.
-pub async fn one_at_a_time(
-    target: &Target,
-    workload: &str,
-    count: usize,
-    connections: usize,
-    record_bytes: usize,
-    seconds: Duration,
-) -> Result<Measurement> {
+pub async fn one_at_a_time(target: &Target, workload: &str, how: Singles) -> Result<Measurement> {
+    let Singles { producers: count, connections, record_bytes, as_calls, seconds } = how;
     let all = producers(target, workload, count, connections, &AppenderOptions::default()).await?;
     let records: Vec<_> =
         (0..count).map(|seed| Records::new(Content::Text, record_bytes, seed as u64)).collect();
@@ -73,12 +79,19 @@ pub async fn one_at_a_time(
     let tasks: Vec<_> = all
         .into_iter()
         .zip(records)
-        .map(|((client, appender), mut records)| {
+        .enumerate()
+        .map(|(number, ((client, appender), mut records))| {
+            let stream = stream(workload, number);
+            let options = AppendOptions { acknowledgement: target.ack, ..AppendOptions::default() };
             tokio::spawn(async move {
-                let mut latencies = Latencies::new()?;
+                let (stream, mut latencies) = (stream?, Latencies::new()?);
                 let mut begun = clock.monotonic();
                 while begun < seconds {
-                    appender.append(records.next()).await?.await?;
+                    if as_calls {
+                        client.append(&stream, std::slice::from_ref(records.next()), &options).await?;
+                    } else {
+                        appender.append(records.next()).await?.await?;
+                    }
                     let now = clock.monotonic();
                     latencies.record(now.saturating_sub(begun));
                     begun = now;
@@ -93,8 +106,9 @@ pub async fn one_at_a_time(
         latencies.add(&task.await??)?;
     }
     let setting = format!(
-        "{} connections, {count} sessions and streams; {record_bytes} B records, one at a time each",
-        connections.min(count)
+        "{} connections, {count} {} and streams; {record_bytes} B records, one at a time each",
+        connections.min(count),
+        if as_calls { "callers" } else { "sessions" }
     );
     let counted = Counted {
         records: latencies.count(),

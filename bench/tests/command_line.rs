@@ -88,3 +88,19 @@ fn a_reader_that_has_enough_is_no_failure() -> Result<()> {
     ensure!(status.success() && said.is_empty(), "{status}: {said}");
     Ok(())
 }
+
+#[test]
+fn each_load_is_measured_without_and_with_tls_and_tokens() -> Result<()> {
+    let json = tempfile::NamedTempFile::new()?;
+    let ran = bench("--no-ceilings --seconds 0.1 --record-bytes 16 tls-and-tokens --json")
+        .arg(json.path())
+        .output()?;
+    ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
+    let report: serde_json::Value = serde_json::from_reader(json)?;
+    let rate = |row: usize| report["measurements"][row]["records_per_second"].as_f64().unwrap_or(f64::NAN);
+    for row in [1, 3, 5, 7, 9] {
+        let said = report["measurements"][row]["found"]["records/s against the row above"].as_f64();
+        ensure!(said.is_some_and(|said| (said - rate(row) / rate(row - 1)).abs() < 1e-9), "{report:#}");
+    }
+    Ok(())
+}

@@ -22,15 +22,7 @@ const TOO_LATE_MS: f64 = 50.0;
 pub async fn append(bench: &Bench, workload: Workload, producers: usize) -> Result<Vec<Measurement>> {
     let subject = bench.subject()?;
     let target = subject.target()?;
-    let measured = produce::one_at_a_time(
-        &target,
-        &workload.name(),
-        producers,
-        bench.connections,
-        bench.record_bytes,
-        bench.seconds,
-    )
-    .await?;
+    let measured = produce::one_at_a_time(&target, &workload.name(), bench.singles(producers)).await?;
     let rate = measured.records_per_second;
     let echo = match producers {
         1 => bench.ceilings.echo_1,

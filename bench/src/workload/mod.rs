@@ -2,6 +2,7 @@
 
 mod archive;
 mod cluster;
+mod load;
 mod local;
 mod noisy;
 mod resources;
@@ -48,9 +49,9 @@ pub enum Workload {
     CatchUp,
     /// The same of batches of one record
     CatchUpSingle,
-    /// What TLS and tokens cost `append-1`, `append-10` and `batches`: a node with them and one without, in turns
+    /// What TLS and tokens cost single appends, in sessions and as calls, and batches: a node with them and one without, in turns
     TlsAndTokens,
-    /// 1,000 records/s of one tenant, in turns: alone, beside a tenant that is limited to 2 or 10 MiB/s, and beside one that takes what it can
+    /// 1,000 records/s of one tenant, in turns: alone, beside a limited tenant's batches or single records, and beside one without a limit
     NoisyTenant,
     /// Starts with an empty directory, and with --local-bytes in it
     Restart,
@@ -254,6 +255,16 @@ impl Bench {
     fn archived(&self, settings: &[&str]) -> Result<(OwnNode, Archive)> {
         let archive = Archive::new()?;
         Ok((self.maker.start(Some(&archive), settings)?, archive))
+    }
+
+    const fn singles(&self, producers: usize) -> crate::produce::Singles {
+        crate::produce::Singles {
+            producers,
+            connections: self.connections,
+            record_bytes: self.record_bytes,
+            as_calls: false,
+            seconds: self.seconds,
+        }
     }
 
     fn batches(&self) -> crate::produce::Batches {

@@ -5,9 +5,10 @@ use std::time::Duration;
 use anyhow::Result;
 use duramen_types::{SystemClock, TenantName};
 
+use super::load::Load;
 use super::{Bench, Workload};
 use crate::node::Target;
-use crate::produce::{self, Batches, Schedule};
+use crate::produce::{self, Schedule};
 use crate::report::Measurement;
 use crate::turns::{against, together, turns};
 
@@ -17,28 +18,34 @@ const LIMITS: [&str; 2] = ["limits.append_rate=2MiB", "limits.append_rate=10MiB"
 const MARGIN: Duration = Duration::from_secs(1);
 const TURN: Duration = Duration::from_secs(5);
 
-/// A node for each limit, and one without noise, take turns.
+/// A node for each noise, and one without, take turns.
 pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
+    let (batches, singles) = (Load::Batches(bench.batches()), Load::Singles(bench.singles(10)));
     let (lone, _archive) = bench.fresh(&LIMITS[..1])?;
     let (mut alone, mut limited) = (Vec::new(), Vec::new());
-    for limit in LIMITS {
+    for (what, load, limit) in [
+        ("batches", batches, LIMITS[0]),
+        ("batches", batches, LIMITS[1]),
+        ("single records", singles, LIMITS[0]),
+    ] {
         let node = bench.fresh(&[limit])?;
-        limited.push((limit, neighbour(&node.0.target()?).await?, Vec::new(), node));
+        let noisy = neighbour(&node.0.target()?).await?;
+        limited.push((format!("beside {what}, {limit}"), load, noisy, Vec::new(), node));
     }
     for seconds in turns(bench.seconds, TURN) {
         alone.push(quiet(bench, workload, &lone.target()?, seconds).await?);
-        for (_, noisy, measured, _) in &mut limited {
-            measured.push(beside(bench, workload, noisy, seconds).await?);
+        for (_, load, noisy, measured, _) in &mut limited {
+            measured.push(beside(bench, workload, *load, noisy, seconds).await?);
         }
     }
     let mut all = vec![Measurement { setting: "alone".to_owned(), ..together(&alone)? }];
-    for (limit, _, measured, _) in limited {
-        all.push(Measurement { setting: format!("beside batches, {limit}"), ..against(&measured, &alone)? });
+    for (setting, _, _, measured, _) in limited {
+        all.push(Measurement { setting, ..against(&measured, &alone)? });
     }
     // It fills the disk: so it comes last, and has one turn.
     let (node, _archive) = bench.fresh(&[])?;
-    let measured =
-        beside(bench, workload, &neighbour(&node.target()?).await?, bench.seconds.min(TURN)).await?;
+    let noisy = neighbour(&node.target()?).await?;
+    let measured = beside(bench, workload, batches, &noisy, bench.seconds.min(TURN)).await?;
     let measured = against(&[measured], &alone[alone.len() - 1..])?;
     all.push(Measurement { setting: "beside batches, no limit".to_owned(), ..measured });
     Ok(all)
@@ -57,13 +64,18 @@ async fn quiet(bench: &Bench, workload: Workload, target: &Target, seconds: Dura
     produce::scheduled(target, &workload.name(), how).await
 }
 
-async fn beside(bench: &Bench, workload: Workload, noisy: &Target, seconds: Duration) -> Result<Measurement> {
+async fn beside(
+    bench: &Bench,
+    workload: Workload,
+    load: Load,
+    noisy: &Target,
+    seconds: Duration,
+) -> Result<Measurement> {
     let (target, noisy) = (Target { tenant: None, ..noisy.clone() }, noisy.clone());
-    let how = Batches { seconds: seconds + 2 * MARGIN, ..bench.batches() };
     // On a thread of its own, as another program would be.
     let noise = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(produce::batches(&noisy, "noise", how))
+        runtime.block_on(load.run(&noisy, "noise", seconds + 2 * MARGIN))
     });
     let measured = quiet(bench, workload, &target, seconds).await?;
     Ok(measured.with("noise mib/s", noise.await??.mib_per_second))

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use super::load::Load;
 use super::{Bench, Workload};
-use crate::node::{Maker, Target};
-use crate::produce::{self, Batches};
+use crate::node::Maker;
+use crate::produce::Singles;
 use crate::report::Measurement;
 use crate::secure::Secure;
 use crate::turns::{rate_against, together, turns};
@@ -16,18 +17,13 @@ const TURN: Duration = Duration::from_millis(200);
 /// How long a node is under load before a new one takes its place: batches fill the disk.
 const LIFE: Duration = Duration::from_secs(10);
 
-#[derive(Debug, Clone, Copy)]
-enum Load {
-    /// So many producers, each one record at a time.
-    Single(usize),
-    Batches,
-}
-
 /// For each load, a node with both and one with neither take turns.
 pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let makers = [None, Some(Secure::new()?)].map(|secure| Maker { secure, ..bench.maker.clone() });
     let mut all = Vec::new();
-    for load in [Load::Single(1), Load::Single(10), Load::Batches] {
+    let singles = [(1, false), (10, false), (1, true), (10, true)]
+        .map(|(producers, as_calls)| Load::Singles(Singles { as_calls, ..bench.singles(producers) }));
+    for load in singles.into_iter().chain([Load::Batches(bench.batches())]) {
         let mut measured = [Vec::new(), Vec::new()];
         for life in turns(bench.seconds, LIFE) {
             let nodes = [bench.fresh_of(&makers[0], &[])?, bench.fresh_of(&makers[1], &[])?];
@@ -35,7 +31,7 @@ pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> 
                 // Each goes first as often as the other.
                 for side in [turn % 2, 1 - turn % 2] {
                     let target = nodes[side].0.target()?;
-                    measured[side].push(load.run(bench, &workload.name(), &target, seconds).await?);
+                    measured[side].push(load.run(&target, &workload.name(), seconds).await?);
                 }
             }
         }
@@ -44,16 +40,4 @@ pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> 
         all.push(Measurement { setting: "the same with TLS and a token".to_owned(), ..secure });
     }
     Ok(all)
-}
-
-impl Load {
-    async fn run(self, bench: &Bench, name: &str, target: &Target, seconds: Duration) -> Result<Measurement> {
-        match self {
-            Self::Single(count) => {
-                produce::one_at_a_time(target, name, count, bench.connections, bench.record_bytes, seconds)
-                    .await
-            }
-            Self::Batches => produce::batches(target, name, Batches { seconds, ..bench.batches() }).await,
-        }
-    }
 }
