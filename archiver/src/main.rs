@@ -12,12 +12,21 @@ use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser as _};
 use duramen_archive::{BranchView, LOG_DIRECTIVES, Random, Store, StoreOptions};
 use duramen_archiver::collect_orphans;
+use duramen_types::access::redacted;
 use duramen_types::{BranchName, Clock, SystemClock, counted};
 
 use self::cli::{Cli, Command, EXIT_USAGE};
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        // The parser repeats a secret that was given as an argument.
+        Err(error) if error.use_stderr() && redacted(&error.to_string()) != error.to_string() => {
+            eprint!("{}", redacted(&error.to_string()));
+            return ExitCode::from(EXIT_USAGE);
+        }
+        Err(error) => error.exit(),
+    };
     tracing_subscriber::fmt()
         .with_env_filter(format!("warn,{LOG_DIRECTIVES}"))
         .with_writer(std::io::stderr)
@@ -42,7 +51,7 @@ fn main() -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("error: {error:#}");
+            eprintln!("error: {}", redacted(&format!("{error:#}")));
             let usage = error.chain().any(|cause| {
                 matches!(
                     cause.downcast_ref::<duramen_archive::Error>(),

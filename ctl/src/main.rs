@@ -37,7 +37,7 @@ fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         // The parser repeats a token that was given as an argument.
-        Err(error) if redacted(&error.to_string()) != error.to_string() => {
+        Err(error) if error.use_stderr() && redacted(&error.to_string()) != error.to_string() => {
             eprint!("{}", redacted(&error.to_string()));
             return failure::USAGE.into();
         }

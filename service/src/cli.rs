@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use duramen_types::access::redacted;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::Node;
@@ -126,7 +127,15 @@ struct ServeArgs {
 
 /// Runs the program; the exit code is 0 for success, 2 for a wrong configuration or command line, 1 for a failure.
 pub fn run() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        // The parser repeats a secret that was given as an argument.
+        Err(error) if error.use_stderr() && redacted(&error.to_string()) != error.to_string() => {
+            eprint!("{}", redacted(&error.to_string()));
+            return ExitCode::from(EXIT_USAGE);
+        }
+        Err(error) => error.exit(),
+    };
     match cli.command {
         None => serve(&cli.serve),
         Some(Command::Serve(args)) => serve(&args),

@@ -59,33 +59,73 @@ impl fmt::Debug for Secret {
 
 /// A message without the tokens that somebody typed in the wrong place, and without the secrets of its URLs.
 pub fn redacted(text: &str) -> String {
-    // A URL in the query of another one may be encoded.
-    if text.contains("%3A%2F%2F") && text.contains("%40") {
-        return redacted(&text.replace("%3A%2F%2F", "://").replace("%40", "@"));
+    let hidden = without_secrets_of_urls(&without_tokens(text));
+    if !hidden.contains('%') {
+        return hidden;
     }
-    without_tokens(&without_secrets_of_urls(text))
+    // A URL in the query of another one may be encoded, wholly or in part.
+    let signs = [("%3A", ":"), ("%3a", ":"), ("%2F", "/"), ("%2f", "/"), ("%40", "@")];
+    let decoded = signs.iter().fold(hidden.clone(), |text, (code, sign)| text.replace(code, sign));
+    Some(without_secrets_of_urls(&decoded)).filter(|again| *again != decoded).unwrap_or(hidden)
+}
+
+/// The same of what is meant as the URL of a server, however malformed: all before an `@` may be a login.
+pub fn redacted_endpoint(url: &str) -> String {
+    let Some((login, rest)) = url.rsplit_once('@') else { return redacted(url) };
+    let scheme = ["http://", "https://"].into_iter().find(|scheme| login.starts_with(scheme));
+    redacted(&format!("{}***@{}", scheme.unwrap_or_default(), rest.split('&').next().unwrap_or(rest)))
 }
 
 /// Hides who logs in, and the query of an HTTP URL, where some services want their key.
 fn without_secrets_of_urls(mut text: &str) -> String {
     let mut done = String::with_capacity(text.len());
-    while let Some((before, rest)) = text.split_once("://") {
-        done.extend([before, "://"]);
-        let ends = |c: char| c.is_control() || matches!(c, '"' | '\\');
+    while let Some((before, rest)) = next_host(text).map(|at| text.split_at(at)) {
+        done.push_str(before);
         text = rest;
-        // A password may have spaces.
-        if let Some(at) = rest.split(|c| ends(c) || c == '/').next().and_then(|host| host.rfind('@')) {
+        if let Some(at) = end_of_login(until_next_host(text)) {
             done.push_str("***");
             text = &rest[at..];
         }
-        let url = text.split(|c: char| ends(c) || c.is_whitespace()).next().unwrap_or(text);
-        let is_http = || before.trim_end_matches(['s', 'S']).to_ascii_lowercase().ends_with("http");
-        if let Some(at) = url.find('?').filter(|_| is_http()) {
-            done.extend([&url[..at], "?***"]);
-            text = &text[url.len()..];
+        let is_http =
+            |scheme: &str| scheme.trim_end_matches(['s', 'S']).to_ascii_lowercase().ends_with("http");
+        if let Some(at) = word(until_next_host(text)).find('?')
+            && before.strip_suffix("://").is_some_and(is_http)
+        {
+            done.extend([&text[..at], "?***"]);
+            text = &text[word(text).len()..];
         }
     }
     done + text
+}
+
+/// Where the next host may begin: behind a scheme, or behind the option that names one.
+fn next_host(text: &str) -> Option<usize> {
+    let mut ends = text.match_indices(['/', '=']).map(|(at, _)| at + 1);
+    ends.find(|end| text[..*end].ends_with("://") || text[..*end].ends_with("endpoint="))
+}
+
+/// Each URL is looked at by itself, so that a text with many takes no longer than its length.
+fn until_next_host(text: &str) -> &str {
+    next_host(text).map_or(text, |at| &text[..at])
+}
+
+fn word(text: &str) -> &str {
+    text.split(|c: char| ends_text(c) || c.is_whitespace()).next().unwrap_or(text)
+}
+
+/// Where the `@` is, in what follows a URL's scheme. A password may have spaces, or slashes.
+fn end_of_login(rest: &str) -> Option<usize> {
+    let host = rest.split(|c| ends_text(c) || c == '/').next()?;
+    host.rfind('@').or_else(|| {
+        let url = word(rest).split('?').next()?;
+        let (_, port) = url.split('/').next().filter(|host| !host.starts_with('['))?.split_once(':')?;
+        url.rfind('@').filter(|_| !port.bytes().all(|byte| byte.is_ascii_digit()))
+    })
+}
+
+/// What no URL has, also where it stands in JSON.
+fn ends_text(c: char) -> bool {
+    c.is_control() || matches!(c, '"' | '\\')
 }
 
 fn without_tokens(text: &str) -> String {
@@ -183,11 +223,17 @@ mod tests {
             ),
             ("https://me:two words@host?key=k and", "https://***@host?*** and"),
             ("HTTPS://h/?key=k", "HTTPS://h/?***"),
-            ("s3://b/?endpoint=http%3A%2F%2Fme%3Apw%40h%3A1", "s3://b/?endpoint=http://***@h%3A1"),
+            ("s3://b/?endpoint=http%3A%2F%2Fme%3Apw%40h%3A1", "s3://b/?endpoint=http://***@h:1"),
+            ("s3://b/?endpoint=http%3a//me%3apw%40h", "s3://b/?endpoint=http://***@h"),
+            ("s3://b/?endpoint=me:pw@h&region=x", "s3://b/?endpoint=***@h&region=x"),
+            ("s3://key:se/cr/et@b/p?region=x", "s3://***@b/p?region=x"),
+            ("http://h:1/b/p%40q, http://[::1]/p@q", "http://h:1/b/p%40q, http://[::1]/p@q"),
             ("file:///a@b :// http://", "file:///a@b :// http://"),
         ] {
             assert_eq!(redacted(said), shown);
         }
+        assert_eq!(redacted_endpoint("http://me:12/?\"@h:1/x?key=k"), "http://***@h:1/x?***");
+        assert_eq!(redacted_endpoint("http://h/?user=a@b&key=k"), "http://***@b");
     }
 
     #[test]

@@ -12,6 +12,7 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use duramen_archive::LOG_DIRECTIVES;
 use duramen_restore::{Error, Meant};
+use duramen_types::access::redacted;
 
 use self::args::{Cli, Named};
 
@@ -52,7 +53,15 @@ impl<E: Into<Error>> From<E> for Failure {
 
 /// Parses the arguments, runs the command and says with what code to exit.
 pub(crate) fn run() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        // The parser repeats a secret that was given as an argument.
+        Err(error) if error.use_stderr() && redacted(&error.to_string()) != error.to_string() => {
+            eprint!("{}", redacted(&error.to_string()));
+            return ExitCode::from(EXIT_USAGE);
+        }
+        Err(error) => error.exit(),
+    };
     let as_json = cli.common.json;
     tracing_subscriber::fmt()
         .with_env_filter(format!("warn,{LOG_DIRECTIVES}"))
@@ -86,6 +95,8 @@ impl Failure {
             Self::Other(_, reason) => (reason.clone(), Vec::new()),
             Self::WhichBranch(meant, named) => (which::question(meant, *named), Vec::new()),
         };
+        let (message, causes) =
+            (redacted(&message), causes.iter().map(|cause| redacted(cause)).collect::<Vec<_>>());
         let code = self.code();
         if as_json {
             let (retryable, effect) = match self {

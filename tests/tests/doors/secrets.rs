@@ -38,6 +38,14 @@ fn planted_secrets_are_nowhere() -> Result<()> {
     }
     let away = format!("s3://b/p?endpoint=http://user:{}@{nobody}&region=x&attempts=1", &token[8..]);
     runs.push(Tool::restore(&away)?.bucket(&bucket).line("list"));
+    // Keys of AWS have slashes.
+    let keyed = format!("s3://key:{}/x@b/p?endpoint=http://{nobody}&region=x", &token[8..]);
+    let programs = duramen_tests::programs()?;
+    runs.push(Tool::restore(&keyed)?.bucket(&bucket).line("list"));
+    runs.push(Tool::at(&programs.duramen_archiver).bucket(&bucket).args(["--archive", &keyed, "orphans"]));
+    for program in [&programs.duramen, &programs.duramen_restore, &programs.duramen_archiver] {
+        runs.push(Tool::at(program).args([&token]));
+    }
     let validate = Tool::node()?.bucket(&bucket).line("--validate");
     for setting in [
         format!("listen.key={key}"),
@@ -48,11 +56,19 @@ fn planted_secrets_are_nowhere() -> Result<()> {
         format!("archive.endpoint=http://{nobody}/?signature={}", &token[8..]),
         format!("archive.endpoint=https://user:{}@127.0.0.1", &token[8..]),
         format!("archive.url={}", away.replace("http://user:", "http%3A%2F%2Fuser%3A").replace('@', "%40")),
+        format!("archive.url={}", away.replace("http://user:", "http%3A//user%3A").replace('@', "%40")),
+        format!("archive.url={}", away.replace("://user:", "%3a%2f%2fuser%3a").replace('@', "%40")),
+        format!("archive.url={}", away.replace("user:", "user%3A").replace('@', "%40")),
+        format!("archive.url={}", away.replace("http://", "")),
+        format!("archive.endpoint=user:{}@{nobody}", &token[8..]),
+        format!("archive.endpoint=http://user:{}/x@{nobody}", &token[8..]),
+        format!("archive.endpoint=http://user:{}\"x@{nobody}", &token[8..]),
+        format!("telemetry.otlp_endpoint=http://user:12/{}@{nobody}", &token[8..]),
     ] {
         runs.push(validate.clone().args(["--set", &setting]));
     }
     runs.push(validate.line(&format!("--set listen.certificate={0} --set listen.key={0}", pair.key)));
-    let mut said = runs.iter().map(|tool| Ok(format!("{:?}", tool.run()?))).collect::<Result<String>>()?;
+    let mut said = runs.iter().map(|tool| Ok(format!("{:?}\n", tool.run()?))).collect::<Result<String>>()?;
     said += &ask(&node, &token, "GET default/streams", 400)?;
 
     let file = directory.path().join("diagnostics.json");
@@ -69,7 +85,7 @@ fn planted_secrets_are_nowhere() -> Result<()> {
         .find(|(name, _)| name == "AWS_SECRET_ACCESS_KEY")
         .context("it has a key")?;
     for secret in [&token[10..40], &node.first_token()[10..40], &key[100..130], &of_store] {
-        assert_eq!(said.lines().find(|line| line.contains(secret)), None);
+        assert_eq!(said.lines().filter(|line| line.contains(secret)).collect::<Vec<_>>(), [""; 0]);
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use bytesize::ByteSize;
-use duramen_types::access::redacted;
+use duramen_types::access::{redacted, redacted_endpoint};
 pub use load::{Layers, Loaded, Problem, Problems, Source};
 pub use reference::reference;
 pub use sections::{
@@ -71,7 +71,15 @@ impl Config {
     /// Each setting with its value, for people.
     pub fn values(&self) -> BTreeMap<&'static str, Option<String>> {
         let value = |setting: &Setting<'_>| (setting.key, setting.value.show().as_deref().map(redacted));
-        self.clone().settings().iter().map(value).collect()
+        self.without_logins().settings().iter().map(value).collect()
+    }
+
+    fn without_logins(&self) -> Self {
+        let mut config = self.clone();
+        for url in [&mut config.archive.endpoint, &mut config.telemetry.otlp_endpoint].into_iter().flatten() {
+            *url = redacted_endpoint(url);
+        }
+        config
     }
 
     /// At a lower rate, a slowed session would time out and send everything again.
@@ -108,7 +116,7 @@ impl Loaded {
 
     /// The effective configuration as a `duramen.toml`, each line with where its value came from, and the memory that it permits.
     pub fn show(&self) -> String {
-        let mut config = self.config.clone();
+        let mut config = self.config.without_logins();
         let mut lines = Vec::new();
         for setting in config.settings() {
             let (section, name) = split(setting.key);

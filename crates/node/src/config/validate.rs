@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use duramen_archive::StoreOptions;
+use duramen_types::access::redacted_endpoint;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 use url::{Host, Url};
@@ -176,7 +177,7 @@ fn archive(config: &Config, found: &mut Vec<(&'static str, String)>) {
             Ok(url) if matches!(url.scheme(), "http" | "https") && url.has_host() => {}
             _ => found.push((
                 "archive.endpoint",
-                format!("{endpoint:?} is not a URL like https://store.example:9000"),
+                format!("{:?} is not a URL like https://store.example:9000", redacted_endpoint(endpoint)),
             )),
         }
     }
