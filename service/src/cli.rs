@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
-use duramen_types::access::redacted;
+use duramen_types::access::{redacted, redacted_archive};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::Node;
@@ -350,7 +350,7 @@ async fn run_node(
         clients = %serving.clients(),
         admin = %serving.admin(),
         data = %config.node.data.display(),
-        archive = config.archive.url.as_deref().unwrap_or("none"),
+        archive = redacted_archive(config.archive.url.as_deref().unwrap_or("none")),
         branch,
         "the node is serving"
     );

@@ -71,9 +71,30 @@ pub fn redacted(text: &str) -> String {
 
 /// The same of what is meant as the URL of a server, however malformed: all before an `@` may be a login.
 pub fn redacted_endpoint(url: &str) -> String {
-    let Some((login, rest)) = url.rsplit_once('@') else { return redacted(url) };
-    let scheme = ["http://", "https://"].into_iter().find(|scheme| login.starts_with(scheme));
-    redacted(&format!("{}***@{}", scheme.unwrap_or_default(), rest.split('&').next().unwrap_or(rest)))
+    let scheme =
+        ["http://", "https://"].into_iter().find(|scheme| url.starts_with(scheme)).unwrap_or_default();
+    let (shown, rest) =
+        url.rsplit_once('@').map_or((String::new(), url), |(_, rest)| (format!("{scheme}***@"), rest));
+    // That `@` may be part of the query.
+    let (place, query) = rest.split_once(['?', '&']).map_or((rest, ""), |(place, _)| (place, "?***"));
+    without_tokens(&[&shown, place, query].concat())
+}
+
+/// The same of an archive's URL. Its parameters are hidden altogether if they have a login or a query in them.
+pub fn redacted_archive(url: &str) -> String {
+    let url = redacted(url);
+    let (place, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+    let is_secret = ["@", "%40", "?", "%3F", "%3f"]
+        .iter()
+        .any(|sign| query.get(1..).is_some_and(|query| query.contains(sign)));
+    let query = if is_secret { "?***" } else { query };
+    let login = place.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?)));
+    match login {
+        Some((scheme, (login, rest))) if login.split('/').next().is_some_and(|user| user.contains(':')) => {
+            format!("{scheme}://***@{rest}{query}")
+        }
+        _ => [place, query].concat(),
+    }
 }
 
 /// Hides who logs in, and the query of an HTTP URL, where some services want their key.
@@ -233,7 +254,11 @@ mod tests {
             assert_eq!(redacted(said), shown);
         }
         assert_eq!(redacted_endpoint("http://me:12/?\"@h:1/x?key=k"), "http://***@h:1/x?***");
-        assert_eq!(redacted_endpoint("http://h/?user=a@b&key=k"), "http://***@b");
+        assert_eq!(redacted_endpoint("http://h/?user=a@b&key=k"), "http://***@b?***");
+        assert_eq!(redacted_archive("s3://key:/pw@b/p?endpoint=http:/me:p&w@h"), "s3://***@b/p?***");
+        for url in ["s3://b/p:q@r?endpoint=http://h:1&region=x", "file:///a:b@c", "memory:"] {
+            assert_eq!(redacted_archive(url), url);
+        }
     }
 
     #[test]

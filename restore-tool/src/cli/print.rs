@@ -10,7 +10,7 @@ use duramen_restore::{
     BranchListing, BranchReport, CheckedStore, Content, HydrateReport, Later, Listing, Plan, Reach,
     RepairReport, VerifyReport,
 };
-use duramen_types::access::redacted;
+use duramen_types::access::redacted_archive;
 use duramen_types::{HybridTime, ShardId, counted};
 use serde::Serialize;
 
@@ -188,7 +188,7 @@ pub(crate) fn plan(plan: &Plan, gives: &Gives) -> String {
 
 pub(crate) fn branch(report: &BranchReport, gives: &Gives, archive: &str, dry_run: bool) -> String {
     let mut text = plan(&report.plan, gives);
-    let (name, archive) = (&report.branch, redacted(archive));
+    let (name, archive) = (&report.branch, redacted_archive(archive));
     match (dry_run, report.created) {
         (true, _) => line!(text, "nothing was written; the branch would be {name}"),
         (false, true) => line!(
@@ -205,7 +205,7 @@ pub(crate) fn branch(report: &BranchReport, gives: &Gives, archive: &str, dry_ru
 
 pub(crate) fn hydrated(report: &HydrateReport, gives: &Gives, archive: &str, to: &Path) -> String {
     let mut text = plan(&report.plan, gives);
-    let (name, to, archive) = (&report.branch, to.display(), redacted(archive));
+    let (name, to, archive) = (&report.branch, to.display(), redacted_archive(archive));
     let (fetched, present) = (reach(report.fetched), reach(report.present));
     let had = |word: &str| match report.present.objects() {
         0 => String::new(),

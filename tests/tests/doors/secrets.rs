@@ -41,7 +41,9 @@ fn planted_secrets_are_nowhere() -> Result<()> {
     // Keys of AWS have slashes.
     let keyed = format!("s3://key:{}/x@b/p?endpoint=http://{nobody}&region=x", &token[8..]);
     let programs = duramen_tests::programs()?;
-    runs.push(Tool::restore(&keyed)?.bucket(&bucket).line("list"));
+    for url in [&keyed, &keyed.replace("key:", "key:/")] {
+        runs.push(Tool::restore(&format!("{url}&attempts=1"))?.bucket(&bucket).line("list"));
+    }
     runs.push(Tool::at(&programs.duramen_archiver).bucket(&bucket).args(["--archive", &keyed, "orphans"]));
     for program in [&programs.duramen, &programs.duramen_restore, &programs.duramen_archiver] {
         runs.push(Tool::at(program).args([&token]));
@@ -60,6 +62,12 @@ fn planted_secrets_are_nowhere() -> Result<()> {
         format!("archive.url={}", away.replace("://user:", "%3a%2f%2fuser%3a").replace('@', "%40")),
         format!("archive.url={}", away.replace("user:", "user%3A").replace('@', "%40")),
         format!("archive.url={}", away.replace("http://", "")),
+        format!("archive.url={}", away.replace("user:", "user:x&")),
+        format!("archive.url={}", away.replace("user:", "user:\"")),
+        format!("archive.url={}", away.replace("http://", "http:/")),
+        format!("archive.url=s3://b/p?endpoint=http%3A%2F%2F{nobody}%2F%3Fkey%3D{}", &token[8..]),
+        format!("archive.url={}", keyed.replace("key:", "key:/")),
+        format!("archive.endpoint={nobody}/?key={}", &token[8..]),
         format!("archive.endpoint=user:{}@{nobody}", &token[8..]),
         format!("archive.endpoint=http://user:{}/x@{nobody}", &token[8..]),
         format!("archive.endpoint=http://user:{}\"x@{nobody}", &token[8..]),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_types::access::redacted_archive;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
@@ -222,17 +223,18 @@ pub(crate) fn with_bucket(endpoint: &str, bucket: &str) -> std::result::Result<S
 impl Location {
     pub(crate) fn parse(text: &str, options: &StoreOptions) -> Result<Self> {
         let refuse = |shown: &str, problems| Err(Error::Config { url: shown.into(), problems });
+        let hidden = redacted_archive(text);
+        let place = hidden.split('?').next().unwrap_or(&hidden);
         let url = match Url::parse(text) {
             Ok(url) => url,
             Err(error) => {
                 let hint = "write file:///absolute/path, s3://bucket/prefix, gs://, az:// or memory:";
-                return refuse(
-                    text.split('?').next().unwrap_or(text),
-                    vec![format!("it is no URL ({error}): {hint}")],
-                );
+                return refuse(place, vec![format!("it is no URL ({error}): {hint}")]);
             }
         };
-        let shown = shown(&url);
+        // A key with a slash passes for a port and a path.
+        let has_key = place.contains("://***@") && url.path().contains('@');
+        let shown = if has_key { place.to_owned() } else { shown(&url) };
         let scheme = match url.scheme() {
             "memory" => Scheme::Memory,
             "file" => Scheme::File,
@@ -251,8 +253,12 @@ impl Location {
             options.patience = Duration::ZERO;
         }
         for (name, value) in url.query_pairs() {
-            if let Err(problem) = options.set(&name, &value) {
-                problems.push(problem);
+            match options.set(&name, &value) {
+                // It may be a part of the password.
+                Err(_) if hidden.ends_with("?***") => problems.push(
+                    "a parameter is unknown or wrong: take the login out of the endpoint, or write its & as %26".to_owned(),
+                ),
+                set => problems.extend(set.err()),
             }
         }
         let bucket = url.host_str().unwrap_or_default().to_owned();
@@ -270,7 +276,7 @@ impl Location {
             }
             Scheme::S3 | Scheme::Gcs | Scheme::Azure => {}
         }
-        if !url.username().is_empty() || url.password().is_some() {
+        if has_key || !url.username().is_empty() || url.password().is_some() {
             problems
                 .push("credentials do not belong into the URL: use the environment or a profile".to_owned());
         }

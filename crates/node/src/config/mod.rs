@@ -17,7 +17,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use bytesize::ByteSize;
-use duramen_types::access::{redacted, redacted_endpoint};
+use duramen_types::access::{redacted, redacted_archive, redacted_endpoint};
 pub use load::{Layers, Loaded, Problem, Problems, Source};
 pub use reference::reference;
 pub use sections::{
@@ -79,6 +79,7 @@ impl Config {
         for url in [&mut config.archive.endpoint, &mut config.telemetry.otlp_endpoint].into_iter().flatten() {
             *url = redacted_endpoint(url);
         }
+        config.archive.url = config.archive.url.as_deref().map(redacted_archive);
         config
     }
 
