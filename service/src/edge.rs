@@ -21,7 +21,7 @@ use crate::telemetry::Metrics;
 pub(crate) use door::{Origin, guarded};
 pub(crate) use records::{Decompressed, Pieces, size};
 
-/// Requests without a valid token whose bodies are discarded at once. They count against no other limit; further ones are cut off.
+/// Requests that were not let in and whose bodies are being discarded. They count against no other limit; further ones are cut off.
 const STRANGERS: usize = 64;
 
 /// A node as its interfaces see it. Shared by all connections.
