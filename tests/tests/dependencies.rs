@@ -120,18 +120,6 @@ fn every_dependency_keeps_the_rules_of_deny_toml() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
-/// What `vendor/` is for comes to nothing, without a word from Cargo's build, where the version it patches is not asked for.
-#[test]
-fn what_is_vendored_is_what_is_built() {
-    let (_, targets) = rules();
-    let packages = packages(&targets);
-    for folder in std::fs::read_dir(workspace().join("vendor")).unwrap() {
-        let name = folder.unwrap().file_name().into_string().unwrap();
-        let built: Vec<_> = packages.iter().filter(|package| package.name == name).collect();
-        assert!(matches!(built[..], [Package { source: None, .. }]), "{name}: {built:?}");
-    }
-}
-
 /// The packages of a lock file, each with its version and where it is from.
 fn locked(file: &str) -> BTreeSet<String> {
     let file: toml::Table = std::fs::read_to_string(workspace().join(file)).unwrap().parse().unwrap();

@@ -1,0 +1,1 @@
+//! Binaries of an earlier release beside the current ones.

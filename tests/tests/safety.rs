@@ -1,0 +1,1 @@
+//! Corruption, wrong clocks and truthful status on real processes.
