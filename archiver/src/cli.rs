@@ -20,7 +20,7 @@ Exit codes:
 #[derive(Debug, Parser)]
 #[command(
     name = "duramen-archiver",
-    version = env!("DURAMEN_VERSION"),
+    version = duramen_build_info::VERSION,
     after_help = EXIT_CODES,
     after_long_help = EXIT_CODES
 )]

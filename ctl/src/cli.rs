@@ -22,7 +22,7 @@ const EXIT_CODES: &str = "Exit codes:
 
 /// The command-line client of a Duramen node.
 #[derive(Debug, Parser)]
-#[command(name = "duramenctl", version = env!("DURAMEN_VERSION"), after_help = EXIT_CODES, after_long_help = EXIT_CODES)]
+#[command(name = "duramenctl", version = duramen_build_info::VERSION, after_help = EXIT_CODES, after_long_help = EXIT_CODES)]
 pub struct Cli {
     #[command(flatten)]
     pub before: BeforeArgs,

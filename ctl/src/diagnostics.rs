@@ -21,7 +21,7 @@ const PAGES: [&str; 7] =
 pub async fn collect(to: &Connection, file: &Path) -> Result<(), Failure> {
     let status = call(to, Method::GET, "/status", TIMEOUT).await?.document("/status")?;
     let time = duramen_client::when::format(SystemClock::new().now());
-    let mut all = json!({ "time": time, "duramenctl": env!("DURAMEN_VERSION"), "/status": status });
+    let mut all = json!({ "time": time, "duramenctl": duramen_build_info::VERSION, "/status": status });
     for path in PAGES {
         all[path] = match call(to, Method::GET, path, TIMEOUT).await {
             Ok(answer) => serde_json::from_str(&answer.body).unwrap_or(Value::String(answer.body)),

@@ -22,7 +22,7 @@ use crate::telemetry::{self, LogLevel};
 use crate::tls::Certificate;
 
 /// The version with the commit that it was built from.
-pub const VERSION: &str = env!("DURAMEN_VERSION");
+pub const VERSION: &str = duramen_build_info::VERSION;
 const EXIT_CODES: &str = "\
 Exit codes:
   0  done; a node that was told to stop has stopped
@@ -127,6 +127,7 @@ struct ServeArgs {
 
 /// Runs the program; the exit code is 0 for success, 2 for a wrong configuration or command line, 1 for a failure.
 pub fn run() -> ExitCode {
+    telemetry::Build::register(VERSION, telemetry::COMMIT);
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         // The parser repeats a secret that was given as an argument.
@@ -330,6 +331,12 @@ async fn run_node(
     reread: &dyn Fn() -> Result<Loaded, Problems>,
 ) -> anyhow::Result<()> {
     let config = Arc::new(loaded.config.clone());
+    if !duramen_build_info::IS_OPTIMISED {
+        tracing::warn!(
+            build = VERSION,
+            "this binary is unoptimised and uses about ten times the CPU; for production, build it with `cargo build --release`"
+        );
+    }
     warn_of_unread(&loaded);
     let mut terminate = signal(SignalKind::terminate()).context("the handler of SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("the handler of SIGINT")?;

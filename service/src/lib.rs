@@ -15,6 +15,13 @@ mod service_manager;
 
 pub use duramen_node::{
     Encoder, Environment, Extent, Failure, LogDriver, NO_TIMESTAMP, Node, PendingAppend, ReadSession,
-    StartError, api, config, status, telemetry,
+    StartError, api, config, status,
 };
 use duramen_node::{access, archive, call, index, shard, shell, time, tls};
+
+/// A node's logs, metrics and traces.
+pub mod telemetry {
+    // Takes the place of the node library's constant, which doesn't know the checkout's commit.
+    pub use duramen_build_info::COMMIT;
+    pub use duramen_node::telemetry::*;
+}

@@ -7,6 +7,9 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use duramen_tests::{NodeSettings, Tool, programs};
 
+/// The binaries are built in the profile of the tests, and only the unoptimised profile has debug assertions.
+const IS_UNOPTIMISED: bool = cfg!(debug_assertions);
+
 fn all() -> Result<[(&'static str, PathBuf); 4]> {
     let programs = programs()?;
     Ok([
@@ -24,6 +27,8 @@ fn every_program_says_its_version_with_the_commit_and_its_exit_codes() -> Result
         let (shown, commit) = version.trim().split_once(" (").with_context(|| version.clone())?;
         ensure!(shown == format!("{name} {}", env!("CARGO_PKG_VERSION")), "{version}");
         let commit = commit.trim_end_matches(')');
+        ensure!(commit.ends_with(", unoptimised") == IS_UNOPTIMISED, "{version}");
+        let commit = commit.trim_end_matches(", unoptimised");
         let hexadecimal = commit
             .split('-')
             .next()
@@ -35,6 +40,26 @@ fn every_program_says_its_version_with_the_commit_and_its_exit_codes() -> Result
         }
         Tool::at(&program).args(["--no-such-option"]).fail(2, &["--no-such-option", "--help"])?;
     }
+    Ok(())
+}
+
+#[test]
+fn node_reports_its_build_and_warns_once_if_unoptimised() -> Result<()> {
+    let printed = Tool::node()?.line("--version").succeed()?;
+    let version = printed.trim().trim_start_matches("duramen ");
+    let directory = tempfile::tempdir()?;
+    let mut node = NodeSettings::in_directory(directory.path()).start()?;
+    ensure!(node.admin_page("/status")?["version"] == version);
+    let (_, metrics) = node.admin_get("/metrics")?;
+    let series = metrics.lines().find(|line| line.starts_with("duramen_build_info{")).context("no series")?;
+    let commit = version.split(['(', ',', ')']).nth(1).context("no commit")?;
+    ensure!(series.contains(&format!("commit=\"{commit}\"")), "{series} is not of {version}");
+
+    node.terminate()?;
+    let output = node.process().output();
+    let lines = output.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+    let warnings = lines.filter(|line| line["level"] == "WARN" && line["build"] == version).count();
+    ensure!(warnings == usize::from(IS_UNOPTIMISED), "{warnings} warnings in:\n{output}");
     Ok(())
 }
 

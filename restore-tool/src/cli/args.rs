@@ -26,7 +26,7 @@ Times are RFC 3339 with a zone (2026-11-21T14:29:59Z), relative to now (-15m, -1
 #[derive(Debug, Parser)]
 #[command(
     name = "duramen-restore",
-    version = env!("DURAMEN_VERSION"),
+    version = duramen_build_info::VERSION,
     after_help = EXIT_CODES,
     after_long_help = EXIT_CODES
 )]

@@ -84,7 +84,7 @@ fn page(edge: &Edge, guard: &Guard, health: Option<Health>) -> Response {
         return Json(Health { condition: status, checks: Vec::new() }).into_response();
     }
     let uptime_seconds = edge.uptime().as_secs_f64();
-    Json(Page { status, version: env!("DURAMEN_VERSION"), uptime_seconds, health }).into_response()
+    Json(Page { status, version: duramen_build_info::VERSION, uptime_seconds, health }).into_response()
 }
 
 /// That the process answers. Nothing is looked at: what a new start doesn't mend, like a disk that is full or read-only, is no reason

@@ -319,7 +319,10 @@ fn the_image_is_linted_and_names_what_exists() -> Result<()> {
     let told = joined.find("\nARG DURAMEN_COMMIT=\n").context("nobody can say which commit it is")?;
     let build = joined.find("\nRUN cargo build ").context("it builds")?;
     ensure!(told < build, "the build is not told its commit");
-    ensure!(text("version.rs").contains("std::env::var(\"DURAMEN_COMMIT\")"), "nobody reads it");
+    ensure!(
+        text("crates/build-info/build.rs").contains("std::env::var(\"DURAMEN_COMMIT\")"),
+        "nobody reads it"
+    );
     for page in ["deploy/README.md", "deploy/docker/Dockerfile"] {
         ensure!(
             text(page).contains("--build-arg DURAMEN_COMMIT=\"$(git rev-parse --short=12 HEAD)\""),

@@ -210,7 +210,7 @@ impl Node {
         let segments = self.wal().segments();
         let description = self.description();
         Status {
-            version: env!("DURAMEN_VERSION").to_owned(),
+            version: crate::telemetry::Build::current().version.to_owned(),
             node: self.number(),
             cluster: description.cluster.to_string(),
             branch: description.branch.clone().unwrap_or_default(),

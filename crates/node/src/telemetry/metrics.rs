@@ -95,7 +95,7 @@ impl Metrics {
         };
         let sources = ["local", "archive"];
         let ports = ["clients", "admin"];
-        registry.gauge(names::BUILD_INFO, &[super::VERSION, super::COMMIT]).set(1.0);
+        registry.gauge(names::BUILD_INFO, &[super::VERSION, super::Build::current().commit]).set(1.0);
         Self {
             appends: ["local", "quorum", "archived"].map(acknowledged),
             errors: std::array::from_fn(|at| registry.counter(names::ERRORS, &[Code::ALL[at].as_str()])),

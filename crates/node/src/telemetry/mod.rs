@@ -1,6 +1,7 @@
 //! What a node tells about itself: log lines and metrics.
 
 mod access;
+mod build;
 mod cloudwatch;
 mod cursors;
 mod journal;
@@ -15,6 +16,7 @@ mod requests;
 mod traces;
 mod written;
 
+pub use build::Build;
 pub use cloudwatch::EmfLines;
 pub use cursors::{CursorId, Found, Look, Patterns, ShownCursors};
 pub use journal::print_error;
@@ -29,8 +31,11 @@ pub(crate) use traces::{number, traced};
 /// The program's version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The commit of the program's source; "unknown" if it was built outside a checkout.
-pub const COMMIT: &str = env!("DURAMEN_COMMIT");
+/// The value of `DURAMEN_COMMIT` when this library was compiled, or "unknown". [`Build::current`] has the binary's commit.
+pub const COMMIT: &str = match option_env!("DURAMEN_COMMIT") {
+    Some(commit) if !commit.is_empty() => commit,
+    _ => "unknown",
+};
 
 #[cfg(test)]
 mod tests;
