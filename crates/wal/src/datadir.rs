@@ -15,9 +15,13 @@
 //! peers.json        what a node of a cluster remembers of the others
 //! admin.token       the first token; only the node's user can read it
 //! access.json       a copy of the table of tokens and limits, and what is still to get into it
+//! single-node       a flag: the directory has served as a single node, and has no other voter yet
+//! rejoin.json       why a member's files are no longer usable, until they are moved to .lost/
+//! .lost/            the files of a corrupt member that has rejoined its cluster
 //! ```
 
 mod others;
+mod set_aside;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,6 +34,7 @@ use crate::disk::{Disk, LockGuard};
 use crate::durable;
 
 pub use others::others_in;
+pub use set_aside::{LOST, RejoinMarker};
 
 /// The newest data directory format that this program reads and writes.
 pub const FORMAT_VERSION: u32 = 1;
@@ -50,6 +55,8 @@ pub const ADMIN_TOKEN: &str = "admin.token";
 /// The node's copy of the table of tokens and limits.
 pub const ACCESS: &str = "access.json";
 const ARCHIVED: &str = "archived.json";
+const SINGLE_NODE: &str = "single-node";
+const REJOIN: &str = "rejoin.json";
 /// No description comes near this: a larger file is not one.
 const MAX_JSON_BYTES: u64 = 16 * 1024 * 1024;
 
@@ -279,6 +286,22 @@ impl DataDir {
             Some(node) => self.write(NODE, &NodeDescription { format_version: MEMBER_VERSION, ..node }),
             None => Ok(()),
         }
+    }
+
+    /// Whether the directory is flagged as one that has served as a single node.
+    pub fn has_single_node_flag(&self) -> Result<bool, Error> {
+        Ok(self.read(SINGLE_NODE)?.is_some())
+    }
+
+    /// Sets or clears that flag; durable when it returns.
+    pub fn set_single_node_flag(&self, is_set: bool) -> Result<(), Error> {
+        let path = self.root.join(SINGLE_NODE);
+        let (action, done) = match is_set {
+            _ if self.has_single_node_flag()? == is_set => return Ok(()),
+            true => ("write", durable::write_file(&*self.disk, &path, &[])),
+            false => ("remove", durable::remove_file(&*self.disk, &path)),
+        };
+        done.map_err(|source| Error::Io { action, path, source })
     }
 
     /// Makes a directory new again, in which no node has written anything yet.

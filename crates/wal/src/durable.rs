@@ -90,6 +90,19 @@ pub fn move_dir(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     publish(disk, from, to)
 }
 
+/// Moves the files `names` from one directory to another, skipping those that don't exist; durable when it returns.
+pub fn move_files(disk: &dyn Disk, from: &Path, to: &Path, names: &[&str]) -> io::Result<()> {
+    for name in names {
+        match disk.rename(&from.join(name), &to.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            renamed => renamed?,
+        }
+    }
+    // The new names first: a power cut in between must not leave a file without any name.
+    disk.sync_dir(to)?;
+    disk.sync_dir(from)
+}
+
 /// Removes a file if it exists; durable when it returns.
 pub fn remove_file(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove(path) {

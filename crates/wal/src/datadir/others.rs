@@ -3,12 +3,26 @@
 use std::io;
 use std::path::Path;
 
-use super::{ACCESS, ACTIVATED, ADMIN_TOKEN, ARCHIVE_URL, ARCHIVED, LOCK, NODE, PEERS, RESTORE};
+use super::{
+    ACCESS, ACTIVATED, ADMIN_TOKEN, ARCHIVE_URL, ARCHIVED, LOCK, NODE, PEERS, REJOIN, RESTORE, SINGLE_NODE,
+};
 use crate::Disk;
 
-const FILES: [&str; 10] =
-    [LOCK, NODE, RESTORE, ACTIVATED, ARCHIVE_URL, ARCHIVED, PEERS, ACCESS, ADMIN_TOKEN, "health.probe"];
-const FOLDERS: [&str; 5] = ["wal", "index", "checkpoint", "hydrated", "outline"];
+const FILES: [&str; 12] = [
+    LOCK,
+    NODE,
+    RESTORE,
+    ACTIVATED,
+    ARCHIVE_URL,
+    ARCHIVED,
+    PEERS,
+    ACCESS,
+    ADMIN_TOKEN,
+    SINGLE_NODE,
+    REJOIN,
+    "health.probe",
+];
+pub(super) const FOLDERS: [&str; 5] = ["wal", "index", "checkpoint", "hydrated", "outline"];
 /// What file systems, file managers and network drives leave in every folder, beside what is hidden.
 const LITTER: [&str; 7] = [
     "lost+found",
