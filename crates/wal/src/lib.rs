@@ -23,8 +23,10 @@ mod shared;
 mod spare;
 mod spin;
 mod stats;
+mod sync_mark;
 mod table;
 mod tail;
+mod unreadable;
 mod wal;
 mod writer;
 
@@ -39,6 +41,8 @@ pub use inspect::{Damage, DamageKind, Report, SegmentReport, inspect, salvage};
 pub use options::{FrameObserver, FrameWritten, Fsync, Keep, WalOptions};
 pub use recovery::{RecoveryReport, TailCut};
 pub use stats::Stats;
+pub use sync_mark::SyncMarkPolicy;
+pub use unreadable::UnreadableEntry;
 pub use wal::{Completion, LogState, Reservation, SegmentIdSource, SegmentInfo, Space, Wal};
 pub use writer::Progress;
 

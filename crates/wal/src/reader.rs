@@ -9,7 +9,7 @@ use duramen_types::{EntryId, Index, ShardId, Term};
 
 use crate::catalog::Place;
 use crate::disk::File;
-use crate::format::{RecordView, Row, Run, decode_page, decode_record};
+use crate::format::{RUN_ROWS, RecordView, Row, Run, decode_page, decode_record};
 use crate::shared::Shared;
 use crate::stats::add;
 use crate::{Error, segment};
@@ -76,7 +76,10 @@ impl Shared {
                         Ok(more) => more,
                         // It was reclaimed between the two looks at the catalogue: look again.
                         Err(Error::Incomplete { .. }) if !self.is_current(sequence) => continue,
-                        Err(error) => return Err(error),
+                        Err(error) => {
+                            self.note_unreadable(sequence, &wanted);
+                            return Err(error);
+                        }
                     };
                     add(&self.counters.file_reads, more.len() as u64);
                     more
@@ -139,6 +142,20 @@ impl Shared {
             bytes = rows.iter().fold(bytes, |sum, row| sum.saturating_add(row.length.into()));
         }
         Ok(bytes)
+    }
+
+    /// After a read of several entries failed: finds and remembers the first of them that can't be read by itself.
+    pub(crate) fn note_unreadable(&self, sequence: u64, wanted: &Wanted) {
+        let indexes = (wanted.range.start.get()..wanted.range.end.get()).take(RUN_ROWS).map(Index::new);
+        for id in indexes.map(|index| EntryId { index, term: wanted.term }) {
+            if let Err(error) = self.read_one(sequence, wanted.shard, id) {
+                let mut state = self.state.lock();
+                if state.catalog.segments.contains_key(&sequence) {
+                    state.unreadable.insert(wanted.shard, id, error);
+                }
+                return;
+            }
+        }
     }
 
     fn is_current(&self, sequence: u64) -> bool {
@@ -205,7 +222,7 @@ impl Shared {
                     wanted.term,
                     wanted.range.start,
                     wanted.range.end,
-                    crate::format::RUN_ROWS,
+                    RUN_ROWS,
                 )),
                 crate::catalog::SegmentIndex::Sealed(_) => match segment.place(wanted.shard, first) {
                     Some(Place::Page(run)) => Rows::Page(run),

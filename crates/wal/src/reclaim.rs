@@ -77,31 +77,18 @@ impl Writer {
         if !worth_it || !self.has_synced_hard_state() {
             return Ok(false);
         }
-        self.copy_forward(shared, sequence, live)?;
+        // Corrupt entries can't be copied. They keep their segment until they are purged, and the WAL keeps running.
+        let Ok(records) = read_live(shared, sequence, live) else { return Ok(false) };
+        self.copy_forward(shared, &records)?;
         Ok(true)
     }
 
     /// Writes the few live entries of a segment anew, so that nothing in it is needed any more.
-    fn copy_forward(&mut self, shared: &Shared, sequence: u64, live: Live) -> Result<(), Error> {
-        let mut records = Vec::new();
-        for (shard, range, term) in live.entries {
-            let mut from = range.start;
-            while from < range.end {
-                let wanted = Wanted { shard, term, range: from..range.end, max_bytes: u64::MAX };
-                for (id, payload) in shared.read_segment(sequence, &wanted)? {
-                    from = id.index.next();
-                    records.push(Record::Entry { shard, id, payload });
-                }
-            }
-        }
-        for (shard, id) in live.displaced {
-            let payload = shared.read_one(sequence, shard, id)?;
-            records.push(Record::DisplacedCopy { shard, id, payload });
-        }
+    fn copy_forward(&mut self, shared: &Shared, records: &[Record]) -> Result<(), Error> {
         // Submissions may have truncated or purged some of them since; those records are not yet written, so in
         // write order the copies come first and go the same way.
         let (group, sync) = (0, true);
-        self.write_frame(shared, &[&records], group, sync)?;
+        self.write_frame(shared, &[records], group, sync)?;
         self.sync(shared)?;
         add(&shared.counters.copied_forward, records.len() as u64);
         Ok(())
@@ -151,6 +138,27 @@ impl Writer {
         });
         Ok(())
     }
+}
+
+/// Reads the live entries of a segment as the records that copy them.
+fn read_live(shared: &Shared, sequence: u64, live: Live) -> Result<Vec<Record>, Error> {
+    let mut records = Vec::new();
+    for (shard, range, term) in live.entries {
+        let mut from = range.start;
+        while from < range.end {
+            let wanted = Wanted { shard, term, range: from..range.end, max_bytes: u64::MAX };
+            let read = shared.read_segment(sequence, &wanted);
+            for (id, payload) in read.inspect_err(|_| shared.note_unreadable(sequence, &wanted))? {
+                from = id.index.next();
+                records.push(Record::Entry { shard, id, payload });
+            }
+        }
+    }
+    for (shard, id) in live.displaced {
+        let payload = shared.read_one(sequence, shard, id)?;
+        records.push(Record::DisplacedCopy { shard, id, payload });
+    }
+    Ok(records)
 }
 
 fn live_in(catalog: &Catalog, sequence: u64) -> Live {

@@ -16,6 +16,7 @@ use crate::newest::Newest;
 use crate::room::SEGMENT_OVERHEAD;
 use crate::segment::{Scan, ScanEnd};
 use crate::spare::Spare;
+use crate::sync_mark::{self, SyncMark, SyncMarkPolicy, TailState, TailStatus};
 use crate::table::SegmentTable;
 use crate::{Error, SegmentIdSource, WalOptions, durable, segment};
 
@@ -28,7 +29,7 @@ pub struct RecoveryReport {
     pub bytes: u64,
     /// Frames that were read one by one, because their segment was not sealed.
     pub frames_scanned: u64,
-    /// What was cut off behind the last valid frame, if anything was there. Never anything acknowledged.
+    /// What was cut off behind the last valid frame, if anything was there: a torn write, or a corrupted last frame.
     pub cut: Option<TailCut>,
     /// Segments whose valid frames were written anew, by sequence number.
     pub rewritten: Vec<u64>,
@@ -57,6 +58,10 @@ pub(crate) struct Recovered {
     pub(crate) next_frame: u64,
     pub(crate) newest: Newest,
     pub(crate) report: RecoveryReport,
+    /// Acknowledged frames may be missing from the end.
+    pub(crate) is_suspect: bool,
+    /// The sync mark was flagged as exact.
+    pub(crate) was_mark_exact: bool,
 }
 
 /// A segment file that was looked at.
@@ -94,6 +99,7 @@ pub(crate) fn recover(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     options: &WalOptions,
+    policy: SyncMarkPolicy,
     clock: &dyn Clock,
     ids: &mut SegmentIdSource,
 ) -> Result<Recovered, Error> {
@@ -111,12 +117,18 @@ pub(crate) fn recover(
         applied.map_err(|why| Error::corrupt(&segment.path, 0, why))?;
     }
     catalog.check().map_err(|reason| Error::Incomplete { dir: dir.to_owned(), reason })?;
+    let mark = (policy == SyncMarkPolicy::Verify).then(|| SyncMark::load(&**disk, dir));
+    let is_tail_suspect = mark.map_or(Ok(false), |mark| check_tail(dir, &mark, found.last()))?;
+    let was_suspect = mark.is_some() && sync_mark::has_suspect_flag(&names);
 
     // Checked: from here on files are changed, each step so that a power cut leads back to the same log.
     for name in names.iter().filter(|name| name.ends_with(durable::TEMPORARY_SUFFIX)) {
         let path = dir.join(name);
         disk.remove(&path).map_err(|source| Error::io("remove", &path, source))?;
         report.removed.push(name.clone());
+    }
+    if is_tail_suspect && !was_suspect {
+        sync_mark::set_suspect_flag(&**disk, dir)?;
     }
     let mut spares = spares(disk, dir, &names, options, &mut report)?;
     make_room(disk, dir, &found, &mut spares, &mut report)?;
@@ -151,7 +163,40 @@ pub(crate) fn recover(
         report.bytes += settled.bytes;
         catalog.segments.insert(sequence, settled);
     }
-    Ok(Recovered { catalog, spares, next_sequence, next_frame, newest: Newest::of(&names), report })
+    Ok(Recovered {
+        catalog,
+        spares,
+        next_sequence,
+        next_frame,
+        newest: Newest::of(&names),
+        report,
+        is_suspect: is_tail_suspect || was_suspect,
+        was_mark_exact: mark.is_some_and(|mark| mark.is_exact),
+    })
+}
+
+/// Whether the end of the WAL is suspect; an error if fsynced frames are missing from it.
+fn check_tail(dir: &Path, mark: &SyncMark, last: Option<&Found>) -> Result<bool, Error> {
+    let frame = last.map_or(0, |last| last.end_frame().saturating_sub(1));
+    let mut tail = TailState { frame, synced_through: frame, is_cut: false, unsealed: None };
+    let mut end = last.map_or(0, |last| last.len);
+    if let Some(Found { state: FoundState::Scanned { scan, .. }, header, len, .. }) = last {
+        tail.synced_through = scan.synced_through.max(header.first_frame.saturating_sub(1));
+        tail.is_cut = scan.tail != ScanEnd::Clean;
+        tail.unsealed = Some((header.sequence, *len));
+        end = scan.end;
+    }
+    match mark.classify(&tail) {
+        TailStatus::Intact => Ok(false),
+        TailStatus::Suspect => Ok(true),
+        TailStatus::Lost => {
+            let reason = format!("the WAL ends at frame {frame}, and frame {} was fsynced", mark.frame);
+            Err(match last {
+                Some(last) => Error::corrupt(&last.path, end, reason),
+                None => Error::Incomplete { dir: dir.to_owned(), reason },
+            })
+        }
+    }
 }
 
 /// Reads every segment's ends, and the frames of those that are not sealed; changes nothing.

@@ -202,7 +202,11 @@ pub(crate) fn scan(
                 ));
             }
             Found::Torn(_, reason) => scan.tail = ScanEnd::Broken(reason),
-            Found::Nothing { zero } if zero || header.recycled => {}
+            Found::Nothing { resembles, .. } if resembles.contains(&scan.end_frame) => {
+                scan.tail =
+                    ScanEnd::Broken(format!("the header of frame {} fails its checksum", scan.end_frame));
+            }
+            Found::Nothing { zero, .. } if zero || header.recycled => {}
             Found::Nothing { .. } => {
                 scan.tail = ScanEnd::Broken("neither a frame nor zeros are there".to_owned());
             }
@@ -279,6 +283,8 @@ enum Found {
     Torn(FrameHeader, String),
     Nothing {
         zero: bool,
+        /// See [`FrameHeader::resembled_frames`].
+        resembles: [u64; 2],
     },
 }
 
@@ -294,10 +300,11 @@ fn read_frame(
     let block = &mut block[..available];
     fill(file, path, block, position)?;
     let Some((head, rest)) = block.split_first_chunk::<FRAME_HEADER_BYTES>() else {
-        return Ok(Found::Nothing { zero: block.iter().all(|byte| *byte == 0) });
+        return Ok(Found::Nothing { zero: block.iter().all(|byte| *byte == 0), resembles: [0; 2] });
     };
     let Ok(frame) = FrameHeader::decode(head, header.id, position) else {
-        return Ok(Found::Nothing { zero: block.iter().all(|byte| *byte == 0) });
+        let zero = block.iter().all(|byte| *byte == 0);
+        return Ok(Found::Nothing { zero, resembles: FrameHeader::resembled_frames(head) });
     };
     let length = usize::try_from(frame.length).unwrap_or(usize::MAX);
     if position.saturating_add(FRAME_HEADER_BYTES as u64).saturating_add(frame.length.into()) > limit {

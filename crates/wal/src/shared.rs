@@ -15,6 +15,7 @@ use crate::room::Room;
 use crate::spare::Spare;
 use crate::stats::Counters;
 use crate::tail::{Tails, Ticket};
+use crate::unreadable::UnreadableEntries;
 use crate::writer::Writer;
 use crate::{Completion, Error, WalOptions};
 
@@ -64,6 +65,9 @@ pub(crate) struct State {
     pub(crate) reclaim: bool,
     pub(crate) spares: Vec<Spare>,
     pub(crate) next_spare: u64,
+    pub(crate) unreadable: UnreadableEntries,
+    /// Recovery could not rule out that acknowledged frames are missing.
+    pub(crate) is_suspect: bool,
 }
 
 /// Records that were submitted together; they are written in one frame.
@@ -108,6 +112,8 @@ impl State {
             reclaim: true,
             spares,
             next_spare,
+            unreadable: UnreadableEntries::default(),
+            is_suspect: false,
         }
     }
 

@@ -9,3 +9,4 @@ mod reading;
 mod real;
 mod reclaim;
 mod spare;
+mod sync_mark;

@@ -18,8 +18,9 @@ use crate::recovery::{self, RecoveryReport};
 use crate::shared::{Shared, State, Wake};
 use crate::spin::Spin;
 use crate::stats::{Stats, add};
+use crate::sync_mark::{self, SyncMark, SyncMarkFile, SyncMarkPolicy};
 use crate::writer::{Progress, Writer};
-use crate::{Error, Keep, WalOptions, spare};
+use crate::{Error, Keep, UnreadableEntry, WalOptions, spare};
 
 /// Called once with the outcome of a submission: on success after its fsync (see [`Fsync`]), on the thread that
 /// drives, in the order of the submissions. It may submit to the log, but not drive, seal or shut it down.
@@ -135,14 +136,39 @@ impl Wal {
         dir: &Path,
         options: WalOptions,
         clock: Arc<dyn Clock>,
+        ids: SegmentIdSource,
+    ) -> Result<(Self, RecoveryReport), Error> {
+        Self::open_with_mark(disk, dir, options, SyncMarkPolicy::Off, clock, ids)
+    }
+
+    /// Like [`Wal::open`], for a WAL that may keep a sync mark.
+    ///
+    /// With [`SyncMarkPolicy::Verify`], a WAL that ends before its mark is corrupt, and one that may have lost acknowledged frames
+    /// opens as [suspect](Wal::is_suspect).
+    pub fn open_with_mark(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        options: WalOptions,
+        policy: SyncMarkPolicy,
+        clock: Arc<dyn Clock>,
         mut ids: SegmentIdSource,
     ) -> Result<(Self, RecoveryReport), Error> {
         options.validate()?;
-        let recovered = recovery::recover(&disk, dir, &options, &*clock, &mut ids)?;
+        let recovered = recovery::recover(&disk, dir, &options, policy, &*clock, &mut ids)?;
         // A recovery that ended before its last fsync may have left names that only the page cache knows.
-        disk.sync_dir(dir).map_err(|source| Error::io("fsync", dir, source))?;
-        let writer = Writer::new(ids, &recovered, clock.monotonic());
-        let state = State::new(recovered.catalog, recovered.spares, &options);
+        let sync_dir = || disk.sync_dir(dir).map_err(|source| Error::io("fsync", dir, source));
+        sync_dir()?;
+        let mut mark = None;
+        if policy != SyncMarkPolicy::Off {
+            let (frame, is_exact) = (recovered.next_frame - 1, recovered.was_mark_exact);
+            let content = SyncMark { frame, is_exact, ..SyncMark::default() };
+            mark = Some(SyncMarkFile::open(&*disk, dir, content, clock.monotonic())?);
+            // A new mark file must survive a power cut like the frames that it will vouch for.
+            sync_dir()?;
+        }
+        let writer = Writer::new(ids, &recovered, mark, clock.monotonic());
+        let mut state = State::new(recovered.catalog, recovered.spares, &options);
+        state.is_suspect = recovered.is_suspect;
         let shared = Arc::new(Shared {
             disk,
             dir: dir.to_owned(),
@@ -159,6 +185,32 @@ impl Wal {
         shared.refresh_space();
         let stop = Arc::new(StopWithLastHandle(shared.clone()));
         Ok((Self { shared, _stop: stop }, recovered.report))
+    }
+
+    /// Whether this or an earlier recovery cut off frames that may have been acknowledged.
+    pub fn is_suspect(&self) -> bool {
+        self.shared.state.lock().is_suspect
+    }
+
+    /// Ends the suspicion durably. Call it once the WAL durably has everything that it may have lost.
+    pub fn clear_suspect(&self) -> Result<(), Error> {
+        sync_mark::clear_suspect_flag(&*self.shared.disk, &self.shared.dir)?;
+        self.shared.state.lock().is_suspect = false;
+        Ok(())
+    }
+
+    /// Chooses whether the sync mark is synced before every acknowledgement, at the cost of a second fsync. A write that tears while
+    /// it is does not make the WAL suspect. Blocks until the choice is durable; an error has stopped the WAL.
+    pub fn set_exact_mark(&self, is_exact: bool) -> Result<(), Error> {
+        let mut writer = self.shared.writer.lock();
+        self.shared.state.lock().refuse()?;
+        writer.set_exact_mark(&self.shared, is_exact)
+    }
+
+    /// The highest entry of a shard's log that a read has found corrupt, until it is purged or truncated.
+    pub fn unreadable(&self, shard: ShardId) -> Option<UnreadableEntry> {
+        let State { unreadable, tails, .. } = &mut *self.shared.state.lock();
+        unreadable.highest(shard, |id| tails.term(shard, id.index) == Some(id.term))
     }
 
     /// Queues records; never blocks on the disk. They are visible to readers at once.

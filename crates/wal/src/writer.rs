@@ -19,6 +19,7 @@ use crate::room::SEGMENT_OVERHEAD;
 use crate::shared::{Item, Shared};
 use crate::spare::{self, Ahead};
 use crate::stats::{add, nanos};
+use crate::sync_mark::SyncMarkFile;
 use crate::table::SegmentTable;
 use crate::tail::Ticket;
 use crate::{Error, SegmentIdSource, segment};
@@ -54,6 +55,7 @@ pub(crate) struct Writer {
     synced_ticket: Ticket,
     last_sync: Duration,
     newest: Newest,
+    mark: Option<SyncMarkFile>,
     buffer: Vec<u8>,
 }
 
@@ -78,10 +80,17 @@ struct Open {
     position: u64,
     /// The size the file was written ahead to.
     capacity: u64,
+    /// The length that the file has for certain: its capacity if it was written ahead.
+    allocated: u64,
 }
 
 impl Writer {
-    pub(crate) fn new(ids: SegmentIdSource, recovered: &Recovered, now: Duration) -> Self {
+    pub(crate) fn new(
+        ids: SegmentIdSource,
+        recovered: &Recovered,
+        mark: Option<SyncMarkFile>,
+        now: Duration,
+    ) -> Self {
         let Recovered { next_sequence, next_frame, newest, .. } = *recovered;
         Self {
             ids,
@@ -89,6 +98,7 @@ impl Writer {
             next_sequence,
             next_frame,
             newest,
+            mark,
             synced_frame: next_frame - 1,
             published: next_frame - 1,
             filled: next_frame - 1,
@@ -135,6 +145,12 @@ impl Writer {
             }
             state.take_group(shared.options.max_frame_bytes)
         };
+        if group.is_empty()
+            && let Some(mark) = &mut self.mark
+        {
+            // An idle writer's mark must not stay behind until the next frame.
+            mark.sync(shared.clock.monotonic()).map_err(|error| self.stop(shared, error))?;
+        }
         let fits = self.open.as_ref().is_some_and(|open| open.position + BLOCK <= open.capacity);
         if group.is_empty() && (self.published >= self.synced_frame.min(self.filled) || !fits) {
             return Ok(Progress::Idle);
@@ -160,18 +176,29 @@ impl Writer {
         add(&shared.counters.syncs, 1);
         add(&shared.counters.sync_nanos, nanos(took));
         let sequence = open.header.sequence;
-        self.synced(shared);
+        self.synced(shared)?;
         self.newest.record(&*shared.disk, &shared.dir, sequence);
         Ok(took)
     }
 
-    fn synced(&mut self, shared: &Shared) {
+    /// See [`crate::Wal::set_exact_mark`].
+    pub(crate) fn set_exact_mark(&mut self, shared: &Shared, is_exact: bool) -> Result<(), Error> {
+        let Some(mark) = &mut self.mark else { return Ok(()) };
+        mark.set_exact(is_exact, shared.clock.monotonic()).map_err(|error| self.stop(shared, error))
+    }
+
+    fn synced(&mut self, shared: &Shared) -> Result<(), Error> {
         self.last_sync = shared.clock.monotonic();
         self.synced_frame = self.next_frame - 1;
+        if let Some(mark) = &mut self.mark {
+            let open = self.open.as_ref().map(|open| (open.header.sequence, open.allocated));
+            mark.record(self.synced_frame, open, self.last_sync)?;
+        }
         self.synced_ticket = self.written_ticket;
         let mut state = shared.state.lock();
         state.tails.synced(self.synced_ticket);
         state.tails.evict(self.synced_ticket);
+        Ok(())
     }
 
     fn sync_if_due(&mut self, shared: &Shared) -> Result<(), Error> {
@@ -401,6 +428,7 @@ impl Writer {
         };
         self.next_sequence += 1;
         shared.refresh_space();
+        let allocated = if spare.ahead { spare.bytes } else { BLOCK };
         let mut state = shared.state.lock();
         state.room.opened(&spare);
         state.catalog.segments.insert(
@@ -409,13 +437,14 @@ impl Writer {
                 header,
                 path: path.clone(),
                 file: spare.file.clone(),
-                bytes: if spare.ahead { spare.bytes } else { BLOCK },
+                bytes: allocated,
                 end_frame: header.first_frame,
                 index: SegmentIndex::Open(SegmentTable::default()),
             },
         );
         drop(state);
-        self.open = Some(Open { header, path, file: spare.file, position: BLOCK, capacity: spare.bytes });
+        self.open =
+            Some(Open { header, path, file: spare.file, position: BLOCK, capacity: spare.bytes, allocated });
         Ok(())
     }
 
@@ -440,7 +469,7 @@ impl Writer {
                 return Err(error);
             }
         };
-        self.synced(shared);
+        self.synced(shared)?;
         self.newest.record(&*shared.disk, &shared.dir, open.header.sequence);
         add(&shared.counters.sealed, 1);
         let mut state = shared.state.lock();

@@ -67,6 +67,19 @@ impl FrameHeader {
         Ok(header)
     }
 
+    /// The frames whose header an invalid one may have been; 0 stands for none.
+    ///
+    /// A recycled segment is full of invalid headers, but they have lower numbers than any of its own frames. One flipped bit leaves
+    /// either the sequence number or `synced_through` intact, and the latter is normally one less.
+    pub(crate) fn resembled_frames(bytes: &[u8; FRAME_HEADER_BYTES]) -> [u64; 2] {
+        let field = |at: usize| {
+            bytes.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |field| u64::from_le_bytes(*field))
+        };
+        let (sequence, synced_through) = (field(8), field(16));
+        let has_predecessor = bytes.starts_with(MAGIC) && synced_through > 0;
+        [sequence, if has_predecessor { synced_through.saturating_add(1) } else { 0 }]
+    }
+
     /// The bytes that the frame takes in the file, with its padding.
     pub(crate) fn size(&self) -> u64 {
         Self::size_of(u64::from(self.length))

@@ -44,7 +44,7 @@ impl SegmentHeader {
         let mut input = Input::new(WHAT, bytes);
         input.expect(MAGIC, "the magic number")?;
         let version = input.u16()?;
-        if version > VERSION {
+        if version > VERSION && !has_corrupt_version(bytes) {
             return Err(DecodeError::Version {
                 what: WHAT,
                 found: version.into(),
@@ -74,4 +74,12 @@ impl SegmentHeader {
         }
         Ok(header)
     }
+}
+
+/// Whether the header is valid except for its version: then a bit has flipped there, and no newer release wrote it.
+fn has_corrupt_version(bytes: &[u8; HEADER_BYTES]) -> bool {
+    let Some((covered, crc)) = bytes.split_last_chunk::<4>() else { return false };
+    let Some(after_version) = covered.get(MAGIC.len().saturating_add(2)..) else { return false };
+    let original = [MAGIC.as_slice(), &VERSION.to_le_bytes(), after_version].concat();
+    crc32fast::hash(&original) == u32::from_le_bytes(*crc)
 }
