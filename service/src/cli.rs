@@ -1,6 +1,7 @@
 //! The command line of `duramen`.
 
 use std::ffi::OsString;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -10,7 +11,6 @@ use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use duramen_types::access::{redacted, redacted_archive};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::Node;
 use crate::cloudwatch;
 use crate::config::{self, Layers, Loaded, Problem, Problems, Source};
 use crate::demo::DemoArgs;
@@ -20,6 +20,7 @@ use crate::server::{self, Listeners};
 use crate::service_manager;
 use crate::telemetry::{self, LogLevel};
 use crate::tls::Certificate;
+use crate::{Node, StartupStatus};
 
 /// The version with the commit that it was built from.
 pub const VERSION: &str = duramen_build_info::VERSION;
@@ -298,7 +299,24 @@ fn start(loaded: Loaded, reread: &dyn Fn() -> Result<Loaded, Problems>) -> anyho
     if let Some(traces) = started.traces {
         traces.finish();
     }
-    ended
+    match ended? {
+        Ending::Stopped => Ok(()),
+        Ending::Restart => {
+            // The same process id and arguments, so it needs no supervisor. Like a crash, it drops the sockets and the lock.
+            let mut arguments = std::env::args_os();
+            let name = arguments.next().unwrap_or_default();
+            let binary = std::env::current_exe().context("this binary can't be found: restart the node")?;
+            Err(std::process::Command::new(binary).arg0(name).args(arguments).exec())
+                .context("the restart failed: restart the node")
+        }
+    }
+}
+
+/// Why a node ended without an error.
+enum Ending {
+    Stopped,
+    /// It has found its files corrupt, and rejoins its cluster when it starts again.
+    Restart,
 }
 
 /// Names the variables that somebody may have meant as settings.
@@ -329,7 +347,7 @@ async fn run_node(
     loaded: Loaded,
     level: LogLevel,
     reread: &dyn Fn() -> Result<Loaded, Problems>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Ending> {
     let config = Arc::new(loaded.config.clone());
     if !duramen_build_info::IS_OPTIMISED {
         tracing::warn!(
@@ -343,10 +361,12 @@ async fn run_node(
     let mut hang_up = signal(SignalKind::hangup()).context("the handler of SIGHUP")?;
     // The ports come first: a second node on them fails before it touches anything.
     let listeners = Listeners::bind(&config.listen).await?;
+    let startup = StartupStatus::default();
     let node = tokio::select! {
-        node = Node::start(&config) => node?,
-        _ = terminate.recv() => return Ok(()),
-        _ = interrupt.recv() => return Ok(()),
+        node = Node::start_with_status(&config, &startup) => node?,
+        Err(error) = listeners.report_startup(&config, &startup) => return Err(error).context("the admin port"),
+        _ = terminate.recv() => return Ok(Ending::Stopped),
+        _ = interrupt.recv() => return Ok(Ending::Stopped),
     };
     let metrics = Arc::clone(node.metrics());
     let mut serving = listeners.serve(node.clone(), Arc::clone(&config), metrics).await?;
@@ -390,7 +410,11 @@ async fn run_node(
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
         // Nothing more can be promised: recovery after a restart finds out what the disk holds.
-        failure = node.failed() => anyhow::bail!("{failure}"),
+        failure = node.failed() => {
+            anyhow::ensure!(node.rejoins_after_restart(), "{failure}");
+            tracing::error!(%failure, "restarting");
+            return Ok(Ending::Restart);
+        }
     }
     watchdog.abort();
     metrics.abort();
@@ -403,7 +427,7 @@ async fn run_node(
         node.shutdown(config.shutdown.timeout).await?;
         serving.close().await;
         tracing::info!("the node has stopped");
-        Ok(())
+        Ok(Ending::Stopped)
     };
     tokio::select! {
         stopped = stop => stopped,

@@ -84,6 +84,10 @@ struct Damage {
     problem: String,
 }
 
+const MEMBER_ADVICE: &str = "keep these files, and start the node: a cluster member reads corrupt entries from the archive, or \
+     rejoins by itself once the other nodes have committed without it. If a majority of the disks is lost or corrupt, run \
+     `duramen-restore salvage`";
+
 /// Examines the directory; gives what is to be printed, and whether a node can start on it.
 pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
     // Opening makes what is missing; here only a directory that is one already is opened.
@@ -217,6 +221,11 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
             args.data.display()
         ));
     }
+    let is_member = directory.is_member()?;
+    if is_member && !damage.is_empty() {
+        // A member is rebuilt by its peers, and `repair` rejects it.
+        advice = vec![MEMBER_ADVICE.to_owned()];
+    }
     for (file, problem) in index {
         advice.push(format!(
             "delete {}: the next start makes anew what it covered, or it is read from the archive",
@@ -226,11 +235,10 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
     }
     let sound = advice.is_empty();
     if !bad_checkpoints.is_empty() {
-        advice.push(
-            "a damaged checkpoint is made anew at the next start: from the log or, where the log doesn't \
-             begin at its first entry, from the archive, which has to answer then"
-                .to_owned(),
-        );
+        let of_single_node = "a damaged checkpoint is made anew at the next start: from the log or, where the log doesn't \
+             begin at its first entry, from the archive, which has to answer then";
+        advice.push(if is_member { MEMBER_ADVICE } else { of_single_node }.to_owned());
+        advice.dedup();
         damage.append(&mut bad_checkpoints);
     }
     if sound {
@@ -293,7 +301,7 @@ fn describe(found: &Diagnosis) -> Result<String, std::fmt::Error> {
         out,
         "{}: node {}, cluster {}, branch {}",
         found.directory,
-        found.node.map_or_else(|| "none".to_owned(), |node| node.to_string()),
+        found.node.map_or_else(|| "none".to_owned(), |node| duramen_node::peers::shown(node).to_string()),
         or_none(&found.cluster),
         or_none(&found.branch)
     )?;

@@ -66,8 +66,8 @@ impl Edge {
         self.node.latest_time()
     }
 
-    pub(crate) fn observe_time(&self, seen: HybridTime) -> Result<()> {
-        self.node.observe_time(seen)
+    pub(crate) async fn observe_time(&self, seen: HybridTime) -> Result<()> {
+        self.node.merge_client_time(seen).await
     }
 
     pub(crate) fn uptime(&self) -> Duration {

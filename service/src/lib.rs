@@ -15,7 +15,7 @@ mod service_manager;
 
 pub use duramen_node::{
     Encoder, Environment, Extent, Failure, LogDriver, NO_TIMESTAMP, Node, PendingAppend, ReadSession,
-    StartError, api, config, status,
+    StartError, StartupStatus, api, config, status,
 };
 use duramen_node::{access, archive, call, index, shard, shell, time, tls};
 

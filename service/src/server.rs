@@ -6,6 +6,7 @@ mod counted;
 mod crowd;
 mod files;
 mod sending;
+mod starting;
 
 use std::io;
 use std::net::SocketAddr;

@@ -59,8 +59,9 @@ fn tell(states: &[NotifyState<'_>]) {
 
 /// What is wrong that a restart may mend.
 fn mended_by_a_restart(checks: &[Check], has_others: bool) -> Vec<&str> {
-    let is_one =
-        |check: &&Check| check.condition == Condition::Unhealthy && !(has_others && check.name == "shards");
+    let depends_on_peers =
+        |check: &Check| check.name == "membership" || (has_others && check.name == "shards");
+    let is_one = |check: &&Check| check.condition == Condition::Unhealthy && !depends_on_peers(check);
     checks.iter().filter(is_one).map(|check| check.detail.as_str()).collect()
 }
 

@@ -81,6 +81,39 @@ pub struct ClusterStatus {
     pub shards: Vec<GroupStatus>,
 }
 
+/// A cluster's status with its explanation; `/cluster` serves it.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct ClusterReport {
+    #[serde(flatten)]
+    pub status: ClusterStatus,
+    /// Why the cluster is not healthy; empty if it is.
+    pub problems: Vec<Finding>,
+    /// What needs attention without making the cluster unhealthy.
+    pub warnings: Vec<Finding>,
+}
+
+/// A problem or a warning.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct Finding {
+    /// A stable name for programs, such as `node_unreachable`.
+    pub code: &'static str,
+    /// The node that it is about, if it is about one.
+    pub node: Option<u64>,
+    pub message: String,
+}
+
+/// The result of `duramenctl node accept-tail-loss`.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct AcceptedTailLoss {
+    /// The node that votes again.
+    pub node: u64,
+    /// The nodes that did not respond. Their disks may hold acknowledged records that the cluster now lacks.
+    pub ignored_nodes: Vec<u64>,
+}
+
 /// A node of a cluster.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct MemberStatus {
@@ -89,7 +122,7 @@ pub struct MemberStatus {
     pub address: String,
     /// Its `node.zone`.
     pub zone: Option<String>,
-    /// `up`, `away` for 5 seconds or more, or `down` for 15.
+    /// `up`; `away` after 2 to 5 seconds without a response; `down` after 15.
     pub state: &'static str,
     /// Since when it was not heard from; 0 for the one that answers.
     pub silent_seconds: Option<f64>,

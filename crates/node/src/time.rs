@@ -1,15 +1,24 @@
 //! The node's hybrid clock: one highest time seen, shared by all shards.
 
+mod peer_clocks;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use duramen_types::{Clock, HybridTime};
+use parking_lot::Mutex;
+
+use self::peer_clocks::ClockBounds;
+pub(crate) use self::peer_clocks::PeerClocks;
 
 /// A time further ahead of this node's than this is refused: taking it over would push every later entry into the
 /// future.
 pub const LARGEST_SKEW: Duration = Duration::from_millis(500);
+
+/// A log whose time is further ahead of the wall clock than this has been moved by a clock jump.
+pub(crate) const JUMP_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// A wall clock that leaps further ahead than [`LEAP`] while the node runs is not followed before it has stood there for so long: a log
 /// can't go back, and what is a week older in it is forgotten.
@@ -27,6 +36,8 @@ pub struct HybridClock {
     begin: AtomicU64,
     /// When it was first seen to have leapt, on the monotonic clock; 0 where it has not.
     leapt: AtomicU64,
+    /// What the other voters' clocks allow; `None` on a single node.
+    bounds: Mutex<Option<ClockBounds>>,
 }
 
 impl HybridClock {
@@ -38,6 +49,7 @@ impl HybridClock {
             recovered: AtomicU64::new(0),
             begin: AtomicU64::new(begin.as_micros()),
             leapt: AtomicU64::new(0),
+            bounds: Mutex::new(None),
         }
     }
 
@@ -46,9 +58,25 @@ impl HybridClock {
         &self.clock
     }
 
-    /// What the wall clock shows, but for a large leap ahead that may be a mistake.
+    /// The wall clock, kept within 250 ms of the time that a majority of the voters' clocks has reached.
+    pub(crate) fn cluster_time(&self) -> HybridTime {
+        let (local, bounds) = (self.clock.now(), *self.bounds.lock());
+        bounds.map_or(local, |bounds| bounds.clamp(local, self.clock.monotonic()))
+    }
+
+    /// Replaces what [`Self::cluster_time`] knows of the other voters' clocks.
+    pub(crate) fn set_bounds(&self, bounds: Option<ClockBounds>) {
+        *self.bounds.lock() = bounds;
+    }
+
+    /// How far the log's time is ahead of the cluster's, if that is more than [`JUMP_THRESHOLD`].
+    pub(crate) fn jump(&self) -> Option<Duration> {
+        Some(self.latest().since(self.cluster_time())).filter(|ahead| *ahead > JUMP_THRESHOLD)
+    }
+
+    /// The cluster time, except for a large leap ahead that may be a mistake.
     fn now(&self) -> HybridTime {
-        let shown = self.clock.now();
+        let shown = self.cluster_time();
         let leapt = self.leapt.load(Ordering::Relaxed);
         // The common case asks no other clock.
         if leapt == 0 && shown.since(self.latest()) <= LEAP {
@@ -91,6 +119,12 @@ impl HybridClock {
     /// Takes over a time that is part of this node's own history.
     pub fn recover(&self, time: HybridTime) {
         self.recovered.fetch_max(time.as_micros(), Ordering::Relaxed);
+        self.highest.fetch_max(time.as_micros(), Ordering::Relaxed);
+    }
+
+    /// Adopts a peer's hybrid time. Unlike [`Self::recover`] it doesn't raise the allowance for clients' times, because a client could
+    /// then move two nodes forward in turns.
+    pub(crate) fn adopt(&self, time: HybridTime) {
         self.highest.fetch_max(time.as_micros(), Ordering::Relaxed);
     }
 
@@ -159,6 +193,14 @@ impl Age {
         }
         shown
     }
+}
+
+/// What an operator is told about a log whose time is `ahead` of the wall clock.
+pub(crate) fn describe_jump(ahead: Duration) -> String {
+    format!(
+        "the log's time is {} s ahead of the clock, so recent records can't be restored by time: see the runbook, \"Log time ahead\"",
+        ahead.as_secs()
+    )
 }
 
 /// RFC 3339 in UTC, to the microsecond, for people; beyond the year 9999 the plain number.

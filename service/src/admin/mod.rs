@@ -17,7 +17,9 @@ use serde_json::Value;
 use crate::access::Guard;
 use crate::edge::Edge;
 use crate::http::{Failure, Known, nothing_at, observe, only_known, unknown_method};
-use crate::status::{ArchiveStatus, ClusterStatus, Condition, Health, Status, WindowStatus};
+use crate::status::{
+    AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Condition, Health, Status, WindowStatus,
+};
 
 /// The text format's content type.
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -33,6 +35,7 @@ pub(crate) fn router(edge: &Arc<Edge>) -> Router {
         .route("/stats", get(stats))
         .route("/cluster", get(cluster))
         .route("/admin/nodes/{node}/leave", post(leave))
+        .route("/admin/accept-tail-loss", post(accept_tail_loss))
         .route("/rescued", get(rescued))
         .route("/admin/nodes/{node}/give-up", post(give_up))
         .route("/admin/snapshot", post(snapshot))
@@ -118,8 +121,12 @@ async fn status(Extension(guard): Extension<Guard>) -> Result<Json<Status>, Fail
     Ok(Json(guard.status().await?))
 }
 
-async fn cluster(Extension(guard): Extension<Guard>) -> Result<Json<ClusterStatus>, Failure> {
-    Ok(Json(guard.cluster()?))
+async fn cluster(Extension(guard): Extension<Guard>) -> Result<Json<ClusterReport>, Failure> {
+    Ok(Json(guard.cluster_report()?))
+}
+
+async fn accept_tail_loss(Extension(guard): Extension<Guard>) -> Result<Json<AcceptedTailLoss>, Failure> {
+    Ok(Json(guard.accept_tail_loss().await?))
 }
 
 async fn config(Extension(guard): Extension<Guard>) -> Result<impl IntoResponse, Failure> {

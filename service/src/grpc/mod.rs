@@ -136,7 +136,10 @@ fn streaming(service: &Arc<LogService>) -> Router {
         framing::answer(answer, read::write)
     };
     let append = async move |request| {
-        let answer = Incoming::requests(request).and_then(|request| sessions.append_session(request));
+        let answer = match Incoming::requests(request) {
+            Ok(request) => sessions.append_session(request).await,
+            Err(status) => Err(status),
+        };
         framing::answer(answer, |answer, outgoing| outgoing.message(&answer))
     };
     Router::new()

@@ -103,7 +103,7 @@ where
     let (metadata, _, message) = request.into_parts();
     let limit = deadline(&metadata);
     let run = async {
-        edge.observe_time(seen(&metadata)?)?;
+        edge.observe_time(seen(&metadata)?).await?;
         operation(guard.clone(), message).await
     };
     async {
@@ -125,17 +125,19 @@ impl LogService {
     }
 
     /// `AppendSession`, which [`framing`](super::framing) serves.
-    pub(super) fn append_session(
+    pub(super) async fn append_session(
         &self,
         request: Request<Incoming<v1::AppendSessionRequest>>,
     ) -> Answer<impl Stream<Item = std::result::Result<v1::AppendSessionResponse, Status>> + Send + use<>>
     {
         let guard = guard_of(&request);
         let span = span(guard.request_id(), "AppendSession", request.metadata());
-        let session = seen(request.metadata())
-            .and_then(|seen| self.edge.observe_time(seen))
-            .and_then(|()| guard.session())
-            .map_err(|error| refuse(&self.edge, &guard, error))?;
+        let observed = match seen(request.metadata()) {
+            Ok(seen) => self.edge.observe_time(seen).await,
+            Err(error) => Err(error),
+        };
+        let session =
+            observed.and_then(|()| guard.session()).map_err(|error| refuse(&self.edge, &guard, error))?;
         let room = request.extensions().get().cloned().unwrap_or_default();
         let answers = span.in_scope(|| {
             session::answers(Arc::clone(&self.edge), guard, session, request.into_inner(), room)

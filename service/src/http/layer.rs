@@ -46,7 +46,11 @@ pub(crate) async fn observe(
         }
     }
     let mut response = async {
-        let response = match of_this_site(&request).and_then(|()| seen(&edge, &request)) {
+        let admitted = match of_this_site(&request).and_then(|()| seen(&request)) {
+            Ok(seen) => edge.observe_time(seen).await.map_err(Failure::from),
+            Err(failure) => Err(failure),
+        };
+        let response = match admitted {
             Ok(()) => next.run(request).await,
             Err(failure) => failure.into_response(),
         };
@@ -113,10 +117,10 @@ fn leads_here_only(host: &[u8]) -> bool {
     })
 }
 
-fn seen(edge: &Edge, request: &Request) -> Result<(), Failure> {
-    let Some(value) = request.headers().get(SEEN_HEADER) else { return Ok(()) };
+fn seen(request: &Request) -> Result<HybridTime, Failure> {
+    let Some(value) = request.headers().get(SEEN_HEADER) else { return Ok(HybridTime::ZERO) };
     let micros = value.to_str().ok().and_then(|text| text.parse().ok()).ok_or_else(|| {
         Failure::invalid(format!("{SEEN_HEADER} is not a hybrid time: send back what {TIME_HEADER} gave"))
     })?;
-    Ok(edge.observe_time(HybridTime::from_micros(micros))?)
+    Ok(HybridTime::from_micros(micros))
 }

@@ -22,7 +22,7 @@ pub const ALL: [Case; 28] = [
     ("a disk that was rolled back doesn't vote acknowledged records away", rolled_back),
     ("a copied directory ends beside its original", copied),
     ("a replica with another history ends", diverged),
-    ("a member with a damaged checkpoint is told to join anew", damaged_checkpoint),
+    ("a member with a corrupt checkpoint rejoins by itself", damaged_checkpoint),
     ("a power cut at each step of going on from the archive", power_cut_while_catching_up),
     ("a node comes back at another address", one_moves),
     ("all nodes come back at other addresses", all_move),
@@ -44,7 +44,7 @@ pub const ALL: [Case; 28] = [
     ("a node that can't open the archive says so and is given no shard", archive_not_opened),
     ("a new node at another address gets its vote once the old one is taken off", no_fourth_voter),
     ("a follower that catches up slowly calls no election", no_election_while_catching_up),
-    ("a member with a flipped bit in its log is told to join anew", damaged_log),
+    ("a member with a flipped bit in its WAL rejoins by itself", damaged_log),
     ("a wiped node gets its vote back beside a node that has none", wiped_beside_a_spare),
 ];
 
@@ -90,21 +90,31 @@ pub fn stop(cluster: &mut Cluster, at: usize) -> Result<()> {
 }
 
 /// Starts a node that has to end with `reason`, also the second time; then does as it says.
-fn is_refused(cluster: &mut Cluster, at: usize, reason: &str) -> Result<()> {
+pub fn is_refused(cluster: &mut Cluster, at: usize, reason: &str) -> Result<()> {
     cluster.spoiled = Some(at);
     for _ in 0..2 {
         cluster.start(at);
         cluster.until("the node ends", 5 * SECOND, |cluster| Ok(cluster.machines[at].failure().is_some()))?;
         let said = cluster.machines[at].failure().unwrap_or_default();
-        ensure!(
-            said.contains(reason) && said.contains("empty directory") && !said.contains("duramen-restore"),
-            "{said}"
-        );
+        ensure!(said.contains(reason) && said.contains("Keep it"), "{said}");
         cluster.end(at, End::Killed);
     }
     cluster.end(at, End::Wiped);
     cluster.spoiled = None;
     Ok(())
+}
+
+/// Whether the machine has set the files of a former member aside.
+pub fn has_rejoined(machine: &Machine) -> bool {
+    machine.disk.content(&machine.config.node.data.join(".lost/node.json")).is_ok()
+}
+
+/// Starts a node with corrupt files, and waits until it has replaced its former self.
+pub fn rejoins(cluster: &mut Cluster, at: usize) -> Result<()> {
+    cluster.start(at);
+    cluster.until("it rejoins", PATIENCE, |cluster| {
+        Ok(has_rejoined(&cluster.machines[at]) && cluster.is_whole())
+    })
 }
 
 fn seven_nodes() -> Result<Game> {
@@ -124,7 +134,17 @@ fn rolled_back() -> Result<Game> {
     (0..2).for_each(|at| game.cluster.end(at, End::Killed));
     game.cluster.wires.mend();
     game.cluster.machines[1].disk = yesterday;
-    is_refused(&mut game.cluster, 1, "older")?;
+    let cluster = &mut game.cluster;
+    cluster.spoiled = Some(1);
+    cluster.start(1);
+    cluster.until("it exits", 5 * SECOND, |cluster| Ok(cluster.machines[1].failure().is_some()))?;
+    cluster.end(1, End::Killed);
+    cluster.spoiled = None;
+    cluster.start(1);
+    cluster.wait(5 * SECOND)?;
+    ensure!(led(cluster, 2) == 0 && !has_rejoined(&cluster.machines[1]), "{}", cluster.describe());
+    cluster.start(0);
+    rejoins(cluster, 1)?;
     Ok(game)
 }
 
@@ -157,7 +177,7 @@ fn diverged() -> Result<Game> {
     for bit in (0..33_u8).filter(|bit| (0x1_db71_0641_u64 >> bit) & 1 == 1) {
         disk.flip_bit(&file, at as u64 + u64::from(bit / 8), bit % 8)?;
     }
-    is_refused(&mut game.cluster, 2, "another history")?;
+    is_refused(&mut game.cluster, 2, "salvage --copy")?;
     Ok(game)
 }
 
@@ -174,7 +194,7 @@ fn damaged_checkpoint() -> Result<Game> {
     stop(&mut game.cluster, 0)?;
     let Machine { disk, config, .. } = &game.cluster.machines[0];
     disk.flip_bit(&Checkpoint::path(&config.node.data.join("checkpoint"), SHARD), 40, 0)?;
-    is_refused(&mut game.cluster, 0, "damaged")?;
+    rejoins(&mut game.cluster, 0)?;
     Ok(game)
 }
 
@@ -186,7 +206,7 @@ fn damaged_log() -> Result<Game> {
         disk.files().into_iter().filter(|file| file.extension().is_some_and(|end| end == "wal")).max();
     // In the first frame, behind the file's header.
     disk.flip_bit(&newest.context("it has a log")?, 4096 + 50, 0)?;
-    is_refused(&mut game.cluster, 1, "damaged")?;
+    rejoins(&mut game.cluster, 1)?;
     Ok(game)
 }
 
@@ -414,7 +434,7 @@ fn flush_and_snapshot() -> Result<Game> {
 }
 
 /// Starts a node, and asks it for a change as soon as it has run for `time`.
-fn first_change(cluster: &mut Cluster, at: usize, time: Duration) -> Result<api::Result<()>> {
+pub fn first_change(cluster: &mut Cluster, at: usize, time: Duration) -> Result<api::Result<()>> {
     cluster.start(at);
     cluster.until("it runs", PATIENCE, |cluster| Ok(cluster.machines[at].node().is_some()))?;
     cluster.wait(time)?;
@@ -531,7 +551,7 @@ fn follow_cut_off() -> Result<Game> {
     Ok(game)
 }
 
-fn troubles(cluster: &Cluster, at: usize) -> String {
+pub fn troubles(cluster: &Cluster, at: usize) -> String {
     let nodes = cluster.machines[at].look(Node::cluster).into_iter().flat_map(|status| status.nodes);
     nodes.filter_map(|node| node.trouble).collect()
 }

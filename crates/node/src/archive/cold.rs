@@ -12,6 +12,7 @@ use duramen_types::{HybridTime, Index, Offset, ShardId, StreamId};
 use super::ArchiveTask;
 use super::restored::Readable;
 use crate::api::{Code, Error, Result, StreamRef};
+use crate::peers::REPLACE_ADVICE;
 
 /// How long one step of a read waits for the store.
 pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -62,7 +63,7 @@ impl ArchiveTask {
         match opened.history.state_at(&view, end).await {
             Err(error) if matches!(opened.history.has_expired(&error).await, Ok(true)) => Err(Error::new(
                 Code::NotCovered,
-                "the node was away for longer than the archive's window: start it on an empty data directory",
+                format!("the node was down for longer than the archive's retention window. {REPLACE_ADVICE}"),
             )),
             state => state.map_err(|error| archive_error(&error)),
         }

@@ -12,7 +12,7 @@ use duramen_wal::datadir::{DataDir, MEMBER_VERSION, NodeDescription};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
-use super::start::StartError;
+use super::start::{StartError, StartupStatus};
 use crate::archive;
 use crate::config::Config;
 use crate::peers::{self, Failed, Greeting, Kind, Transport};
@@ -39,6 +39,7 @@ pub(super) async fn join(
     store: Option<&Store>,
     clock: &Arc<dyn Clock>,
     random: &Random,
+    status: &StartupStatus,
 ) -> Result<(), StartError> {
     let addresses = addresses(config);
     if addresses.is_empty() || directory.node()?.is_some() {
@@ -92,6 +93,9 @@ pub(super) async fn join(
                 Err(error) => Some(format!("the archive, which chooses the founder, can't be read: {error}")),
             },
         };
+        if let Some(reason) = &waits_for {
+            status.report(&format!("it is waiting to join a cluster at {}: {reason}", addresses.join(",")));
+        }
         let now = clock.monotonic();
         if let Some(reason) = waits_for.filter(|_| said.is_none_or(|at| now.saturating_sub(at) > SAY_AGAIN)) {
             tracing::warn!(join = addresses.join(","), reason, "waiting for a cluster to join");

@@ -51,7 +51,7 @@ pub use environment::{Environment, LogDriver};
 pub use members::Position;
 pub use read::{Extent, ReadSession};
 pub(crate) use reserved::{Tail, first_value, reserved};
-pub use start::{Failure, StartError};
+pub use start::{Failure, StartError, StartupStatus};
 
 /// The settings that operations look at.
 #[derive(Debug, Clone)]
@@ -140,6 +140,15 @@ impl Node {
             );
             Error::new(Code::FutureTime, message).with_more(More { ahead: Some(ahead), ..More::default() })
         })
+    }
+
+    /// Like [`Node::observe_time`], but asks the peers before it rejects the time: the client may have it from one of them.
+    pub async fn merge_client_time(&self, seen: HybridTime) -> Result<()> {
+        if self.observe_time(seen).is_ok() {
+            return Ok(());
+        }
+        Box::pin(self.refresh_time()).await;
+        self.observe_time(seen)
     }
 
     /// The node's number in its cluster, as people see it.

@@ -119,7 +119,7 @@ impl Node {
                     )
                 }
             }),
-            self.check("local_files", || self.damages().condition()),
+            self.check("local_files", || self.local_files_condition()),
         ];
         if let Some(detail) = self.0.archive.as_ref().and_then(|archive| archive.trouble_with_expiry()) {
             checks.push(self.check("expiry", || (Condition::Degraded, detail)));
@@ -127,7 +127,11 @@ impl Node {
         if let Some(detail) = self.access().trouble() {
             checks.push(self.check("access", || (Condition::Degraded, detail.to_owned())));
         }
-        if self.0.membership.is_some() {
+        if let Some(ahead) = self.clock().jump() {
+            checks.push(self.check("clock", || (Condition::Degraded, crate::time::describe_jump(ahead))));
+        }
+        if let Some(membership) = &self.0.membership {
+            checks.push(self.check("membership", || self.membership_condition(membership)));
             checks.push(self.check("cluster", || match self.unfit() {
                 Some(reason) => (Condition::Degraded, reason),
                 None => (Condition::Ok, "this node may lead shards".to_owned()),

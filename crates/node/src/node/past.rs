@@ -8,7 +8,7 @@ use duramen_types::{Entry, HybridTime, Index};
 use super::Node;
 use crate::api::{Code, Error, More, Result};
 use crate::shard::{Checkpoint, Shard};
-use crate::time::rfc3339;
+use crate::time::{JUMP_THRESHOLD, rfc3339};
 
 /// Bytes of entries that a replay of the local log reads at once.
 const REPLAY_BYTES: u64 = 4 << 20;
@@ -19,7 +19,7 @@ impl Node {
     /// The instant must lie in the past and inside the recovery window. The shard's log first gets an entry later
     /// than `time`, so that nothing can be added before it any more.
     pub(super) async fn state_as_of(&self, shard: &Arc<Shard>, time: HybridTime) -> Result<Arc<ShardState>> {
-        let now = self.clock().wall().now();
+        let now = self.clock().cluster_time();
         if time > now {
             return Err(Error::new(
                 Code::FutureTime,
@@ -61,6 +61,43 @@ impl Node {
                 _ => error,
             })?;
         }
+        let state = self.state_at(shard, time).await?;
+        self.check_before_jump(time, state.time()).await?;
+        Ok(state)
+    }
+
+    /// Rejects a time inside a clock jump: records that were appended before it may carry later times, and would be missed.
+    ///
+    /// The jump began after the last entry of any shard that is not in the future. `known` is the time of one such entry.
+    async fn check_before_jump(&self, time: HybridTime, known: HybridTime) -> Result<()> {
+        let Some(ahead) = self.clock().jump() else { return Ok(()) };
+        let (horizon, mut before_jump) = (self.clock().cluster_time().after(JUMP_THRESHOLD), known);
+        for shard in self.shards() {
+            if before_jump >= time {
+                break;
+            }
+            let last = match shard.view.progress().time {
+                last if last <= horizon => last,
+                _ => self.state_at(shard, horizon).await?.time(),
+            };
+            before_jump = before_jump.max(last);
+        }
+        if before_jump >= time {
+            return Ok(());
+        }
+        let message = format!(
+            "{} lies inside a clock jump: the log's time is {} s ahead of the clock, so records appended before that time may \
+             be missing. The last time before the jump is {}: choose it or an earlier time, or a restore point",
+            rfc3339(time),
+            ahead.as_secs(),
+            rfc3339(before_jump)
+        );
+        Err(Error::new(Code::FutureTime, message)
+            .with_more(More { time: Some(before_jump), ..More::default() }))
+    }
+
+    /// The shard's state at `time`. Its log must have a later entry.
+    async fn state_at(&self, shard: &Arc<Shard>, time: HybridTime) -> Result<Arc<ShardState>> {
         loop {
             if let Some(state) = self.archived_state(shard, time).await? {
                 return Ok(state);
@@ -100,14 +137,17 @@ impl Node {
         time: HybridTime,
     ) -> Result<Option<Arc<ShardState>>> {
         let damaged = |index: Index, error: &dyn std::fmt::Display| {
-            Error::new(Code::Corruption, format!("shard {}, index {index}: {error}", shard.id))
+            self.unservable(
+                shard,
+                Error::new(Code::Corruption, format!("shard {}, index {index}: {error}", shard.id)),
+            )
         };
         loop {
             let from = state.end();
             let entries = self.wal().entries(shard.id, from..shard.view.progress().end, REPLAY_BYTES);
             let entries = match entries {
                 Err(duramen_wal::Error::Purged { .. }) if *shard.archived.borrow() > from => return Ok(None),
-                entries => entries.map_err(|error| damaged(from, &super::unread(&error)))?,
+                entries => entries.map_err(|error| damaged(from, &self.describe_read_error(&error)))?,
             };
             if entries.is_empty() {
                 return Err(damaged(from, &"the log ends before the time asked for"));

@@ -12,7 +12,7 @@ use duramen_types::batch::Batch;
 use duramen_types::{Entry, HybridTime, Index, Offset, StreamId};
 use tokio::sync::Notify;
 
-use super::{Node, corrupt, unread};
+use super::{Node, corrupt};
 use crate::access::Pace;
 use crate::api::{Code, Error, ReadBatch, Result, StreamRef};
 use crate::archive::ColdReader;
@@ -303,7 +303,7 @@ impl ReadSession {
         found.map_err(|error| {
             tracing::error!(stream = %self.extent.name, error = %error.message, "the archive can't stand \
                                                                                  in for it");
-            damage
+            self.node.unservable(&self.extent.shard, damage)
         })
     }
 
@@ -442,7 +442,9 @@ impl ReadSession {
         };
         let found = match found {
             Err(duramen_wal::Error::Purged { .. }) => return Ok(false),
-            found => found.map_err(|error| corrupt(&self.extent.name, &unread(&error)))?,
+            found => {
+                found.map_err(|error| corrupt(&self.extent.name, &self.node.describe_read_error(&error)))?
+            }
         };
         for (id, payload) in found {
             let entry = Entry::decode(payload).map_err(|error| corrupt(&self.extent.name, &error))?;

@@ -1,34 +1,37 @@
 //! Starting and stopping a node.
 
 mod error;
+mod status;
+mod storage;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_types::batch::Limits;
 use duramen_types::{
-    Acknowledgement, Compression, ControlOp, NodeId, SegmentId, ShardId, TenantName, TimestampPolicy,
-    WindowScope,
+    Acknowledgement, Compression, ControlOp, NodeId, ShardId, TenantName, TimestampPolicy, WindowScope,
 };
 use duramen_wal::datadir::DataDir;
-use duramen_wal::{Fsync, Wal, WalOptions};
+use duramen_wal::{Fsync, WalOptions};
 use futures::future::try_join_all;
 use tokio::sync::{Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::error::is_full;
 pub use self::error::{Failure, StartError};
-use super::binding::{bind, enter_history};
+pub use self::status::StartupStatus;
+use self::storage::{Opener, PeerPort, Storage};
+use super::binding::enter_history;
 use super::damage::Damages;
 use super::members::{self, Membership};
 use super::probe::Probe;
 use super::read::Places;
-use super::{Environment, Inner, Node, Settings, joining};
+use super::{Environment, Inner, Node, Settings};
 use crate::access::Access;
 use crate::archive::{self, ArchiveTask};
 use crate::config::{self, Config};
 use crate::index::page_cache;
-use crate::peers::{Me, Network, Peers, Tcp, Transport};
+use crate::peers::{Network, Tcp};
 use crate::shard::{Job, NotProposed, Room, Shard, Surroundings, Waiting, blocked};
 use crate::telemetry::{Metrics, Patterns, ShownCursors};
 use crate::time::{Age, HybridClock};
@@ -52,10 +55,25 @@ impl Node {
         Self::start_in(Environment::machine(), config).await
     }
 
+    /// Like [`Node::start`]. `status` says what the node waits for while it can't join its cluster, or while its files are corrupt.
+    pub async fn start_with_status(config: &Config, status: &StartupStatus) -> Result<Self, StartError> {
+        Self::start_over_tcp(Environment::machine(), config, status).await
+    }
+
     /// Like [`Node::start`], on something else than this machine.
     pub async fn start_in(environment: Environment, config: &Config) -> Result<Self, StartError> {
+        Self::start_over_tcp(environment, config, &StartupStatus::default()).await
+    }
+
+    async fn start_over_tcp(
+        environment: Environment,
+        config: &Config,
+        status: &StartupStatus,
+    ) -> Result<Self, StartError> {
         let certificate = Certificate::of_peers(&config.peers).map_err(StartError::Other)?;
-        let node = Self::start_among(environment, Arc::new(Tcp::new(certificate.clone())), config).await?;
+        let node =
+            Self::start_explained(environment, Arc::new(Tcp::new(certificate.clone())), config, status)
+                .await?;
         certificate.into_iter().for_each(|certificate| certificate.watch(&node));
         Ok(node)
     }
@@ -66,8 +84,17 @@ impl Node {
         network: Arc<dyn Network>,
         config: &Config,
     ) -> Result<Self, StartError> {
+        Self::start_explained(environment, network, config, &StartupStatus::default()).await
+    }
+
+    async fn start_explained(
+        environment: Environment,
+        network: Arc<dyn Network>,
+        config: &Config,
+        status: &StartupStatus,
+    ) -> Result<Self, StartError> {
         let disk = Arc::clone(&environment.disk);
-        let started = Self::start_on(environment, network, config).await;
+        let started = Self::start_on(environment, network, config, status).await;
         started.map_err(|error| error.explained(&*disk, config))
     }
 
@@ -75,6 +102,7 @@ impl Node {
         environment: Environment,
         network: Arc<dyn Network>,
         config: &Config,
+        status: &StartupStatus,
     ) -> Result<Self, StartError> {
         let blocking = environment.blocking();
         let Environment { disk, clock, random, store, driver } = environment;
@@ -91,56 +119,32 @@ impl Node {
             }
             port = Some(network.bind(config.peers_address()).await?);
         }
-        let (description, binding) = if port.is_some() {
-            loop {
-                joining::join(config, &directory, &*network, store.as_ref(), &clock, &random).await?;
-                match bind(config, &directory, store.clone(), &clock, &random).await {
-                    // Another one founds the cluster.
-                    Err(error) if joining::is_beaten(&error, config, &directory) => directory.forget()?,
-                    bound => break bound?,
-                }
-            }
-        } else {
-            bind(config, &directory, store, &clock, &random).await?
-        };
-        let is_member = directory.is_member()?;
-        let advised = |error: StartError| if is_member { error.of_member() } else { error };
-        let hybrid = Arc::new(HybridClock::new(Arc::clone(&clock)));
-        let membership = port.as_ref().map(|port| {
-            let me = Me {
-                cluster: description.cluster,
-                replica: description.node.get(),
-                address: config.listen.advertise_peers.clone().unwrap_or_else(|| port.address()),
-                process: u64::from_le_bytes(random.bytes16()[..8].try_into().expect("it has 16 bytes")),
-            };
-            let peers = Peers::new(me, Arc::clone(&network) as Arc<dyn Transport>, Arc::clone(&hybrid));
-            Membership::new(peers, config, &directory)
+        let (hybrid, metrics) = (Arc::new(HybridClock::new(Arc::clone(&clock))), Arc::new(Metrics::new()));
+        let peer_port = port.as_ref().map(|port| PeerPort {
+            network,
+            address: config.listen.advertise_peers.clone().unwrap_or_else(|| port.address()),
+            process: u64::from_le_bytes(random.bytes16()[..8].try_into().expect("it has 16 bytes")),
         });
-        let membership = membership.transpose()?;
+        let opener = Opener {
+            config,
+            directory: &directory,
+            clock: &hybrid,
+            random: &random,
+            store,
+            blocking,
+            metrics: &metrics,
+            status,
+            peer_port,
+        };
+        let Storage { description, binding, is_member, wal, voter_target, peers, archived_entries } =
+            opener.open().await?;
+        let advised = |error: StartError| if is_member { error.of_member() } else { error };
         // A clock that was set back must not write before the cut. Its time may be later than its last entry.
         if let Some(cut) = description.cut {
             hybrid.recover(cut);
         }
-        let metrics = Arc::new(Metrics::new());
         let access =
             Access::open(config, &directory, &description, &random, &metrics).map_err(StartError::Other)?;
-        let (wal, report) = Wal::open(
-            Arc::clone(&disk),
-            &directory.wal(),
-            wal_options(&config.wal, description.node, Arc::clone(&metrics)),
-            Arc::clone(&clock),
-            Box::new({
-                let random = random.clone();
-                move || SegmentId::from_random(random.bytes16())
-            }),
-        )
-        .map_err(|error| advised(error.into()))?;
-        if let Some(cut) = &report.cut {
-            tracing::warn!(
-                file = %cut.file.display(), offset = cut.offset, reason = cut.reason,
-                "the unsynced end of the log was cut off; nothing acknowledged was in it"
-            );
-        }
         match driver {
             None => wal.spawn_writer()?,
             Some(drive) => drop(tokio::spawn(drive(wal.clone()))),
@@ -163,9 +167,9 @@ impl Node {
             checkpoint_bytes: config.wal.checkpoint_bytes.as_u64(),
             blocking,
             room: Arc::clone(&room),
-            peers: membership.as_ref().map(|membership| Arc::clone(&membership.peers)),
+            peers: peers.as_ref().map(|(peers, _)| Arc::clone(peers)),
             lease: config.cluster.lease,
-            window: membership.as_ref().map(|_| WindowScope {
+            window: peers.as_ref().map(|_| WindowScope {
                 cluster: description.cluster,
                 node: description.node,
                 bytes: config.cluster.window_bytes.as_u64(),
@@ -181,7 +185,12 @@ impl Node {
             };
             let ids = (0..=description.shards).map(ShardId::new);
             let shards = try_join_all(ids.map(async |id| {
-                if is_member { Shard::join(id, &around).await } else { Shard::start(id, &around).await }
+                let archive = archived_entries.clone();
+                if is_member {
+                    Shard::join_with(id, &around, archive).await
+                } else {
+                    Shard::start_with(id, &around, archive).await
+                }
             }));
             Ok::<_, StartError>((shards.await?, entered))
         };
@@ -191,6 +200,8 @@ impl Node {
             full = blocked(&wal) => return Err(full.into()),
         };
         let shards: Vec<Arc<Shard>> = shards.into_iter().map(Arc::new).collect();
+        let membership = peers
+            .map(|(peers, memory)| Membership::new(peers, memory, voter_target, config, &around, &shards));
         let age = Age::new(Arc::clone(&clock), hybrid.latest());
         let archive = binding.map(|binding| {
             let settings = archive::Settings {
@@ -301,6 +312,17 @@ impl Node {
             }
             tokio::time::sleep(FAILURE_CHECK).await;
         }
+    }
+
+    /// After [`Node::failed`]: whether the failure is corruption from which a cluster member recovers by itself when it starts again.
+    pub fn rejoins_after_restart(&self) -> bool {
+        let Some(directory) = self.0.directory.lock().clone() else { return false };
+        let has_corrupt_shard = self
+            .shards()
+            .iter()
+            .any(|shard| shard.failure().is_some() && self.wal().unreadable(shard.id).is_some());
+        directory.rejoin_marker().is_ok_and(|marker| marker.is_some())
+            || (has_corrupt_shard && directory.is_member().unwrap_or(false))
     }
 
     fn outdated(&self) -> Option<String> {

@@ -1,5 +1,6 @@
 //! The other nodes of a cluster: who they are, where they are, and how they are asked.
 
+mod fence;
 mod greeting;
 mod heartbeats;
 mod tcp;
@@ -21,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::time::HybridClock;
 
+pub(crate) use fence::{Fence, REPLACE_ADVICE, SALVAGE_ADVICE};
 pub use greeting::{Greeting, Known, Report};
 pub use heartbeats::{bundle, unbundle};
 pub use tcp::Tcp;
@@ -130,6 +132,8 @@ pub struct Peers {
     heartbeats: heartbeats::Gathered,
     /// Why this node takes no part in its cluster any more.
     pub barred: OnceLock<String>,
+    /// The cause of `barred`.
+    fence: OnceLock<Fence>,
 }
 
 impl Peers {
@@ -143,12 +147,30 @@ impl Peers {
             known: RwLock::default(),
             heartbeats: heartbeats::Gathered::default(),
             barred: OnceLock::new(),
+            fence: OnceLock::new(),
         }
     }
 
     /// Where others reach this node.
     pub fn address(&self) -> String {
         self.address.read().clone()
+    }
+
+    /// Takes this node out of its cluster: it sends and accepts nothing any more, and exits. Returns the message of the first fence.
+    pub(crate) fn fence(&self, fence: Fence) -> String {
+        let fence = self.fence.get_or_init(|| fence);
+        let node = shown(self.me.replica);
+        let next = if fence.allows_rejoin() {
+            ". After a restart it rejoins as a new member, and keeps its files in `.lost`"
+        } else {
+            ""
+        };
+        self.barred.get_or_init(|| format!("node {node} can't stay in its cluster: {fence}{next}")).clone()
+    }
+
+    /// Why this node is fenced, if it is.
+    pub(crate) fn fenced(&self) -> Option<&Fence> {
+        self.fence.get()
     }
 
     /// Asks the node with this number.
@@ -184,7 +206,7 @@ impl Peers {
         };
         let answer = self.transport.send(address, request.encode(), limit).await?;
         let (time, answer) = wire::decode_answer(&answer).map_err(|error| damaged(address, &error))?;
-        self.clock.recover(time);
+        self.clock.adopt(time);
         answer.map_err(Failed::Refused)
     }
 

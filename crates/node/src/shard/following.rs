@@ -1,17 +1,26 @@
 //! A replica that follows: it takes entries and references from its leader, and notices when none come.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use duramen_state::ShardState;
 use duramen_types::{Index, Reader, Writer};
 use duramen_wal::{Keep, Reservation};
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::storage::{Snapshot, SnapshotMeta};
 use tokio::time::Instant;
 
 use super::network::{Reference, read_append, write_appended};
-use super::raft::{encode_vote, log_id, to_log};
+use super::raft::{ShardRaft, encode_vote, entry_id, log_id, stored_term, to_log};
 use super::sequencer::{has_lease, held_for};
 use super::{BEATS, Shard};
+use crate::peers::Fence;
+
+/// What a suspect replica responds to a leader.
+pub(super) const SUSPECT: &str =
+    "this replica's WAL tail was cut, and its peers have not ruled out a loss yet";
+/// The shortest silence that counts as a lost leader or quorum in health checks, so that a short lease doesn't make them flap.
+const MIN_CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Between a replica and its leader.
 #[derive(Debug, Default)]
@@ -73,6 +82,29 @@ impl Shard {
         self.has_others() && self.is_silent(&self.contact.lock()) && !has_lease(&self.raft, self.lease)
     }
 
+    /// Whether this replica has heard from a majority as the leader, or from a leader as a follower, within two leases.
+    pub(crate) fn has_recent_contact(&self) -> bool {
+        let timeout = MIN_CONTACT_TIMEOUT.max(2 * self.lease);
+        let contact = self.contact.lock();
+        let is_within = |at: Option<Instant>, limit| at.is_some_and(|at: Instant| at.elapsed() < limit);
+        // A leader that has just handed over has not heard from its successor yet.
+        has_lease(&self.raft, timeout)
+            || is_within(contact.heard, timeout)
+            || is_within(contact.led, self.lease)
+    }
+
+    /// Whether a leader names an entry that differs from one that this replica has applied.
+    ///
+    /// A leader of an older term may do so with uncommitted entries. Any other leader must have every committed entry.
+    fn is_contradicted_by(&self, request: &AppendEntriesRequest<ShardRaft>) -> bool {
+        let named = request.prev_log_id.iter().chain(&request.leader_commit);
+        let mut ids = named.chain(request.entries.iter().map(|entry| &entry.log_id)).map(entry_id);
+        let state = self.view.state.read();
+        let differs = ids.any(|id| state.term_at(id.index).is_some_and(|term| term != id.term));
+        drop(state);
+        differs && request.vote.leader_id.term >= stored_term(&self.wal, self.id)
+    }
+
     /// Whether an entry has waited for the disk for two leases.
     pub fn is_stalled(&self) -> bool {
         self.contact.lock().stuck.1 >= 2 * BEATS
@@ -82,6 +114,12 @@ impl Shard {
     pub(super) async fn take_entries(&self, body: &Bytes) -> Result<Bytes, String> {
         let request = read_append(&mut Reader::new("entries of a leader", body), body);
         let request = request.map_err(|error| error.to_string())?;
+        if self.tail_guard.is_suspect() {
+            return Err(SUSPECT.to_owned());
+        }
+        if let Some(peers) = self.peers.as_ref().filter(|_| self.is_contradicted_by(&request)) {
+            return Err(peers.fence(Fence::Contradicted { shard: self.id }));
+        }
         // A leader's appends leave all of its reserve. A follower with a disk like that must be able to take them.
         let has_batches = request.entries.iter().any(|entry| !to_log(entry).body().batches().is_empty());
         let keep = if has_batches { Keep::Half } else { Keep::Eighth };
@@ -105,6 +143,9 @@ impl Shard {
     where
         F: Future<Output = Result<ShardState, String>>,
     {
+        if self.tail_guard.is_suspect() {
+            return Err(SUSPECT.to_owned());
+        }
         let mut reader = Reader::new("reference of a leader", body);
         let Reference { vote, last, membership } =
             Reference::read(&mut reader).map_err(|error| error.to_string())?;
@@ -114,6 +155,13 @@ impl Shard {
                 "shard {}: the archive has another entry than the leader's log before {last}",
                 self.id
             ));
+        }
+        // The archived state would replace the applied one, and with it the evidence.
+        let applied = self.view.state.read().applied();
+        let is_contradicted =
+            applied.is_some_and(|own| state.term_at(own.index).is_some_and(|term| term != own.term));
+        if let Some(peers) = self.peers.as_ref().filter(|_| is_contradicted) {
+            return Err(peers.fence(Fence::Contradicted { shard: self.id }));
         }
         // A checkpoint that fails would stop the shard.
         let _place = self.place(state.encode().len(), Keep::Eighth).await?;

@@ -8,6 +8,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
+use std::time::Duration;
 
 use duramen_archive::Blocking;
 use duramen_types::{EntryId, Index, ShardId};
@@ -18,6 +19,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::archived_entries::ArchivedEntries;
+use super::entry_reader::{EntryReader, READ_BYTES, ReadError};
 use super::proposal::Proposal;
 use super::raft::{
     RaftEntry, RaftLogId, RaftVote, ShardRaft, decode_vote, encode_vote, entry_id, from_log, io_error,
@@ -27,8 +30,8 @@ use super::recovery::first_of;
 use super::rescue::displace;
 use super::window::Window;
 
-/// Bytes of entries that one read of the log gives at most (but always one entry).
-const READ_BYTES: u64 = 4 << 20;
+/// The pause before a corrupt entry is looked for in the archive again.
+const CORRUPT_ENTRY_RETRY: Duration = Duration::from_millis(500);
 /// A follower keeps so many unapplied entries in memory, and reads older ones from the WAL.
 const UNAWAITED: usize = 8;
 
@@ -107,32 +110,41 @@ pub struct LogStore {
     pub announced: Option<EntryId>,
     /// `None` for a lone node.
     pub window: Option<Arc<Window>>,
-    blocking: Blocking,
+    reader: EntryReader,
 }
 
 impl LogStore {
     pub fn new(shard: ShardId, wal: Wal, blocking: Blocking) -> Self {
         Self {
             shard,
+            reader: EntryReader { shard, wal: wal.clone(), blocking, archive: None },
             wal,
             unapplied: Arc::new(Unapplied::default()),
             announced: None,
             window: None,
-            blocking,
         }
+    }
+
+    /// Lets the store read corrupt entries from the archive.
+    pub(super) fn fall_back_to(&mut self, archive: Option<Arc<ArchivedEntries>>) {
+        self.reader.archive = archive;
     }
 
     pub fn unapplied(&self) -> Arc<Unapplied> {
         Arc::clone(&self.unapplied)
     }
 
-    fn read(&self, start: u64, end: u64, max_bytes: u64) -> io::Result<Vec<RaftEntry>> {
-        if let Some(entries) = self.unapplied.range(start, end, max_bytes) {
-            return Ok(entries);
+    /// The first entries from `start` to before `end`. The inner error is that of the read, which may be worth retrying.
+    async fn read(&self, start: u64, end: u64) -> io::Result<Result<Vec<RaftEntry>, ReadError>> {
+        if let Some(entries) = self.unapplied.range(start, end, READ_BYTES) {
+            return Ok(Ok(entries));
         }
-        let entries =
-            self.wal.entries(self.shard, Index::new(start)..Index::new(end), max_bytes).map_err(io_error)?;
-        entries.into_iter().map(|(id, payload)| from_log(id, payload).map_err(io_error)).collect()
+        let entries = match self.reader.read(Index::new(start)..Index::new(end)).await {
+            Ok(entries) => entries,
+            Err(error) => return Ok(Err(error)),
+        };
+        let entries = entries.into_iter().map(|(id, payload)| from_log(id, payload).map_err(io_error));
+        entries.collect::<io::Result<_>>().map(Ok)
     }
 }
 
@@ -156,7 +168,13 @@ impl RaftLogReader<ShardRaft> for LogStore {
         let mut next = start.max(first_of(self.wal.log_state(self.shard).purged).get());
         // The library wants the whole range; the WAL gives it in bounded reads.
         while next < end {
-            let more = self.read(next, end, READ_BYTES)?;
+            let more = match self.read(next, end).await? {
+                Err(error) if error.is_transient() => {
+                    tokio::time::sleep(CORRUPT_ENTRY_RETRY).await;
+                    continue;
+                }
+                more => more.map_err(io_error)?,
+            };
             let Some(last) = more.last() else { break };
             next = last.log_id.index().saturating_add(1);
             entries.extend(more);
@@ -170,13 +188,17 @@ impl RaftLogReader<ShardRaft> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, io::Error> {
-        let first = Index::new(start)..Index::new(start).next();
-        if self.wal.entries_in_memory(self.shard, first, 0).map_err(io_error)?.is_some() {
-            return self.read(start, end, READ_BYTES);
+        let is_committed =
+            |index| self.wal.log_state(self.shard).committed.is_some_and(|id| index <= id.index);
+        match self.read(start, end).await? {
+            // An error would stop the shard. Another voter has the entry and takes over, so only this follower waits. For an
+            // empty result, the library sends a heartbeat and asks again.
+            Err(ReadError::Corrupt { index, .. }) if is_committed(index) => {
+                tokio::time::sleep(CORRUPT_ENTRY_RETRY).await;
+                Ok(Vec::new())
+            }
+            read => read.map_err(io_error),
         }
-        // A follower that is far behind has files read for it, which must hold up nobody else.
-        let store = self.clone();
-        self.blocking.run(move || store.read(start, end, READ_BYTES)).await.map_err(io_error)?
     }
 
     /// The last entry of each term, by the WAL's index. Left to itself, the library reads whole entries to learn their

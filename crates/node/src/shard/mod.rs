@@ -1,6 +1,8 @@
 //! A shard: one Raft group on the node's WAL, its sequencer, and the state that readers see.
 
+mod archived_entries;
 mod checkpoint;
+mod entry_reader;
 mod following;
 mod log_store;
 mod machine;
@@ -14,6 +16,7 @@ mod replicas;
 mod rescue;
 mod room;
 mod sequencer;
+mod tail_guard;
 mod window;
 
 use std::io;
@@ -29,14 +32,19 @@ use openraft::network::NetSnapshot;
 use openraft::{Config, RaftNetworkFactory, SnapshotPolicy, StoredMembership};
 use tokio::sync::{Semaphore, mpsc, watch};
 
+pub(crate) use archived_entries::ArchivedEntries;
 pub use checkpoint::Checkpoint;
+pub(crate) use entry_reader::{EntryReader, describe_corruption, is_corruption};
 pub use machine::{Machine, Progress, View};
 pub use network::is_handed_over;
 pub use proposal::{NotProposed, Outcome, Waiting};
+pub(crate) use recovery::check_member_replica;
 pub use recovery::{check_recoverable, seed};
 pub use replicas::Members;
 pub use room::{Freed, Room};
+pub(crate) use sequencer::commit_tick_at;
 pub use sequencer::{Job, blocked};
+pub(crate) use tail_guard::Probes;
 
 use self::following::Contact;
 use self::log_store::Unapplied;
@@ -45,6 +53,7 @@ use self::network::Ways;
 use self::raft::{RaftMembership, ShardRaft, io_error, sole_voter};
 use self::recovery::{finish_going_on, recover};
 use self::sequencer::{IN_FLIGHT, Sequencer};
+use self::tail_guard::TailGuard;
 use self::window::Window;
 use crate::index::PageCache;
 use crate::peers::{Kind, Peers};
@@ -88,6 +97,7 @@ pub struct Shard {
     wal: Wal,
     room: Arc<Room>,
     contact: parking_lot::Mutex<Contact>,
+    pub(crate) tail_guard: TailGuard,
     window: Option<Arc<Window>>,
     /// They must go with a group that stops: that is how those who wait for them learn of it.
     unapplied: Weak<Unapplied>,
@@ -110,8 +120,17 @@ impl Shard {
     ///
     /// When it returns, the term's first entry is applied: the state holds everything that was ever acknowledged.
     pub async fn start(id: ShardId, around: &Surroundings) -> io::Result<Self> {
+        Self::start_with(id, around, None).await
+    }
+
+    /// Like [`Shard::start`]; corrupt entries are read from `archive`.
+    pub(crate) async fn start_with(
+        id: ShardId,
+        around: &Surroundings,
+        archive: Option<Arc<ArchivedEntries>>,
+    ) -> io::Result<Self> {
         // The group is born with its one voter, so a crash during the first start leaves nothing half initialised.
-        let shard = Self::open(id, around, sole_voter(around.node.get(), None)).await?;
+        let shard = Self::open(id, around, sole_voter(around.node.get(), None), archive).await?;
         shard.lead_alone().await?;
         around.clock.recover(shard.view.progress().time);
         Ok(shard)
@@ -119,9 +138,19 @@ impl Shard {
 
     /// Recovers this node's replica of a shard that has others too. Where it is the only voter it leads; else its group decides.
     pub async fn join(id: ShardId, around: &Surroundings) -> io::Result<Self> {
+        Self::join_with(id, around, None).await
+    }
+
+    /// Like [`Shard::join`]; corrupt entries are read from `archive`.
+    pub(crate) async fn join_with(
+        id: ShardId,
+        around: &Surroundings,
+        archive: Option<Arc<ArchivedEntries>>,
+    ) -> io::Result<Self> {
         finish_going_on(id, around).await?;
-        let shard = Self::open(id, around, StoredMembership::default()).await?;
-        if shard.raft.voter_ids().eq([around.node.get()]) {
+        let shard = Self::open(id, around, StoredMembership::default(), archive).await?;
+        // A cut tail may have held the promotion of other voters.
+        if shard.raft.voter_ids().eq([around.node.get()]) && shard.tail_guard.is_trusted() {
             shard.lead_alone().await?;
         }
         around.clock.recover(shard.view.progress().time);
@@ -139,9 +168,14 @@ impl Shard {
 
     /// Recovers this node's replica of the shard from its checkpoint and the WAL. Whether it leads or follows is up to its group; `born`
     /// is the membership of a group that has no log yet.
-    async fn open(id: ShardId, around: &Surroundings, born: RaftMembership) -> io::Result<Self> {
+    async fn open(
+        id: ShardId,
+        around: &Surroundings,
+        born: RaftMembership,
+        archive: Option<Arc<ArchivedEntries>>,
+    ) -> io::Result<Self> {
         let ways = Ways { shard: id, peers: around.peers.clone() };
-        Self::open_with(id, around, born, ways).await
+        Self::open_with(id, around, born, ways, archive).await
     }
 
     async fn open_with<N>(
@@ -149,13 +183,15 @@ impl Shard {
         around: &Surroundings,
         born: RaftMembership,
         network: N,
+        archive: Option<Arc<ArchivedEntries>>,
     ) -> io::Result<Self>
     where
         N: RaftNetworkFactory<ShardRaft>,
         N::Network: NetSnapshot<ShardRaft, SnapshotData = Referred>,
     {
         let recovered_end = around.wal.log_state(id).end;
-        let (store, mut machine, view) = recover(id, around, born)?;
+        let (mut store, mut machine, view) = recover(id, around, born)?;
+        store.fall_back_to(archive);
         let (window, unapplied) = (store.window.clone(), Arc::downgrade(&store.unapplied()));
         let archived = watch::Sender::new(Index::ZERO);
         if around.peers.is_some() {
@@ -186,6 +222,7 @@ impl Shard {
         Ok(Self {
             id,
             view,
+            tail_guard: TailGuard::new(id, raft.clone(), around.wal.clone()),
             raft,
             jobs,
             peers,
@@ -315,6 +352,10 @@ fn config(around: &Surroundings) -> io::Result<Config> {
         enable_pre_vote: Some(true),
         // A leader that resumed its old term after a crash could give an id that a follower holds to another entry.
         enable_leader_restore: Some(false),
+        // See `TailGuard`.
+        enable_elect: !around.wal.is_suspect(),
+        // A suspect follower may come back without entries that it has acknowledged. Its guard keeps that from costing a commit.
+        allow_log_reversion: Some(true),
         ..Config::default()
     }
     .validate()

@@ -29,6 +29,7 @@ use super::raft::{
     RaftLogId, RaftMembership, RaftVote, ShardRaft, decode_stored_membership, decode_vote,
     encode_stored_membership, encode_vote, entry_id, from_log, read_id, to_log, write_id,
 };
+use super::tail_guard::TailGuard;
 use crate::peers::{Kind, Peers};
 
 /// How long a follower may take for entries: it writes and syncs them.
@@ -109,13 +110,13 @@ impl RaftNetworkV2<ShardRaft> for Way {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<ShardRaft>, RPCError<ShardRaft>> {
         let limit = if self.is_for_heartbeats { option.hard_ttl() } else { APPEND_LIMIT };
+        let (original_prev, mut skipped) = (request.prev_log_id, Vec::new());
         if let Some(peers) = self.ways.peers.as_ref().filter(|_| !request.entries.is_empty()) {
             // The library searches for the end of a replica's log by sending it megabytes of entries, most of which it has.
             let kept = peers.kept(self.to, self.ways.shard);
             let had = request.entries.iter().take_while(|entry| entry.log_id.index() < kept).count();
-            if let Some(last) = request.entries.drain(..had).next_back() {
-                request.prev_log_id = Some(last.log_id);
-            }
+            skipped.extend(request.entries.drain(..had));
+            request.prev_log_id = skipped.last().map_or(original_prev, |last| Some(last.log_id));
         }
         let sent = request.entries.last().zip(request.leader_commit);
         let is_far = sent.is_some_and(|(last, committed)| last.log_id.index() + FAR < committed.index());
@@ -123,6 +124,14 @@ impl RaftNetworkV2<ShardRaft> for Way {
             Some(peers) => peers.turn_to_catch_up(self.to).await,
             None => None,
         };
+        let response =
+            self.ask(Kind::Append, |out| write_append(&request, out), read_appended, limit).await?;
+        if skipped.is_empty() || !matches!(response, AppendEntriesResponse::Conflict) {
+            return Ok(response);
+        }
+        // The replica lacks entries that it once had, which happens after an operator has accepted their loss.
+        skipped.append(&mut request.entries);
+        (request.prev_log_id, request.entries) = (original_prev, skipped);
         Ok(self.ask(Kind::Append, |out| write_append(&request, out), read_appended, limit).await?)
     }
 
@@ -277,7 +286,7 @@ fn read_appended(reader: &mut Reader<'_>) -> Result<AppendEntriesResponse<ShardR
     })
 }
 
-fn write_vote(request: &VoteRequest<ShardRaft>, out: &mut Writer) {
+pub fn write_vote(request: &VoteRequest<ShardRaft>, out: &mut Writer) {
     put_vote(&request.vote, out);
     write_id(request.last_log_id.as_ref(), out);
     out.bool(request.leadership_transfer);
@@ -301,7 +310,7 @@ pub fn write_voted(answer: &VoteResponse<ShardRaft>, out: &mut Writer) {
     out.bool(answer.vote_granted);
 }
 
-fn read_voted(reader: &mut Reader<'_>) -> Result<VoteResponse<ShardRaft>, DecodeError> {
+pub fn read_voted(reader: &mut Reader<'_>) -> Result<VoteResponse<ShardRaft>, DecodeError> {
     let (vote, last) = (get_vote(reader)?, read_id(reader)?);
     Ok(VoteResponse::new(vote, last, reader.bool()?))
 }
@@ -339,6 +348,7 @@ fn read_transferred(reader: &mut Reader<'_>) -> Result<TransferLeaderResponse<Sh
 /// What another node asks of this one's replica about an election.
 pub async fn answer(
     raft: &openraft::Raft<ShardRaft, super::Machine>,
+    guard: &TailGuard,
     kind: Kind,
     reader: &mut Reader<'_>,
 ) -> Result<Bytes, String> {
@@ -347,14 +357,24 @@ pub async fn answer(
     }
     let mut out = Writer::new();
     match kind {
-        Kind::Vote => {
-            write_voted(&raft.vote(read_vote(reader).map_err(text)?).await.map_err(text)?, &mut out)
-        }
-        Kind::PreVote => {
-            write_voted(&raft.pre_vote(read_vote(reader).map_err(text)?).await.map_err(text)?, &mut out);
+        Kind::Vote | Kind::PreVote => {
+            let request = read_vote(reader).map_err(text)?;
+            let may_vote = guard.may_vote_for(request.last_log_id);
+            // A pre-vote changes nothing, and its response has the term and the last log id that a rejection needs.
+            let response = if kind == Kind::Vote && may_vote {
+                raft.vote(request).await
+            } else {
+                raft.pre_vote(request).await
+            };
+            let mut response = response.map_err(text)?;
+            response.vote_granted &= may_vote;
+            write_voted(&response, &mut out);
         }
         Kind::TransferLeader => {
             let request = read_transfer(reader).map_err(text)?;
+            if request.to_node_id() == raft.node_id() && !guard.is_trusted() {
+                return Err(super::following::SUSPECT.to_owned());
+            }
             write_transferred(&raft.handle_transfer_leader(request).await.map_err(text)?, &mut out);
         }
         _ => return Err("that is nothing to ask of a replica".to_owned()),

@@ -7,8 +7,9 @@ use std::io;
 
 use bytes::Bytes;
 use duramen_types::{
-    DecodeError, Entry, EntryBody, EntryHead, EntryId, HybridTime, Index, Reader, Term, Writer,
+    DecodeError, Entry, EntryBody, EntryHead, EntryId, HybridTime, Index, Reader, ShardId, Term, Writer,
 };
+use duramen_wal::Wal;
 use openraft::impls::{EmptyNode, leader_id_std};
 use openraft::{EntryPayload, Membership, StoredMembership};
 
@@ -141,6 +142,12 @@ pub fn decode_vote(bytes: &[u8]) -> Result<RaftVote, DecodeError> {
     let committed = reader.bool()?;
     reader.finish()?;
     Ok(RaftVote { leader_id, committed })
+}
+
+/// The term of the latest vote that was submitted to the WAL; 0 if there is none.
+pub fn stored_term(wal: &Wal, shard: ShardId) -> u64 {
+    let vote = wal.log_state(shard).vote.and_then(|bytes| decode_vote(&bytes).ok());
+    vote.map_or(0, |vote| vote.leader_id.term)
 }
 
 /// The vote of a node that enters a history at `term`: its election starts one term later.

@@ -1,13 +1,15 @@
 //! What a replica begins with after a start: its checkpoint and its log, which have to meet.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use duramen_state::ShardState;
 use duramen_types::{EntryId, Index, ShardId};
-use duramen_wal::{LogState, Record};
+use duramen_wal::{Disk, LogState, Record, Wal};
 
 use super::checkpoint::{Checkpoint, Checkpoints};
+use super::entry_reader::{EntryReader, ReadError};
 use super::log_store::{LogStore, write};
 use super::raft::{RaftMembership, decode_vote, io_error, seeded_vote, sole_voter};
 use super::window::Window;
@@ -16,10 +18,42 @@ use crate::index::HotIndex;
 
 /// The last entry of a state from the archive that the log has announced, and doesn't reach.
 fn announced(shard: ShardId, around: &Surroundings) -> Option<EntryId> {
-    let log = around.wal.log_state(shard);
-    let is_lacking =
-        |id: &EntryId| id.index >= log.first && around.wal.term_of(shard, id.index) != Some(id.term);
-    log.committed.filter(|id| around.peers.is_some() && is_lacking(id))
+    announced_in(&around.wal, shard).filter(|_| around.peers.is_some())
+}
+
+fn announced_in(wal: &Wal, shard: ShardId) -> Option<EntryId> {
+    let log = wal.log_state(shard);
+    log.committed.filter(|id| id.index >= log.first && wal.term_of(shard, id.index) != Some(id.term))
+}
+
+/// Checks, without writing anything, that a member's replica can be recovered. Corruption is [`io::ErrorKind::InvalidData`].
+///
+/// The entries after the checkpoint are read, because a replica that can't apply its log must not take part in Raft.
+pub(crate) async fn check_member_replica(
+    reader: &EntryReader,
+    disk: &dyn Disk,
+    checkpoints: &Path,
+) -> io::Result<()> {
+    let (shard, log) = (reader.shard, reader.wal.log_state(reader.shard));
+    let checkpoint = match Checkpoint::load(disk, checkpoints, shard) {
+        Err(_) if log.purged.is_none() => None,
+        loaded => loaded?,
+    };
+    let state = checkpoint.map_or_else(|| ShardState::new(shard), |checkpoint| checkpoint.state);
+    let mut next = state.end();
+    // Otherwise `finish_going_on` makes the log meet the checkpoint.
+    if state.applied().is_none() || state.applied() != announced_in(&reader.wal, shard) {
+        check_recoverable(&state, log.purged, log.last)?;
+        check_terms(&state, &log)?;
+    }
+    while next < log.end {
+        let entries = reader.read(next..log.end).await.map_err(|error| match error {
+            ReadError::Corrupt { .. } => io::Error::new(io::ErrorKind::InvalidData, error),
+            error => io_error(error),
+        })?;
+        next = entries.last().map_or(log.end, |(id, _)| id.index.next());
+    }
+    Ok(())
 }
 
 /// Purges the log where a crash came between the checkpoint of a state from the archive and that purge.

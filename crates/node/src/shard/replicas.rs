@@ -112,7 +112,15 @@ impl Shard {
                 Ok(write_sent(outcome.await.ok()))
             }
             Kind::Append => self.take_entries(&body).await,
-            _ => network::answer(&self.raft, kind, &mut Reader::new("request of a peer", &body)).await,
+            _ => {
+                network::answer(
+                    &self.raft,
+                    &self.tail_guard,
+                    kind,
+                    &mut Reader::new("request of a peer", &body),
+                )
+                .await
+            }
         }
     }
 

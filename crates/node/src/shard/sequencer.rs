@@ -19,6 +19,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 
+pub(crate) use self::forward::commit_tick_at;
 pub(super) use self::forward::{read_foreign, write_sent};
 use super::proposal::{NotProposed, Proposal, Share, Waiting, parts};
 use super::raft::ShardRaft;

@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 use super::{Entry, Guard, Limit, Right, named};
 use crate::access::{LimitChange, NewToken};
 use crate::api::{Code, Error, Result};
-use crate::status::{ArchiveStatus, ClusterStatus, Health, Status, WindowStatus};
+use crate::status::{
+    AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Health, Status, WindowStatus,
+};
 
 impl Guard {
     /// Whether the caller may see more of the node's health than its condition.
@@ -39,6 +41,10 @@ impl Guard {
         Ok(self.observe()?.cluster())
     }
 
+    pub fn cluster_report(&self) -> Result<ClusterReport> {
+        Ok(self.observe()?.cluster_report())
+    }
+
     pub async fn rescued(&self) -> Result<Vec<WindowStatus>> {
         self.observe()?.rescued().await
     }
@@ -58,6 +64,11 @@ impl Guard {
             self.node().remove_node(number),
         )
         .await
+    }
+
+    pub async fn accept_tail_loss(&self) -> Result<AcceptedTailLoss> {
+        let entry = Entry { to: Some(self.node().number()), ..Entry::of("accept_tail_loss") };
+        self.administer(entry, self.node().accept_tail_loss()).await
     }
 
     pub async fn give_up_on(&self, number: u64) -> Result<Vec<WindowStatus>> {

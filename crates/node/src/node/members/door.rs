@@ -53,7 +53,7 @@ impl Node {
             return Err(format!("this is node {}, and not {}", shown(peers.me.replica), shown(to)));
         }
         if cluster.is_some() {
-            self.clock().recover(time);
+            self.clock().adopt(time);
         }
         match kind {
             Kind::Greet => {

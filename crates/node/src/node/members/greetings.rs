@@ -7,16 +7,35 @@ use std::time::Duration;
 use duramen_types::ShardId;
 use futures::future::join_all;
 
-use super::standing::{JOIN_ANEW, lead_of_clock};
-use super::{Membership, Node, PATIENCE};
+use super::standing::lead_of_clock;
+use super::{GREETING_TIMEOUT, Membership, Node};
 use crate::peers::{AWAY_AFTER, Answer, Failed, Greeting, Known, shown};
 
 /// A node that has no replica and is silent for so long is greeted no more.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
-/// What the leader of shard 0 answers a node that is in its list no more.
+/// What the leader of shard 0 answers a node that is in its list no more. Nodes compare this text, so it must never change.
 pub(super) fn taken_off(replica: u64) -> String {
-    format!("node {} was taken off the cluster: stop it. {JOIN_ANEW}", shown(replica))
+    format!(
+        "node {} was taken off the cluster: stop it. Move its files aside and start it in an empty directory with \
+         cluster.join (--join): it joins as a new node (runbook, \"Cluster node replaced\")",
+        shown(replica)
+    )
+}
+
+/// Begins a greeting's `unfit` field if that only reports corruption which the archive covers, and the sender may still lead.
+///
+/// Release 0.2.0 doesn't know the prefix, and just hands the sender no shards.
+const COVERED_CORRUPTION: &str = "corruption covered by the archive: ";
+
+/// Why the sender of `greeting` should lead nothing.
+pub(super) fn ineligibility(greeting: &Greeting) -> Option<&str> {
+    greeting.unfit.as_deref().filter(|reason| !reason.starts_with(COVERED_CORRUPTION))
+}
+
+/// The corruption that the sender of `greeting` has, and that costs it nothing.
+pub(super) fn covered_corruption(greeting: &Greeting) -> Option<&str> {
+    greeting.unfit.as_deref()?.strip_prefix(COVERED_CORRUPTION)
 }
 
 impl Node {
@@ -38,9 +57,9 @@ impl Node {
             zone: membership.zone.clone(),
             is_new: !self.has_joined(membership),
             available: self.available(),
-            unfit: self.unfit(),
+            unfit: self.unfit().or_else(|| Some(format!("{COVERED_CORRUPTION}{}", self.known_corruption()?))),
             lease: membership.lease,
-            majority: membership.majority() as u64,
+            majority: membership.voter_target.required() as u64,
             closed: self.0.archive.iter().flat_map(|archive| archive.closed()).collect(),
             reports: self.shards().iter().map(|shard| shard.report()).collect(),
             known: self.known(membership),
@@ -81,8 +100,8 @@ impl Node {
         let greeting = self.greeting(membership).encode();
         let answers = parking_lot::Mutex::new(BTreeMap::new());
         let refusals = addresses.into_iter().map(async |address| {
-            let sent = self.wall_time();
-            let refusal = match peers.greet(&address, greeting.clone(), PATIENCE).await {
+            let (sent, sent_at) = (self.wall_time(), self.uptime());
+            let refusal = match peers.greet(&address, greeting.clone(), GREETING_TIMEOUT).await {
                 Ok(other) if other.replica == peers.me.replica => {
                     self.check_original(membership, &other, &address).err()
                 }
@@ -90,7 +109,8 @@ impl Node {
                     let lead = lead_of_clock(sent..self.wall_time(), other.wall);
                     membership.standing.lock().clocks.insert(other.replica, lead);
                     answers.lock().insert(other.replica, other.reaches.clone());
-                    self.meet(membership, other, Some(&address)).err()
+                    let round_trip = self.uptime().saturating_sub(sent_at);
+                    self.meet(membership, other, Some((&address, round_trip))).err()
                 }
                 Err(Failed::Refused(reason)) => Some(reason),
                 Err(error) => {
@@ -103,6 +123,10 @@ impl Node {
         let refusals = join_all(refusals).await;
         let others = &self.shard(ShardId::META).members().voters - &[peers.me.replica].into();
         membership.reach.lock().after_round(&answers.into_inner(), &others, self.uptime());
+        self.update_clock_bounds(membership);
+        let removal = taken_off(peers.me.replica);
+        membership.standing.lock().is_told_removed =
+            refusals.iter().flatten().any(|(_, reason)| *reason == removal);
         // Just after a start, the others may still take this node for the process before it.
         if self.uptime() < AWAY_AFTER {
             return;
@@ -114,6 +138,13 @@ impl Node {
             tracing::error!(%address, reason, "this node and another one refuse each other");
         }
         *said = refusals.into_iter().flatten().collect();
+    }
+
+    fn update_clock_bounds(&self, membership: &Membership) {
+        let (clock, voters) = (self.clock(), self.shard(ShardId::META).members().voters);
+        let mut clocks = membership.clocks.lock();
+        clocks.drop_silent_outliers(clock.cluster_time(), clock.wall().monotonic());
+        clock.set_bounds(clocks.bounds(membership.peers.me.replica, &voters));
     }
 
     /// Answers a greeting.
@@ -130,8 +161,14 @@ impl Node {
         Ok(self.greeting(membership).encode())
     }
 
-    /// Takes the greeting of another node of this cluster, which came from it or was its answer `at` an address.
-    fn meet(&self, membership: &Membership, other: Greeting, at: Option<&str>) -> Result<(), String> {
+    /// Takes the greeting of another node of this cluster, which came from it or was its response from an address after a round trip.
+    fn meet(
+        &self,
+        membership: &Membership,
+        other: Greeting,
+        response: Option<(&str, Duration)>,
+    ) -> Result<(), String> {
+        let (at, round_trip) = response.unzip();
         if let Some((ours, theirs)) =
             self.description().archive.zip(other.archive).filter(|(ours, theirs)| ours != theirs)
         {
@@ -141,6 +178,10 @@ impl Node {
             ));
         }
         self.check_up_to_date(membership, &other)?;
+        // Before the first vote is exchanged with the peer: no leader stamps without the clocks of its majority.
+        let now = self.clock().wall().monotonic();
+        membership.clocks.lock().record(other.replica, other.process, other.wall, round_trip, now);
+        self.update_clock_bounds(membership);
         let other = Arc::new(other);
         membership.peers.met(Arc::clone(&other), at)?;
         self.0.archive.iter().for_each(|archive| archive.hear_closed(&other.closed));

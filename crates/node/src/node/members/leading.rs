@@ -7,6 +7,7 @@ use std::time::Duration;
 use duramen_types::ShardId;
 use futures::future::join_all;
 
+use super::greetings::ineligibility;
 use super::{GREETED_WITHIN, Membership, Node};
 use crate::peers::Greeting;
 use crate::shard::Shard;
@@ -40,7 +41,7 @@ impl Node {
         let is_able = |said: Arc<Greeting>| {
             // Just after its start it has greeted nobody yet.
             let is_heard = said.uptime < STEADY_AFTER || said.reaches.len() >= voters.len() / 2;
-            said.unfit.is_none() && said.uptime >= uptime && is_heard
+            ineligibility(&said).is_none() && said.uptime >= uptime && is_heard
         };
         let able = voters.iter().filter(|voter| {
             !peers.is_silent(**voter, GREETED_WITHIN) && peers.greeting(**voter).is_some_and(is_able)
@@ -86,6 +87,9 @@ impl Node {
             }
             let fit = self.candidates(membership, Duration::ZERO);
             join_all(self.shards().iter().map(|shard| shard.step_back(|node| fit.contains_key(&node)))).await;
+            // For a shard that this node can neither archive nor replicate, even an ineligible voter is the better leader.
+            let corrupt = self.shards().iter().filter(|shard| self.unarchived_corruption(shard).is_some());
+            join_all(corrupt.map(|shard| shard.step_back(|_| true))).await;
         } else if !self.surplus(membership).is_empty() {
             // One of them may have been told to stop since its last greeting.
             self.greet(membership).await;

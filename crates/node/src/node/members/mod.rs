@@ -2,16 +2,21 @@
 //!
 //! It greets them ([`greetings`]), answers them ([`door`]), holds itself against what they say ([`standing`]), remembers them ([`memory`])
 //! and keeps the lists of replicas of the shards that it leads ([`replicas`]). It hands shards over ([`leading`]), and accounts for what was
-//! answered ahead of the commit ([`windows`]).
+//! answered ahead of the commit ([`windows`]). It recovers from a cut WAL tail ([`tail_recovery`]) and from corrupt files
+//! ([`rejoin`]).
 
+mod bootstrap;
 mod door;
+mod findings;
 mod greetings;
 mod leading;
 mod memory;
 mod reach;
+mod rejoin;
 mod replicas;
 mod standing;
 mod status;
+mod tail_recovery;
 mod windows;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,32 +25,35 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_types::{Index, ShardId};
-use duramen_wal::datadir::DataDir;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
+pub(super) use self::bootstrap::VoterTarget;
 pub(super) use self::door::Door;
-use self::memory::Memory;
-pub(super) use self::standing::JOIN_ANEW;
+pub(super) use self::memory::{Memory, stored_identity};
+pub(super) use self::rejoin::Quarantine;
 use self::standing::Standing;
 pub use self::status::Position;
-use super::{Inner, Node, StartError, joining};
+use self::tail_recovery::{OverrideError, TailRecovery};
+use super::{Inner, Node, joining};
 use crate::api::{Code, Error, Result};
 use crate::config::Config;
-use crate::peers::{Kind, Peers};
-use crate::shard::{BEATS, Shard};
+use crate::peers::{Kind, Peers, shown};
+use crate::shard::{BEATS, Shard, Surroundings};
+use crate::status::AcceptedTailLoss;
+use crate::time::PeerClocks;
 
 /// How often others are greeted.
 const PERIOD: Duration = Duration::from_secs(1);
 /// And just after a start, or as long as a new cluster is not complete.
 const AT_FIRST: Duration = Duration::from_millis(200);
 /// How long a greeting may take.
-const PATIENCE: Duration = Duration::from_secs(1);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 /// A cluster that expects a node at an address has greeted it after this time.
-pub(super) const GREETED_WITHIN: Duration = PERIOD.saturating_add(PATIENCE);
+pub(super) const GREETED_WITHIN: Duration = PERIOD.saturating_add(GREETING_TIMEOUT);
 /// How long another node may take to archive what it leads.
 const FLUSHED: Duration = Duration::from_secs(70);
 
@@ -70,20 +78,38 @@ pub(super) struct Membership {
     standing: Mutex<Standing>,
     reach: Mutex<reach::Reach>,
     memory: Memory,
+    voter_target: VoterTarget,
+    tail: Arc<TailRecovery>,
+    clocks: Mutex<PeerClocks>,
+    /// The uptime at which the last round of greetings on behalf of a client's time began; held during that round.
+    time_refreshed: tokio::sync::Mutex<Duration>,
     /// Answers the other nodes.
     pub(super) door: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Membership {
-    /// Refuses a directory that was barred from its cluster.
     pub(super) fn new(
-        peers: Peers,
+        peers: Arc<Peers>,
+        memory: Memory,
+        voter_target: VoterTarget,
         config: &Config,
-        directory: &DataDir,
-    ) -> std::result::Result<Self, StartError> {
-        Ok(Self {
-            memory: Memory::recall(directory, &peers).map_err(StartError::Other)?,
-            peers: Arc::new(peers),
+        around: &Surroundings,
+        shards: &[Arc<Shard>],
+    ) -> Self {
+        let tail = TailRecovery::new(
+            Arc::clone(&peers),
+            around.wal.clone(),
+            shards.to_vec(),
+            around.blocking,
+            around.lease,
+        );
+        Self {
+            memory,
+            voter_target,
+            tail: Arc::new(tail),
+            clocks: Mutex::default(),
+            time_refreshed: tokio::sync::Mutex::default(),
+            peers,
             expected: joining::addresses(config),
             lease: config.cluster.lease,
             zone: config.node.zone.clone().unwrap_or_default(),
@@ -94,12 +120,7 @@ impl Membership {
             standing: Mutex::default(),
             reach: Mutex::default(),
             door: Mutex::default(),
-        })
-    }
-
-    /// Voters without which a new cluster promises nothing.
-    fn majority(&self) -> usize {
-        self.expected.len() / 2 + 1
+        }
     }
 }
 
@@ -108,12 +129,26 @@ pub(super) async fn run(node: Weak<Inner>) {
     // A change of replicas waits for a majority, and a file for the disk; nobody is greeted later for that.
     futures::join!(
         beat(&node),
+        recover_tail(&node),
         again_and_again(&node, async |node, membership| node.greet(membership).await),
+        again_and_again(&node, async |node, membership| {
+            let responded = membership.reach.lock().answered.clone();
+            membership.tail.update_sync_mark(&responded, node.uptime()).await;
+        }),
         again_and_again(&node, async |node, membership| node.remember(membership).await),
         again_and_again(&node, async |node, membership| node.keep_leaders(membership).await),
         again_and_again(&node, async |node, membership| node.keep_windows(membership).await),
         again_and_again(&node, async |node, membership| node.keep_replicas(membership).await),
     );
+}
+
+async fn recover_tail(node: &Weak<Inner>) {
+    let parts = node
+        .upgrade()
+        .and_then(|node| Some((Arc::clone(&node.membership.as_ref()?.tail), node.closing.clone())));
+    if let Some((tail, closing)) = parts {
+        closing.run_until_cancelled(tail.run()).await;
+    }
 }
 
 async fn beat(node: &Weak<Inner>) {
@@ -157,14 +192,62 @@ impl Node {
         (meta.members().replicas, meta.is_leader())
     }
 
-    /// Refuses what the shard can't promise: its cluster is still being founded, or its replicas disagree.
+    /// Rejects requests to a replica that receives no entries, or whose history is not the cluster's.
+    fn check_takes_part(&self, membership: &Membership, shard: &Shard) -> Result<()> {
+        let unavailable = |reason: String| Error::new(Code::Unavailable, reason);
+        if let Some(reason) = membership.peers.barred.get() {
+            return Err(unavailable(reason.clone()));
+        }
+        self.check_not_missed(membership).map_err(unavailable)?;
+        if self.is_removed(membership) {
+            return Err(unavailable(format!(
+                "node {} was removed from the cluster: use another node",
+                self.number()
+            )));
+        }
+        match shard.tail_guard.is_suspect().then(|| membership.tail.trouble()).flatten() {
+            Some(trouble) => Err(unavailable(format!("node {}: {trouble}", self.number()))),
+            None => Ok(()),
+        }
+    }
+
+    /// Lets a node with a cut WAL tail vote again without the nodes that don't respond. This may lose the last acknowledged writes.
+    pub async fn accept_tail_loss(&self) -> Result<AcceptedTailLoss> {
+        let accepted = match &self.0.membership {
+            Some(membership) => membership.tail.accept_loss().await,
+            None => Err(OverrideError::NotSuspect),
+        };
+        let ignored = accepted.map_err(|error| match error {
+            OverrideError::NotSuspect => Error::new(Code::InvalidArgument, error.to_string()),
+            OverrideError::NoMajority(_) => Error::new(Code::Unavailable, error.to_string()),
+        })?;
+        let ignored_nodes: Vec<u64> = ignored.into_iter().map(shown).collect();
+        tracing::warn!(
+            ?ignored_nodes,
+            "an operator accepted the loss of the WAL tail: keep the disks of the ignored nodes"
+        );
+        Ok(AcceptedTailLoss { node: self.number(), ignored_nodes })
+    }
+
+    /// Learns the peers' latest hybrid times. Concurrent callers share one round of greetings.
+    pub(super) async fn refresh_time(&self) {
+        let Some(membership) = &self.0.membership else { return };
+        let asked = self.uptime();
+        let mut refreshed = membership.time_refreshed.lock().await;
+        if *refreshed <= asked {
+            *refreshed = self.uptime();
+            self.greet(membership).await;
+        }
+    }
+
+    /// Rejects what the shard can't promise: its cluster is still bootstrapping, or its replicas disagree.
     pub(super) fn check_replicated(&self, shard: &Shard) -> Result<()> {
         let Some(membership) = &self.0.membership else { return Ok(()) };
         membership.standing.lock().check_agreed(shard)?;
-        self.check_not_missed(membership).map_err(|reason| Error::new(Code::Unavailable, reason))?;
-        // The leader decides: a lone node that gets company waits for nobody.
+        self.check_takes_part(membership, shard)?;
+        // The leader decides: a single node that is growing waits for nobody.
         let leader = || shard.leader().and_then(|leader| membership.peers.greeting(leader));
-        let (voters, needed) = (shard.voters(), membership.majority());
+        let (voters, needed) = (shard.voters(), membership.voter_target.required());
         if voters >= needed || leader().is_some_and(|leader| voters as u64 >= leader.majority) {
             return Ok(());
         }
@@ -181,7 +264,7 @@ impl Node {
     /// Waits until this node shows everything of the shard that was committed before.
     pub(super) async fn settle(&self, shard: &Shard) -> Result<()> {
         if let Some(membership) = &self.0.membership {
-            self.check_not_missed(membership).map_err(|reason| Error::new(Code::Unavailable, reason))?;
+            self.check_takes_part(membership, shard)?;
         }
         shard
             .settle()
@@ -196,7 +279,7 @@ impl Node {
             (Arc::clone(&membership.peers), Bytes::copy_from_slice(&shard.id.get().to_le_bytes()));
         tokio::spawn(async move {
             // The leader archives by itself too, only later.
-            let _ = peers.ask(leader, Kind::Flush, shard, PATIENCE).await;
+            let _ = peers.ask(leader, Kind::Flush, shard, GREETING_TIMEOUT).await;
         });
     }
 

@@ -22,6 +22,7 @@ impl Node {
     /// Brings the replicas of each shard that is led here in line: of shard 0 with who is there, of the others with shard 0.
     pub(super) async fn keep_replicas(&self, membership: &Membership) {
         let meta = self.shard(ShardId::META);
+        self.end_growth_if_due(membership).await;
         if meta.is_leader()
             && let Some(target) = self.wanted(membership, &meta.members(), &meta.near())
             && let Err(error) = self.change(membership, meta, &target).await
@@ -47,6 +48,24 @@ impl Node {
             }
         }))
         .await;
+    }
+
+    /// Ends a single node's right to accept appends alone once it has other voters, or turns out to be a wiped member.
+    async fn end_growth_if_due(&self, membership: &Membership) {
+        let target = &membership.voter_target;
+        let settled_voters = |members: Members| if members.is_changing { 0 } else { members.voters.len() };
+        let voters =
+            self.shards().iter().map(|shard| settled_voters(shard.members())).min().unwrap_or_default();
+        if !(target.is_reached_with(voters)
+            || (target.is_growing() && self.check_not_missed(membership).is_err()))
+        {
+            return;
+        }
+        let Some(directory) = self.0.directory.lock().clone() else { return };
+        match self.blocking().run(move || directory.set_single_node_flag(false)).await {
+            Ok(Ok(())) => target.end_growth(),
+            failed => tracing::debug!(?failed, "the single-node flag can't be removed; retrying"),
+        }
     }
 
     /// The replicas that shard 0 should have, where they are others than now.
@@ -88,9 +107,7 @@ impl Node {
             }
         }
         let mut voters = &voters - &replaced;
-        let majorities = membership.majority().max(2)..=membership.expected.len();
-        let is_sound =
-            |count: usize| count % 2 == 1 || count == now.voters.len() || majorities.contains(&count);
+        let is_sound = |count: usize| membership.voter_target.allows(now.voters.len(), count);
         if let Some(more) = (0..=further.len()).rfind(|more| is_sound(voters.len() + more)) {
             voters.extend(&further[..more]);
             (target.voters, target.replicas) = (voters, &target.replicas - &replaced);
@@ -142,50 +159,73 @@ impl Node {
         }
     }
 
-    /// Takes a node off the cluster that doesn't come back; its number is never used again.
+    /// Removes a node that doesn't come back from the cluster; its number is never used again.
+    ///
+    /// Once the removal may have begun, a failure is [`Code::UnknownOutcome`]: the cluster may still complete it.
     pub async fn remove_node(&self, number: u64) -> Result<ClusterStatus> {
         let meta = self.shard(ShardId::META);
-        let refused = |reason: String| Error::new(Code::InvalidArgument, reason);
-        let Some(membership) = &self.0.membership else {
-            return Err(refused("this node is alone: there is nobody to take off".to_owned()));
+        let rejected = |reason: String| Error::new(Code::InvalidArgument, reason);
+        let unknown = |reason: String| {
+            let advice =
+                "it may still be removed, so leave it running and look at `duramenctl cluster status`";
+            Error::new(
+                Code::UnknownOutcome,
+                format!("the removal of node {number} has not completed: {reason}; {advice}"),
+            )
         };
-        if !meta.is_leader() {
-            let leader = meta.leader().ok_or_else(|| {
-                Error::new(Code::Unavailable, "no node leads shard 0 now: a majority has to be up for that")
-            })?;
-            let number = Bytes::copy_from_slice(&number.to_le_bytes());
-            let answer = membership.peers.ask(leader, Kind::Leave, number, 2 * REMOVED).await;
-            answer.map_err(|error| match error {
-                Failed::Refused(reason) => refused(reason),
-                error => {
-                    Error::new(Code::Unavailable, format!("{error}: look at `duramenctl cluster status`"))
-                }
-            })?;
-            return Ok(self.cluster());
-        }
-        let members = meta.members();
+        let Some(membership) = &self.0.membership else {
+            return Err(rejected("this node is alone: there is nobody to take off".to_owned()));
+        };
+        // A follower makes every check itself, because the leader's rejections look like its failures on the wire.
+        self.settle(meta).await?;
+        let (members, is_leader) = (meta.members(), meta.is_leader());
         let Some(replica) = members.replicas.iter().copied().find(|replica| shown(*replica) == number) else {
             let all: Vec<_> = members.replicas.iter().map(|replica| shown(*replica).to_string()).collect();
-            return Err(refused(format!("there is no node {number}: the cluster has {}", all.join(", "))));
+            return Err(rejected(format!("there is no node {number}: the cluster has {}", all.join(", "))));
         };
         let mut voters = members.voters.clone();
         voters.remove(&replica);
         if voters.is_empty() {
-            return Err(refused(format!("node {number} is the last one: nobody else has the log")));
+            return Err(rejected(format!("node {number} is the last one: nobody else has the log")));
         }
-        let up = &voters & &meta.answering(2 * membership.lease);
+        let responding = if is_leader {
+            meta.answering(2 * membership.lease)
+        } else {
+            self.greet(membership).await;
+            membership.reach.lock().answered.iter().copied().chain([membership.peers.me.replica]).collect()
+        };
+        let up = &voters & &responding;
         if up.len() <= voters.len() / 2 {
             let away: Vec<_> = voters.difference(&up).map(|voter| shown(*voter).to_string()).collect();
             let advice = format!("start node {}, or take that off first", away.join(", "));
-            return Err(refused(format!("without node {number} no majority would be up: {advice}")));
+            return Err(rejected(format!("without node {number} no majority would be up: {advice}")));
         }
         // If it died a moment ago, this waits for the next leaders, which report what it may have.
         let windows = self.rescued().await?;
         if windows.iter().any(|window| window.node == number && window.fate == WindowFate::PossiblyLost) {
-            return Err(refused(format!(
+            return Err(rejected(format!(
                 "node {number} may have records that nobody else has: let it run until it has rescued them, or \
                  drop them with `duramenctl rescued --give-up {number}`"
             )));
+        }
+        if !is_leader {
+            let leader =
+                meta.leader().filter(|leader| *leader != membership.peers.me.replica).ok_or_else(|| {
+                    Error::new(Code::Unavailable, "the leader of shard 0 is changing: try again")
+                })?;
+            let request = Bytes::copy_from_slice(&number.to_le_bytes());
+            membership.peers.ask(leader, Kind::Leave, request, 2 * REMOVED).await.map_err(
+                |error| match error {
+                    Failed::Unsent(reason) => Error::new(Code::Unavailable, format!("{reason}: try again")),
+                    Failed::Refused(reason) => {
+                        Error::new(Code::UnknownOutcome, format!("the leader of shard 0 reports: {reason}"))
+                    }
+                    Failed::Lost(reason) => unknown(reason),
+                },
+            )?;
+            // If this node is the one that left, it learns so before the command returns.
+            self.greet(membership).await;
+            return Ok(self.cluster());
         }
         let change = async {
             if members.voters.contains(&replica) || members.is_changing {
@@ -203,16 +243,15 @@ impl Node {
             }
             Ok(())
         };
-        let changed: std::io::Result<()> = tokio::time::timeout(REMOVED, change).await.map_err(|_| {
-            let advice = "leave it running until `duramenctl replicas` shows it no more";
-            Error::new(Code::Unavailable, format!("node {number} is not off all shards yet: {advice}"))
-        })?;
+        let changed: std::io::Result<()> = tokio::time::timeout(REMOVED, change)
+            .await
+            .map_err(|_| unknown("not every shard has committed it yet".to_owned()))?;
         changed.map_err(|error| {
-            let error =
-                if meta.is_leader() { error.to_string() } else { "shard 0 changes its leader".to_owned() };
-            let reason =
-                format!("node {number} can't be taken off now: {error}; look at `duramenctl cluster status`");
-            Error::new(Code::Unavailable, reason)
+            unknown(if meta.is_leader() {
+                error.to_string()
+            } else {
+                "shard 0 changed its leader".to_owned()
+            })
         })?;
         tracing::info!(node = number, "a node was taken off the cluster");
         Ok(self.cluster())

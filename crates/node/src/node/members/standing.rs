@@ -8,15 +8,10 @@ use std::time::Duration;
 
 use duramen_types::{ClusterId, HybridTime, ShardId};
 
-use super::greetings::taken_off;
 use super::{Membership, Node};
 use crate::api::{self, Code, Error};
-use crate::peers::{AWAY_AFTER, Greeting, shown};
-use crate::shard::Shard;
-
-/// What helps a member whose data directory is of no use any more.
-pub(in crate::node) const JOIN_ANEW: &str = "Move its files aside and start it in an empty directory with cluster.join (--join): \
-     it joins as a new node (runbook, \"Cluster node replaced\")";
+use crate::peers::{AWAY_AFTER, Fence, Greeting, REPLACE_ADVICE, shown};
+use crate::shard::{Shard, describe_corruption};
 
 /// Seconds by which a clock may differ from those of a majority.
 const LARGEST_LEAD: f64 = 0.25;
@@ -33,6 +28,8 @@ pub(super) struct Standing {
     missed: Option<(ClusterId, Duration)>,
     /// The uptime when an entry had last waited for the disk for too long.
     pub(super) stalled: Option<Duration>,
+    /// In the last round of greetings, a leader of shard 0 said that this node was removed.
+    pub(super) is_told_removed: bool,
     pub(super) is_stopping: bool,
     pub(super) was_unfit: bool,
 }
@@ -59,30 +56,24 @@ pub(super) fn lead_of_clock(during: Range<HybridTime>, theirs: HybridTime) -> f6
     during.start.since(theirs).as_secs_f64() - theirs.since(during.end).as_secs_f64()
 }
 
-impl Membership {
-    /// From now on the node says nothing to the others, and it ends.
-    fn bar(&self, why: &str) -> String {
-        let node = shown(self.peers.me.replica);
-        self.peers
-            .barred
-            .get_or_init(|| format!("node {node} can't stay in its cluster: {why}. {JOIN_ANEW}"))
-            .clone()
-    }
-}
-
 impl Node {
     /// Bars this node if it lacks entries that it once had: its vote could elect a leader that lacks them too.
     pub(super) fn check_up_to_date(&self, membership: &Membership, other: &Greeting) -> Result<(), String> {
+        // A node that was ignored then knows of the lost entries when it returns. Leaving the cluster would not bring them back.
+        if membership.tail.has_accepted_loss() {
+            return Ok(());
+        }
         let of_me = other.known.iter().filter(|known| known.replica == membership.peers.me.replica);
         for (shard, kept) in self.shards().iter().zip(of_me.flat_map(|known| &known.kept)) {
             let end = self.wal().log_state(shard.id).end.max(shard.view.progress().end).get();
             if end < *kept {
-                return Err(membership.bar(&format!(
-                    "its data directory is an older copy, or its disk lost writes. Shard {} ends at \
-                     index {end} here, and node {} knows that it had reached {kept}",
-                    shard.id,
-                    shown(other.replica)
-                )));
+                let fence = Fence::MissingEntries {
+                    shard: shard.id,
+                    end,
+                    reached: *kept,
+                    witness: shown(other.replica),
+                };
+                return Err(membership.peers.fence(fence));
             }
         }
         Ok(())
@@ -98,18 +89,23 @@ impl Node {
         if twin.process == membership.peers.me.process {
             return Ok(());
         }
-        let what =
-            format!("the node at {at} has the same number, so one data directory is a copy of the other");
-        Err(if twin.uptime > self.uptime() { membership.bar(&what) } else { what })
+        let fence = Fence::CopiedDirectory { address: at.to_owned() };
+        Err(if twin.uptime > self.uptime() {
+            membership.peers.fence(fence)
+        } else {
+            format!(
+                "the node at {at} has the same number, so its data directory is a copy of this one: stop it"
+            )
+        })
     }
 
     /// Refuses a second log where a cluster's node was: a wiped founder starts one, if it has no archive to stop it.
     pub(super) fn check_not_missed(&self, membership: &Membership) -> Result<(), String> {
         let missed = membership.standing.lock().missed.filter(|(_, until)| self.uptime() < *until);
         match missed.filter(|_| !self.has_archive() && self.shard(ShardId::META).voters() == 1) {
-            Some((cluster, _)) => {
-                Err(format!("cluster {cluster} expects one of its nodes at this node's address. {JOIN_ANEW}"))
-            }
+            Some((cluster, _)) => Err(format!(
+                "cluster {cluster} expects one of its nodes at this node's address. {REPLACE_ADVICE}"
+            )),
             None => Ok(()),
         }
     }
@@ -125,10 +121,7 @@ impl Node {
                 voters.iter().copied().filter(says).collect::<Vec<_>>()
             });
             if different.len() > voters.len() / 2 {
-                membership.bar(&format!(
-                    "a majority has another history of shard {}; check this machine's memory",
-                    shard.id
-                ));
+                membership.peers.fence(Fence::Contradicted { shard: shard.id });
             }
             match different.first().filter(|_| same.len() < voters.len() / 2) {
                 Some(other) => standing.disputed.insert(shard.id, *other),
@@ -152,12 +145,35 @@ impl Node {
         (low > LARGEST_LEAD).then_some(low).or((high < -LARGEST_LEAD).then_some(high))
     }
 
+    /// Whether this node was removed from its cluster. A deposed leader may say so wrongly, so the own replica must agree.
+    pub(super) fn is_removed(&self, membership: &Membership) -> bool {
+        let (meta, is_told) = (self.shard(ShardId::META), membership.standing.lock().is_told_removed);
+        is_told
+            && !(meta.members().replicas.contains(&membership.peers.me.replica) && meta.has_recent_contact())
+    }
+
+    /// What is wrong with an entry of the shard that this node can't read, and that the archive doesn't have either.
+    pub(super) fn unarchived_corruption(&self, shard: &Shard) -> Option<String> {
+        let entry = self.wal().unreadable(shard.id)?;
+        (entry.id.index >= *shard.archived.borrow()).then(|| describe_corruption(&entry.error))
+    }
+
     /// Why this node should leave the leading to others, and what to do about it.
     pub(in crate::node) fn unfit(&self) -> Option<String> {
         let membership = self.0.membership.as_ref()?;
-        if membership.refusals.lock().values().any(|reason| *reason == taken_off(membership.peers.me.replica))
-        {
+        if self.is_removed(membership) {
             return Some("it was taken off the cluster: stop it".to_owned());
+        }
+        if let Some(trouble) = membership.tail.trouble() {
+            return Some(trouble);
+        }
+        if let Some(corruption) = self.shards().iter().find_map(|shard| self.unarchived_corruption(shard)) {
+            let remedy = if self.has_archive() {
+                "It leads again once another node has archived the entry"
+            } else {
+                "There is no archive: replace the node (runbook, \"Cluster node replaced\")"
+            };
+            return Some(format!("its WAL is corrupt: {corruption}. {remedy}"));
         }
         if let Err(reason) = self.check_not_missed(membership) {
             return Some(reason);

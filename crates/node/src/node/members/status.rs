@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use duramen_types::{ChainValue, Entry, EntryId, Index, ShardId};
 
-use super::Node;
+use super::findings::{self, Facts};
+use super::greetings::{covered_corruption, ineligibility};
+use super::{GREETED_WITHIN, Membership, Node};
 use crate::peers::{AWAY_AFTER, Peer, shown};
 use crate::shard::Shard;
-use crate::status::{ClusterStatus, GroupStatus, MemberStatus, ReplicaStatus};
+use crate::status::{ClusterReport, ClusterStatus, Condition, GroupStatus, MemberStatus, ReplicaStatus};
 use crate::telemetry::{ClusterUse, PeerUse};
 
 /// How far a replica is, and in which history: whoever has applied an entry has the same history before it.
@@ -29,8 +31,6 @@ pub struct Position {
 
 /// A node that was silent for so long is down.
 const DOWN_AFTER: Duration = Duration::from_secs(15);
-/// A replica that lacks more entries than this is behind.
-const BEHIND: u64 = 10_000;
 
 impl Node {
     /// How far the replicas here are.
@@ -54,13 +54,73 @@ impl Node {
 
     /// The cluster as this node knows it; a lone node is one of its own.
     pub fn cluster(&self) -> ClusterStatus {
+        self.cluster_report().status
+    }
+
+    /// [`Node::cluster`], with the reasons why the cluster is not healthy.
+    pub fn cluster_report(&self) -> ClusterReport {
+        let mut status = self.cluster_without_health();
+        let members = self.shard(ShardId::META).members();
+        let mut facts = Facts {
+            is_changing: members.is_changing || self.shards().iter().any(|shard| shard.members() != members),
+            clock_jump: self.clock().jump(),
+            covered_corruption: self
+                .known_corruption()
+                .map(|what| (self.number(), what))
+                .into_iter()
+                .collect(),
+            ..Facts::default()
+        };
+        if let Some(membership) = &self.0.membership {
+            (facts.expected, facts.departed) = (membership.expected.len(), self.departed(membership).len());
+            facts.rejection = self.append_rejection(membership).map(|reason| (self.number(), reason));
+            let greetings = members.replicas.iter().filter_map(|node| membership.peers.greeting(*node));
+            let corruption = greetings
+                .filter_map(|said| Some((shown(said.replica), covered_corruption(&said)?.to_owned())));
+            facts.covered_corruption.extend(corruption);
+        }
+        let (problems, warnings) = (findings::problems(&status, &facts), findings::warnings(&status, &facts));
+        status.healthy = problems.is_empty();
+        ClusterReport { status, problems, warnings }
+    }
+
+    /// Why this node rejects appends to some shard, other than for lack of a leader.
+    fn append_rejection(&self, membership: &Membership) -> Option<String> {
+        if let Some(error) = self.shards().iter().find_map(|shard| self.check_replicated(shard).err()) {
+            return Some(error.message);
+        }
+        let is_member = |shard: &Arc<Shard>| shard.members().replicas.contains(&membership.peers.me.replica);
+        (!self.shards().iter().all(is_member))
+            .then(|| "it is not a member of every shard: it is still joining, or was removed".to_owned())
+    }
+
+    /// The health check `membership`: whether this node can accept appends, and with how many copies.
+    pub(in crate::node) fn membership_condition(&self, membership: &Membership) -> (Condition, String) {
+        if let Some(reason) = self.append_rejection(membership) {
+            return (Condition::Unhealthy, reason);
+        }
+        let voters = self.shards().iter().map(|shard| shard.voters()).min().unwrap_or_default();
+        if voters > 1 {
+            return (Condition::Ok, format!("every shard has at least {voters} voters"));
+        }
+        let expects_others =
+            membership.expected.len() > 1 || self.shard(ShardId::META).members().replicas.len() > 1;
+        let detail = "only one node votes, so `quorum` is one disk until two more nodes have joined";
+        (if expects_others { Condition::Degraded } else { Condition::Ok }, detail.to_owned())
+    }
+
+    fn cluster_without_health(&self) -> ClusterStatus {
         let me = self.description().node.get();
         let peers = self.0.membership.as_ref().map(|membership| membership.peers.all()).unwrap_or_default();
         let shards: Vec<GroupStatus> =
             self.shards().iter().map(|shard| self.group(shard, me, &peers)).collect();
         let members = self.shard(ShardId::META).members();
         let now = self.clock().wall().monotonic();
+        let responded = self.0.membership.as_ref().map(|membership| membership.reach.lock().answered.clone());
         let nodes = members.replicas.iter().map(|replica| {
+            // A node that has missed the last greeting is unreachable as soon as its own greeting is overdue too.
+            let has_responded = responded.as_ref().is_some_and(|responded| responded.contains(replica));
+            let away_after = if has_responded { AWAY_AFTER } else { GREETED_WITHIN };
             let peer = peers.get(replica);
             let silent = match peer {
                 _ if *replica == me => Some(Duration::ZERO),
@@ -75,7 +135,9 @@ impl Node {
             let of_it =
                 shards.iter().flat_map(|shard| &shard.replicas).filter(|one| one.node == shown(*replica));
             let (version, available_bytes, trouble) = match peer.and_then(|peer| peer.greeting.as_ref()) {
-                Some(said) => (Some(said.version.clone()), Some(said.available), said.unfit.clone()),
+                Some(said) => {
+                    (Some(said.version.clone()), Some(said.available), ineligibility(said).map(str::to_owned))
+                }
                 None if *replica == me => {
                     (Some(crate::telemetry::VERSION.to_owned()), Some(self.available()), self.unfit())
                 }
@@ -88,7 +150,7 @@ impl Node {
                 node: shown(*replica),
                 address,
                 state: match silent {
-                    Some(silent) if silent < AWAY_AFTER => "up",
+                    Some(silent) if silent < away_after => "up",
                     Some(silent) if silent < DOWN_AFTER => "away",
                     _ => "down",
                 },
@@ -103,20 +165,10 @@ impl Node {
             }
         });
         let nodes: Vec<MemberStatus> = nodes.collect();
-        let spreading = !self.is_spread();
-        let healthy = nodes
-            .iter()
-            .all(|node| node.state == "up" && node.voter && node.behind < BEHIND && node.trouble.is_none())
-            && !spreading
-            && !members.is_changing
-            && self.0.membership.as_ref().is_none_or(|membership| nodes.len() >= membership.expected.len())
-            && shards.iter().all(|shard| shard.leader.is_some())
-            && self.shards().iter().all(|shard| shard.members() == members)
-            && self.shards().iter().all(|shard| self.check_replicated(shard).is_ok());
         ClusterStatus {
             cluster: self.description().cluster.to_string(),
-            healthy,
-            spreading,
+            healthy: false,
+            spreading: !self.is_spread(),
             possibly_lost: self.possibly_lost(),
             nodes,
             shards,
@@ -171,7 +223,7 @@ impl Node {
             Entry::decode(payload).ok().filter(|entry| entry.body().is_timed()).map(|entry| entry.head().time)
         };
         let oldest = (range.start.get()..end).take(8).find_map(time);
-        let age = oldest.map_or(0.0, |oldest| self.wall_time().since(oldest).as_secs_f64());
+        let age = oldest.map_or(0.0, |oldest| self.clock().cluster_time().since(oldest).as_secs_f64());
         Some((self.wal().payload_bytes(shard.id, range).ok()?, age))
     }
 
@@ -181,14 +233,14 @@ impl Node {
     pub(in crate::node) fn leader_of(&self, shard: &Shard) -> Option<u64> {
         let leader = shard.leader()?;
         let Some(membership) = &self.0.membership else { return Some(leader) };
-        let me = membership.peers.me.replica;
-        let is_here = |node: &u64| *node == me || !membership.peers.is_silent(*node, AWAY_AFTER);
-        let leads = if leader == me {
+        // Among more than three voters, a follower may hear from a leader that has no majority. Just after its start, a leader
+        // has greeted nobody yet.
+        let lacks_majority = membership.peers.greeting(leader).is_some_and(|said| {
             let voters = shard.members().voters;
-            voters.iter().filter(|voter| is_here(voter)).count() > voters.len() / 2
-        } else {
-            is_here(&leader)
-        };
+            let reached = voters.iter().filter(|voter| **voter == leader || said.reaches.contains(voter));
+            said.uptime >= AWAY_AFTER && reached.count() <= voters.len() / 2 && voters.len() > 3
+        });
+        let leads = shard.has_recent_contact() && !lacks_majority;
         leads.then_some(leader)
     }
 

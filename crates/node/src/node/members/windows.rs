@@ -75,7 +75,8 @@ impl Node {
                 Error::new(Code::UnknownOutcome, format!("shard {}: {error}; run this again", shard.id))
             })?;
         }
-        self.rescued().await
+        // The change is committed and applied here. A further read barrier could only fail and hide that.
+        Ok(self.windows(|_| true))
     }
 }
 

@@ -16,7 +16,7 @@ use crate::shard::Shard;
 impl Node {
     /// Opens a read; nothing is fetched yet.
     pub async fn read(&self, request: ReadRequest) -> Result<ReadSession> {
-        self.observe_time(request.seen)?;
+        self.merge_client_time(request.seen).await?;
         self.metrics().read_begun();
         let begun = self.clock().wall().monotonic();
         let follow = request.follow;

@@ -8,7 +8,8 @@ use duramen_wal::datadir;
 
 use crate::archive;
 use crate::config::Config;
-use crate::node::members::JOIN_ANEW;
+use crate::peers::REPLACE_ADVICE;
+use crate::shard::{describe_corruption, is_corruption};
 
 /// Why a node could not start; nothing that was there before is lost.
 #[derive(Debug, thiserror::Error)]
@@ -76,22 +77,26 @@ pub enum Failure {
 }
 
 impl StartError {
-    /// The same for a member of a cluster, whose damaged directory is replaced and not repaired.
-    pub(super) fn of_member(self) -> Self {
-        let damage = match &self {
-            Self::Log(duramen_wal::Error::Corrupt { file, offset, reason }) => {
-                format!("{} is damaged at byte {offset}: {reason}", file.display())
-            }
-            Self::Log(duramen_wal::Error::Incomplete { dir, reason }) => {
-                format!("{} lacks a part of the log: {reason}", dir.display())
-            }
-            // The first sentence says what is wrong, the others what a lone node does about it.
+    /// What is wrong with the node's files, if the error is about their corruption. It leaves out the advice for a single node.
+    pub(super) fn corruption(&self) -> Option<String> {
+        match self {
+            Self::Log(error) if is_corruption(error) => Some(describe_corruption(error)),
+            // The first sentence says what is wrong, and the others what a single node does about it.
             Self::Io(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-                error.to_string().split(". ").next().unwrap_or_default().to_owned()
+                error.to_string().split(". ").next().map(str::to_owned)
             }
-            _ => return self,
-        };
-        Self::Other(format!("{damage}. This node belongs to a cluster. {JOIN_ANEW}"))
+            _ => None,
+        }
+    }
+
+    /// The same for a member of a cluster, whose corrupt directory is replaced and not repaired.
+    pub(super) fn of_member(self) -> Self {
+        match self.corruption() {
+            Some(corruption) => {
+                Self::Other(format!("{corruption}. This node belongs to a cluster. {REPLACE_ADVICE}"))
+            }
+            None => self,
+        }
     }
 
     /// Says what to do where the disk is full, however deep below that was found.

@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_state::BatchOutcome;
-use duramen_types::{Entry, EntryId, HybridTime, Index, Offset, Reader, ShardId, Term, Writer};
+use duramen_types::{
+    Entry, EntryBody, EntryHead, EntryId, HybridTime, Index, Offset, Reader, ShardId, Term, Writer,
+};
 use duramen_wal::Keep;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;
 
 use super::super::proposal::{NotProposed, Outcome, Share, Waiting, parts};
 use super::{Filled, Job, LOOK_AT_LEADER, Role, Sequencer};
-use crate::peers::{Failed, Kind};
+use crate::peers::{Failed, Kind, Peers};
 
 /// How long a leader may take for what another node sent. Who asked gives up before.
 const ANSWERED: Duration = Duration::from_secs(60);
@@ -92,9 +94,8 @@ impl Sequencer {
     /// Sends an entry to the leader, and waits for it as long as that one leads.
     async fn send(&self, leader: u64, entry: &Entry, keep: Keep, shares: &[Share]) -> Sent {
         let Some(peers) = &self.peers else { return Sent::Again };
-        let mut out = Writer::with_capacity(entry.payload().len() + 8);
         let is_local = shares.iter().all(|share| share.waiting.is_local);
-        out.u16(self.shard.get()).u8(code(keep)).bool(is_local).put(entry.payload());
+        let request = write_foreign(self.shard, entry, keep, is_local);
         let replaced = async {
             while self.raft.metrics().borrow_watched().current_leader == Some(leader) {
                 tokio::time::sleep(LOOK_AT_LEADER).await;
@@ -104,7 +105,7 @@ impl Sequencer {
         };
         let answer = tokio::select! {
             biased;
-            answer = peers.ask(leader, Kind::Propose, out.into_bytes().into(), ANSWERED) => answer,
+            answer = peers.ask(leader, Kind::Propose, request, ANSWERED) => answer,
             () = replaced => Err(Failed::Lost("another node leads by now".to_owned())),
         };
         match answer {
@@ -117,6 +118,28 @@ impl Sequencer {
             }
         }
     }
+}
+
+/// Asks `node` to commit a tick, without involving a replica on this node. `None` unless it leads the shard and has done so.
+pub(crate) async fn commit_tick_at(
+    peers: &Peers,
+    node: u64,
+    shard: ShardId,
+    timeout: Duration,
+) -> Option<EntryId> {
+    let (tick, is_local) = (Entry::new(EntryHead { time: UNSTAMPED, body: EntryBody::Tick }), false);
+    let request = write_foreign(shard, &tick, Keep::Quarter, is_local);
+    match read_sent(&peers.ask(node, Kind::Propose, request, timeout).await.ok()?, shard) {
+        Ok(Sent::Done(id, _)) => Some(id),
+        _ => None,
+    }
+}
+
+/// The shard's number, followed by what [`read_foreign`] reads.
+fn write_foreign(shard: ShardId, entry: &Entry, keep: Keep, is_local: bool) -> Bytes {
+    let mut out = Writer::with_capacity(entry.payload().len() + 8);
+    out.u16(shard.get()).u8(code(keep)).bool(is_local).put(entry.payload());
+    out.into_bytes().into()
 }
 
 const KEEPS: [Keep; 4] = [Keep::All, Keep::Half, Keep::Quarter, Keep::Eighth];

@@ -142,8 +142,9 @@ impl Group {
     async fn start(&mut self, node: u64, born: RaftMembership) {
         let disk = self.disks.entry(node).or_insert_with(|| SimDisk::new(node)).clone();
         let wire = Wire { wires: self.wires.clone(), from: node, to: node };
-        let shard =
-            Shard::open_with(ShardId::META, &around(node, &disk.of_process()), born, wire).await.unwrap();
+        let shard = Shard::open_with(ShardId::META, &around(node, &disk.of_process()), born, wire, None)
+            .await
+            .unwrap();
         self.wires.0.lock().replicas.insert(node, shard.raft.clone());
         self.replicas.insert(node, shard);
     }

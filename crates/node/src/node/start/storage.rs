@@ -1,0 +1,191 @@
+//! The first half of a start: from a locked data directory to a recovered WAL that the node may use.
+//!
+//! A member whose files are corrupt doesn't get further. It waits in [`Quarantine`], and begins again as a new node.
+
+use std::sync::Arc;
+
+use duramen_archive::{Blocking, Random, Store};
+use duramen_types::{Clock, ClusterId, SegmentId, ShardId};
+use duramen_wal::datadir::{DataDir, NodeDescription};
+use duramen_wal::{SyncMarkPolicy, Wal};
+
+use super::{StartError, StartupStatus, wal_options};
+use crate::config::Config;
+use crate::node::binding::{Binding, bind};
+use crate::node::joining;
+use crate::node::members::{Memory, Quarantine, VoterTarget, stored_identity};
+use crate::peers::{Me, Network, Peers, Transport};
+use crate::shard::{ArchivedEntries, EntryReader, check_member_replica};
+use crate::telemetry::Metrics;
+use crate::time::HybridClock;
+
+/// What a start needs to open the node's storage.
+pub(super) struct Opener<'a> {
+    pub(super) config: &'a Config,
+    pub(super) directory: &'a DataDir,
+    pub(super) clock: &'a Arc<HybridClock>,
+    pub(super) random: &'a Random,
+    pub(super) store: Option<Store>,
+    pub(super) blocking: Blocking,
+    pub(super) metrics: &'a Arc<Metrics>,
+    pub(super) status: &'a StartupStatus,
+    /// `None` for a node without a peer port.
+    pub(super) peer_port: Option<PeerPort>,
+}
+
+/// How this process appears to its peers.
+pub(super) struct PeerPort {
+    pub(super) network: Arc<dyn Network>,
+    pub(super) address: String,
+    pub(super) process: u64,
+}
+
+impl PeerPort {
+    fn me(&self, cluster: ClusterId, replica: u64) -> Me {
+        Me { cluster, replica, address: self.address.clone(), process: self.process }
+    }
+
+    fn transport(&self) -> Arc<dyn Transport> {
+        Arc::clone(&self.network) as Arc<dyn Transport>
+    }
+}
+
+/// A data directory that is bound to its cluster and archive, with its recovered WAL. Nothing drives the WAL yet.
+pub(super) struct Storage {
+    pub(super) description: NodeDescription,
+    pub(super) binding: Option<Binding>,
+    pub(super) is_member: bool,
+    pub(super) wal: Wal,
+    pub(super) voter_target: VoterTarget,
+    pub(super) peers: Option<(Arc<Peers>, Memory)>,
+    /// Stands in for corrupt entries, on a node with a peer port.
+    pub(super) archived_entries: Option<Arc<ArchivedEntries>>,
+}
+
+enum Attempt {
+    Opened(Box<Storage>),
+    Corrupt { cluster: ClusterId, replica: u64, reason: String },
+}
+
+impl Opener<'_> {
+    pub(super) async fn open(&self) -> Result<Storage, StartError> {
+        loop {
+            let (cluster, replica, reason) = match self.attempt().await? {
+                Attempt::Opened(storage) => return Ok(*storage),
+                Attempt::Corrupt { cluster, replica, reason } => (cluster, replica, reason),
+            };
+            let Some(port) = &self.peer_port else { return Err(StartError::Other(reason)) };
+            let (me, clock) = (port.me(cluster, replica), Arc::clone(self.clock));
+            Quarantine::new(self.config, self.directory, me, port.transport(), clock, reason)
+                .run(self.status)
+                .await?;
+        }
+    }
+
+    async fn attempt(&self) -> Result<Attempt, StartError> {
+        let directory = self.directory;
+        if let Some(corrupt) = self.check_identity()? {
+            return Ok(corrupt);
+        }
+        let (description, binding) = self.join_and_bind().await?;
+        let (cluster, replica, is_member) =
+            (description.cluster, description.node.get(), directory.is_member()?);
+        let voter_target =
+            VoterTarget::load(directory, joining::addresses(self.config).len(), self.peer_port.is_some())?;
+        let peers = self.peer_port.as_ref().map(|port| {
+            let peers = Peers::new(port.me(cluster, replica), port.transport(), Arc::clone(self.clock));
+            Memory::recall(directory, &peers)
+                .map(|memory| (Arc::new(peers), memory))
+                .map_err(StartError::Other)
+        });
+        let peers = peers.transpose()?;
+        let archived_entries = binding.as_ref().filter(|_| peers.is_some()).map(|binding| {
+            Arc::new(ArchivedEntries::new(binding.store.clone(), binding.branch.clone(), self.blocking))
+        });
+        let wal = match self.open_wal(&description, is_member, archived_entries.as_ref()).await {
+            Ok(wal) => wal,
+            Err(error) => {
+                let reason = error.corruption().filter(|_| is_member).ok_or(error)?;
+                return Ok(Attempt::Corrupt { cluster, replica, reason });
+            }
+        };
+        let storage = Storage { description, binding, is_member, wal, voter_target, peers, archived_entries };
+        Ok(Attempt::Opened(Box::new(storage)))
+    }
+
+    /// Finds a member that must not use its files whatever they hold, and completes a move to `.lost` that a crash interrupted.
+    fn check_identity(&self) -> Result<Option<Attempt>, StartError> {
+        let directory = self.directory;
+        let marker = directory.rejoin_marker()?;
+        if let Some(marker) = marker.as_ref().filter(|marker| marker.is_released) {
+            directory.set_aside(marker.node, &marker.reason)?;
+            return Ok(None);
+        }
+        let has_wal = || {
+            directory
+                .disk()
+                .list(&directory.wal())
+                .is_ok_and(|files| files.iter().any(|name| name.ends_with(".wal")))
+        };
+        let (identity, reason) = match (directory.node()?, marker) {
+            (Some(node), Some(marker)) => (Some((node.cluster, node.node.get())), marker.reason),
+            (None, _) if self.peer_port.is_some() && has_wal() => {
+                (stored_identity(directory), "node.json is missing".to_owned())
+            }
+            _ => return Ok(None),
+        };
+        Ok(identity.map(|(cluster, replica)| Attempt::Corrupt { cluster, replica, reason }))
+    }
+
+    async fn join_and_bind(&self) -> Result<(NodeDescription, Option<Binding>), StartError> {
+        let Self { config, directory, random, .. } = *self;
+        let clock: &Arc<dyn Clock> = self.clock.wall();
+        let Some(port) = &self.peer_port else {
+            return bind(config, directory, self.store.clone(), clock, random).await;
+        };
+        loop {
+            joining::join(config, directory, &*port.network, self.store.as_ref(), clock, random, self.status)
+                .await?;
+            match bind(config, directory, self.store.clone(), clock, random).await {
+                // Another node bootstraps the cluster.
+                Err(error) if joining::is_beaten(&error, config, directory) => directory.forget()?,
+                bound => return bound,
+            }
+        }
+    }
+
+    /// Recovers the WAL. For a member it also checks that every replica can be recovered from it.
+    async fn open_wal(
+        &self,
+        description: &NodeDescription,
+        is_member: bool,
+        archive: Option<&Arc<ArchivedEntries>>,
+    ) -> Result<Wal, StartError> {
+        let (disk, random) = (self.directory.disk(), self.random.clone());
+        let policy = match self.peer_port {
+            _ if is_member => SyncMarkPolicy::Verify,
+            Some(_) => SyncMarkPolicy::Keep,
+            None => SyncMarkPolicy::Off,
+        };
+        let (wal, report) = Wal::open_with_mark(
+            Arc::clone(disk),
+            &self.directory.wal(),
+            wal_options(&self.config.wal, description.node, Arc::clone(self.metrics)),
+            policy,
+            Arc::clone(self.clock.wall()),
+            Box::new(move || SegmentId::from_random(random.bytes16())),
+        )?;
+        if let Some(cut) = &report.cut {
+            tracing::warn!(
+                file = %cut.file.display(), offset = cut.offset, reason = cut.reason,
+                "the unsynced end of the log was cut off"
+            );
+        }
+        for shard in (0..=description.shards).map(ShardId::new).filter(|_| is_member) {
+            let reader =
+                EntryReader { shard, wal: wal.clone(), blocking: self.blocking, archive: archive.cloned() };
+            check_member_replica(&reader, &**disk, &self.directory.checkpoint()).await?;
+        }
+        Ok(wal)
+    }
+}

@@ -1,0 +1,157 @@
+//! Estimates of the other nodes' wall clocks, from which a node derives the *cluster time*.
+//!
+//! The cluster time is the latest time that a majority of the voters' clocks has reached, so no minority can move it. If fewer clocks
+//! than a majority are known, the earliest one counts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use duramen_types::HybridTime;
+
+/// How far a node's stamps may differ from the cluster time.
+const TOLERANCE: Duration = Duration::from_millis(250);
+/// A clock that was ahead when its node fell silent is dropped after this time: it may have been corrected since.
+const OUTLIER_LIFETIME: Duration = Duration::from_secs(2);
+
+/// A wall clock, as its difference from the local monotonic clock in microseconds. It stays right while the local wall clock jumps.
+type Offset = i128;
+
+fn micros(duration: Duration) -> i128 {
+    i128::try_from(duration.as_micros()).unwrap_or(i128::MAX / 4)
+}
+
+fn offset_of(wall: HybridTime, monotonic: Duration) -> Offset {
+    i128::from(wall.as_micros()) - micros(monotonic)
+}
+
+/// The range in which the cluster time lies, whatever the local wall clock shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ClockBounds {
+    earliest: Option<Offset>,
+    latest: Offset,
+}
+
+impl ClockBounds {
+    /// The time closest to `local` that is within [`TOLERANCE`] of the cluster time.
+    pub(super) fn clamp(self, local: HybridTime, monotonic: Duration) -> HybridTime {
+        let raised =
+            offset_of(local, monotonic).max(self.earliest.map_or(Offset::MIN, |at| at - micros(TOLERANCE)));
+        let time = raised.min(self.latest + micros(TOLERANCE)) + micros(monotonic);
+        HybridTime::from_micros(u64::try_from(time.max(0)).unwrap_or(u64::MAX))
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Estimate {
+    offset: Offset,
+    process: u64,
+    /// When the node last reported its time, on the monotonic clock.
+    reported_at: Duration,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct PeerClocks(BTreeMap<u64, Estimate>);
+
+impl PeerClocks {
+    /// Records a wall time that arrived `now`, at most `delay` after it was read. The delay of a request is unknown.
+    ///
+    /// The estimate moves only as far as the report proves it wrong, so a slow message doesn't set it back.
+    pub(crate) fn record(
+        &mut self,
+        node: u64,
+        process: u64,
+        wall: HybridTime,
+        delay: Option<Duration>,
+        now: Duration,
+    ) {
+        let least = offset_of(wall, now);
+        let most = delay.map_or(Offset::MAX, |delay| least + micros(delay));
+        let previous = self.0.get(&node).filter(|estimate| estimate.process == process);
+        let offset = previous.map_or(least, |estimate| estimate.offset.clamp(least, most));
+        self.0.insert(node, Estimate { offset, process, reported_at: now });
+    }
+
+    /// Drops the clocks of silent nodes that are ahead of `cluster_time`. With a second wrong clock they would form a majority.
+    pub(crate) fn drop_silent_outliers(&mut self, cluster_time: HybridTime, now: Duration) {
+        let limit = offset_of(cluster_time, now) + micros(TOLERANCE);
+        self.0
+            .retain(|_, estimate| estimate.offset <= limit || now < estimate.reported_at + OUTLIER_LIFETIME);
+    }
+
+    /// The bounds for the node `me`; `None` while no other voter's clock is known.
+    pub(crate) fn bounds(&self, me: u64, voters: &BTreeSet<u64>) -> Option<ClockBounds> {
+        let others = voters.iter().filter(|voter| **voter != me);
+        let mut offsets: Vec<Offset> = others.filter_map(|voter| Some(self.0.get(voter)?.offset)).collect();
+        offsets.sort_unstable_by(|one, other| other.cmp(one));
+        let majority = voters.len() / 2 + 1;
+        // A voter's own clock completes a majority for any time up to that of the peer before.
+        let with_own_clock = if voters.contains(&me) { majority.saturating_sub(1) } else { majority };
+        let nth_latest = |n: usize| offsets.get(n.checked_sub(1)?).copied();
+        Some(ClockBounds {
+            earliest: nth_latest(majority),
+            latest: nth_latest(with_own_clock).or(offsets.last().copied())?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Duration = Duration::from_secs(100);
+
+    fn at(millis: i64) -> HybridTime {
+        HybridTime::from_micros(1_800_000_000_000_000_u64.saturating_add_signed(millis * 1000))
+    }
+
+    /// What node 1 of `voters` stamps with, if its clock and those of nodes 2, 3, … are so many milliseconds off.
+    fn time_of(voters: u64, own: i64, others: &[i64]) -> HybridTime {
+        let mut clocks = PeerClocks::default();
+        (2..).zip(others).for_each(|(node, error)| clocks.record(node, 1, at(*error), None, NOW));
+        clocks.bounds(1, &(1..=voters).collect()).map_or(at(own), |bounds| bounds.clamp(at(own), NOW))
+    }
+
+    #[test]
+    fn minority_of_clocks_cannot_move_the_time() {
+        const HOUR: i64 = 3_600_000;
+        for (voters, own, others, expected) in [
+            (1, HOUR, &[][..], HOUR),
+            (3, 100, &[0, 0], 100),
+            (3, HOUR, &[0, 0], 250),
+            (3, -HOUR, &[0, 0], -250),
+            (3, 0, &[HOUR, 0], 0),
+            (3, 0, &[-HOUR, 0], 0),
+            (3, HOUR, &[HOUR, 0], HOUR),
+            // Of two known clocks the earlier wins.
+            (3, HOUR, &[0], 250),
+            (3, 0, &[HOUR], 0),
+            (5, HOUR, &[HOUR, 0, 0, 0], 250),
+            (5, HOUR, &[HOUR, 0], 250),
+            (5, -HOUR, &[-HOUR, 0, 0, 0], -250),
+        ] {
+            assert_eq!(time_of(voters, own, others), at(expected), "{voters} voters, {own} and {others:?}");
+        }
+    }
+
+    #[test]
+    fn slow_message_does_not_set_an_estimate_back() {
+        let (mut clocks, voters) = (PeerClocks::default(), [1, 2].into());
+        let limit = |clocks: &PeerClocks| clocks.bounds(1, &voters).unwrap().clamp(at(60_000), NOW);
+        clocks.record(2, 1, at(0), Some(Duration::ZERO), NOW);
+        clocks.record(2, 1, at(-9000), None, NOW);
+        clocks.record(2, 1, at(-900), Some(Duration::from_secs(1)), NOW);
+        assert_eq!(limit(&clocks), at(250));
+        clocks.record(2, 1, at(-5000), Some(Duration::from_millis(10)), NOW);
+        assert_eq!(limit(&clocks), at(-4740), "a prompt response proves that the clock was set back");
+    }
+
+    #[test]
+    fn wrong_clock_of_a_dead_node_forms_no_majority() {
+        let mut clocks = PeerClocks::default();
+        clocks.record(2, 1, at(0), None, NOW);
+        clocks.record(3, 1, at(60_000), None, NOW);
+        let later = NOW + OUTLIER_LIFETIME;
+        clocks.drop_silent_outliers(at(2000), later);
+        assert_eq!(clocks.bounds(1, &[1, 2, 3].into()).unwrap().clamp(at(62_000), later), at(2250));
+    }
+}
