@@ -229,15 +229,21 @@ async fn send(
         if let Some(body) = body {
             request = request.json(body);
         }
-        let response = request.send().await.map_err(failed)?;
+        // Once the connection is there, the node may have received the request.
+        let interrupted = |error: reqwest::Error| {
+            let may_have_had_effect = is_change && !error.is_connect() && !error.is_builder();
+            if may_have_had_effect { failed(error).with_unknown_outcome() } else { failed(error) }
+        };
+        let response = request.send().await.map_err(interrupted)?;
         let status = response.status();
-        let body = response.text().await.map_err(failed)?;
+        let body = response.text().await.map_err(interrupted)?;
         Ok(Answer { status, body })
     };
     let why = match path.split('/').nth(2) {
         _ if !is_action => "the node is busy, or can't be reached",
         Some("profile") => "the profile is being taken",
         Some("tokens" | "tenants") => "it waits for other nodes, or for the archive",
+        Some("nodes" | "accept-tail-loss") => "it waits for the other nodes",
         _ => "it waits for the archive",
     };
     let what = || format!("the answer to {path} of the admin interface at {admin}");

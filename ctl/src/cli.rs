@@ -409,7 +409,7 @@ pub enum RestorePointCommand {
 pub enum ClusterCommand {
     /// Show the nodes: who is up, who leads, who is behind.
     Status,
-    /// Wait until every node is up and has the whole log; exit code 1 if that takes too long.
+    /// Wait until every node is up, votes, and lags by less than 5 s; exit code 1 if that takes too long.
     WaitHealthy {
         /// How long to wait at most.
         #[arg(long, value_name = "TIME", default_value = "60s", value_parser = timeout)]
@@ -424,6 +424,11 @@ pub enum NodeCommand {
         /// Its number, as `cluster status` shows it.
         number: u64,
     },
+    /// Let a node whose WAL tail was cut vote again without the nodes that are unreachable. This can lose the last acknowledged writes.
+    ///
+    /// Send it to the node for which `cluster status` reports a cut WAL tail, and only if the missing nodes can't be started.
+    #[command(after_help = "Example:\n  duramenctl node accept-tail-loss --admin 10.0.0.2:7702")]
+    AcceptTailLoss,
 }
 
 #[derive(Debug, Clone, Copy, Subcommand)]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use reqwest::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::admin::{LONG_TIMEOUT, TIMEOUT, call};
@@ -58,30 +58,8 @@ fn show(cluster: &Value, as_json: bool) -> Result<(), Failure> {
         ],
         nodes,
     )?;
-    for node in items(&cluster["nodes"]).filter(|node| node["trouble"].is_string()) {
-        output::line(&format!("node {}: {}", node["node"], text(&node["trouble"])))?;
-    }
-    let without: Vec<String> = shards(cluster)
-        .filter(|shard| shard["leader"].is_null())
-        .map(|shard| text(&shard["shard"]))
-        .collect();
-    if !without.is_empty() {
-        let line = format!("no leader for shard {} now: electing one takes a majority", without.join(", "));
+    for line in explanation(cluster) {
         output::line(&line)?;
-    }
-    let voters: Vec<_> = items(&cluster["nodes"]).filter(|node| node["voter"] == true).collect();
-    // A lone node has no address for peers.
-    if matches!(voters[..], [voter] if voter["address"] != "") {
-        output::line("only one node votes, so `quorum` is one disk")?;
-    }
-    for node in items(&cluster["nodes"]).filter(|node| node["voter"] == false && node["state"] == "up") {
-        output::line(&format!(
-            "node {} has no vote: it is catching up, waits for the place of another, or is one too many",
-            node["node"]
-        ))?;
-    }
-    if cluster["spreading"] == true {
-        output::line("shards are being handed over, so that each node leads as many")?;
     }
     let owing: BTreeSet<String> =
         items(&cluster["possibly_lost"]).map(|window| text(&window["node"])).collect();
@@ -95,6 +73,21 @@ fn show(cluster: &Value, as_json: bool) -> Result<(), Failure> {
     } else {
         "the cluster is not healthy"
     })
+}
+
+/// Why the cluster is not healthy, followed by the warnings.
+fn explanation(cluster: &Value) -> Vec<String> {
+    if !cluster["problems"].is_array() {
+        // Release 0.2.0 and the response to `node leave` explain only the nodes that lead nothing.
+        let troubled = items(&cluster["nodes"]).filter(|node| node["trouble"].is_string());
+        return troubled.map(|node| format!("node {}: {}", node["node"], text(&node["trouble"]))).collect();
+    }
+    let lines = |list: &str, label: &str| {
+        items(&cluster[list])
+            .map(|finding| format!("{label}: {}", text(&finding["message"])))
+            .collect::<Vec<_>>()
+    };
+    [lines("problems", "problem"), lines("warnings", "warning")].concat()
 }
 
 fn shards(cluster: &Value) -> impl Iterator<Item = &Value> {
@@ -165,6 +158,12 @@ pub async fn wait_until_healthy(to: &Connection, longest: Duration, as_json: boo
             let is_silent = |node: &Value| node["silent_seconds"].as_f64() > Some(waited);
             if cluster["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(is_silent)) {
                 cluster["healthy"] = false.into();
+                if let Some(problems) =
+                    cluster["problems"].as_array_mut().filter(|problems| problems.is_empty())
+                {
+                    let message = "a node has not responded since this command began";
+                    problems.push(json!({ "code": "node_unreachable", "node": null, "message": message }));
+                }
             }
             cluster
         });
@@ -186,7 +185,7 @@ fn advice(cluster: &Value) -> &'static str {
     let is_away = |node: &Value| node["state"] != "up" || node["silent_seconds"].as_f64() > Some(2.0);
     let (away, here): (Vec<_>, Vec<_>) = items(&cluster["nodes"]).partition(|node| is_away(node));
     if here.iter().any(|node| node["trouble"].is_string()) {
-        return "see to the trouble that `duramenctl cluster status` names";
+        return "fix the problems that `duramenctl cluster status` lists";
     }
     if shards(cluster).all(|shard| shard["leader"].is_null()) {
         return "start the nodes that are away (runbook, \"Cluster majority lost\")";
@@ -212,10 +211,23 @@ pub async fn leave(to: &Connection, number: u64, as_json: bool) -> Result<(), Fa
     show(&call(to, Method::POST, &path, LONG_TIMEOUT).await?.document(&path)?, as_json)
 }
 
+pub async fn accept_tail_loss(to: &Connection, as_json: bool) -> Result<(), Failure> {
+    const PATH: &str = "/admin/accept-tail-loss";
+    let accepted = call(to, Method::POST, PATH, LONG_TIMEOUT).await?.document(PATH)?;
+    if as_json {
+        return output::json(&accepted);
+    }
+    output::line(&format!("node {} takes part in elections again", accepted["node"]))?;
+    items(&accepted["ignored_nodes"]).try_for_each(|node| {
+        output::line(&format!(
+            "node {node} was ignored: keep its disk, which may have acknowledged records that the others lack"
+        ))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn the_advice_fits_why_a_cluster_is_not_healthy() {

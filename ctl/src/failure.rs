@@ -16,6 +16,8 @@ const NO_TOKEN: &str = "give a valid token with --token-file or DURAMEN_TOKEN_FI
 const NO_RIGHT: &str =
     "name the token's tenant with --tenant, or use another token; `duramenctl token whoami` shows its rights";
 
+const CHECK_FIRST: &str = "the change may have happened, or may still happen: check before you repeat it";
+
 /// Why a command ends without success.
 #[derive(Debug)]
 pub struct Failure {
@@ -55,9 +57,16 @@ impl Failure {
             ErrorCode::Unauthenticated => NO_TOKEN.to_owned(),
             ErrorCode::PermissionDenied => "use a token with that right".to_owned(),
             ErrorCode::InvalidArgument => "nothing was changed; correct the command".to_owned(),
+            ErrorCode::UnknownOutcome => CHECK_FIRST.to_owned(),
             _ => self.advice,
         };
         Self { code: code.as_str(), advice, retryable, may_have_had_effect, exit, ..self }
+    }
+
+    /// The same for a change whose connection broke after the request may have been sent.
+    pub fn with_unknown_outcome(self) -> Self {
+        let advice = format!("{CHECK_FIRST}; {}", self.advice);
+        Self { advice, retryable: true, may_have_had_effect: true, exit: UNKNOWN_OUTCOME, ..self }
     }
 
     /// Nothing was heard for as long as one would wait.

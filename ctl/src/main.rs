@@ -125,6 +125,9 @@ async fn run(cli: Cli, to: Connection) -> Result<(), Failure> {
         Command::Node { command: NodeCommand::Leave { number }, .. } => {
             cluster::leave(to, *number, json).await
         }
+        Command::Node { command: NodeCommand::AcceptTailLoss, .. } => {
+            cluster::accept_tail_loss(to, json).await
+        }
         Command::Archive { command, .. } => admin::archive(to, *command, json).await,
         Command::Snapshot { .. } => admin::snapshot(to, json).await,
         Command::Completions { shell, .. } => {
