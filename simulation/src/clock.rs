@@ -42,6 +42,16 @@ impl SimClock {
         self.inner.lock().set_off = 0;
     }
 
+    /// Whether the wall clock shows the true time.
+    pub fn is_right(&self) -> bool {
+        self.inner.lock().set_off == 0
+    }
+
+    /// A clock that always shows the true time of a simulation of this age.
+    pub(crate) fn stopped_at(age: Duration) -> Self {
+        Self { inner: Mutex::new(Inner { before: age, born: None, set_off: 0 }) }
+    }
+
     /// A clock that shows what this one does, between two lives.
     pub(crate) fn fork(&self) -> Self {
         let inner = self.inner.lock();

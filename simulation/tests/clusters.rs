@@ -6,12 +6,18 @@
 
 #[path = "clusters/cases.rs"]
 mod cases;
+#[path = "clusters/clocks.rs"]
+mod clocks;
+#[path = "clusters/disks.rs"]
+mod disks;
 #[path = "clusters/faults.rs"]
 mod faults;
 #[path = "clusters/game.rs"]
 mod game;
 #[path = "clusters/local.rs"]
 mod local;
+#[path = "clusters/restores.rs"]
+mod restores;
 #[path = "support/runner.rs"]
 mod runner;
 #[path = "support/seeds.rs"]

@@ -22,6 +22,7 @@ mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -191,16 +192,53 @@ impl SimDisk {
 
     /// Flips one bit of a file, durably; [`io::ErrorKind::NotFound`] if it isn't there.
     pub fn flip_bit(&self, path: &Path, byte: u64, bit: u8) -> io::Result<()> {
-        let mut inner = self.inner.lock();
-        let inode = *inner.names.get(path).ok_or(io::ErrorKind::NotFound)?;
-        let inode = inner.inodes.get_mut(&inode).ok_or(io::ErrorKind::NotFound)?;
         let at = position(byte)?;
-        for data in [&mut inode.live, &mut inode.durable] {
+        self.corrupt(path, |data| {
             if let Some(byte) = data.get_mut(at) {
                 *byte ^= 1 << (bit % 8);
             }
-        }
+        })
+    }
+
+    /// Cuts a file off after `length` bytes, durably. A shorter file stays as it is.
+    pub fn truncate(&self, path: &Path, length: u64) -> io::Result<()> {
+        let length = position(length)?;
+        self.corrupt(path, |data| data.truncate(length))
+    }
+
+    /// Overwrites these bytes of a file with zeros, durably. The file doesn't grow.
+    pub fn zero(&self, path: &Path, bytes: Range<u64>) -> io::Result<()> {
+        let (start, end) = (position(bytes.start)?, position(bytes.end)?);
+        self.corrupt(path, |data| data.iter_mut().take(end).skip(start).for_each(|byte| *byte = 0))
+    }
+
+    /// Changes both the cached and the durable content of a file.
+    fn corrupt(&self, path: &Path, change: impl Fn(&mut Vec<u8>)) -> io::Result<()> {
+        let mut inner = self.inner.lock();
+        let inode = *inner.names.get(path).ok_or(io::ErrorKind::NotFound)?;
+        let inode = inner.inodes.get_mut(&inode).ok_or(io::ErrorKind::NotFound)?;
+        change(&mut inode.live);
+        change(&mut inode.durable);
         Ok(())
+    }
+
+    /// Makes every unsynced change durable, as the operating system does after a while.
+    pub fn write_back(&self) {
+        let mut inner = self.inner.lock();
+        let Inner { inodes, durable_names, pending_names, .. } = &mut *inner;
+        for Inode { durable, pending, .. } in inodes.values_mut() {
+            pending.drain(..).for_each(|change| change.apply(durable));
+        }
+        pending_names.drain(..).for_each(|change| change.apply(durable_names));
+    }
+
+    /// Removes a directory and everything in it, as `rm -rf` followed by `sync` does.
+    pub fn remove_tree(&self, dir: &Path) {
+        self.write_back();
+        let mut inner = self.inner.lock();
+        inner.names.retain(|path, _| !path.starts_with(dir));
+        inner.durable_names.retain(|path, _| !path.starts_with(dir));
+        inner.dirs.retain(|path| !path.starts_with(dir));
     }
 
     /// Lets every read of a file fail, as where its sectors have gone bad, or lets them succeed again.

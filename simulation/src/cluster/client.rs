@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use duramen::NO_TIMESTAMP;
 use duramen::api::{AppendPayload, AppendRequest, Appended, Code, Error};
 use duramen_types::batch::Record;
-use duramen_types::{Acknowledgement, HybridTime, Producer, ProducerId};
+use duramen_types::{Acknowledgement, HybridTime, ProducerId};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot;
 
 use super::machine::Machine;
+use super::producers::Producers;
 use crate::stream_ref;
 
 /// What a client was told of a record.
@@ -45,11 +46,12 @@ pub struct Client {
     manner: Manner,
     /// How many of its appends were acknowledged.
     pub appends: u64,
-    producer: Option<ProducerId>,
-    sequence: u32,
+    producers: Producers,
     written: u64,
     asked: Option<Asked>,
     pub told: BTreeMap<String, Told>,
+    /// The log's time of each record that was acknowledged at an offset.
+    times: BTreeMap<String, HybridTime>,
     /// The end of what it was told is in the stream.
     pub tail: u64,
     /// The log's time of its last acknowledged append.
@@ -79,14 +81,47 @@ impl Client {
             name: format!("client {number}"),
             manner,
             appends: 0,
-            producer: None,
-            sequence: 0,
+            producers: Producers::new(1),
             written: 0,
             asked: None,
             told: BTreeMap::new(),
+            times: BTreeMap::new(),
             tail: 0,
             time: HybridTime::ZERO,
         }
+    }
+
+    /// A client that stands for `count` short-lived idempotent producers, each of which appends single records.
+    pub fn with_producers(number: usize, stream: &str, count: usize) -> Self {
+        Self { producers: Producers::new(count.max(1)), ..Self::new(number, stream, Manner::Idempotent) }
+    }
+
+    pub const fn has_short_lived_producers(&self) -> bool {
+        self.producers.are_short_lived()
+    }
+
+    /// Every producer id that it was given.
+    pub fn producer_ids(&self) -> &[ProducerId] {
+        &self.producers.issued
+    }
+
+    /// Forgets the records that a restore of its stream to `cut` has removed. Its producers continue unaware.
+    pub fn roll_back(&mut self, cut: HybridTime) -> Result<()> {
+        // The old cluster may have sent a response just before it was destroyed.
+        self.listen()?;
+        self.producers.roll_back(cut);
+        self.told.retain(|value, _| self.times.get(value).is_none_or(|time| *time <= cut));
+        self.times.retain(|_, time| *time <= cut);
+        (self.tail, self.time) = (0, self.times.values().copied().max().unwrap_or_default());
+        for told in self.told.values_mut() {
+            match told {
+                Told::At(offset) => self.tail = self.tail.max(*offset + 1),
+                // A restore gives up the provisional windows of the old cluster.
+                Told::Provisional(..) => *told = Told::Nothing,
+                Told::Refused | Told::Nothing => {}
+            }
+        }
+        Ok(())
     }
 
     /// Whether it waits for nothing.
@@ -103,7 +138,7 @@ impl Client {
             Some(_) => return,
             None => {}
         }
-        if self.manner == Manner::Idempotent && self.producer.is_none() {
+        if self.manner == Manner::Idempotent && !self.producers.choose(random) {
             let (tell, answer) = oneshot::channel();
             machine.spawn(async move { drop(tell.send(node.allocate_producer().await)) });
             self.asked = Some(Asked { values: Vec::new(), answer: Answer::Producer(answer) });
@@ -118,7 +153,7 @@ impl Client {
             self.asked = Some(Asked { values: Vec::new(), answer: Answer::Tail(tail, answer) });
             return;
         }
-        let records = random.random_range(1..4);
+        let records = if self.producers.are_short_lived() { 1 } else { random.random_range(1..4) };
         let values = (0..records).map(|_| {
             self.written += 1;
             format!("{} {}", self.name, self.written)
@@ -139,7 +174,7 @@ impl Client {
         let records = asked.values.iter().map(record).collect();
         let request = AppendRequest {
             acknowledgement: (self.manner != Manner::Plain).then_some(Acknowledgement::Local),
-            producer: self.producer.map(|id| Producer { id, epoch: 0, sequence: self.sequence }),
+            producer: self.producers.current(),
             ..AppendRequest::new(stream_ref(&self.stream), AppendPayload::Records(records))
         };
         let (tell, answer) = oneshot::channel();
@@ -156,7 +191,10 @@ impl Client {
             Answer::Again => {}
             Answer::Producer(answer) => match answer.try_recv() {
                 Err(oneshot::error::TryRecvError::Empty) => {}
-                Ok(Ok(id)) => (self.producer, self.asked) = (Some(id), None),
+                Ok(Ok(id)) => {
+                    self.producers.start(id);
+                    self.asked = None;
+                }
                 Ok(Err(error)) if !error.code.is_retryable() => {
                     bail!("{}: a producer's id: {error}", self.name)
                 }
@@ -200,6 +238,9 @@ impl Client {
                     asked.values
                 );
                 for (value, offset) in asked.values.drain(..).zip(appended.first.get()..) {
+                    if !appended.provisional {
+                        self.times.insert(value.clone(), appended.time);
+                    }
                     self.told.insert(
                         value,
                         if appended.provisional {
@@ -209,7 +250,7 @@ impl Client {
                         },
                     );
                 }
-                self.sequence += u32::try_from(count)?;
+                self.producers.acknowledged(u32::try_from(count)?, appended.time);
                 self.appends += 1;
                 if appended.provisional {
                     ensure!(self.manner == Manner::Local, "{}: answered ahead", self.name);
@@ -220,12 +261,16 @@ impl Client {
                 return Ok(());
             }
             Some(Err(error)) if !error.code.is_retryable() => {
-                bail!("{}: {:?} was refused: {error}", self.name, asked.values)
+                let context = || format!("{}: {:?} was rejected", self.name, asked.values);
+                self.producers.rejected(&error).with_context(context)?;
+                self.told.extend(asked.values.drain(..).map(|value| (value, Told::Refused)));
+                self.asked = None;
+                return Ok(());
             }
             Some(Err(error)) if error.code != Code::UnknownOutcome => Told::Refused,
             Some(Err(_)) | None => Told::Nothing,
         };
-        if self.producer.is_some() {
+        if self.manner == Manner::Idempotent {
             asked.answer = Answer::Again;
             return Ok(());
         }

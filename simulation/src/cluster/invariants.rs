@@ -65,7 +65,8 @@ impl Invariants {
             let known = *self.applied.entry((shard, last.index)).or_insert((last.term, position.chain));
             ensure!(
                 known == (last.term, position.chain),
-                "shard {shard}: machine {at} has another history of {last}"
+                "shard {shard}: a committed entry was replaced: machine {at} applied {last}, another had term {}",
+                known.0
             );
         }
         let (synced, archived) =

@@ -14,6 +14,7 @@ use object_store::path::Path;
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 
+use super::corruption::Corruption;
 use super::wires::Wires;
 use crate::{FaultyStore, SimClock, driver};
 
@@ -43,6 +44,8 @@ pub struct Machine {
     /// How long a write and its sync take.
     latency: Arc<Mutex<Duration>>,
     process: Option<Process>,
+    /// How often the node has failed since a file was last corrupted. `None` while the disk is intact.
+    pub(super) failures_since_corruption: Option<u32>,
 }
 
 #[derive(Debug)]
@@ -76,6 +79,7 @@ impl Machine {
             config,
             latency: Arc::new(Mutex::new(DISK_LATENCY)),
             process: None,
+            failures_since_corruption: None,
         }
     }
 
@@ -89,11 +93,32 @@ impl Machine {
         *self.latency.lock() = latency;
     }
 
+    /// Corrupts a file. From now on the node may fail a few times, and the cluster restarts it as a supervisor would.
+    pub fn corrupt(&mut self, file: &std::path::Path, corruption: &Corruption) -> anyhow::Result<()> {
+        match corruption {
+            Corruption::FlipBit { byte, bit } => self.disk.flip_bit(file, *byte, *bit)?,
+            Corruption::Truncate { length } => self.disk.truncate(file, *length)?,
+            Corruption::Zero(bytes) => self.disk.zero(file, bytes.clone())?,
+        }
+        self.failures_since_corruption = Some(0);
+        Ok(())
+    }
+
+    /// Whether a file on this disk was ever corrupted.
+    pub const fn was_corrupted(&self) -> bool {
+        self.failures_since_corruption.is_some()
+    }
+
     /// Lets the process stand still until the machine's clock shows `until`.
     pub const fn freeze(&mut self, until: Duration) {
         if let Some(process) = &mut self.process {
             process.frozen_until = until;
         }
+    }
+
+    /// When the process continues after [`Self::freeze`].
+    pub fn frozen_until(&self) -> Duration {
+        self.process.as_ref().map_or(Duration::ZERO, |process| process.frozen_until)
     }
 
     /// Starts a process, as the machine's clock shows `now`.
@@ -217,7 +242,7 @@ impl Machine {
         match how {
             End::Killed => self.disk.kill(),
             End::PowerCut => self.disk.power_cut(),
-            End::Wiped => self.disk = SimDisk::new(seed),
+            End::Wiped => (self.disk, self.failures_since_corruption) = (SimDisk::new(seed), None),
         }
     }
 }

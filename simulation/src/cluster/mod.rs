@@ -4,28 +4,38 @@
 //! process can end at any moment with all that it does, and the same seed gives the same history.
 
 mod client;
+mod corruption;
 mod invariants;
 mod machine;
+mod producers;
+mod restore;
 mod wires;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use duramen::Node;
 use duramen_archive::Random;
+use duramen_types::{Clock as _, HybridTime};
 use object_store::memory::InMemory;
 use tokio::sync::oneshot;
 
+use crate::SimClock;
+
 pub use client::{Client, Manner, Told};
+pub use corruption::{Corruption, FileKind, Frame};
 pub use invariants::Invariants;
 pub use machine::{DISK_LATENCY, End, Machine};
+pub use restore::RestoreMethod;
 pub use wires::{Traffic, Wires};
 
 /// How far time goes before the next process has its turn.
 const TURN: Duration = Duration::from_millis(1);
 const ANSWERED: Duration = Duration::from_secs(30);
+/// A node with a corrupted disk may exit in order to rejoin. More failures than this are a crash loop.
+const MAX_FAILURES_AFTER_CORRUPTION: u32 = 3;
 
 #[derive(Debug)]
 pub struct Cluster {
@@ -37,6 +47,8 @@ pub struct Cluster {
     pub invariants: Invariants,
     /// A machine that a test has spoiled: its node may fail, and its history may differ.
     pub spoiled: Option<usize>,
+    /// How far the log's time may be ahead of the true time. Set it only while a majority of the clocks is right.
+    pub max_time_ahead: Option<Duration>,
 }
 
 impl Cluster {
@@ -56,11 +68,17 @@ impl Cluster {
             now: Duration::ZERO,
             invariants: Invariants::default(),
             spoiled: None,
+            max_time_ahead: None,
         }
     }
 
     pub const fn now(&self) -> Duration {
         self.now
+    }
+
+    /// The time that a correct clock shows now.
+    pub fn true_time(&self) -> HybridTime {
+        SimClock::stopped_at(self.now).now()
     }
 
     pub fn start(&mut self, machine: usize) {
@@ -81,26 +99,52 @@ impl Cluster {
     pub fn turn(&mut self) -> Result<()> {
         self.now += TURN;
         self.wires.deliver(self.now);
-        let mut ended = Vec::new();
-        for (at, machine) in self.machines.iter().enumerate() {
+        let (mut ended, mut restarted) = (Vec::new(), Vec::new());
+        for (at, machine) in self.machines.iter_mut().enumerate() {
             machine.run(self.now);
             match machine.failure() {
                 _ if machine.disk.is_off() => ended.push((at, End::PowerCut)),
                 Some(_) if machine.disk.failed_sync().is_some() => ended.push((at, End::Killed)),
                 Some(reason) if self.spoiled != Some(at) => {
-                    bail!("at {:?} the node at {} failed: {reason}", self.now, machine.address)
+                    let failure =
+                        format!("at {:?} the node at {} failed: {reason}", self.now, machine.address);
+                    match &mut machine.failures_since_corruption {
+                        Some(failures) if *failures < MAX_FAILURES_AFTER_CORRUPTION => *failures += 1,
+                        _ => bail!(failure),
+                    }
+                    eprintln!("    {failure}");
+                    ended.push((at, End::Killed));
+                    restarted.push(at);
                 }
                 _ if machine.has_stopped() => ended.push((at, End::Killed)),
                 _ => {}
             }
         }
         ended.into_iter().for_each(|(at, how)| self.end(at, how));
+        restarted.into_iter().for_each(|at| self.start(at));
+        self.check_time()?;
         let positions = self
             .machines
             .iter()
             .enumerate()
             .map(|(at, machine)| machine.positions().filter(|_| self.spoiled != Some(at)));
         self.invariants.check(positions.collect())
+    }
+
+    /// Checks the hybrid time of the nodes whose clocks are right: none of their entries is stamped earlier from now on.
+    fn check_time(&self) -> Result<()> {
+        let Some(limit) = self.max_time_ahead else { return Ok(()) };
+        let true_time = self.true_time();
+        for machine in self.machines.iter().filter(|machine| machine.clock.is_right()) {
+            let ahead = machine.node().map_or(Duration::ZERO, |node| node.latest_time().since(true_time));
+            ensure!(
+                ahead <= limit,
+                "at {:?} the log's time at {} is {ahead:?} ahead",
+                self.now,
+                machine.address
+            );
+        }
+        Ok(())
     }
 
     /// Goes on until `holds`, for at most so long.

@@ -6,38 +6,135 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use duramen::Node;
 use duramen_simulation::Weather;
-use duramen_simulation::cluster::{Cluster, DISK_LATENCY, End, Traffic};
+use duramen_simulation::cluster::{Client, Cluster, DISK_LATENCY, End, Traffic};
 use duramen_types::HybridTime;
 use rand::Rng as _;
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
 
 use crate::game::{Game, closed};
+use crate::{clocks, disks, restores, support};
 
-/// How long clients append, and things go wrong.
-const TROUBLE: Duration = Duration::from_secs(25);
+/// The length and the load of a history.
+#[derive(Debug, Clone, Copy)]
+struct Pace {
+    /// How long faults are injected.
+    duration: Duration,
+    max_pause_millis: u64,
+    /// See [`Game::think_time`].
+    think_time: u32,
+}
+
+/// Appends and heartbeats take nearly all the CPU time, so most histories are short and have few appends per fault.
+const SHORT: Pace = Pace { duration: Duration::from_secs(10), max_pause_millis: 1200, think_time: 200 };
+const LONG: Pace = Pace { duration: Duration::from_secs(25), max_pause_millis: 2000, think_time: 40 };
+/// How far the clocks of a minority may move the log's time ahead of the true time.
+const MAX_TIME_AHEAD: Duration = Duration::from_secs(1);
+const FAULT_CLASSES: [&str; 3] = ["disks", "clocks", "restores"];
+const DEFAULT_FAULT_CLASSES: [&str; 0] = [];
+
+/// The optional fault classes of one history. Each history has only some, so that one class doesn't mask another.
+#[derive(Debug)]
+struct Profile {
+    /// The minority whose disks are corrupted or lost. If it is empty, no disk is corrupted and any may be lost.
+    bad_disks: Vec<usize>,
+    /// The minority whose clocks are stepped. If it is empty, any clock may be off by some seconds.
+    bad_clocks: Vec<usize>,
+    has_restores: bool,
+}
+
+impl Profile {
+    fn draw(size: usize, random: &mut StdRng) -> Result<Self> {
+        let chosen: Option<String> = support::setting("DURAMEN_SIM_FAULTS");
+        let chosen: Option<Vec<&str>> = chosen.as_ref().map(|list| list.split_terminator(',').collect());
+        for class in chosen.iter().flatten() {
+            ensure!(
+                FAULT_CLASSES.contains(class),
+                "DURAMEN_SIM_FAULTS has {class:?}: choose from {FAULT_CLASSES:?}"
+            );
+        }
+        let [has_disks, has_clocks, has_restores] = FAULT_CLASSES.map(|class| {
+            let is_drawn = random.random() && DEFAULT_FAULT_CLASSES.contains(&class);
+            chosen.as_ref().map_or(is_drawn, |chosen| chosen.contains(&class))
+        });
+        let [bad_disks, bad_clocks] = [has_disks, has_clocks].map(|is_active| {
+            let minority = rand::seq::index::sample(random, size, size / 2);
+            if is_active { minority.into_vec() } else { Vec::new() }
+        });
+        Ok(Self { bad_disks, bad_clocks, has_restores })
+    }
+}
 
 pub fn play(seed: u64) -> Result<String> {
-    let mut game = Game::found(Cluster::new(if seed.is_multiple_of(4) { 5 } else { 3 }, seed), seed)?;
+    let size = if seed.is_multiple_of(4) { 5 } else { 3 };
+    let mut game = Game::found(Cluster::new(size, seed), seed)?;
+    let profile = Profile::draw(size, &mut game.random)?;
+    // Standard error is shown if the seed fails.
+    eprintln!("{profile:?}");
+    game.cluster.max_time_ahead = (!profile.bad_clocks.is_empty()).then_some(MAX_TIME_AHEAD);
+    if profile.has_restores {
+        game.clients.push(Client::with_producers(game.clients.len(), "orders", 16));
+    }
     let mut faults: BTreeMap<&str, u32> = BTreeMap::new();
-    let end = game.cluster.now() + TROUBLE;
-    let mut was_closed = HybridTime::ZERO;
+    let pace = if seed % 32 == 3 { LONG } else { SHORT };
+    game.think_time = pace.think_time;
+    let end = game.cluster.now() + pace.duration;
+    let (mut bootstrapped, mut was_closed) = (game.cluster.true_time(), HybridTime::ZERO);
     while game.cluster.now() < end {
-        let at = game.random.random_range(0..game.cluster.machines.len());
-        let fault = happen(&mut game.cluster, at, &mut game.random);
-        // Shown where the seed fails.
-        eprintln!("{:?}: {} {fault}", game.cluster.now(), game.cluster.machines[at].address);
+        let started = game.cluster.now();
+        let (at, fault) = if profile.has_restores && game.random.random_ratio(1, 8) {
+            mend(&mut game.cluster);
+            if restores::restore(&mut game, bootstrapped)? {
+                (bootstrapped, was_closed) = (game.cluster.true_time(), HybridTime::ZERO);
+                (0, "was restored with all others")
+            } else {
+                (0, "was mended")
+            }
+        } else {
+            inject(&mut game, &profile)?
+        };
+        eprintln!("{started:?}: {} {fault}", game.cluster.machines[at].address);
         *faults.entry(fault).or_default() += 1;
-        let pause = Duration::from_millis(game.random.random_range(50..2000));
+        let pause = Duration::from_millis(game.random.random_range(50..pace.max_pause_millis));
         game.work(pause)?;
         let is_closed = closed(&game.cluster)?;
         ensure!(
             is_closed >= was_closed,
             "the archive was closed through {was_closed}, and is through {is_closed}"
         );
+        let ahead = is_closed.since(game.cluster.true_time());
+        ensure!(
+            game.cluster.max_time_ahead.is_none_or(|limit| ahead <= limit),
+            "the archive is closed {ahead:?} ahead of the true time"
+        );
         was_closed = is_closed;
     }
     mend(&mut game.cluster);
+    eprintln!("{:?}: no more faults", game.cluster.now());
     Ok(format!("{}, {faults:?}", game.finish()?))
+}
+
+/// Injects one fault. Returns the machine and the name of the fault.
+fn inject(game: &mut Game, profile: &Profile) -> Result<(usize, &'static str)> {
+    if let Some(&at) = profile.bad_disks.choose(&mut game.random)
+        && game.cluster.machines[at].node().is_some()
+        && game.random.random_ratio(1, 5)
+    {
+        return Ok((at, disks::corrupt(game, at)?));
+    }
+    let Game { cluster, random, .. } = game;
+    if let Some(&at) = profile.bad_clocks.choose(random)
+        && random.random_ratio(1, 5)
+    {
+        return Ok((at, clocks::step(cluster, at, random)));
+    }
+    let at = random.random_range(0..cluster.machines.len());
+    Ok((at, happen(cluster, at, profile, random)))
+}
+
+/// Whether a fault that is limited to `minority` may hit the machine `at`.
+fn is_exposed(minority: &[usize], at: usize) -> bool {
+    minority.is_empty() || minority.contains(&at)
 }
 
 fn mend(cluster: &mut Cluster) {
@@ -53,16 +150,16 @@ fn mend(cluster: &mut Cluster) {
 }
 
 /// Lets something happen to a machine, and says what.
-fn happen(cluster: &mut Cluster, at: usize, random: &mut StdRng) -> &'static str {
+fn happen(cluster: &mut Cluster, at: usize, profile: &Profile, random: &mut StdRng) -> &'static str {
     if !cluster.machines[at].is_up() {
         cluster.start(at);
         return "was started";
     }
     match random.random_range(0..10) {
         // A disk may go where the others have a majority without it.
-        0 if cluster.is_healthy() => lose_disk(cluster, at, random),
+        0 if is_exposed(&profile.bad_disks, at) && cluster.is_healthy() => lose_disk(cluster, at, random),
         0..4 => to_process(cluster, at, random),
-        4..6 => to_machine(cluster, at, random),
+        4..6 => to_machine(cluster, at, profile, random),
         6..8 => to_network(cluster, at, random),
         _ => {
             mend(cluster);
@@ -85,7 +182,7 @@ fn lose_disk(cluster: &mut Cluster, at: usize, random: &mut StdRng) -> &'static 
 
 fn to_process(cluster: &mut Cluster, at: usize, random: &mut StdRng) -> &'static str {
     let soon = cluster.machines[at].disk.operations() + random.random_range(0..200);
-    match random.random_range(0..10) {
+    match random.random_range(0..11) {
         0..2 => {
             cluster.end(at, End::Killed);
             "was killed"
@@ -100,6 +197,12 @@ fn to_process(cluster: &mut Cluster, at: usize, random: &mut StdRng) -> &'static
                 cluster.start(machine);
             }
             "lost its power with all others"
+        }
+        10 => {
+            for machine in &cluster.machines {
+                machine.disk.fail_power_at(machine.disk.operations() + random.random_range(1..8));
+            }
+            "lost its power with all others while writing"
         }
         5 => {
             cluster.machines[at].disk.fail_sync_at(soon);
@@ -117,7 +220,7 @@ fn to_process(cluster: &mut Cluster, at: usize, random: &mut StdRng) -> &'static
     }
 }
 
-fn to_machine(cluster: &Cluster, at: usize, random: &mut StdRng) -> &'static str {
+fn to_machine(cluster: &Cluster, at: usize, profile: &Profile, random: &mut StdRng) -> &'static str {
     let machine = &cluster.machines[at];
     match random.random_range(0..4) {
         0 => {
@@ -130,7 +233,7 @@ fn to_machine(cluster: &Cluster, at: usize, random: &mut StdRng) -> &'static str
             machine.set_disk_latency(Duration::from_millis(random.random_range(5..400)));
             "had a slow disk"
         }
-        2 => {
+        2 if is_exposed(&profile.bad_clocks, at) => {
             machine.clock.jump(random.random_range(-5_000_000..5_000_000));
             "had its clock set"
         }

@@ -1,6 +1,6 @@
 //! A cluster with its clients, and what must hold after whatever happened to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use duramen_archive::{BranchView, ClosedTimes, Depth, Random, Store};
 use duramen_restore::VerifyOptions;
 use duramen_simulation::cluster::{Client, Cluster, Manner, Told};
 use duramen_simulation::{SimClock, observe, stream_ref};
-use duramen_types::{BranchName, HybridTime, shard_of};
+use duramen_types::{HybridTime, shard_of};
 use object_store::path::Path;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -20,6 +20,7 @@ use rand::{Rng as _, SeedableRng as _};
 const STREAMS: [&str; 2] = ["orders", "late-books"];
 const CLIENTS: [Manner; 6] =
     [Manner::Plain, Manner::Idempotent, Manner::Idempotent, Manner::Local, Manner::Local, Manner::Local];
+const THINK_TIME: u32 = 40;
 /// After the last fault, each client appends again within this time.
 const APPENDS_AGAIN: Duration = Duration::from_secs(10);
 /// And every node has the log again.
@@ -28,7 +29,9 @@ const WHOLE_AGAIN: Duration = Duration::from_secs(90);
 pub struct Game {
     pub cluster: Cluster,
     pub random: StdRng,
-    clients: Vec<Client>,
+    pub clients: Vec<Client>,
+    /// The mean pause between a client's requests while it works, in milliseconds.
+    pub think_time: u32,
 }
 
 impl Game {
@@ -42,17 +45,35 @@ impl Game {
         cluster.until("it is founded", WHOLE_AGAIN, |cluster| Ok(cluster.is_whole()))?;
         cluster.invariants.majority = cluster.machines.len() / 2 + 1;
         let client = |number: usize| Client::new(number, STREAMS[number % 2], CLIENTS[number]);
-        Ok(Self { cluster, random, clients: (0..CLIENTS.len()).map(client).collect() })
+        Ok(Self {
+            cluster,
+            random,
+            clients: (0..CLIENTS.len()).map(client).collect(),
+            think_time: THINK_TIME,
+        })
     }
 
     /// Lets the clients append for so long.
     pub fn work(&mut self, time: Duration) -> Result<()> {
         let end = self.cluster.now() + time;
-        while self.cluster.now() < end {
-            turn(&self.cluster, &mut self.clients, &mut self.random, |_| true)?;
-            self.cluster.turn()?;
-        }
-        Ok(())
+        self.work_until("time passes", time, |cluster| cluster.now() >= end)
+    }
+
+    /// Lets the clients append until `holds`, for at most `longest`.
+    pub fn work_until(
+        &mut self,
+        what: &str,
+        longest: Duration,
+        holds: impl Fn(&Cluster) -> bool,
+    ) -> Result<()> {
+        let Self { cluster, clients, random, think_time } = self;
+        cluster.until(what, longest, |cluster| {
+            let is_done = holds(cluster);
+            if !is_done {
+                turn(cluster, clients, random, *think_time, |_| true)?;
+            }
+            Ok(is_done)
+        })
     }
 
     /// Goes on until each client has appended once more, and none waits for an answer.
@@ -61,13 +82,13 @@ impl Game {
     }
 
     fn append_while(&mut self, meanwhile: impl Fn(&mut Cluster)) -> Result<()> {
-        let Self { cluster, clients, random } = self;
+        let Self { cluster, clients, random, .. } = self;
         clients.iter_mut().for_each(|client| client.appends = 0);
         // The first answer may have been on its way.
         let is_due = |client: &Client| !client.is_idle() || client.appends < 2;
         cluster.until("every client appends", APPENDS_AGAIN, |cluster| {
             meanwhile(cluster);
-            turn(cluster, clients, random, is_due)?;
+            turn(cluster, clients, random, THINK_TIME, is_due)?;
             Ok(!clients.iter().any(is_due))
         })
     }
@@ -87,6 +108,10 @@ impl Game {
             displaced = check(&mut cluster, machine, &clients).with_context(|| cluster.describe())?;
         }
         check_archive(&mut cluster, &clients)?;
+        let mut ids = BTreeSet::new();
+        for id in clients.iter().flat_map(Client::producer_ids) {
+            ensure!(ids.insert(id), "producer id {id} was issued twice");
+        }
         let told = |what: fn(&Told) -> bool| {
             clients.iter().flat_map(|client| client.told.values()).filter(|told| what(told)).count()
         };
@@ -120,11 +145,14 @@ fn turn(
     cluster: &Cluster,
     clients: &mut [Client],
     random: &mut StdRng,
+    think_time: u32,
     asks: impl Fn(&Client) -> bool,
 ) -> Result<()> {
     for at in 0..clients.len() {
         clients[at].listen()?;
-        if asks(&clients[at]) && random.random_ratio(1, 40) {
+        // One client stands for all short-lived producers.
+        let think_time = if clients[at].has_short_lived_producers() { THINK_TIME } else { think_time };
+        if asks(&clients[at]) && random.random_ratio(1, think_time) {
             let machine = cluster.machines.choose(random).context("there are machines")?;
             let tail = tail_of(clients, &clients[at].stream);
             clients[at].ask(machine, tail, random);
@@ -145,8 +173,8 @@ pub fn store(cluster: &Cluster) -> Store {
 
 /// Through which instant the archive has all shards.
 pub fn closed(cluster: &Cluster) -> Result<HybridTime> {
-    let (store, main) = (store(cluster), BranchName::default());
-    let read = async { ClosedTimes::of(&BranchView::open(&store, &main).await?).await };
+    let (store, branch) = (store(cluster), cluster.branch());
+    let read = async { ClosedTimes::of(&BranchView::open(&store, &branch).await?).await };
     Ok(tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(read)?.latest())
 }
 
@@ -174,7 +202,7 @@ fn check_archive(cluster: &mut Cluster, clients: &[Client]) -> Result<()> {
             cluster.wait(Duration::from_millis(500))?;
         }
     }
-    let report = runtime.block_on(duramen_restore::verify(&store, &BranchName::default(), &options))?;
+    let report = runtime.block_on(duramen_restore::verify(&store, &cluster.branch(), &options))?;
     ensure!(report.is_clean(), "the archive: {:?}", report.verdict);
     Ok(())
 }
@@ -232,7 +260,10 @@ fn check(cluster: &mut Cluster, machine: usize, clients: &[Client]) -> Result<[u
                 "{stream}: {value} is at {at:?}, rescued {rescued} times; told {told:?}; {windows:?}"
             );
         }
-        ensure!(places.is_empty() && beside.is_empty(), "{stream}: nobody appended {places:?} {beside:?}");
+        ensure!(
+            places.is_empty() && beside.is_empty(),
+            "{stream}: never appended, or rolled back: {places:?} {beside:?}"
+        );
     }
     Ok(displaced)
 }

@@ -67,3 +67,23 @@ fn a_killed_process_changes_nothing_any_more() {
     killed.lock(&dir.join("lock")).map(drop).unwrap_err();
     assert_eq!(next.list(dir).unwrap(), ["one"]);
 }
+
+#[test]
+fn corruption_and_written_back_changes_survive_a_power_cut() {
+    let (dir, kept, removed) = (Path::new("/d"), Path::new("/d/kept"), Path::new("/d/old/removed"));
+    for seed in 0..20 {
+        let disk = SimDisk::new(seed);
+        disk.create_dir(&dir.join("old")).unwrap();
+        disk.create(removed).unwrap();
+        disk.create(kept).unwrap().write_all_at(&[1; 8], 0).unwrap();
+        disk.write_back();
+        disk.truncate(kept, 6).unwrap();
+        disk.zero(kept, 4..100).unwrap();
+        disk.flip_bit(kept, 0, 1).unwrap();
+        disk.power_cut();
+        assert_eq!(disk.content(kept).unwrap(), [3, 1, 1, 1, 0, 0]);
+        disk.remove_tree(&dir.join("old"));
+        disk.power_cut();
+        assert_eq!((disk.files(), disk.list_dirs(dir).unwrap()), (vec![kept.to_owned()], vec![]));
+    }
+}

@@ -1,0 +1,70 @@
+//! Rebuilding a whole cluster from its archive.
+
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use duramen_archive::{Blocking, Store};
+use duramen_restore::{BranchOptions, HydrateOptions, Plan, Target};
+use duramen_types::{BranchName, NodeId};
+use object_store::path::Path;
+
+use super::{Cluster, End, Invariants};
+use crate::SimClock;
+
+/// How the restored history gets to the new nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RestoreMethod {
+    /// All nodes start in empty directories on a new branch.
+    Branch,
+    /// This machine's directory is hydrated, and the other nodes join it.
+    Hydrate(usize),
+}
+
+impl Cluster {
+    /// The archive branch that the nodes write.
+    pub fn branch(&self) -> BranchName {
+        self.machines.first().and_then(|machine| machine.config.archive.branch.clone()).unwrap_or_default()
+    }
+
+    /// The archive as an operator's tool sees it: without faults, and with a clock that shows the true time.
+    pub fn operator_store(&self) -> Store {
+        let clock = Arc::new(SimClock::stopped_at(self.now));
+        Store::new(Arc::clone(&self.objects) as _, Path::default(), clock, self.random.clone())
+    }
+
+    /// Destroys every node and its disk, and restores `target` as a new branch. No node runs afterwards.
+    ///
+    /// The invariants start over, because the new history reuses indexes and terms.
+    pub fn restore(&mut self, target: &Target, method: RestoreMethod) -> Result<Plan> {
+        (0..self.machines.len()).for_each(|at| self.end(at, End::Wiped));
+        self.invariants = Invariants::default();
+        let (store, parent) = (self.operator_store(), self.branch());
+        let name = BranchName::parse(&format!("restored-{}", self.now.as_millis()))?;
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
+        let plan = match method {
+            RestoreMethod::Branch => {
+                let options = BranchOptions::default();
+                runtime
+                    .block_on(duramen_restore::branch(&store, &parent, Some(&name), target, &options))?
+                    .plan
+            }
+            RestoreMethod::Hydrate(at) => {
+                let machine = self.machines.get(at).context("there is no such machine")?;
+                let options = HydrateOptions {
+                    branch: Some(name.clone()),
+                    disk: Arc::new(machine.disk.clone()),
+                    blocking: Blocking::Inline,
+                    ..HydrateOptions::new(NodeId::new(machine.config.node.id))
+                };
+                let data = &machine.config.node.data;
+                runtime.block_on(duramen_restore::hydrate(&store, &parent, target, data, &options))?.plan
+            }
+        };
+        for machine in &mut self.machines {
+            machine.config.archive.branch = Some(name.clone());
+        }
+        Ok(plan)
+    }
+}
