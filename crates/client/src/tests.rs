@@ -2,11 +2,14 @@
 
 pub(crate) mod fake;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_proto::ErrorCode;
 use duramen_types::batch::Record;
 use duramen_types::{HybridTime, Offset, Producer, StreamName};
+use parking_lot::Mutex;
+use tracing_subscriber::layer::SubscriberExt as _;
 
 use self::fake::{Fault, Node};
 use crate::{AppendOptions, AppenderOptions, Client, ConnectOptions, Error, ReadFrom, ReadOptions};
@@ -163,6 +166,41 @@ async fn a_unary_append_is_repeated_only_where_it_is_safe() {
     let appended = client.append(&stream(), &[record(2)], &stamped).await.unwrap();
     assert_eq!((appended.offsets.start, appended.duplicate), (Offset::new(2), true));
     assert_eq!(node.values(), in_order(3));
+}
+
+/// Collects the `code` field of every warning.
+#[derive(Clone, Default)]
+struct WarningCodes(Arc<Mutex<Vec<String>>>);
+
+impl<S: tracing::Subscriber> tracing_subscriber::Layer<S> for WarningCodes {
+    fn on_event(&self, event: &tracing::Event<'_>, _: tracing_subscriber::layer::Context<'_, S>) {
+        if *event.metadata().level() == tracing::Level::WARN {
+            event.record(&mut |field: &tracing::field::Field, value: &dyn std::fmt::Debug| {
+                if field.name() == "code" {
+                    self.0.lock().push(format!("{value:?}"));
+                }
+            });
+        }
+    }
+}
+
+#[tokio::test]
+async fn forgotten_producer_warns_once_and_continues() {
+    let codes = WarningCodes::default();
+    let _guard = tracing::subscriber::set_default(tracing_subscriber::registry().with(codes.clone()));
+    let node = Node::start().await;
+    let appender = client(&node).await.appender(&stream(), single(true));
+    appender.append(&record(0)).await.unwrap().await.unwrap();
+    node.forget_producers();
+    let mut acks = Vec::new();
+    for n in 1..4 {
+        acks.push(appender.append(&record(n)).await.unwrap());
+    }
+    for ack in acks {
+        ack.await.unwrap();
+    }
+    assert_eq!(node.values(), in_order(4));
+    assert_eq!(*codes.0.lock(), ["unknown_producer"]);
 }
 
 #[tokio::test]

@@ -155,8 +155,7 @@ impl Player {
     pub(super) async fn allocate_producer(&mut self, node: &Node) -> Result<bool> {
         match node.allocate_producer().await {
             Ok(id) => {
-                let before = self.producers.last().map(|(id, _)| *id);
-                ensure!(before.is_none_or(|before| before < id), "producer {id} was given after {before:?}");
+                ensure!(self.producers().all(|earlier| earlier != id), "producer id {id} was issued twice");
                 self.producers.push((id, node.latest_time()));
                 Ok(true)
             }

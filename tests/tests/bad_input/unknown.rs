@@ -112,10 +112,12 @@ fn a_producer_id_that_nobody_was_given_is_refused_with_how_to_get_one() -> Resul
     let append = |id: u64| format!("/orders/records?producer={id}:0:0");
     let body = r#"{"records":[{"value":"a"}]}"#;
     ensure!(asked.http("POST", &append(given), body)?.0 == 200, "what was allocated is taken");
-    // The very next one is somebody else's to come.
     let refusal = (400, "invalid_argument");
     let parts = ["append to default/orders", "was never allocated", "POST /v1/producers", "restored"];
-    asked.http_refused(("POST", &append(given + 1)), body, refusal, &parts)?;
+    // An index that shard 0 has not reached, and the first id after the random range.
+    for made_up in [1_000_000, 1 << 53] {
+        asked.http_refused(("POST", &append(made_up)), body, refusal, &parts)?;
+    }
     let next = id(&asked)?;
     let (_, answer) = asked.http("POST", &append(next), body)?;
     ensure!(answer["duplicate"] != true, "{answer}");

@@ -186,6 +186,11 @@ impl Pipeline {
         self.halted_at.is_some()
     }
 
+    /// Whether sending is paused because a batch was rejected.
+    pub(super) const fn is_draining(&self) -> bool {
+        self.drain.is_some()
+    }
+
     pub(super) const fn max_in_flight(&self) -> usize {
         self.max_in_flight
     }
@@ -314,7 +319,7 @@ impl Pipeline {
             self.keep(batch);
             return Ok(Vec::new());
         }
-        // The stream has forgotten a producer that was silent for long.
+        // The producer has expired, or a restore has rolled back all its batches.
         let is_forgotten = error.code() == ErrorCode::UnknownProducer && !batch.has_copies;
         let drain = self.drain(error.retry_after());
         if is_patient && (is_forgotten || error.is_retryable()) {

@@ -245,6 +245,15 @@ impl Task {
             // That is what became of those behind the one in trouble.
             Err(error) if error.code() == ErrorCode::OutOfOrderSequence => {}
             Err(error) => {
+                // Once is enough: the batches in flight after this one get the same error.
+                if error.code() == ErrorCode::UnknownProducer && !self.pipeline.is_draining() {
+                    tracing::warn!(
+                        stream = %self.stream,
+                        code = %error.code(),
+                        "the stream no longer knows this producer; continuing in a new epoch. If the cluster was \
+                         restored, records that were acknowledged earlier are missing: check the stream's tail"
+                    );
+                }
                 self.leave_after(error);
                 self.buffer.set_trouble(Some(error.clone()));
             }

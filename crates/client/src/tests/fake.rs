@@ -126,6 +126,11 @@ pub struct Node {
 }
 
 impl Node {
+    /// Forgets every producer, as expiry or a restore does.
+    pub fn forget_producers(&self) {
+        self.shared.state.lock().log.producers.clear();
+    }
+
     pub async fn start() -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

@@ -17,6 +17,7 @@ use duramen_wal::{Keep, Reservation};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, oneshot};
 use tracing::{Instrument as _, Span, field};
 
+use super::catalogue::producer_id;
 use super::{Node, not_proposed, rejected};
 use crate::api::{AppendPayload, AppendRequest, Appended, Code, Error, More, Result, StreamRef};
 use crate::shard::{Job, NotProposed, Outcome, Shard, Waiting};
@@ -200,11 +201,10 @@ impl Node {
         })
     }
 
-    /// Refuses a producer id that is still to be given out, which is an index of the meta shard's log: its honest owner's first
-    /// append would be taken for a repetition.
+    /// Rejects an id that can't have been issued. If it were issued later, its owner's first batch would count as a duplicate.
     async fn check_producer(&self, stream: &StreamRef, id: ProducerId) -> Result<()> {
         let meta = self.shard(ShardId::META);
-        let is_known = || id.get() < meta.view.progress().end.get();
+        let is_known = || producer_id::is_accepted(id, meta.view.progress().end);
         if is_known() {
             return Ok(());
         }

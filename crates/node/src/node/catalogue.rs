@@ -1,8 +1,11 @@
 //! Tenants, streams, cursors, fencing tokens, producers and restore points.
 
+pub(super) mod producer_id;
+
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_archive::Random;
 use duramen_state::{ControlResult, Cursor, Stream};
 use duramen_types::{
     ControlOp, CursorName, FencingToken, HybridTime, Offset, ProducerId, RestorePointName, ShardId,
@@ -14,6 +17,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use self::producer_id::Allocation;
 use super::{Node, not_proposed, rejected};
 use crate::api::{
     Code, CursorInfo, Error, RestorePointInfo, Result, StreamConfigPatch, StreamInfo, StreamPage, StreamRef,
@@ -227,12 +231,17 @@ impl Node {
         Ok(self.control(&shard, op, stream).await?.0.applied.time)
     }
 
-    /// A producer id that the cluster never gave before.
+    /// A producer id that was never issued before, not even in a history that a restore rolled back.
     pub async fn allocate_producer(&self) -> Result<ProducerId> {
-        match self.meta(ControlOp::AllocateProducer, "producer").await?.1 {
-            ControlResult::Producer(id) => Ok(id),
-            other => Err(Error::new(Code::Internal, format!("allocating a producer gave {other:?}"))),
-        }
+        let (outcome, result) = self.meta(ControlOp::AllocateProducer, "producer").await?;
+        let ControlResult::Producer(index_id) = result else {
+            return Err(Error::new(Code::Internal, format!("allocating a producer gave {result:?}")));
+        };
+        let (members, _) = self.members();
+        let versions =
+            members.into_iter().map(|member| Some(self.peers()?.greeting(member)?.version.clone()));
+        let allocation = Allocation { index_id, time: outcome.applied.time };
+        Ok(allocation.id(self.wall_time(), versions, || Random::from_system().u64()))
     }
 
     /// Names the present instant: everything acknowledged before the call lies before it.
