@@ -58,7 +58,12 @@ impl Salvaged {
                 if log.entries.get(&id.index).is_some_and(|(term, _)| *term == id.term) {
                     return;
                 }
-                log.entries.split_off(&id.index);
+                // If the originals are gone, the copies arrive after their successors, which must stay.
+                let precedes =
+                    |(index, (term, _)): (&Index, &(Term, Bytes))| *index > id.index && *term >= id.term;
+                if !log.entries.range(id.index..).next().is_some_and(precedes) {
+                    log.entries.split_off(&id.index);
+                }
                 match Entry::decode(payload) {
                     Ok(entry) => {
                         let head = Bytes::copy_from_slice(&entry.head_bytes());
@@ -139,5 +144,25 @@ impl Salvaged {
         }
         notes.push("a damaged frame may have held entries of which nothing is known".to_owned());
         notes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duramen_types::{EntryBody, EntryHead, HybridTime};
+
+    use super::*;
+
+    #[test]
+    fn entries_copied_forward_keep_their_successors() {
+        let (shard, mut salvaged) = (ShardId::new(1), Salvaged::default());
+        let blank = Entry::new(EntryHead { time: HybridTime::ZERO, body: EntryBody::Blank });
+        // The segment with the originals of 5 and 6 was deleted after the WAL had copied them.
+        for index in [7, 5, 6] {
+            let id = EntryId { index: Index::new(index), term: Term::new(1) };
+            let record = Record::Entry { shard, id, payload: blank.payload().clone() };
+            salvaged.take(record, &BTreeMap::from([(shard, Index::new(5))]));
+        }
+        assert_eq!(salvaged.heads(shard, Index::new(5)..Index::new(8)).count(), 3);
     }
 }
