@@ -47,8 +47,9 @@ pub async fn run(
     let node = directory.node()?.with_context(|| format!("{} holds no node", data.display()))?;
     ensure!(
         !directory.is_member()?,
-        "{} belongs to a cluster, so its log may end with uncommitted entries. Start the node: the cluster \
-         archives the committed ones",
+        "{0} belongs to a cluster, so its log may end with uncommitted entries. If a majority of the nodes can run, start them: \
+         the cluster archives the committed entries. Otherwise keep the directory, and rebuild the cluster with \
+         `duramen-restore salvage --from {0} --to NEW`",
         data.display()
     );
     let branch = node.branch.as_deref().with_context(|| {

@@ -133,10 +133,7 @@ pub enum Error {
     Inconclusive { url: Arc<str>, branch: BranchName, found: Vec<String> },
     #[error("{dir} is not empty: it has {found:?}; restore into an empty directory")]
     NotEmpty { dir: PathBuf, found: String },
-    #[error(
-        "{dir} holds the beginning of another restore ({started}): finish that one with `duramen-restore \
-         hydrate --to {dir}` and no target, or remove the directory"
-    )]
+    #[error("{dir} holds the beginning of another restore: {started}")]
     OtherRestore { dir: PathBuf, started: String },
     #[error("{dir} is restored already, as branch {branch}: start a node on it")]
     AlreadyRestored { dir: PathBuf, branch: BranchName },

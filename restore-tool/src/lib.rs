@@ -2,6 +2,7 @@
 //!
 //! Works on an archive alone; no node needs to run. A restore never overwrites: it starts a new branch at a cut of its
 //! parent, either in the archive only ([`branch()`]) or with the history downloaded as well ([`hydrate()`]).
+//! [`salvage()`] adds what the surviving nodes of a cluster hold beyond the archive.
 
 mod branch;
 mod content;
@@ -12,12 +13,14 @@ mod export;
 mod hydrate;
 mod listing;
 mod manage;
+mod new_wal;
 mod object;
 mod plan;
 mod point;
 mod progress;
 mod repair;
 mod restored;
+mod salvage;
 mod target;
 mod verify;
 
@@ -35,6 +38,7 @@ pub use progress::{Observer, Step};
 pub use repair::hydrated::damaged as damaged_hydrated;
 pub use repair::{Gone, RepairOptions, RepairReport, RepairedShard, repair};
 pub use restored::Restored;
+pub use salvage::{SalvageError, SalvageOptions, SalvageReport, SalvagedShard, SurvivorReport, salvage};
 pub use target::{Position, PositionShard, Target};
 pub use verify::{VerifyOptions, VerifyReport, verify};
 

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::expiry::Notes;
 use crate::{Error, Position, Result, Target, expiry, point};
 
-pub(crate) use whole::explained;
+pub(crate) use whole::{check as check_whole, explained};
 
 /// What there is to say of a plan that fails.
 const NOTHING_DONE: &str = "Nothing was restored";

@@ -10,12 +10,14 @@ use duramen_archive::{Checksum, StoreOptions};
 use duramen_restore::MAX_PARALLELISM;
 use duramen_types::{BranchName, NodeId, RestorePointName, StreamName, TenantName};
 
+use super::salvage::{self, SalvageArgs};
+
 const EXIT_CODES: &str = "\
 Exit codes:
   0  done
   1  failed
   2  wrong usage; nothing was done
-  3  damage: something is altered or missing; repair: entries are gone, or damage stays
+  3  damage: something is altered or missing; repair, salvage: entries are gone, or damage stays
   4  the archive does not cover the target, or does not prove it
   5  a branch, stream, restore point, hold or archive that was named does not exist
   6  try again later: the store can't be reached, or throttles
@@ -70,7 +72,7 @@ pub(crate) struct Common {
     /// How many seconds one request may take, beside one for each MiB
     #[arg(long, global = true, help_heading = STORE, value_name = "SECONDS")]
     pub request_timeout: Option<u64>,
-    /// How often a request is tried [default: 6; branch, hydrate, verify, export and repair wait 10 minutes for the store]
+    /// How often a request is tried [default: 6; branch, hydrate, verify, export, repair and salvage wait 10 minutes for the store]
     #[arg(long, global = true, help_heading = STORE, value_name = "N")]
     pub attempts: Option<u32>,
     /// Try an instant that has expired: it works while its segments are there, or once they are put back
@@ -295,6 +297,9 @@ pub(crate) enum Command {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Rebuilds a cluster that has lost its majority, from the archive and the surviving data directories
+    #[command(after_help = salvage::HELP)]
+    Salvage(SalvageArgs),
     /// Prints a completion script for a shell
     Completions {
         #[arg(value_enum)]
@@ -312,6 +317,7 @@ impl Command {
                 | Self::Verify { .. }
                 | Self::Export { .. }
                 | Self::Repair { .. }
+                | Self::Salvage(_)
         )
     }
 }
@@ -343,7 +349,7 @@ pub(crate) enum FormatArg {
 }
 
 /// How many things may be done at once.
-fn parallelism() -> RangedU64ValueParser<usize> {
+pub(crate) fn parallelism() -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(1..=MAX_PARALLELISM as u64)
 }
 

@@ -17,7 +17,7 @@ use duramen_types::{BranchName, Clock, HybridTime, SystemClock, TenantName, coun
 use super::args::{Cli, Command, Common, FormatArg, HoldCommand, Shown, TargetArgs};
 use super::print::Gives;
 use super::progress::Progress;
-use super::{EXIT_FAILED, Failure, Outcome, print, which};
+use super::{EXIT_FAILED, Failure, Outcome, print, salvage, which};
 
 type Result<T = Outcome> = std::result::Result<T, Failure>;
 
@@ -30,13 +30,23 @@ pub(crate) async fn run(cli: Cli) -> Result {
         return Ok(Outcome::Done);
     }
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-    let Some(url) = common.archive.as_deref().filter(|url| !url.is_empty()) else {
-        return Err(Failure::usage("which archive? give --archive URL, or set DURAMEN_ARCHIVE"));
-    };
+    let mut store = None;
+    if let Some(url) = common.archive.as_deref().filter(|url| !url.is_empty()) {
+        let opened =
+            Store::open(url, &common.store_options(&command), Arc::clone(&clock), Random::from_system())
+                .await?;
+        store = Some(if common.ignore_floor { opened.ignoring_floor() } else { opened });
+    }
+    if let Command::Salvage(args) = &command {
+        return salvage::run(args, &common, store.as_ref(), clock).await;
+    }
     let store =
-        Store::open(url, &common.store_options(&command), Arc::clone(&clock), Random::from_system()).await?;
-    let store = if common.ignore_floor { store.ignoring_floor() } else { store };
-    let now = clock.now();
+        store.ok_or_else(|| Failure::usage("which archive? give --archive URL, or set DURAMEN_ARCHIVE"))?;
+    on_archive(store, common, command, clock.now()).await
+}
+
+/// Runs a command that needs an archive.
+async fn on_archive(store: Store, common: Common, command: Command, now: HybridTime) -> Result {
     match command {
         Command::List { shown } => {
             let listing = duramen_restore::list(&store).await?;
@@ -168,8 +178,8 @@ pub(crate) async fn run(cli: Cli) -> Result {
             })?;
             Ok(Outcome::Done)
         }
-        // Needs no archive, and is answered above.
-        Command::Completions { .. } => Ok(Outcome::Done),
+        // These need no archive, and are handled by `run`.
+        Command::Completions { .. } | Command::Salvage(_) => Ok(Outcome::Done),
         Command::Repair { data, dry_run } => {
             let options = RepairOptions { dry_run, ..RepairOptions::default() };
             let report = duramen_restore::repair(&store, &data, &options).await?;
@@ -196,7 +206,7 @@ async fn left_out(view: &BranchView, common: &Common, plan: &Plan) -> Option<Lat
 }
 
 /// The archive as a person would type it for another command: as it was given here, options included.
-fn archive(common: &Common, plan: &Plan) -> String {
+pub(crate) fn archive(common: &Common, plan: &Plan) -> String {
     match &common.archive {
         // An URL with a query is quoted for the shell; one that may hold a password is not repeated.
         Some(url) if url.contains('?') && !url.contains(['@', '\'']) => format!("'{url}'"),

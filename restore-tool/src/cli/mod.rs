@@ -4,6 +4,7 @@ mod args;
 mod commands;
 mod print;
 mod progress;
+mod salvage;
 mod which;
 
 use std::io::IsTerminal as _;

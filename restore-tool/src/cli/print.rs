@@ -23,6 +23,7 @@ macro_rules! line {
         writeln!($text, $($arguments)*).expect("writing to a String can't fail")
     };
 }
+pub(super) use line;
 
 /// Prints JSON if that was asked for, else what `text` gives.
 pub(crate) fn show(

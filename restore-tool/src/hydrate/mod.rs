@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::continuation::name;
 use crate::expiry::{self, Guard};
-use crate::{Error, Observer, Plan, Position, Reach, Result, Target, branch, plan};
+use crate::{Error, Observer, Plan, Position, Reach, Result, Target, branch, plan, salvage};
 
 /// The most downloads that run at once, each of which holds up to about 12 MiB; and the most shards that are verified at once.
 pub const MAX_PARALLELISM: usize = 16;
@@ -103,6 +103,9 @@ pub(crate) struct Details {
     /// The floor had not passed the cut when the branch was there: expiry knows of it.
     #[serde(default)]
     pub looked: bool,
+    /// Set if the restore is a step of a salvage, which only `salvage` may finish. Releases without `salvage` reject the field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub salvage: Option<salvage::Inputs>,
 }
 
 /// Restores `parent` at `target` into the directory `to`, as a new branch that a node can be started on.
@@ -124,7 +127,8 @@ pub async fn hydrate(
         }
         // Nothing is made there before it can say that a restore has begun: until then it is as empty as it was.
         let restore = async {
-            let (dir, details) = begin(store, parent, target, to, options).await?;
+            let (view, mut details) = choose(store, parent, target, options).await?;
+            let dir = begin(&view, &mut details, to, options).await?;
             let resumed = false;
             finish(store, &dir, details, resumed, options).await
         };
@@ -140,7 +144,13 @@ pub async fn hydrate(
         };
         if details.parent != *parent || details.plan.target != *target || other_name {
             let at = when::format(details.plan.time);
-            let started = format!("branch {} at {at}, as branch {}", details.parent, details.branch);
+            let started = format!(
+                "branch {} at {at}, as branch {}. Finish that restore with `duramen-restore hydrate --to {}` and no target, or use \
+                 another directory",
+                details.parent,
+                details.branch,
+                to.display()
+            );
             return Err(Error::OtherRestore { dir: to.to_owned(), started });
         }
         return go_on(store, &dir, details, options).await;
@@ -209,7 +219,7 @@ async fn holding(
 
 /// Refuses a directory that is a node's or has other things in it, before anything is written there; gives whether a restore has
 /// begun there.
-fn check_empty(disk: &Arc<dyn Disk>, to: &Path) -> Result<bool> {
+pub(crate) fn check_empty(disk: &Arc<dyn Disk>, to: &Path) -> Result<bool> {
     let unreadable = |path: &Path, source| {
         let path = path.to_owned();
         Error::NoDirectory { dir: to.to_owned(), action: "list", path, source }
@@ -239,7 +249,7 @@ fn check_empty(disk: &Arc<dyn Disk>, to: &Path) -> Result<bool> {
 }
 
 /// Opens the directory whether or not a restore has finished there; makes it if it isn't there.
-fn open(disk: &Arc<dyn Disk>, to: &Path) -> Result<DataDir> {
+pub(crate) fn open(disk: &Arc<dyn Disk>, to: &Path) -> Result<DataDir> {
     DataDir::open_unfinished(Arc::clone(disk), to).map_err(|error| match error {
         datadir::Error::Io { action: action @ "create", path, source } => {
             Error::NoDirectory { dir: to.to_owned(), action, path, source }
@@ -248,9 +258,28 @@ fn open(disk: &Arc<dyn Disk>, to: &Path) -> Result<DataDir> {
     })
 }
 
+/// Opens a directory that was found empty, unless another process has begun to use it since.
+pub(crate) fn open_unused(disk: &Arc<dyn Disk>, to: &Path) -> Result<DataDir> {
+    let dir = open(disk, to)?;
+    if dir.restore()?.is_some() || dir.node()?.is_some() {
+        let found = "another restore or node began there meanwhile".to_owned();
+        return Err(Error::NotEmpty { dir: to.to_owned(), found });
+    }
+    Ok(dir)
+}
+
 fn details_of(dir: &DataDir, restore: &RestoreDescription) -> Result<Details> {
+    if salvage::Inputs::of(restore).is_some() {
+        let dir_path = dir.root().to_owned();
+        return Err(match dir.is_activated()? {
+            true => Error::NotEmpty { dir: dir_path, found: datadir::NODE.to_owned() },
+            // Activating it would start a node without the survivors' records.
+            false => Error::OtherRestore { dir: dir_path, started: salvage::RERUN_HINT.to_owned() },
+        });
+    }
     let details: Details = serde_json::from_value(restore.details.clone()).map_err(|error| {
-        let started = format!("{}; its notes can't be read: {error}", restore.progress);
+        let started =
+            format!("{}; its notes can't be read ({error}): use another directory", restore.progress);
         Error::OtherRestore { dir: dir.root().to_owned(), started }
     })?;
     match dir.is_activated()? {
@@ -260,28 +289,22 @@ fn details_of(dir: &DataDir, restore: &RestoreDescription) -> Result<Details> {
 }
 
 /// Writes down what is chosen, and creates the branch: the beginning of a restore.
-async fn begin(
-    store: &Store,
-    parent: &BranchName,
-    target: &Target,
+pub(crate) async fn begin(
+    view: &BranchView,
+    details: &mut Details,
     to: &Path,
     options: &HydrateOptions,
-) -> Result<(DataDir, Details)> {
-    let (view, mut details) = choose(store, parent, target, options).await?;
-    let dir = open(&options.disk, to)?;
-    if dir.restore()?.is_some() || dir.node()?.is_some() {
-        let found = "another restore or node began there meanwhile".to_owned();
-        return Err(Error::NotEmpty { dir: to.to_owned(), found });
-    }
+) -> Result<DataDir> {
+    let (store, dir) = (view.store(), open_unused(&options.disk, to)?);
     loop {
-        note(&dir, store, &details, "nothing is downloaded yet".to_owned())?;
+        note(&dir, store, details, "nothing is downloaded yet".to_owned())?;
         duramen_failpoint::reached(Point::HydrateNoted);
-        match create_branch(store, &view, &details, &options.creator).await {
+        match create_branch(store, view, details, &options.creator).await {
             // Another restore to this instant took the name meanwhile.
             Err(Error::Archive(duramen_archive::Error::BranchExists { .. })) if options.branch.is_none() => {
-                details.branch = free_name(store, parent, details.plan.time, options.copy).await?;
+                details.branch = free_name(store, &details.parent, details.plan.time, options.copy).await?;
             }
-            created => return created.map(|()| (dir, details)),
+            created => return created.map(|()| dir),
         }
     }
 }
@@ -294,7 +317,13 @@ async fn choose(
     options: &HydrateOptions,
 ) -> Result<(BranchView, Details)> {
     let view = BranchView::open(store, parent).await?;
-    let plan = plan(&view, target).await?;
+    let details = name(&view, plan(&view, target).await?, options).await?;
+    Ok((view, details))
+}
+
+/// Chooses the new branch and cluster for a plan of `view`; writes nothing.
+pub(crate) async fn name(view: &BranchView, plan: Plan, options: &HydrateOptions) -> Result<Details> {
+    let (store, parent) = (view.store(), &view.branch().name);
     let branch = match &options.branch {
         Some(name) => name.clone(),
         None => free_name(store, parent, plan.time, options.copy).await?,
@@ -308,12 +337,13 @@ async fn choose(
         started: store.clock().now(),
         plan,
         looked: false,
+        salvage: None,
     };
     // A name that is taken is refused before anything is written.
     if let Some(found) = Branch::open_if_present(store, &details.branch).await? {
         check_same(store, &found, view.branch(), &details).await?;
     }
-    Ok((view, details))
+    Ok(details)
 }
 
 /// The first of the default names that is free: several directories may be restored from one instant.
@@ -363,21 +393,45 @@ async fn finish(
     resumed: bool,
     options: &HydrateOptions,
 ) -> Result<HydrateReport> {
-    let identity = identity(store, dir, &details).await?;
+    let Downloaded { node, fetched, note } = download(store, dir, &mut details, resumed, options).await?;
+    dir.bind(&node)?;
+    duramen_failpoint::reached(Point::HydrateBound);
+    dir.activate(store.clock().now())?;
+    duramen_failpoint::reached(Point::HydrateActivated);
+    Ok(HydrateReport { resumed, note, ..report(details, fetched) })
+}
+
+/// A restore that lacks only `node.json` and the activation marker.
+pub(crate) struct Downloaded {
+    /// What `node.json` is to say.
+    pub node: NodeDescription,
+    pub note: Option<String>,
+    fetched: fetch::Fetched,
+}
+
+/// Steps 2 to 4.
+pub(crate) async fn download(
+    store: &Store,
+    dir: &DataDir,
+    details: &mut Details,
+    resumed: bool,
+    options: &HydrateOptions,
+) -> Result<Downloaded> {
+    let identity = identity(store, dir, details).await?;
     if resumed {
-        ensure_branch(store, &details, options).await?;
+        ensure_branch(store, details, options).await?;
     }
     let view = BranchView::open(store, &details.branch).await?;
     // The branch's own cut is kept for good, unless it is a copy.
     let parent = view.line().find(|branch| branch.name == details.parent && !details.looked);
     let floor = expiry::look(store, parent.unwrap_or(view.branch()), &details.plan).await?;
     if !std::mem::replace(&mut details.looked, true) {
-        note(dir, store, &details, "nothing is downloaded yet".to_owned())?;
+        note(dir, store, details, "nothing is downloaded yet".to_owned())?;
     }
-    let fetched = fetch::fetch(&view, dir, &details, options).await?;
+    let fetched = fetch::fetch(&view, dir, details, options).await?;
     fetch::outline(&view, dir, options).await?;
-    note(dir, store, &details, "everything is downloaded and verified".to_owned())?;
-    dir.bind(&NodeDescription {
+    note(dir, store, details, "everything is downloaded and verified".to_owned())?;
+    let node = NodeDescription {
         format_version: FORMAT_VERSION,
         node: details.node,
         cluster: details.cluster,
@@ -386,15 +440,8 @@ async fn finish(
         shards: identity.shards,
         created: details.started,
         cut: view.branch().cut.as_ref().map(|cut| cut.time),
-    })?;
-    duramen_failpoint::reached(Point::HydrateBound);
-    dir.activate(store.clock().now())?;
-    duramen_failpoint::reached(Point::HydrateActivated);
-    Ok(HydrateReport {
-        resumed,
-        note: expiry::note_on_copy(floor.as_ref(), view.branch()),
-        ..report(details, fetched)
-    })
+    };
+    Ok(Downloaded { node, fetched, note: expiry::note_on_copy(floor.as_ref(), view.branch()) })
 }
 
 /// Of a restore that ran through at the first attempt.
@@ -428,6 +475,10 @@ async fn ensure_branch(store: &Store, details: &Details, options: &HydrateOption
 /// Writes down how far the restore is.
 pub(crate) fn note(dir: &DataDir, store: &Store, details: &Details, progress: String) -> Result<()> {
     let json = serde_json::to_value(details).expect("the details of a restore have only text keys");
+    let progress = match details.salvage {
+        Some(_) => format!("{progress}; {}", salvage::RERUN_HINT),
+        None => progress,
+    };
     Ok(dir.note_restore(&RestoreDescription {
         format_version: FORMAT_VERSION,
         source: store.url().to_string(),

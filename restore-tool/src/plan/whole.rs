@@ -16,7 +16,7 @@ use crate::{Error, Result, Target};
 const MOST_DAMAGED: usize = 4;
 
 /// Whether every shard's history can be read to its end, for targets that depend on where that is; `closed` is of the same view.
-pub(super) async fn check(view: &BranchView, closed: &ClosedTimes) -> Result<()> {
+pub(crate) async fn check(view: &BranchView, closed: &ClosedTimes) -> Result<()> {
     for shard in view.shard_ids() {
         let end = view.shard(shard).await?.tip().end;
         let Some(later) = closed.beyond.get(&shard) else { continue };

@@ -31,7 +31,7 @@ pub use self::report::{Gone, RepairReport, RepairedShard};
 
 use self::exchange::Repair;
 use self::salvage::Salvaged;
-use crate::{Error, Result, plan};
+use crate::{Error, Result, new_wal, plan};
 
 const STAGED: &str = "wal.repair";
 
@@ -67,11 +67,12 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
         ));
     };
     if dir.is_member()? {
-        return Err(refuse(
-            "it belongs to a cluster, and the other nodes have its data: start the node in an \
-             empty directory with the same settings (cluster.join), and it joins again"
-                .into(),
-        ));
+        return Err(refuse(format!(
+            "it belongs to a cluster, and may hold the only copy of some records, so keep it. If a majority of the nodes is \
+             intact, replace this node (runbook, \"Cluster node replaced\"). Otherwise rebuild the cluster with \
+             `duramen-restore salvage --from {} --to NEW`",
+            data.display()
+        )));
     }
     let mut before = dir.restore()?;
     if let Some(repair) = before.as_ref().and_then(exchange::noted) {
@@ -167,7 +168,7 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
         let written = log::write(Arc::clone(&with), &wal, &staged, node, clock, random, &salvaged, &kept);
         if written.is_err() {
             // It may be its own space that was missing. What stays is removed by the next repair.
-            let _ = log::clear(&*with, &staged);
+            let _ = new_wal::clear(&*with, &staged);
         }
         written
     };

@@ -1,9 +1,11 @@
 //! Tokens after a restore. They come from the end of the parent's history, whatever instant was restored: else yesterday's restore would
 //! revive what was revoked today.
+//!
+//! After a salvage, the old cluster's newest tokens are in this cluster's own log, which continues the survivors' logs.
 
 use duramen_archive::{Branch, BranchView, History, HistoryError};
 use duramen_types::access::ACCESS_STREAM;
-use duramen_types::{BranchName, Offset, shard_of};
+use duramen_types::{BranchName, HybridTime, Offset, shard_of};
 
 use super::audit::Entry;
 use super::table::{Restrictions, Table};
@@ -33,8 +35,12 @@ impl Node {
     /// Finds out, once, which tokens have to wait; or accepts them, if the configuration says so.
     pub(super) async fn look_at_parent(&self) {
         let (known, accepts) = (&self.access().known, self.access().config.load().access.accept_restored);
+        // Without an archive, a node starts with no waiting tokens. That is wrong after a salvage, which alone sets `cut` there.
+        let is_salvaged_locally = !self.has_archive() && self.description().cut.is_some();
         let is_settled = || {
-            Some(known.read()).is_some_and(|known| known.of_parent.is_some() || known.stored.table.accepted)
+            let known = known.read();
+            known.stored.table.accepted
+                || known.of_parent.as_ref().is_some_and(|hashes| !hashes.is_empty() || !is_salvaged_locally)
         };
         if (self.access().mode == Tokens::Off && !accepts)
             || is_settled()
@@ -57,19 +63,28 @@ impl Node {
         };
         if let Err(error) = look.await {
             tracing::warn!(%error, "the tokens of the restored history can't be read or accepted yet");
+        }
+        if !is_settled() {
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// `None` where the branch has no parent.
+    /// The tokens and limits of the clusters that this one was restored or salvaged from; `None` if there are none.
     pub(super) async fn parents_table(&self) -> Result<Option<Table>> {
+        let mut table = Table::empty(self.description().cluster);
+        let is_restored = self.description().cut.is_some();
+        if !self.has_archive() && is_restored {
+            self.inherit_salvaged(&mut table, HybridTime::ZERO).await?;
+            return Ok(Some(table));
+        }
         let (view, history) = self.archive()?.history().await?;
         let ancestors: Vec<BranchName> =
             view.branch().ancestry.iter().rev().map(|ancestor| ancestor.branch.clone()).collect();
+        let branch_start = view.branch().cut.as_ref().map_or(HybridTime::ZERO, |cut| cut.time);
+        let has_salvaged = is_restored && self.inherit_salvaged(&mut table, branch_start).await?;
         if ancestors.is_empty() {
-            return Ok(None);
+            return Ok(has_salvaged.then_some(table));
         }
-        let mut table = Table::empty(self.description().cluster);
         let mut others = Branch::list(view.store()).await.map_err(|error| archive_error(&error.into()))?;
         // A parent that was restored itself may not have taken its own parent's tokens yet.
         for branch in ancestors {
@@ -95,6 +110,32 @@ impl Node {
             }
         }
         Ok(Some(table))
+    }
+
+    /// Adds the last table of each other cluster that wrote to this log after `branch_start`. Returns whether there was one.
+    async fn inherit_salvaged(&self, table: &mut Table, branch_start: HybridTime) -> Result<bool> {
+        let mut records = self.read_backwards(reserved(ACCESS_STREAM)).await?;
+        let mut newer_cluster = table.cluster;
+        loop {
+            let record = match records.previous().await {
+                // An old table may have expired from the archive. Revocations are safe, because `salvage` copies them separately.
+                Err(error) if error.code == Code::Corruption => {
+                    tracing::warn!(%error, "an older table of tokens can't be read, and is skipped");
+                    None
+                }
+                record => record?,
+            };
+            let Some((_, value)) = record.filter(|(time, _)| *time > branch_start) else { break };
+            let found = Table::decode(&value)?;
+            if found.cluster != newer_cluster {
+                table.inherit(&found);
+                newer_cluster = found.cluster;
+                if found.accepted {
+                    break;
+                }
+            }
+        }
+        Ok(newer_cluster != table.cluster)
     }
 }
 

@@ -1,5 +1,7 @@
 //! Whose a data directory is, and which archive and branch it is bound to.
 
+mod trimmed;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -1,0 +1,154 @@
+//! The `salvage` command.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::Args;
+use duramen_archive::{Random, Store};
+use duramen_client::when;
+use duramen_restore::{HydrateOptions, SalvageError, SalvageOptions, SalvageReport, SalvagedShard};
+use duramen_types::access::redacted_archive;
+use duramen_types::{BranchName, Clock, HybridTime, NodeId, counted};
+
+use super::args::{Common, parallelism};
+use super::print::{self, line};
+use super::progress::Progress;
+use super::{EXIT_FAILED, EXIT_USAGE, Failure, Outcome, commands};
+
+pub(crate) const HELP: &str = "\
+Power off the lost nodes, stop the survivors, and bring their directories to one machine. The survivors and their branch are only
+read. If the command is interrupted, run it again. Exit code 3 with a report means that damage hides entries; the rest is salvaged.
+
+Examples:
+  duramen-restore salvage --to /var/lib/duramen --from /mnt/node-2 --from /mnt/node-5 --dry-run
+  duramen-restore salvage --to /var/lib/duramen --from /mnt/node-2 --from /mnt/node-5
+  duramen-restore salvage --to /tmp/for-export --from /mnt/node-2 --copy";
+
+#[derive(Debug, Args)]
+pub(crate) struct SalvageArgs {
+    /// New or empty data directory for the first node of the new cluster
+    #[arg(long, value_name = "DIR")]
+    to: PathBuf,
+    /// Data directories of the stopped survivors
+    #[arg(long, value_name = "DIR", required = true, num_args = 1..)]
+    from: Vec<PathBuf>,
+    /// Number of the node that will run on the new directory
+    #[arg(long, value_name = "NUMBER", default_value = "1")]
+    node_id: NodeId,
+    /// Name of the new branch [default: the old branch's name and a timestamp]
+    #[arg(long, value_name = "NAME")]
+    new_branch: Option<BranchName>,
+    /// Create a `copy-` branch, which later restores ignore. With one --from, keep that directory's records where the archive differs
+    #[arg(long, conflicts_with = "new_branch")]
+    copy: bool,
+    /// Number of concurrent downloads, 1 to 16
+    #[arg(long, value_name = "N", value_parser = parallelism())]
+    parallelism: Option<usize>,
+    /// Print the report and write nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub(crate) async fn run(
+    args: &SalvageArgs,
+    common: &Common,
+    store: Option<&Store>,
+    clock: Arc<dyn Clock>,
+) -> Result<Outcome, Failure> {
+    let progress = Progress::new("downloading");
+    let defaults = HydrateOptions::new(args.node_id);
+    let restore = HydrateOptions {
+        branch: args.new_branch.clone(),
+        copy: args.copy,
+        parallelism: args.parallelism.unwrap_or(defaults.parallelism),
+        dry_run: args.dry_run,
+        observer: progress.observer.clone(),
+        ..defaults
+    };
+    let options = SalvageOptions::new(restore, clock, Random::from_system());
+    let salvaged = duramen_restore::salvage(store, &args.from, &args.to, &options).await;
+    drop(progress);
+    let report = salvaged.map_err(|error| match error {
+        SalvageError::Restore(error) => Failure::Restore(error),
+        error => Failure::Other(if error.is_usage() { EXIT_USAGE } else { EXIT_FAILED }, error.to_string()),
+    })?;
+    print::show(common, &report, || text(&report, args, common))?;
+    Ok(if report.is_complete() { Outcome::Done } else { Outcome::Damage })
+}
+
+fn text(report: &SalvageReport, args: &SalvageArgs, common: &Common) -> String {
+    let mut text = String::new();
+    for survivor in &report.survivors {
+        if survivor.fenced.is_some() {
+            let dir = survivor.dir.display();
+            line!(text, "note: {dir} was fenced from its cluster; its entries are used all the same");
+        }
+        for damage in &survivor.damage {
+            line!(text, "damage: {damage}");
+        }
+    }
+    for shard in &report.shards {
+        describe(&mut text, shard, report.plan.is_some());
+    }
+    if report.complete_through == HybridTime::ZERO {
+        line!(text, "records that only the lost nodes had may be lost, from any time");
+    } else {
+        line!(text, "records acknowledged after {} may be lost", when::format(report.complete_through));
+    }
+    for note in &report.notes {
+        line!(text, "note: {note}");
+    }
+    let to = args.to.display();
+    let branch = report.branch.as_ref().map(|branch| format!(" as branch {branch}")).unwrap_or_default();
+    if report.dry_run {
+        line!(text, "nothing was written (dry run); {to} would be filled{branch}");
+        return text;
+    }
+    let archive = report.plan.as_ref().map(|plan| commands::archive(common, plan));
+    let archive = archive.map(|url| format!(" --archive {}", redacted_archive(&url))).unwrap_or_default();
+    let ready = format!("{to} is ready{branch}: start a node with `duramen serve --data {to}{archive}`");
+    if args.copy {
+        line!(text, "{ready}, and read the records from it");
+        return text;
+    }
+    line!(text, "{ready}, then the other nodes in empty directories");
+    let until = match report.plan {
+        Some(_) => "`duramenctl archive flush` and `duramen-restore verify --full` pass",
+        None => "the new cluster is healthy",
+    };
+    line!(text, "keep the surviving directories until {until}");
+    line!(
+        text,
+        "warning: never start the old nodes again. A majority of the old directories would still accept appends, which the new \
+         cluster never sees"
+    );
+    text
+}
+
+fn describe(text: &mut String, shard: &SalvagedShard, has_archive: bool) {
+    let mut parts = match (&shard.source, has_archive) {
+        (None, true) => vec!["from the archive only".to_owned()],
+        (None, false) => vec!["no entries".to_owned()],
+        (Some(dir), _) => {
+            let beyond = if has_archive { " beyond the archive" } else { "" };
+            vec![format!("from {}", dir.display()), counted(shard.records_beyond_archive, "record") + beyond]
+        }
+    };
+    if shard.records_uncommitted > 0 {
+        parts.push(format!("{} of them not known to be committed", shard.records_uncommitted));
+    }
+    parts.extend(shard.diverges_at.map(|index| format!("differs from the archive from index {index}")));
+    parts.push(format!("{} left out", shard.records_left_out));
+    if shard.complete_through > HybridTime::ZERO {
+        parts.push(format!("complete through {}", when::format(shard.complete_through)));
+    }
+    line!(text, "shard {}: {}", shard.shard, parts.join(", "));
+    if shard.missing_entries > 0 {
+        let (id, missing, end) = (shard.shard, counted(shard.missing_entries, "entry"), shard.end);
+        line!(
+            text,
+            "LOST: shard {id}: {missing} from index {end} on, because no survivor can read that index"
+        );
+    }
+}

@@ -1,0 +1,117 @@
+//! What a salvage kept, and what may be lost.
+
+use std::path::PathBuf;
+
+use duramen_types::{BranchName, ClusterId, HybridTime, Index, ShardId};
+use serde::Serialize;
+
+use super::copy::Tails;
+use super::selection::{Base, Selection};
+use super::survivor::Survivors;
+use crate::Plan;
+
+/// What [`salvage`](crate::salvage()) did, or would do.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct SalvageReport {
+    /// Whether nothing was written.
+    pub dry_run: bool,
+    /// Whether an interrupted run had begun the directory.
+    pub resumed: bool,
+    /// The cluster that the survivors belong to. The new directory has another cluster id.
+    pub old_cluster: ClusterId,
+    /// The new branch, or `None` without an archive.
+    pub branch: Option<BranchName>,
+    /// Where the new branch leaves the old one, or `None` without an archive. Later entries are in the new directory's WAL.
+    pub plan: Option<Plan>,
+    pub survivors: Vec<SurvivorReport>,
+    pub shards: Vec<SalvagedShard>,
+    /// The earliest [`SalvagedShard::complete_through`]: records acknowledged after this time may be lost.
+    pub complete_through: HybridTime,
+    pub notes: Vec<String>,
+}
+
+/// The state of one surviving directory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct SurvivorReport {
+    pub dir: PathBuf,
+    /// Why the node was fenced from its cluster, if it was. Its entries are used all the same.
+    pub fenced: Option<String>,
+    /// One line for each place that could not be read.
+    pub damage: Vec<String>,
+}
+
+/// The salvaged log of one shard. Record counts include retried and rejected appends, which readers never see.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct SalvagedShard {
+    pub shard: ShardId,
+    /// The survivor whose log follows the archive, or `None` if no survivor adds an entry.
+    pub source: Option<PathBuf>,
+    /// The end of the shard in the old branch.
+    pub archived: Index,
+    /// For a copy, the index from which the survivor's entries replace archived ones.
+    pub diverges_at: Option<Index>,
+    /// The end of the salvaged log.
+    pub end: Index,
+    /// Kept records that the old branch lacks.
+    pub records_beyond_archive: u64,
+    /// How many of those no survivor knew to be committed. They may have been acknowledged.
+    pub records_uncommitted: u64,
+    /// Records that a survivor holds and that are not kept, because another leader replaced them or because they follow damage.
+    pub records_left_out: u64,
+    /// Entries after `end` that are known to have existed, and that are damaged or follow damage.
+    pub missing_entries: u64,
+    /// Every record acknowledged with `quorum` up to this time is kept. Later ones may be lost.
+    pub complete_through: HybridTime,
+}
+
+impl SalvageReport {
+    pub(super) fn new(survivors: &Survivors, tails: &Tails, dry_run: bool, resumed: bool) -> Self {
+        let shards: Vec<_> =
+            tails.iter().map(|(base, selection)| SalvagedShard::new(survivors, base, selection)).collect();
+        let reports = survivors.all.iter().map(|survivor| SurvivorReport {
+            dir: survivor.dir.clone(),
+            fenced: survivor.fenced.clone(),
+            damage: survivor.damage.clone(),
+        });
+        Self {
+            dry_run,
+            resumed,
+            old_cluster: survivors.cluster,
+            branch: None,
+            plan: None,
+            survivors: reports.collect(),
+            complete_through: shards.iter().map(|shard| shard.complete_through).min().unwrap_or_default(),
+            shards,
+            notes: Vec::new(),
+        }
+    }
+
+    /// Whether no entry is known to be missing. Entries that only the lost nodes had can't be known.
+    pub fn is_complete(&self) -> bool {
+        self.shards.iter().all(|shard| shard.missing_entries == 0)
+    }
+}
+
+impl SalvagedShard {
+    fn new(survivors: &Survivors, base: &Base, selection: &Selection) -> Self {
+        let records_from = |index: Index| {
+            let slots = selection.entries.iter().filter(|(_, slot)| slot.id.index >= index);
+            slots.map(|(_, slot)| u64::from(slot.records)).sum()
+        };
+        Self {
+            shard: base.shard,
+            source: selection.source.map(|survivor| survivors.all[survivor].dir.clone()),
+            archived: base.archived,
+            diverges_at: (base.point.end < base.archived).then_some(base.point.end),
+            end: selection.end,
+            records_beyond_archive: records_from(base.point.end),
+            records_uncommitted: records_from(selection.committed_end),
+            records_left_out: selection.records_left_out,
+            missing_entries: selection.missing_entries,
+            complete_through: selection.complete_through,
+        }
+    }
+}

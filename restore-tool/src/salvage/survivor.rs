@@ -1,0 +1,302 @@
+//! The surviving data directories, which are locked and read but never written.
+//!
+//! [`DataDir`](duramen_wal::datadir::DataDir) is not used here, because opening a directory with it writes to the lock file.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use duramen_archive::{Identity, Owner, Store};
+use duramen_types::{ArchiveId, BranchName, ClusterId, Entry, Index, NodeId, ShardId};
+use duramen_wal::datadir::{self, MEMBER_VERSION, NodeDescription};
+use duramen_wal::{Disk, File, LockGuard, durable};
+use serde_json::Value;
+
+use super::access::Access;
+use super::error::{Result, SalvageError};
+use super::replica::{Location, Replica, checksum};
+use crate::{Error, HydrateOptions};
+
+/// The size limit for the JSON files of a data directory.
+const MAX_JSON_BYTES: u64 = 64 << 20;
+/// The size of a WAL record before its payload (`docs/FORMAT.md`).
+const RECORD_HEADER_BYTES: u64 = 27;
+
+/// The stopped nodes of one cluster.
+#[derive(Debug)]
+pub(super) struct Survivors {
+    pub cluster: ClusterId,
+    /// The number of data shards.
+    pub shards: u16,
+    pub binding: Option<Binding>,
+    pub all: Vec<Survivor>,
+    pub access: Access,
+}
+
+/// The archive and branch that the cluster wrote to.
+#[derive(Debug, Clone)]
+pub(super) struct Binding {
+    pub archive: ArchiveId,
+    pub branch: BranchName,
+    /// Where a survivor last used the archive.
+    pub url: Option<String>,
+    /// A survivor that is bound to the archive, for messages.
+    dir: PathBuf,
+}
+
+/// One stopped node.
+#[derive(Debug)]
+pub(super) struct Survivor {
+    pub dir: PathBuf,
+    /// Why the node was fenced from its cluster, if it was.
+    pub fenced: Option<String>,
+    pub damage: Vec<String>,
+    node: NodeDescription,
+    /// Indexed by shard. Empty until the WAL is read.
+    replicas: Vec<Replica>,
+    /// The WAL segments that [`Location::segment`] refers to.
+    segments: Vec<PathBuf>,
+    _lock: Option<LockGuard>,
+}
+
+impl Survivors {
+    /// Locks the directories in `from`, and checks that they belong to one cluster and that `to` is none of them.
+    pub(super) fn lock(disk: &Arc<dyn Disk>, from: &[PathBuf], to: &Path) -> Result<Self> {
+        check_paths(from, to)?;
+        let mut all = from.iter().map(|dir| Survivor::lock(&**disk, dir)).collect::<Result<Vec<_>>>()?;
+        let mut access = Access::default();
+        for survivor in &mut all {
+            survivor.damage.extend(access.merge_from(&**disk, &survivor.dir).err().map(|error| {
+                let file = survivor.dir.join(datadir::ACCESS);
+                format!("{}: {error}; repeat any recent `duramenctl token revoke`", file.display())
+            }));
+        }
+        let (first, cluster) =
+            agreed(&all, "cluster", |node| Some(node.cluster))?.ok_or(SalvageError::NoSurvivors)?;
+        agreed(&all, "a cluster with shard count", |node| Some(node.shards))?;
+        let archive = agreed(&all, "archive", |node| node.archive)?;
+        let branch = agreed(&all, "branch", |node| node.branch.clone())?;
+        let binding = archive.zip(branch).map(|((survivor, archive), (_, branch))| {
+            let dir = survivor.dir.clone();
+            let branch = BranchName::parse(&branch).map_err(|error| malformed(&dir, &error))?;
+            let url = durable::read_file(&**disk, &dir.join("archive.url"), MAX_JSON_BYTES).ok();
+            let url = url.map(|url| String::from_utf8_lossy(&url).trim().to_owned());
+            Ok::<_, SalvageError>(Binding { archive, branch, url, dir })
+        });
+        Ok(Self { cluster, shards: first.node.shards, binding: binding.transpose()?, all, access })
+    }
+
+    /// The survivors' node numbers, sorted.
+    pub(super) fn nodes(&self) -> Vec<NodeId> {
+        let mut nodes: Vec<_> = self.all.iter().map(|survivor| survivor.node.node).collect();
+        nodes.sort_unstable();
+        nodes
+    }
+
+    pub(super) fn shard_ids(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (0..=self.shards).map(ShardId::new)
+    }
+
+    /// Reads every WAL. Of the entries before a shard's index in `archived`, only the newest are kept in memory.
+    pub(super) async fn read(
+        mut self,
+        archived: BTreeMap<ShardId, Index>,
+        options: &HydrateOptions,
+    ) -> Result<Self> {
+        let disk = Arc::clone(&options.disk);
+        let read = options.blocking.run(move || {
+            self.all.iter_mut().try_for_each(|survivor| survivor.read(&*disk, &archived))?;
+            Ok::<_, Error>(self)
+        });
+        Ok(read.await.map_err(|error| Error::Interrupted(error.to_string()))??)
+    }
+
+    /// Each survivor's replica of a shard.
+    pub(super) fn replicas(&self, shard: ShardId) -> Vec<&Replica> {
+        self.all.iter().map(|survivor| &survivor.replicas[usize::from(shard.get())]).collect()
+    }
+}
+
+impl Binding {
+    /// Checks that `store` holds this archive, and that `cluster` owns the branch.
+    pub(super) async fn check(&self, store: &Store, cluster: ClusterId) -> Result<()> {
+        let found = Identity::open(store).await.map_err(Error::from)?.archive;
+        if found != self.archive {
+            let (dir, url) = (self.dir.clone(), Arc::clone(store.url()));
+            return Err(Error::OtherArchive { dir, url, expected: self.archive, found }.into());
+        }
+        match Owner::read(store, &self.branch).await.map_err(Error::from)? {
+            Some(owner) if owner.cluster != cluster => Err(SalvageError::Mismatch {
+                dir: self.dir.clone(),
+                other: format!("branch {}", self.branch).into(),
+                what: "cluster",
+                found: cluster.to_string(),
+                expected: owner.cluster.to_string(),
+            }),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Survivor {
+    fn lock(disk: &dyn Disk, dir: &Path) -> Result<Self> {
+        let Some(node) = read_if_present(disk, &dir.join(datadir::NODE))? else {
+            return Err(SalvageError::NotADataDirectory { dir: dir.to_owned() });
+        };
+        let lock = lock(disk, dir)?;
+        let node: Value = serde_json::from_slice(&node).map_err(|error| malformed(dir, &error))?;
+        if let Some(found) = node["format_version"].as_u64().filter(|found| *found > MEMBER_VERSION.into()) {
+            let found = u32::try_from(found).unwrap_or(u32::MAX);
+            return Err(datadir::Error::Newer { dir: dir.to_owned(), found, newest: MEMBER_VERSION }.into());
+        }
+        let node = serde_json::from_value(node).map_err(|error| malformed(dir, &error))?;
+        let exists = |name| disk.open_read(&dir.join(name)).is_ok();
+        if exists("restore.json") && !exists("activated.json") {
+            return Err(SalvageError::UnfinishedSurvivor { dir: dir.to_owned() });
+        }
+        // Only reported: a fenced node's entries are checked like any others.
+        let peers = read_if_present(disk, &dir.join("peers.json")).ok().flatten();
+        let peers = peers.and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
+        let fenced = peers.and_then(|peers| peers["barred"].as_str().map(str::to_owned));
+        let (damage, replicas, segments) = Default::default();
+        Ok(Self { dir: dir.to_owned(), fenced, damage, node, replicas, segments, _lock: lock })
+    }
+
+    /// Reads every valid record of the WAL, including those after damage.
+    fn read(&mut self, disk: &dyn Disk, archived: &BTreeMap<ShardId, Index>) -> crate::Result<()> {
+        let archived = |shard| archived.get(&ShardId::new(shard)).copied().unwrap_or_default();
+        self.replicas = (0..=self.node.shards).map(|shard| Replica::new(archived(shard))).collect();
+        let wal = self.dir.join("wal");
+        match disk.list(&wal) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                self.damage.push(format!("{}: the directory is missing", wal.display()));
+                return Ok(());
+            }
+            _ => {}
+        }
+        let report = duramen_wal::inspect(disk, &wal)?;
+        let damage = report.damage.iter().map(|damage| (&damage.file, damage.offset, &damage.reason));
+        // On a member, a torn end can't be told from the corruption of an acknowledged frame.
+        let torn = report.cut.iter().map(|cut| (&cut.file, cut.offset, &cut.reason));
+        self.damage.extend(
+            damage
+                .chain(torn)
+                .map(|(file, offset, reason)| format!("{} at byte {offset}: {reason}", file.display())),
+        );
+        duramen_wal::salvage(disk, &wal, &mut |file, offset, record| {
+            if self.segments.last().is_none_or(|last| last != file) {
+                self.segments.push(file.to_owned());
+            }
+            if let Some(replica) = self.replicas.get_mut(usize::from(record.shard().get())) {
+                replica.apply(record, self.segments.len() - 1, offset);
+            }
+            Ok(())
+        })?;
+        let is_sole_voter = self.node.format_version != MEMBER_VERSION;
+        self.replicas.iter_mut().for_each(|replica| replica.finish(is_sole_voter));
+        Ok(())
+    }
+
+    /// The path of the WAL segment that holds an entry.
+    pub(super) fn segment(&self, location: &Location) -> &Path {
+        &self.segments[location.segment]
+    }
+}
+
+/// Reads entries again from where the first pass found them.
+#[derive(Debug, Default)]
+pub(super) struct EntryReader {
+    open: Option<(PathBuf, File)>,
+}
+
+impl EntryReader {
+    pub(super) fn read(&mut self, disk: &dyn Disk, path: &Path, location: &Location) -> Result<Entry> {
+        let failed = |source| Error::Io { action: "read", path: path.to_owned(), source };
+        let file = match self.open.take().filter(|(open, _)| open == path) {
+            Some(open) => open,
+            None => (path.to_owned(), disk.open_read(path).map_err(failed)?),
+        };
+        let (_, file) = self.open.insert(file);
+        let payload = file.read(location.length, location.offset + RECORD_HEADER_BYTES).map_err(failed)?;
+        Some(payload)
+            .filter(|payload| checksum(payload) == location.checksum)
+            .and_then(|payload| Entry::decode(payload.into()).ok())
+            .ok_or_else(|| SalvageError::SurvivorChanged { file: path.to_owned(), offset: location.offset })
+    }
+}
+
+/// The value of a field of `node.json` and the first survivor that has it. Fails if two survivors have different values.
+fn agreed<'a, T: PartialEq + ToString>(
+    all: &'a [Survivor],
+    what: &'static str,
+    field: impl Fn(&NodeDescription) -> Option<T>,
+) -> Result<Option<(&'a Survivor, T)>> {
+    let mut values = all.iter().filter_map(|survivor| Some((survivor, field(&survivor.node)?)));
+    let Some((first, expected)) = values.next() else { return Ok(None) };
+    match values.find(|(_, found)| *found != expected) {
+        None => Ok(Some((first, expected))),
+        Some((survivor, found)) => Err(SalvageError::Mismatch {
+            dir: survivor.dir.clone(),
+            other: first.dir.clone(),
+            what,
+            found: found.to_string(),
+            expected: expected.to_string(),
+        }),
+    }
+}
+
+/// Rejects a survivor that is named twice, and a target that is a survivor or lies within one.
+fn check_paths(from: &[PathBuf], to: &Path) -> Result<()> {
+    let (target, mut seen) = (resolve(to), Vec::new());
+    for dir in from {
+        let resolved = resolve(dir);
+        if target.starts_with(&resolved) {
+            return Err(SalvageError::TargetInSurvivor { to: to.to_owned(), dir: dir.clone() });
+        }
+        if seen.contains(&resolved) {
+            return Err(SalvageError::DuplicateSurvivor { dir: dir.clone() });
+        }
+        seen.push(resolved);
+    }
+    Ok(())
+}
+
+/// The absolute path with the symbolic links resolved in the part of it that exists.
+fn resolve(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let existing = |base: &Path| Some(base.canonicalize().ok()?.join(path.strip_prefix(base).ok()?));
+    path.ancestors().find_map(existing).unwrap_or_else(|| path.clone())
+}
+
+/// Takes the directory's lock without creating or changing the lock file.
+fn lock(disk: &dyn Disk, dir: &Path) -> Result<Option<LockGuard>> {
+    let path = dir.join("LOCK");
+    match disk.open_read(&path).and_then(|_| disk.lock(&path)) {
+        Ok(guard) => Ok(Some(guard)),
+        // No node runs without a lock file, or on a read-only file system.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ReadOnlyFilesystem) => Ok(None),
+        Err(error) if error.kind() == ErrorKind::WouldBlock => {
+            let holder = durable::read_file(disk, &path, 64).ok();
+            let holder = holder.and_then(|bytes| String::from_utf8(bytes).ok()?.trim().parse().ok());
+            Err(datadir::Error::InUse { dir: dir.to_owned(), holder }.into())
+        }
+        Err(source) => Err(Error::Io { action: "lock", path, source }.into()),
+    }
+}
+
+fn read_if_present(disk: &dyn Disk, path: &Path) -> crate::Result<Option<Vec<u8>>> {
+    read_json(disk, path).map_err(|source| Error::Io { action: "read", path: path.to_owned(), source })
+}
+
+/// The bytes of one of a data directory's JSON files, or `None` if the file doesn't exist.
+pub(super) fn read_json(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
+    match durable::read_file(disk, path, MAX_JSON_BYTES) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+fn malformed(dir: &Path, error: &impl ToString) -> datadir::Error {
+    datadir::Error::Malformed { file: dir.join(datadir::NODE), reason: error.to_string() }
+}
