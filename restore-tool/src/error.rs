@@ -63,10 +63,11 @@ pub enum Error {
         when::format(*.asked), when::format(*.now)
     )]
     FutureTarget { asked: HybridTime, now: HybridTime },
+    /// Also returned for a target inside a jump of the log's clock, which [`clock_jump`](crate::clock_jump()) describes.
     #[error(
         "branch {branch} of {url} can't be restored to {}: it is proven complete through {} only, shard \
          {shard} is the slowest; choose that or an earlier instant, or --latest; a running node closes \
-         later instants within seconds",
+         later instants within seconds, unless the log's clock has jumped ahead",
         when::format(*.asked), when::format(*.closed)
     )]
     NotClosed { url: Arc<str>, branch: BranchName, asked: HybridTime, closed: HybridTime, shard: ShardId },

@@ -5,6 +5,7 @@
 //! [`salvage()`] adds what the surviving nodes of a cluster hold beyond the archive.
 
 mod branch;
+mod clock_jump;
 mod content;
 mod continuation;
 mod error;
@@ -25,6 +26,7 @@ mod target;
 mod verify;
 
 pub use branch::{BranchOptions, BranchReport, branch, branch_and_parent};
+pub use clock_jump::{ClockJump, clock_jump};
 pub use content::{Content, Later, content, left_out};
 pub use continuation::name::default_name;
 pub use continuation::{Candidate, Meant, Unused, meant};

@@ -14,7 +14,8 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 
 use crate::expiry::Notes;
-use crate::{Error, Position, Result, Target, expiry, point};
+use crate::point::NextEntry;
+use crate::{Error, Position, Result, Target, clock_jump, expiry, point};
 
 pub(crate) use whole::{check as check_whole, explained};
 
@@ -133,10 +134,10 @@ async fn cut_here(view: &BranchView, target: &Target) -> Result<Plan> {
     let shards = stream::iter(view.shard_ids())
         .map(|shard| plan_shard(view, shard, &resolved, &closed))
         .buffered(SHARDS_AT_ONCE);
-    let shards: Result<Vec<(PlannedShard, Option<HybridTime>)>> = shards.try_collect().await;
+    let shards: Result<Vec<ShardCut>> = shards.try_collect().await;
     if shards.as_ref().err().is_none_or(Error::is_damage) {
         expiry::check(view.store(), view.branch(), |kept| match (&shards, &resolved) {
-            (Ok(shards), _) => kept.covers(shards.iter().map(|(planned, _)| planned.cut.end)),
+            (Ok(shards), _) => kept.covers(shards.iter().map(|shard| shard.planned.cut.end)),
             // The segment that the cut lies in may have expired.
             (Err(_), Resolved::Time(time)) => kept.time <= *time,
             (Err(_), Resolved::Position(position)) => kept.covers(position.shards.values().map(|at| at.end)),
@@ -145,19 +146,28 @@ async fn cut_here(view: &BranchView, target: &Target) -> Result<Plan> {
         .await?;
     }
     let shards = shards?;
-    let latest = shards.iter().map(|(planned, _)| planned.cut.time).max().unwrap_or_default();
+    let latest = shards.iter().map(|shard| shard.planned.cut.time).max().unwrap_or_default();
     let (time, consistent) = match &resolved {
         Resolved::Time(time) => (*time, true),
         // Later than everything in the cut, so that what follows is later than everything.
         Resolved::Position(position) => (position.time.unwrap_or_default().max(latest), false),
         Resolved::Ends => (latest, false),
     };
-    let first = shards.iter().filter_map(|(_, first)| *first).min();
+    let first = shards.iter().filter_map(|shard| shard.first).min();
     if let (true, Some(first)) = (consistent, first)
         && time < first
     {
         let (url, branch) = place(view);
         return Err(Error::BeforeWindow { url, branch, asked: time, first });
+    }
+    // Restore points and the latest closed timestamp are times of the log, and are exact whatever its clock did.
+    if let Target::Time(asked) = *target {
+        let points = shards.iter().map(|shard| (shard.planned.shard, shard.planned.cut)).collect();
+        let next: Vec<_> = shards.iter().filter_map(|shard| shard.next.clone()).collect();
+        if let Some(jump) = clock_jump::find(view, asked, &closed, &points, &next).await? {
+            let (url, branch) = place(view);
+            return Err(Error::NotClosed { url, branch, asked, closed: jump.before, shard: jump.shard });
+        }
     }
     Ok(Plan {
         archive: view.identity().archive,
@@ -167,7 +177,7 @@ async fn cut_here(view: &BranchView, target: &Target) -> Result<Plan> {
         time,
         at: when::format(time),
         consistent,
-        shards: shards.into_iter().map(|(planned, _)| planned).collect(),
+        shards: shards.into_iter().map(|shard| shard.planned).collect(),
         reach: None,
     })
 }
@@ -248,18 +258,26 @@ pub(crate) fn history(view: &BranchView) -> History {
     History::new(view.store().clone(), view.identity().archive, cache, HistoryOptions::default())
 }
 
-/// The shard's cut, and the time of its first entry.
+/// One shard of a plan, with the entries that decide whether a target time can be restored.
+struct ShardCut {
+    planned: PlannedShard,
+    /// The time of the shard's first entry.
+    first: Option<HybridTime>,
+    /// The first entry after a target time.
+    next: Option<NextEntry>,
+}
+
 async fn plan_shard(
     view: &BranchView,
     shard: ShardId,
     resolved: &Resolved<'_>,
     closed: &ClosedTimes,
-) -> Result<(PlannedShard, Option<HybridTime>)> {
+) -> Result<ShardCut> {
     let rows = view.readable(shard).await?;
     let first = first_time(view, &rows).await?;
-    let cut = match resolved {
-        Resolved::Time(time) => point::at_time(view, &rows, *time).await?,
-        Resolved::Ends => rows.tip(),
+    let (cut, next) = match resolved {
+        Resolved::Time(time) => point::around(view, &rows, *time).await?,
+        Resolved::Ends => (rows.tip(), None),
         Resolved::Position(position) => {
             let wanted = position.shards.get(&shard).copied();
             let Some(wanted) = wanted else {
@@ -271,11 +289,12 @@ async fn plan_shard(
                     format!("shard {shard} has another history at index {} than the plan says", wanted.end);
                 return Err(Error::Position { reason });
             }
-            point
+            (point, None)
         }
     };
     let closed = closed.shards.get(&shard).copied().unwrap_or_default();
-    Ok((PlannedShard { shard, cut, archived: rows.tip().end, closed, reach: None }, first))
+    let planned = PlannedShard { shard, cut, archived: rows.tip().end, closed, reach: None };
+    Ok(ShardCut { planned, first, next })
 }
 
 /// The time of the first entry that the shard's history has, apart from those of a new shard, which have no time; the

@@ -10,28 +10,47 @@ use duramen_types::{HybridTime, Index, leaf};
 use crate::object::{StoreSource, open_segment};
 use crate::{Error, Result};
 
+/// The first entry of a shard after a point in time.
+#[derive(Debug, Clone)]
+pub(crate) struct NextEntry {
+    pub time: HybridTime,
+    pub segment: ViewRow,
+}
+
 /// The point before the first entry that is later than `time`.
 pub(crate) async fn at_time(view: &BranchView, shard: &ShardView, time: HybridTime) -> Result<HistoryPoint> {
+    Ok(around(view, shard, time).await?.0)
+}
+
+/// Like [`at_time`], and also returns that entry if it is archived.
+pub(crate) async fn around(
+    view: &BranchView,
+    shard: &ShardView,
+    time: HybridTime,
+) -> Result<(HistoryPoint, Option<NextEntry>)> {
     if let Some(first) = shard.first_after(time).await? {
         let mut cursor = shard.cursor(first.visible.start, None);
         while let Some(row) = cursor.next().await? {
             if row.row.last_time <= time {
                 continue;
             }
-            if row.row.first_time > time {
-                // Needs nothing of this segment, which may be missing.
-                return at_index(view, shard, row.visible.start).await;
-            }
             // A segment that is clipped at an ancestor's cut may hold nothing visible that is later.
             let is_later = |entry: &EntryRow| entry.time > time && row.visible.contains(&entry.id.index);
-            match scan(view, &row, is_later).await? {
-                Scan::Stopped(Some(point)) => return Ok(point),
-                Scan::Stopped(None) => return at_index(view, shard, row.visible.start).await,
-                Scan::Exhausted => {}
+            let found = match row.row.first_time > time {
+                // Needs nothing of this segment, which may be missing.
+                true => Scan::Stopped { before: None, time: row.row.first_time },
+                false => scan(view, &row, is_later).await?,
+            };
+            if let Scan::Stopped { before, time } = found {
+                let point = match before {
+                    Some(point) => point,
+                    None => at_index(view, shard, row.visible.start).await?,
+                };
+                return Ok((point, Some(NextEntry { time, segment: row })));
             }
         }
     }
-    at_index(view, shard, shard.tip().end).await
+    Ok((shard.tip(), None))
 }
 
 /// The point before `index`, which is at most the end of what is archived.
@@ -54,9 +73,9 @@ pub(crate) async fn behind_entry(view: &BranchView, shard: &ShardView, index: In
         return Ok(HistoryPoint::after(&row.row));
     }
     match scan(view, &row, |entry| entry.id.index == index).await? {
-        Scan::Stopped(Some(point)) => Ok(point),
+        Scan::Stopped { before: Some(point), .. } => Ok(point),
         // The segment begins before `index` and ends after it.
-        Scan::Stopped(None) | Scan::Exhausted => {
+        Scan::Stopped { before: None, .. } | Scan::Exhausted => {
             let reason = format!("segment {} does not hold index {index}", row.key());
             Err(Error::Gap { branch: row.branch.clone(), shard: shard.shard(), reason })
         }
@@ -85,8 +104,8 @@ pub(crate) async fn first_time(view: &BranchView, shard: &ShardView) -> Result<O
 }
 
 enum Scan {
-    /// An entry was found; the point before it, or `None` if it is the segment's first.
-    Stopped(Option<HistoryPoint>),
+    /// An entry with this time was found. `before` is the point before it, or `None` if it is the segment's first.
+    Stopped { before: Option<HistoryPoint>, time: HybridTime },
     /// No visible entry was found.
     Exhausted,
 }
@@ -101,7 +120,7 @@ async fn scan(view: &BranchView, row: &ViewRow, wanted: impl Fn(&EntryRow) -> bo
     for number in 0..reader.index().entry_pages() {
         for entry in reader.entry_page(number).await? {
             if matches!(found, Scan::Exhausted) && wanted(&entry) {
-                found = Scan::Stopped(before);
+                found = Scan::Stopped { before, time: entry.time };
             }
             chain = chain.extend(&leaf(entry.id, entry.time, &entry.head_bytes));
             let (end, term, time) = (entry.id.index.next(), entry.id.term, entry.time);

@@ -346,3 +346,36 @@ fn largest_segment(archive: &Path) -> Result<(PathBuf, String)> {
     let key = path.strip_prefix(archive)?.display().to_string();
     Ok((path, key))
 }
+
+#[test]
+fn target_time_inside_a_clock_jump_gives_the_position_before_it() -> Result<()> {
+    let scene = Scene::new()?;
+    let node = scene.node()?;
+    let shard = duramen_types::shard_of(&"default".parse()?, &"orders".parse()?, 2).get();
+    let segments = || -> Result<Vec<PathBuf>> {
+        Tool::ctl(&node)?.line("archive flush").succeed()?;
+        let folder =
+            std::fs::read_dir(scene.path("archive").join(format!("main/shard-{shard:04}/segments")))?;
+        folder.map(|file| Ok(file?.path())).collect()
+    };
+    let before = segments()?;
+    let (_, response) = node.append("orders", "", "stamped an hour ahead")?;
+    let target = (response["time"].as_u64().context("an append has a time")? - 1).to_string();
+    // By the store's clock, the record was archived an hour before the time that it carries.
+    for segment in segments()?.iter().filter(|segment| !before.contains(segment)) {
+        let file = std::fs::File::open(segment)?;
+        file.set_modified(file.metadata()?.modified()? - std::time::Duration::from_secs(3600))?;
+    }
+
+    let restore = Tool::restore(&scene.archive())?;
+    let hydrate = format!("hydrate --to {}", scene.path("restored").display());
+    for command in ["plan", "branch", "export orders", &hydrate] {
+        let said = restore.clone().line(command).args(["--json", "--target-time", &target]).fail(4, &[])?;
+        let said: serde_json::Value = serde_json::from_str(&said)?;
+        ensure!(said["error"]["code"] == "not_covered" && said["error"]["retryable"] == false, "{said}");
+        let position = said["error"]["position"].as_str().context("the error has a position")?;
+        let exported = restore.clone().args(["export", "orders", "--target-position", position]).succeed()?;
+        ensure!(exported.lines().count() == 100);
+    }
+    Ok(())
+}

@@ -233,7 +233,18 @@ impl Store {
 
     /// The object's size in bytes.
     pub async fn size(&self, key: &ObjectKey) -> Result<u64> {
-        requests::size(self, key).await
+        Ok(requests::head(self, key).await?.size)
+    }
+
+    /// When the object was stored, by the store's clock and possibly rounded down to a second; `None` if the store doesn't say.
+    ///
+    /// A copy of an archive has the time of the copying.
+    pub async fn modified(&self, key: &ObjectKey) -> Result<Option<duramen_types::HybridTime>> {
+        let micros = requests::head(self, key).await?.last_modified.timestamp_micros();
+        Ok(u64::try_from(micros)
+            .ok()
+            .filter(|micros| *micros > 0)
+            .map(duramen_types::HybridTime::from_micros))
     }
 
     /// The objects whose paths begin with `folder` (a prefix of whole segments, such as `main/closed/`; empty for

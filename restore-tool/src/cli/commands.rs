@@ -42,7 +42,21 @@ pub(crate) async fn run(cli: Cli) -> Result {
     }
     let store =
         store.ok_or_else(|| Failure::usage("which archive? give --archive URL, or set DURAMEN_ARCHIVE"))?;
-    on_archive(store, common, command, clock.now()).await
+    match on_archive(store.clone(), common, command, clock.now()).await {
+        Err(Failure::Restore(error)) => Err(explain_clock_jump(&store, error).await),
+        outcome => outcome,
+    }
+}
+
+/// Replaces the error for a target that isn't closed with one that describes the clock jump, if a jump is the reason.
+async fn explain_clock_jump(store: &Store, error: Error) -> Failure {
+    if let Error::NotClosed { branch, asked, .. } = &error
+        && let Ok(view) = BranchView::open(store, branch).await
+        && let Ok(Some(jump)) = duramen_restore::clock_jump(&view, *asked).await
+    {
+        return Failure::ClockJump(*asked, jump);
+    }
+    Failure::Restore(error)
 }
 
 /// Runs a command that needs an archive.

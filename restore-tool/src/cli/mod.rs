@@ -12,7 +12,8 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 use duramen_archive::LOG_DIRECTIVES;
-use duramen_restore::{Error, Meant};
+use duramen_restore::{ClockJump, Error, Meant};
+use duramen_types::HybridTime;
 use duramen_types::access::redacted;
 
 use self::args::{Cli, Named};
@@ -44,6 +45,8 @@ pub(crate) enum Failure {
     Other(u8, String),
     /// No branch was typed, and the archive can't tell which one is meant; nothing was done.
     WhichBranch(Box<Meant>, Named),
+    /// The target time lies inside a jump of the log's clock; nothing was done.
+    ClockJump(HybridTime, ClockJump),
 }
 
 impl<E: Into<Error>> From<E> for Failure {
@@ -95,6 +98,7 @@ impl Failure {
             Self::Restore(error) => (error.to_string(), causes(error)),
             Self::Other(_, reason) => (reason.clone(), Vec::new()),
             Self::WhichBranch(meant, named) => (which::question(meant, *named), Vec::new()),
+            Self::ClockJump(target, jump) => (print::clock_jump(*target, jump), Vec::new()),
         };
         let (message, causes) =
             (redacted(&message), causes.iter().map(|cause| redacted(cause)).collect::<Vec<_>>());
@@ -102,7 +106,7 @@ impl Failure {
         if as_json {
             let (retryable, effect) = match self {
                 Self::Restore(error) => (error.is_retryable(), error.may_have_had_effect()),
-                Self::Other(..) | Self::WhichBranch(..) => (false, false),
+                Self::Other(..) | Self::WhichBranch(..) | Self::ClockJump(..) => (false, false),
             };
             let mut error = serde_json::json!({
                 "code": name(code),
@@ -113,6 +117,9 @@ impl Failure {
             });
             if let (Self::WhichBranch(meant, _), Some(fields)) = (self, error.as_object_mut()) {
                 fields.insert("branches".to_owned(), serde_json::json!(meant.open));
+            }
+            if let Self::ClockJump(_, jump) = self {
+                error["position"] = print::position(&jump.position).into();
             }
             eprintln!("{}", serde_json::json!({ "error": error }));
         } else {
@@ -126,6 +133,7 @@ impl Failure {
         match self {
             Self::Other(code, _) => *code,
             Self::WhichBranch(..) => EXIT_USAGE,
+            Self::ClockJump(..) => EXIT_NOT_COVERED,
             Self::Restore(error) if error.is_damage() => EXIT_DAMAGE,
             Self::Restore(error) if error.is_not_covered() => EXIT_NOT_COVERED,
             Self::Restore(error) if error.is_not_found() => EXIT_NOT_FOUND,

@@ -7,8 +7,8 @@ use std::path::Path;
 use duramen_archive::{Hold, ProbeOutcome};
 use duramen_client::when;
 use duramen_restore::{
-    BranchListing, BranchReport, CheckedStore, Content, HydrateReport, Later, Listing, Plan, Reach,
-    RepairReport, VerifyReport,
+    BranchListing, BranchReport, CheckedStore, ClockJump, Content, HydrateReport, Later, Listing, Plan,
+    Position, Reach, RepairReport, VerifyReport,
 };
 use duramen_types::access::redacted_archive;
 use duramen_types::{HybridTime, ShardId, counted};
@@ -137,6 +137,21 @@ fn holds_what(content: &Content) -> String {
 fn reach(reach: Reach) -> String {
     let (segments, snapshots) = (counted(reach.segments, "segment"), counted(reach.snapshots, "snapshot"));
     format!("{segments}, {snapshots}, {}", size(reach.bytes))
+}
+
+/// A position as `--target-position` takes it.
+pub(crate) fn position(position: &Position) -> String {
+    position.shards.iter().map(|(shard, at)| format!("{shard}:{}", at.end)).collect::<Vec<_>>().join(",")
+}
+
+pub(crate) fn clock_jump(target: HybridTime, jump: &ClockJump) -> String {
+    let [target, before, after] = [target, jump.before, jump.after].map(when::format);
+    format!(
+        "the target {target} lies inside a jump of the log's clock, so a restore could miss records that were written before it: \
+         after {before}, the log continues at {after}, which was ahead of this machine's or the object store's clock. Restore up \
+         to the jump with `--target-position {}`, or use a restore point or --latest",
+        position(&jump.position)
+    )
 }
 
 /// What a plan gives, beside the plan itself.

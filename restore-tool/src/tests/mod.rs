@@ -1,5 +1,6 @@
 mod boundaries;
 mod branching;
+mod clock_jumps;
 mod continuing;
 mod damage;
 mod derived;

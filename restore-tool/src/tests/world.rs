@@ -27,6 +27,12 @@ pub(super) const START: u64 = 1_763_735_399_000_000;
 #[derive(Debug)]
 pub(super) struct TestClock(AtomicU64);
 
+impl TestClock {
+    pub(super) fn at(time: HybridTime) -> Arc<Self> {
+        Arc::new(Self(AtomicU64::new(time.as_micros())))
+    }
+}
+
 impl Clock for TestClock {
     fn now(&self) -> HybridTime {
         HybridTime::from_micros(self.0.load(Ordering::Relaxed))

@@ -344,7 +344,7 @@ async fn ranged(store: &Store, key: &ObjectKey, range: Range<u64>) -> Result<(Ve
     let path = store.path(&at, &at.key)?;
     if range.is_empty() {
         // No store knows empty ranges; the object must be there all the same.
-        return size(store, key).await.map(|size| (Vec::new(), size));
+        return store.size(key).await.map(|size| (Vec::new(), size));
     }
     let expected = range.end.saturating_sub(range.start);
     let read = || async {
@@ -367,7 +367,7 @@ async fn ranged(store: &Store, key: &ObjectKey, range: Range<u64>) -> Result<(Ve
     };
     match store.retry(at.operation, || read().boxed()).await {
         // The stores word "beyond the end" differently: the size tells.
-        Err(error @ Error::Refused { .. }) => match size(store, key).await {
+        Err(error @ Error::Refused { .. }) => match store.size(key).await {
             Ok(found) if found < range.end => Err(Error::WrongSize { at, expected: range.end, found }),
             _ => Err(error),
         },
@@ -375,13 +375,10 @@ async fn ranged(store: &Store, key: &ObjectKey, range: Range<u64>) -> Result<(Ve
     }
 }
 
-pub(super) async fn size(store: &Store, key: &ObjectKey) -> Result<u64> {
+pub(super) async fn head(store: &Store, key: &ObjectKey) -> Result<object_store::ObjectMeta> {
     let at = store.at(Operation::Stat, &key.to_string());
     let path = store.path(&at, &at.key)?;
-    store
-        .retry(at.operation, || store.once(&at, 0, store.objects().head(&path)).boxed())
-        .await
-        .map(|found| found.size)
+    store.retry(at.operation, || store.once(&at, 0, store.objects().head(&path)).boxed()).await
 }
 
 pub(super) async fn delete(store: &Store, key: &ObjectKey) -> Result<()> {
