@@ -33,16 +33,31 @@ fn sections(page: &str) -> Vec<(String, String)> {
     sections
 }
 
-/// Starts the other nodes of the cluster, in the directories that they had or in empty ones.
-const OTHERS: &str = "set -a; . /etc/duramen/duramen.env; set +a
-: > others
-while read -r peer; do
-  duramen serve --config /etc/duramen/duramen.toml --data \"other-${peer#*:}\" --peer-listen \"$peer\" \\
-    --listen 127.0.0.1:0 --admin-listen 127.0.0.1:0 >> \"other-${peer#*:}.log\" 2>&1 < /dev/null &
-  echo $! >> others
-done < peers
-timeout 120 bash -c 'until [ \"$(duramenctl cluster status | grep -c \" voter \")\" = 3 ]; do sleep 0.1; done'
-duramenctl cluster wait-healthy";
+/// Shell functions for the other machines of the cluster. Each has a directory and a pid file named after its peer port.
+const OTHER_NODES: &str = r#"
+start_others() (
+  set -a; . /etc/duramen/duramen.env; set +a
+  for peer in "$@"; do
+    name=other-${peer#*:}
+    duramen serve --config /etc/duramen/duramen.toml --data "$name" --peer-listen "$peer" \
+      --listen 127.0.0.1:0 --admin-listen 127.0.0.1:0 >> "$name.log" 2>&1 < /dev/null &
+    echo $! > "$name.pid"
+  done
+)
+destroy_others() {
+  for peer in "$@"; do
+    name=other-${peer#*:}
+    pid=$(cat "$name.pid")
+    kill -9 "$pid"
+    while grep -qE '^State:[[:space:]]+[^ZX[:space:]]' "/proc/$pid/status" 2> /dev/null; do sleep 0.05; done
+    rm -r "$name" "$name.pid"
+  done
+}
+set_join() { (IFS=,; echo "DURAMEN_CLUSTER__JOIN=$*") >> /etc/duramen/duramen.env; }
+wait_for_voters() {
+  timeout 300 bash -c "until [ \"\$(duramenctl cluster status | grep -c ' voter ')\" = $1 ]; do sleep 0.2; done"
+}
+"#;
 
 /// A machine's files below a directory of the test, and the node that runs on them.
 struct Machine {
@@ -51,6 +66,10 @@ struct Machine {
     ports: [u16; 2],
     path: String,
     before: String,
+    /// The peer addresses of this machine, of two other nodes, and of two more that the cluster grows by.
+    peers: [String; 5],
+    /// The numbers of the nodes that leave when the cluster shrinks.
+    leaving: String,
     /// `duramenctl` chooses it by itself on the default ports only.
     scheme: &'static str,
 }
@@ -65,9 +84,11 @@ impl Machine {
         let programs = programs()?.duramen.parent().context("programs are in a directory")?.to_owned();
         let path =
             [bin.display().to_string(), programs.display().to_string(), std::env::var("PATH")?].join(":");
-        let ports = free_addresses::<2>()?.map(|address| address.port());
+        let [clients, admin, peers @ ..] = free_addresses::<7>()?;
+        let (ports, peers) = ([clients.port(), admin.port()], peers.map(|address| address.to_string()));
+        let (before, leaving) = Default::default();
         let machine =
-            Self { root: root.to_owned(), bucket, ports, path, before: String::new(), scheme: "http" };
+            Self { root: root.to_owned(), bucket, ports, path, before, peers, leaving, scheme: "http" };
         // The packaged configuration, on free ports, with an archive.
         let packaged = std::fs::read_to_string(workspace().join("deploy/duramen.toml"))?;
         let config = format!(
@@ -121,6 +142,7 @@ impl Machine {
             .env("DURAMEN_ADMIN", format!("{}://127.0.0.1:{admin}", self.scheme))
             .env("DURAMEN_CONFIG", self.root.join("etc/duramen/duramen.toml"))
             .env("BEFORE", &self.before)
+            .env("LEAVING", &self.leaving)
             .stdin(Stdio::null());
         // A file and not a pipe: a node that is started here would keep that open.
         let said = self.root.join("said");
@@ -155,52 +177,99 @@ impl Machine {
             // The data on a disk of its own, as Install has it: its directory can't be moved.
             "Node lost" => "mount --bind /var/lib/duramen /var/lib/duramen || echo 'no leave to mount'",
             // Later sections are about a cluster, and this machine is one of its nodes.
-            "Cluster restart" => {
+            "Single node to three" => {
                 self.scheme = "http";
-                self.run("open doors", "sed -i '/secrets/d; s/=require/=off/' /etc/duramen/duramen.env")?;
-                return self.found_a_cluster();
+                self.run(
+                    "no TLS or tokens",
+                    "sed -i '/secrets/d; s/=require/=off/' /etc/duramen/duramen.env",
+                )?;
+                return self.set_the_cluster_scene(section);
             }
             "TLS and tokens" | "Certificate renewal" => {
                 self.scheme = "https";
                 "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=duramen -out node.pem -keyout node.key"
             }
-            "Cluster majority lost" => return self.lose_everything_but_the_archive(),
             "Wrong delete" => {
-                self.before = self.run("scene", "set +x\nexec 2>&1\ndate -u +%Y-%m-%dT%H:%M:%S.%6NZ")?;
-                let time = self.before.lines().last().context("date prints a time")?;
-                self.before = time.to_owned();
+                self.note_the_time()?;
                 "duramenctl stream delete orders"
             }
-            _ => return Ok(()),
+            _ => return self.set_the_cluster_scene(section),
         };
         self.run(&format!("the scene of {section}"), scene)?;
         Ok(())
     }
 
-    /// Two more nodes join this machine's, which has had the log alone.
-    fn found_a_cluster(&self) -> Result<()> {
-        let peers = free_addresses::<3>()?.map(|address| address.to_string());
-        let settings = format!(
-            "cat >> /etc/duramen/duramen.env <<'END'\nDURAMEN_CLUSTER__JOIN={}\nDURAMEN_CLUSTER__LEASE=1s\n\
-             DURAMEN_LISTEN__PEERS={}\nEND\nsystemctl restart duramen",
-            peers.join(","),
-            peers[0]
-        );
-        self.run("the first node", &settings)?;
-        std::fs::write(self.root.join("peers"), format!("{}\n{}\n", peers[1], peers[2]))?;
-        self.run("the others", OTHERS).map(drop)
+    /// Does what a section asks of the other machines. Nodes in empty directories wait until this machine's node runs.
+    fn set_the_cluster_scene(&mut self, section: &str) -> Result<()> {
+        let (own, others, more) =
+            (self.peers[0].clone(), self.peers[1..3].join(" "), self.peers[3..].join(" "));
+        let scene = match section {
+            "Single node to three" => format!(
+                "printf 'DURAMEN_CLUSTER__LEASE=1s\\nDURAMEN_LISTEN__PEERS={own}\\n' >> /etc/duramen/duramen.env
+                 set_join {own} {others}
+                 start_others {others}"
+            ),
+            "Cluster growth" => format!(
+                "set_join {own} {others} {more}
+                 start_others {more}
+                 wait_for_voters 5"
+            ),
+            "Cluster shrink" => {
+                let status = self.run("status", "set +x\nduramenctl cluster status --json")?;
+                let status: serde_json::Value = serde_json::from_str(&status[status.find('{').unwrap_or(0)..])?;
+                let nodes = status["nodes"].as_array().into_iter().flatten();
+                let leaving = nodes.filter(|node| self.peers[3..].iter().any(|peer| node["address"] == *peer));
+                self.leaving = leaving.map(|node| node["node"].to_string()).collect::<Vec<_>>().join(" ");
+                // The last step of growing: this node expects five from now on.
+                "systemctl restart duramen".to_owned()
+            }
+            // The other nodes die within `archive.segment_age` of the last append.
+            "Cluster majority lost" => format!(
+                "printf 'one\\ntwo\\n' | duramenctl append unarchived
+                 duramenctl read unarchived
+                 destroy_others {others}
+                 systemctl stop duramen
+                 start_others {others}"
+            ),
+            "Cluster point-in-time restore" => {
+                self.note_the_time()?;
+                format!(
+                    "echo mistake | duramenctl append unarchived
+                     timeout 120 sh -c 'until duramenctl archive flush; do sleep 0.2; done'
+                     destroy_others {others}
+                     systemctl stop duramen
+                     start_others {others}"
+                )
+            }
+            _ => return Ok(()),
+        };
+        self.run(&format!("the scene of {section}"), &format!("{OTHER_NODES}{scene}")).map(drop)
     }
 
-    /// All disks are gone. The first node is rebuilt as the page says, and the others start anew.
-    fn lose_everything_but_the_archive(&self) -> Result<()> {
-        self.run(
-            "the loss",
-            "duramenctl archive flush\nkill -9 $(cat others duramen.pid)\nrm -r var/lib/duramen other-*",
-        )?;
-        let page = std::fs::read_to_string(workspace().join("docs/operations/RUNBOOK.md"))?;
-        let rebuild = sections(&page).into_iter().find(|(title, _)| title == "Node lost");
-        self.run("Node lost, in a cluster", &rebuild.context("there is such a section")?.1)?;
-        self.run("the others", OTHERS).map(drop)
+    /// The steps of "Cluster shrink" that follow its commands.
+    fn finish_shrinking(&self) -> Result<()> {
+        let (staying, left) = (self.peers[..3].join(" "), self.peers[3..].join(" "));
+        let steps = format!(
+            "{OTHER_NODES}destroy_others {left}
+             set_join {staying}
+             duramenctl cluster wait-healthy
+             systemctl restart duramen
+             duramenctl cluster wait-healthy"
+        );
+        self.run("the end of Cluster shrink", &steps).map(drop)
+    }
+
+    /// Sets `BEFORE` to the present.
+    fn note_the_time(&mut self) -> Result<()> {
+        let said = self.run("the time", "set +x\ndate -u +%Y-%m-%dT%H:%M:%S.%6NZ")?;
+        said.lines().last().context("date prints a time")?.clone_into(&mut self.before);
+        Ok(())
+    }
+
+    fn count(&self, stream: &str) -> Result<usize> {
+        let said =
+            self.run("counting records", &format!("set +x\nduramenctl read {stream} --json | wc -l"))?;
+        Ok(said.lines().last().context("wc prints a number")?.trim().parse()?)
     }
 
     /// A node that was lost once is lost again, with its machine: the same commands bring back what it wrote in between.
@@ -218,16 +287,22 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        let others = std::fs::read_to_string(self.root.join("others")).unwrap_or_default();
-        for pid in others.lines() {
-            let _ = Command::new("kill").args(["-9", pid]).stderr(Stdio::null()).status();
-        }
-        if let Ok(pid) = std::fs::read_to_string(self.root.join("duramen.pid")) {
+        let files = std::fs::read_dir(&self.root).into_iter().flatten().flatten().map(|file| file.path());
+        for file in files.filter(|file| file.extension().is_some_and(|extension| extension == "pid")) {
+            let pid = std::fs::read_to_string(file).unwrap_or_default();
             let _ = Command::new("kill").args(["-9", pid.trim()]).stderr(Stdio::null()).status();
         }
         let data = self.root.join("var/lib/duramen");
         let _ = Command::new("umount").arg("--lazy").arg(data).stderr(Stdio::null()).status();
     }
+}
+
+/// Checks the last table of `duramenctl cluster status` in a section's output.
+fn expect_voters(said: &str, expected: usize) -> Result<()> {
+    let last = said.rsplit("ADDRESS").next().unwrap_or_default();
+    let voters = last.lines().filter(|line| line.contains(" up ") && line.contains(" voter ")).count();
+    ensure!(voters == expected, "{voters} voters are up, and not {expected}:\n{said}");
+    Ok(())
 }
 
 #[test]
@@ -251,10 +326,22 @@ fn every_command_of_the_runbook_works() -> Result<()> {
                 ensure!(!said.contains("\n0 all.jsonl"), "nothing was exported:\n{said}");
                 ensure!(said.contains("3 orders-of-the-node.jsonl"), "the node has other records:\n{said}");
             }
-            "Cluster upgrade" | "Cluster node replaced" | "Cluster majority lost" => {
-                let last = said.rsplit("ADDRESS").next().unwrap_or_default();
-                let voters = last.lines().filter(|line| line.contains(" up ") && line.contains(" voter "));
-                ensure!(voters.count() == 3, "{section}: not all nodes are back:\n{said}");
+            "Single node to three" | "Cluster upgrade" | "Cluster node replaced" => expect_voters(&said, 3)?,
+            "Cluster growth" => expect_voters(&said, 5)?,
+            "Cluster shrink" => {
+                expect_voters(&said, 3)?;
+                machine.finish_shrinking()?;
+            }
+            "Cluster majority lost" => {
+                expect_voters(&said, 3)?;
+                ensure!(machine.count("unarchived")? == 2, "the survivor's records are lost:\n{said}");
+            }
+            "Cluster point-in-time restore" => {
+                expect_voters(&said, 3)?;
+                ensure!(
+                    machine.count("unarchived")? == 2,
+                    "the cluster is not as it was before the mistake:\n{said}"
+                );
             }
             _ => {}
         }
@@ -287,8 +374,12 @@ fn every_section_says_what_it_looks_like_and_when_it_worked() -> Result<()> {
         "TLS and tokens",
         "Daily check",
         "Backup without an archive",
+        "After a restore",
+        "Single node to three",
         "Cluster restart",
         "Cluster upgrade",
+        "Cluster growth",
+        "Cluster shrink",
     ];
     for section in page.split("\n## ").skip(1) {
         let (title, text) = section.split_once('\n').context("a section has lines")?;
