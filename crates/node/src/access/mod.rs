@@ -6,6 +6,8 @@
 mod audit;
 mod bucket;
 mod gate;
+#[cfg(test)]
+mod golden;
 mod guard;
 mod known;
 mod manage;

@@ -123,6 +123,9 @@ impl Shared {
 }
 
 #[cfg(test)]
+mod golden;
+
+#[cfg(test)]
 mod tests {
     use duramen_wal::sim::SimDisk;
 

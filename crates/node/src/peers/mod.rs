@@ -1,6 +1,8 @@
 //! The other nodes of a cluster: who they are, where they are, and how they are asked.
 
 mod fence;
+#[cfg(test)]
+mod golden;
 mod greeting;
 mod heartbeats;
 mod tcp;

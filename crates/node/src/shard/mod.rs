@@ -4,6 +4,8 @@ mod archived_entries;
 mod checkpoint;
 mod entry_reader;
 mod following;
+#[cfg(test)]
+mod golden;
 mod log_store;
 mod machine;
 mod marks;

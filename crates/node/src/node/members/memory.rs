@@ -167,3 +167,6 @@ impl Node {
         }
     }
 }
+
+#[cfg(test)]
+mod golden;
