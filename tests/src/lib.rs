@@ -3,7 +3,7 @@
 //! - [`s3_server()`] gives the S3 server of this run, MinIO wherever that is possible, and [`Bucket`] a bucket of one's
 //!   own on it, with temporary credentials for it ([`Bucket::session`]); [`S3Server::in_process`] and
 //!   [`S3Server::minio`] ask for one of the two.
-//! - [`programs()`] builds the four programs once and says where they are.
+//! - [`programs()`] builds the four programs once and says where they are; [`released_programs()`] those of the last release.
 //! - [`example()`] builds the examples of the workspace's crates, and says where one is.
 //! - [`Tool`] runs one of them to its end; [`Shell`] runs the commands of a document.
 //! - [`NodeProcess`] is a running `duramen serve`: killed, stopped, started again; its output is shown when a test fails.
@@ -43,11 +43,11 @@ pub use copy::copy_directory;
 pub use deadline::Deadline;
 pub use external::{pass_over, python, run, tool};
 pub use load::{Load, Written, agent, number_of, numbers};
-pub use node::{NodeProcess, NodeSettings};
+pub use node::{NodeProcess, NodeSettings, start_together};
 pub use other_host::OtherHost;
 pub use ports::free_addresses;
 pub use process::{Process, Signal};
-pub use programs::{Programs, example, programs};
+pub use programs::{Programs, example, programs, released_programs};
 pub use repository::{text, workspace};
 pub use s3::{Bucket, S3Server, ServerKind, minio_program, object_store_used, s3_server};
 pub use session::Session;

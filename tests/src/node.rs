@@ -17,6 +17,8 @@ const PATIENCE: u64 = 60;
 /// How a node is started.
 #[derive(Debug, Clone)]
 pub struct NodeSettings {
+    /// The `duramen` binary, if it is not the workspace's.
+    program: Option<PathBuf>,
     data: PathBuf,
     arguments: Vec<String>,
     environment: Vec<(String, String)>,
@@ -25,7 +27,8 @@ pub struct NodeSettings {
 impl NodeSettings {
     /// A node with its files in `data`, on free loopback ports, without an archive; all else as the defaults are.
     pub fn in_directory(data: &Path) -> Self {
-        let settings = Self { data: data.to_owned(), arguments: Vec::new(), environment: Vec::new() };
+        let settings =
+            Self { program: None, data: data.to_owned(), arguments: Vec::new(), environment: Vec::new() };
         settings
             .set("node.data", &data.display().to_string())
             .set("listen.clients", "127.0.0.1:0")
@@ -45,6 +48,13 @@ impl NodeSettings {
     #[must_use]
     pub fn variable(mut self, name: &str, value: &str) -> Self {
         self.environment.push((name.to_owned(), value.to_owned()));
+        self
+    }
+
+    /// Runs this `duramen` binary instead of the workspace's.
+    #[must_use]
+    pub fn program(mut self, duramen: &Path) -> Self {
+        self.program = Some(duramen.to_owned());
         self
     }
 
@@ -88,7 +98,7 @@ impl NodeSettings {
 
     /// Starts a node that may never get ready.
     pub fn spawn(&self) -> Result<Process> {
-        let mut command = Command::new(&programs()?.duramen);
+        let mut command = Command::new(self.program.as_ref().unwrap_or(&programs()?.duramen));
         command.arg("serve").args(&self.arguments);
         // A setting of the machine must not become one of the test.
         for (name, _) in std::env::vars_os() {
@@ -105,6 +115,14 @@ impl NodeSettings {
         let (clients, admin) = process.wait_for_line(Deadline::after_secs(PATIENCE), listening)?;
         Ok(Running { process, clients, admin })
     }
+}
+
+/// Starts nodes that wait for each other, such as those of a cluster, and waits until all are ready.
+pub fn start_together(settings: impl IntoIterator<Item = NodeSettings>) -> Result<Vec<NodeProcess>> {
+    let starting: Vec<_> = settings.into_iter().map(|node| std::thread::spawn(|| node.start())).collect();
+    // Joins every thread before reporting a failure, so that no node outlives the test.
+    let started: Vec<_> = starting.into_iter().map(std::thread::JoinHandle::join).collect();
+    started.into_iter().map(|node| node.map_err(|_| anyhow::anyhow!("starting a node panicked"))?).collect()
 }
 
 /// A running node; killed when dropped.

@@ -6,6 +6,8 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result, bail};
 
+use crate::{pass_over, workspace};
+
 /// Where the four programs are.
 #[derive(Debug, Clone)]
 pub struct Programs {
@@ -19,6 +21,7 @@ pub struct Programs {
 /// A test of this package, built along with the programs so that Cargo takes the same features of all dependencies
 /// as `cargo test --workspace` does, and builds none of them twice.
 const ALONG: &str = "zz_object_store_used";
+const LAYOUT: &str = "a test is at TARGET/PROFILE/deps/NAME";
 
 /// Builds the programs, in the profile and target directory of the running test, and says where they are.
 ///
@@ -38,12 +41,31 @@ pub fn example(name: &str) -> Result<PathBuf> {
 }
 
 fn build() -> Result<Programs> {
-    let built = cargo_build("--bins")?;
+    in_directory(&cargo_build("--bins")?)
+}
+
+/// The binaries of release 0.2.0, which `tests/released/build` builds from the Git history once and then caches.
+///
+/// `None` if the checkout lacks that history: then the test is to be passed over (see [`pass_over`]).
+pub fn released_programs() -> Result<Option<Programs>> {
+    let mut script = Command::new("bash");
+    script.arg(workspace().join("tests/released/build"));
+    script.env("CARGO_TARGET_DIR", profile_directory()?.parent().context(LAYOUT)?);
+    let output = without_package_variables(&mut script).output().context("bash does not start")?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    match output.status.code() {
+        Some(0) => in_directory(Path::new(String::from_utf8(output.stdout)?.trim())).map(Some),
+        Some(3) => pass_over(errors.trim()).map(|()| None),
+        _ => bail!("tests/released/build: {}\n{errors}", output.status),
+    }
+}
+
+fn in_directory(built: &Path) -> Result<Programs> {
     Ok(Programs {
-        duramen: file(&built, "duramen")?,
-        duramen_archiver: file(&built, "duramen-archiver")?,
-        duramen_restore: file(&built, "duramen-restore")?,
-        duramenctl: file(&built, "duramenctl")?,
+        duramen: file(built, "duramen")?,
+        duramen_archiver: file(built, "duramen-archiver")?,
+        duramen_restore: file(built, "duramen-restore")?,
+        duramenctl: file(built, "duramenctl")?,
     })
 }
 
@@ -52,39 +74,41 @@ fn file(directory: &Path, name: &str) -> Result<PathBuf> {
     if file.is_file() { Ok(file) } else { bail!("{} is not there after the build", file.display()) }
 }
 
+/// The directory of the running test's profile, like `target/debug`.
+fn profile_directory() -> Result<PathBuf> {
+    let running = std::env::current_exe().context("a test can find its own file")?;
+    Ok(running.parent().and_then(Path::parent).context(LAYOUT)?.to_owned())
+}
+
+/// Removes the variables that Cargo set for this test. Build scripts would take them for a change, and rebuild their dependents.
+fn without_package_variables(command: &mut Command) -> &mut Command {
+    let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_"];
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(|name| prefixes.iter().any(|prefix| name.starts_with(prefix))) {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
 /// Builds targets of one kind, and gives the profile's directory.
 fn cargo_build(kind: &str) -> Result<PathBuf> {
-    let running = std::env::current_exe().context("a test can find its own file")?;
-    let layout = "a test is at TARGET/PROFILE/deps/NAME";
-    let profile_directory = running.parent().and_then(Path::parent).context(layout)?;
-    let target_directory = profile_directory.parent().context(layout)?;
-    let profile = match profile_directory.file_name().and_then(|name| name.to_str()).context(layout)? {
+    let profile_directory = profile_directory()?;
+    let target_directory = profile_directory.parent().context(LAYOUT)?;
+    let profile = match profile_directory.file_name().and_then(|name| name.to_str()).context(LAYOUT)? {
         "debug" => "dev",
         profile => profile,
     };
 
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo
-        .current_dir(
-            Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("the workspace is above this package")?,
-        )
+        .current_dir(workspace())
         .args(["build", "--quiet", "--workspace", kind, "--test", ALONG, "--profile", profile])
         .arg("--target-dir")
         .arg(target_directory);
-    // What Cargo told this test about itself would look to build scripts like a change, and rebuild half the world.
-    for (name, _) in std::env::vars_os() {
-        let told = name.to_str().is_some_and(|name| {
-            ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_"]
-                .iter()
-                .any(|start| name.starts_with(start))
-        });
-        if told {
-            cargo.env_remove(name);
-        }
-    }
-    let output = cargo.output().context("cargo does not start")?;
+    let output = without_package_variables(&mut cargo).output().context("cargo does not start")?;
     if !output.status.success() {
         bail!("cargo build: {}\n{}", output.status, String::from_utf8_lossy(&output.stderr));
     }
-    Ok(profile_directory.to_owned())
+    Ok(profile_directory)
 }

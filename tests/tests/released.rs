@@ -1,12 +1,15 @@
 //! What released versions stored opens, whole, with the programs of today: data directory, archive, branch, and a hydrated copy.
 
+mod cluster;
+mod restore_notes;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use duramen_tests::{NodeProcess, NodeSettings, Tool, run};
+use duramen_tests::{NodeProcess, NodeSettings, Tool, run, workspace};
 use duramen_types::{Clock as _, SystemClock};
 use serde_json::{Value, json};
 
@@ -18,12 +21,27 @@ struct Stored {
     then: String,
 }
 
+/// The longest value of a retention setting. The stored data has fixed dates, so any default would exclude it one day.
+const CENTURY: &str = "36500d";
+
+/// The folder with what a release stored.
+fn release(commit: &str) -> PathBuf {
+    workspace().join("tests/released").join(commit)
+}
+
+/// Extracts a `.tar.zst` file into a new temporary directory.
+fn extract(file: &Path) -> Result<tempfile::TempDir> {
+    let directory = tempfile::tempdir()?;
+    let tar = directory.path().join("data.tar");
+    zstd::stream::copy_decode(File::open(file)?, File::create(&tar)?)?;
+    run(Command::new("tar").arg("-C").arg(directory.path()).arg("-xf").arg(&tar))?;
+    std::fs::remove_file(tar)?;
+    Ok(directory)
+}
+
 impl Stored {
     fn unpack(release: &Path) -> Result<Self> {
-        let directory = tempfile::tempdir()?;
-        let tar = directory.path().join("data.tar");
-        zstd::stream::copy_decode(File::open(release.join("data.tar.zst"))?, File::create(&tar)?)?;
-        run(Command::new("tar").arg("-C").arg(directory.path()).arg("-xf").arg(&tar))?;
+        let directory = extract(&release.join("data.tar.zst"))?;
         let then = std::fs::read_to_string(release.join("then"))?.trim().to_owned();
         Ok(Self { directory, then })
     }
@@ -37,7 +55,9 @@ impl Stored {
     }
 
     fn settings(&self, name: &str) -> NodeSettings {
-        NodeSettings::in_directory(&self.directory.path().join(name)).archive_in_directory(&self.archive())
+        NodeSettings::in_directory(&self.directory.path().join(name))
+            .archive_in_directory(&self.archive())
+            .set("archive.recovery_window", CENTURY)
     }
 }
 
@@ -105,19 +125,13 @@ fn holds_the_latest(node: &NodeProcess) -> Result<()> {
 }
 
 #[test]
-fn what_released_versions_stored_opens_whole() -> Result<()> {
-    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("released");
-    let mut opened = 0;
-    for release in std::fs::read_dir(releases)? {
-        let release = release?.path();
-        if !release.is_dir() {
-            continue;
-        }
-        opens(&release).with_context(|| format!("stored by {}", release.display()))?;
-        opened += 1;
-    }
-    ensure!(opened > 0, "there is nothing to open");
-    Ok(())
+fn node_and_archive_of_0_1_0_open_intact() -> Result<()> {
+    opens(&release("fd6e155"))
+}
+
+#[test]
+fn node_and_archive_of_0_2_0_open_intact() -> Result<()> {
+    opens(&release("2d78640"))
 }
 
 fn opens(release: &Path) -> Result<()> {
