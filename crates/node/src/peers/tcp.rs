@@ -23,7 +23,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use self::asking::Call;
 use self::handshake::{Handshakes, Incoming, Outgoing};
@@ -67,9 +67,19 @@ impl Frame {
     }
 }
 
-/// Connections to others, by address and whether they are for small requests; each is made when it is needed.
+/// The two connections to one peer. Each is opened when it is needed.
 #[derive(Debug, Default)]
-pub struct Tcp(Mutex<HashMap<(String, bool), mpsc::UnboundedSender<Call>>>, Arc<Handshakes>);
+struct Link {
+    small: Option<mpsc::UnboundedSender<Call>>,
+    large: Option<mpsc::UnboundedSender<Call>>,
+    /// Signalled by a connection that is found dead. No heartbeat watches the connection for large requests, so after a partition it
+    /// would otherwise stay in TCP's retransmission backoff until its own requests time out.
+    dead: watch::Sender<()>,
+}
+
+/// Connections to other nodes, by address.
+#[derive(Debug, Default)]
+pub struct Tcp(Mutex<HashMap<String, Link>>, Arc<Handshakes>);
 
 impl Tcp {
     pub fn new(certificate: Option<Arc<Certificate>>) -> Self {
@@ -84,20 +94,23 @@ impl Transport for Tcp {
         request: Bytes,
         limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, Failed>> {
-        let (key, (tell, answer)) = ((address.to_owned(), request.len() <= SMALL), oneshot::channel());
-        let (mut connections, mut call) = (self.0.lock(), Call { request, limit, tell });
+        let mut links = self.0.lock();
+        let Link { small, large, dead } = links.entry(address.to_owned()).or_default();
+        let connection = if request.len() <= SMALL { small } else { large };
+        let (tell, answer) = oneshot::channel();
+        let mut call = Call { request, limit, tell };
         let connect = || {
             let (calls, queue) = mpsc::unbounded_channel();
-            tokio::spawn(asking::run(address.to_owned(), Arc::clone(&self.1), queue));
+            tokio::spawn(asking::run(address.to_owned(), Arc::clone(&self.1), queue, dead.clone()));
             calls
         };
         // The second time on a new connection.
         for _ in 0..2 {
-            let Err(closed) = connections.entry(key.clone()).or_insert_with(connect).send(call) else {
-                return answered(key.0, limit, answer).boxed();
+            let Err(closed) = connection.get_or_insert_with(connect).send(call) else {
+                return answered(address.to_owned(), limit, answer).boxed();
             };
             call = closed.0;
-            connections.remove(&key);
+            *connection = None;
         }
         std::future::ready(Err(asking::unreached(address))).boxed()
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use super::{Failed, Frame, Handshakes, IDLE, Incoming, Outgoing};
@@ -17,6 +17,9 @@ use super::{Failed, Frame, Handshakes, IDLE, Incoming, Outgoing};
 const CONNECTED: Duration = Duration::from_secs(1);
 /// A connection is given up when nothing has come since a request, for as long as that may take and at least for this time.
 const SILENT: Duration = Duration::from_secs(3);
+/// A connection that got a response this recently is kept when its sibling is found dead: the peer is slow then, not unreachable, and
+/// dropping the connection would leave the outcome of its requests unknown. Peers greet each other once a second.
+const RECENTLY_HEARD: Duration = Duration::from_secs(2);
 
 type Tell = oneshot::Sender<Result<Bytes, Failed>>;
 
@@ -32,6 +35,8 @@ pub(super) struct Call {
 struct Open {
     calls: BTreeMap<u64, Tell>,
     dead_at: Option<Instant>,
+    /// When the connection was established or last got a response.
+    heard: Option<Instant>,
 }
 
 pub(super) fn unreached(address: &str) -> Failed {
@@ -39,10 +44,14 @@ pub(super) fn unreached(address: &str) -> Failed {
 }
 
 /// Carries calls over one connection, and closes their queue when that ends.
+///
+/// `dead` is shared with the other connection to the same peer. A failure is signalled there. A close that the peer announced is
+/// not, because the peer still sends the responses that it owes.
 pub(super) async fn run(
     address: String,
     handshakes: Arc<Handshakes>,
     mut queue: mpsc::UnboundedReceiver<Call>,
+    dead: watch::Sender<()>,
 ) {
     let open = Mutex::new(Open::default());
     // Here and below, the caller may have given up.
@@ -51,13 +60,18 @@ pub(super) async fn run(
     if let Ok(Ok(connection)) = timeout(CONNECTED, TcpStream::connect(&address)).await
         && let Ok((mut from, to)) = handshakes.connect(connection).await
     {
+        open.lock().heard = Some(Instant::now());
         let taken = tokio::select! {
             biased;
             taken = receive(&mut from, &open) => taken.ok(),
             // After a failure there may still be answers to read.
             Ok(()) = send(to, &mut queue, &open) => None,
             () = watch(&open) => None,
+            () = watch_sibling(dead.subscribe(), &open) => None,
         };
+        if taken.is_none() {
+            dead.send_replace(());
+        }
         ending = taken.zip(Some(from));
     }
     queue.close();
@@ -101,7 +115,7 @@ async fn receive(from: &mut Incoming, open: &Mutex<Open>) -> io::Result<u64> {
             return Ok(number);
         }
         let mut open = open.lock();
-        open.dead_at = None;
+        (open.dead_at, open.heard) = (None, Some(Instant::now()));
         if let Some(tell) = open.calls.remove(&number) {
             let _ = tell.send(Ok(body));
         }
@@ -121,5 +135,14 @@ async fn watch(open: &Mutex<Open>) {
             open.dead_at.get_or_insert(Instant::now() + IDLE);
         }
         open.calls.retain(|_, tell| !tell.is_closed());
+    }
+}
+
+/// Returns when the other connection to the peer is found dead while this one is silent too.
+async fn watch_sibling(mut dead: watch::Receiver<()>, open: &Mutex<Open>) {
+    while dead.changed().await.is_ok() {
+        if open.lock().heard.is_none_or(|at| at.elapsed() > RECENTLY_HEARD) {
+            return;
+        }
     }
 }

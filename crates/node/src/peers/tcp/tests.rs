@@ -11,14 +11,14 @@ const LONG: Duration = Duration::from_secs(60);
 const HELD: Bytes = Bytes::from_static(b"held");
 const OTHER: Bytes = Bytes::from_static(b"other");
 
-/// Gives each request back; [`HELD`] only once it is told to.
+/// Gives each request back; one that starts with [`HELD`] only once it is told to.
 struct Echo(Arc<Notify>);
 
 impl Answers for Echo {
     fn answer(&self, request: Bytes) -> BoxFuture<'static, Bytes> {
         let release = Arc::clone(&self.0);
         Box::pin(async move {
-            if request == HELD {
+            if request.starts_with(&HELD) {
                 release.notified().await;
             }
             request
@@ -63,4 +63,38 @@ async fn a_silent_connection_is_given_up_with_all_that_waits_on_it() {
     assert_eq!(patient.await, Err(Failed::Lost(format!("the connection to {address} broke"))));
     assert!(hasty.await.is_err());
     assert_eq!(tcp.send(&address, OTHER, LONG).await, Ok(OTHER));
+}
+
+/// A held request that goes over the connection for large requests.
+fn large_held() -> Bytes {
+    [&HELD[..], &[0; SMALL]].concat().into()
+}
+
+#[tokio::test]
+async fn dead_connection_takes_its_silent_sibling_along() {
+    for (hasty, patient) in [(HELD, large_held()), (large_held(), HELD)] {
+        let (tcp, address, ..) = echo().await;
+        let patient = tcp.send(&address, patient, 10 * LONG);
+        let _hasty = tcp.send(&address, hasty, Duration::from_millis(1));
+        let result = tokio::time::timeout(LONG / 2, patient).await.expect("the sibling is still open");
+        assert!(matches!(result, Err(Failed::Lost(_))));
+        let large = Bytes::from(vec![7; SMALL + 1]);
+        assert!(tcp.send(&address, large.clone(), LONG).await == Ok(large));
+        assert_eq!(tcp.send(&address, OTHER, LONG).await, Ok(OTHER));
+    }
+}
+
+#[tokio::test]
+async fn dead_connection_spares_a_sibling_that_gets_responses() {
+    let (tcp, address, release, _stop) = echo().await;
+    let held = tcp.send(&address, HELD, LONG);
+    let mut stuck = tcp.send(&address, large_held(), LONG);
+    let _hasty = tcp.send(&address, large_held(), Duration::from_millis(1));
+    while (&mut stuck).now_or_never().is_none() {
+        assert_eq!(tcp.send(&address, OTHER, LONG).await, Ok(OTHER));
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    assert_eq!(tcp.send(&address, OTHER, LONG).await, Ok(OTHER));
+    release.notify_waiters();
+    assert_eq!(held.await, Ok(HELD));
 }
