@@ -104,3 +104,19 @@ fn a_node_that_finds_its_disk_full_to_the_last_byte_says_so_and_starts_once_it_i
     ensure!(Tool::ctl(&node)?.line("read orders").succeed()?.contains("before"), "nothing is lost");
     Ok(())
 }
+
+#[test]
+fn join_list_with_spaces_starts_nothing() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let data = directory.path().join("data");
+    let peers = duramen_tests::free_addresses::<3>()?.map(|address| address.to_string());
+    let (status, output) = NodeSettings::in_directory(&data)
+        .archive_in_directory(&directory.path().join("archive"))
+        .set("listen.peers", &peers[0])
+        .argument("--join")
+        .argument(&peers.join(" "))
+        .start_expecting_refusal()?;
+    ensure!(status.code() == Some(2) && output.contains("--join: cluster.join:"), "{status}: {output}");
+    ensure!(!data.exists(), "the node created its data directory");
+    Ok(())
+}

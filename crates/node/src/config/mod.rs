@@ -3,6 +3,7 @@
 //! Every setting is declared once, in `sections.rs`, with its type, default, range and documentation. From that
 //! one list come the loader, the checks, `duramen --validate` and `docs/CONFIGURATION.md`.
 
+mod address;
 mod load;
 mod memory;
 mod reference;

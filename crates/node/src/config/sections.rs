@@ -46,6 +46,7 @@ section! {
         /// The peers' addresses of all nodes of the cluster, this one's too, with commas between them: `10.0.0.1:7701,10.0.0.2:7701,…`. The same on
         /// each. A new node then joins the cluster that it finds there; where there is none yet, one of them founds it, and it
         /// takes appends once a majority of them is ready. Absent for a node that is alone.
+        /// Each address is `host:port`, not a URL, and is listed once. The host is an IP address or a DNS name.
         join: Option<String> = None;
         /// How long the leader of a shard may be silent before the other nodes elect another one, which takes about as long again. Shorter
         /// means shorter pauses after a failure; longer bears slower disks and networks, and busier machines. The same on each node.

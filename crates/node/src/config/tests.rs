@@ -304,3 +304,49 @@ fn the_reference_page_is_the_committed_one() {
         "docs/CONFIGURATION.md is out of date; run: cargo run -p duramen -- config-reference > docs/CONFIGURATION.md"
     );
 }
+
+fn flags(settings: &[(&str, &str)]) -> Layers {
+    let flags =
+        settings.iter().map(|(key, value)| ("--set".to_owned(), (*key).to_owned(), (*value).to_owned()));
+    Layers { flags: flags.collect(), ..Layers::default() }
+}
+
+#[test]
+fn every_address_setting_rejects_malformed_values() {
+    let accepted: Vec<_> = [
+        ("cluster.join", "a:1 b:2 c:3"),
+        ("cluster.join", "a:1;b:2;c:3"),
+        ("cluster.join", "http://a:1"),
+        ("cluster.join", "n1=http://a:1"),
+        ("cluster.join", "a:1,b:2,a:1"),
+        ("listen.advertise_peers", "a"),
+        ("listen.advertise_peers", "a:0"),
+        ("listen.advertise_peers", "a:1,b:2"),
+        ("listen.advertise_peers", "http://a:1"),
+        ("listen.peers", "127.0.0.1:7700"),
+        ("listen.peers", "127.0.0.1:7702"),
+        ("listen.peers", "127.0.0.1:1 127.0.0.1:2"),
+        ("listen.clients", "127.0.0.1:1;127.0.0.1:2"),
+        ("listen.admin", "http://127.0.0.1:1"),
+        ("archive.endpoint", "https://a,b:9000"),
+        ("telemetry.otlp_endpoint", "http://a;b:4317"),
+    ]
+    .into_iter()
+    .filter(|setting| {
+        let problems = Loaded::from_layers(&flags(&[*setting])).err();
+        !problems.is_some_and(|problems| problems.0.iter().all(|problem| problem.key == setting.0))
+    })
+    .collect();
+    assert_eq!(accepted, []);
+}
+
+#[test]
+fn well_formed_addresses_load_and_the_advertised_one_is_trimmed() {
+    let loaded = Loaded::from_layers(&flags(&[
+        ("cluster.join", "app_duramen_1:7701, [::1]:7701,::1:7702"),
+        ("listen.advertise_peers", "app_duramen_1:7701\n"),
+        ("archive.endpoint", "https://app_minio_1:9000"),
+        ("telemetry.otlp_endpoint", "http://[::1]:4317"),
+    ]));
+    assert_eq!(loaded.unwrap().config.listen.advertise_peers.as_deref(), Some("app_duramen_1:7701"));
+}

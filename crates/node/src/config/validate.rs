@@ -8,7 +8,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 use url::{Host, Url};
 
-use super::{Config, Fsync, Tokens};
+use super::{Config, Fsync, Tokens, address};
 use crate::cron::Cron;
 use crate::telemetry::Patterns;
 
@@ -24,6 +24,7 @@ pub(super) fn validate(config: &mut Config) -> Vec<(&'static str, String)> {
         }
     }
     listeners(config, &mut found);
+    peer_addresses(config, &mut found);
     access(config, &mut found);
     collector(config, &mut found);
     sizes(config, &mut found);
@@ -71,7 +72,7 @@ fn log_level(config: &Config, found: &mut Vec<(&'static str, String)>) {
 
 fn collector(config: &Config, found: &mut Vec<(&'static str, String)>) {
     let Some(endpoint) = &config.telemetry.otlp_endpoint else { return };
-    let fits = Url::parse(endpoint).is_ok_and(|url| url.scheme() == "http" && url.has_host());
+    let fits = Url::parse(endpoint).is_ok_and(|url| url.scheme() == "http" && has_valid_host(&url));
     if !fits || endpoint.parse::<http::Uri>().is_err() {
         // It may hold a vendor's key, so it is not repeated.
         let message =
@@ -116,22 +117,29 @@ fn listeners(config: &Config, found: &mut Vec<(&'static str, String)>) {
         );
         found.push(("listen.peers", message));
     }
-    for address in config.cluster.join.iter().flat_map(|all| all.split(',')) {
-        if address
-            .rsplit_once(':')
-            .is_none_or(|(host, port)| host.trim().is_empty() || port.trim().parse::<u16>().is_err())
-        {
-            let message = format!(
-                "{address:?} is not a node's host and port like \"10.0.0.1:7701\"; commas go between them"
-            );
-            found.push(("cluster.join", message));
-        }
-    }
     if config.is_for_cluster() && config.wal.fsync == Fsync::Interval {
         let message = "with several nodes it must be \"always\": a node that forgets in a power cut \
                        whom it voted for can make two leaders"
             .to_owned();
         found.push(("wal.fsync", message));
+    }
+}
+
+fn peer_addresses(config: &mut Config, found: &mut Vec<(&'static str, String)>) {
+    let mistakes = config.cluster.join.as_deref().map(address::check_list).unwrap_or_default();
+    found.extend(mistakes.iter().map(|mistake| ("cluster.join", mistake.to_string())));
+    if let Some(advertised) = &mut config.listen.advertise_peers {
+        // Peers dial it exactly as it is sent to them.
+        *advertised = advertised.trim().to_owned();
+        if let Err(mistake) = address::check_one(advertised) {
+            found.push(("listen.advertise_peers", mistake.to_string()));
+        }
+    }
+    let own = config.peers_address();
+    for (key, other) in [("listen.clients", config.listen.clients), ("listen.admin", config.listen.admin)] {
+        if config.is_for_cluster() && own == other && own.port() != 0 {
+            found.push(("listen.peers", format!("{own} is also the address of {key}; choose another")));
+        }
     }
 }
 
@@ -174,7 +182,7 @@ fn archive(config: &Config, found: &mut Vec<(&'static str, String)>) {
                 "is not encrypted: use https://, or set archive.allow_http = true in a protected network"
                     .to_owned(),
             )),
-            Ok(url) if matches!(url.scheme(), "http" | "https") && url.has_host() => {}
+            Ok(url) if matches!(url.scheme(), "http" | "https") && has_valid_host(&url) => {}
             _ => found.push((
                 "archive.endpoint",
                 format!("{:?} is not a URL like https://store.example:9000", redacted_endpoint(endpoint)),
@@ -211,6 +219,15 @@ fn cloudwatch(config: &Config, found: &mut Vec<(&'static str, String)>) {
             );
             found.push((key, message));
         }
+    }
+}
+
+/// The URL parser accepts commas, semicolons and more in a host.
+fn has_valid_host(url: &Url) -> bool {
+    match url.host() {
+        Some(Host::Domain(name)) => address::is_dns_name(name),
+        Some(Host::Ipv4(_) | Host::Ipv6(_)) => true,
+        None => false,
     }
 }
 
