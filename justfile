@@ -37,11 +37,11 @@ sim-cluster seed:
 
 # The demo: append, archive, a mishap, a branch before it, a rebuilt node
 demo *arguments:
-    cargo run --release -- demo {{ arguments }}
+    cargo run -- demo {{ arguments }}
 
 # Measures a node beside the ceilings of this machine: `just bench --list`, `just bench append-1 batches`
 bench *arguments:
-    cargo run --profile dist -p duramen-bench -- {{ arguments }}
+    cargo run --release -p duramen-bench -- {{ arguments }}
 
 # A release archive and a Debian package, in target/package
 package:

@@ -1,7 +1,7 @@
 # What `run` and `cluster` share: their arguments, NATS, a scratch folder, and rounds with their medians.
 # shellcheck shell=bash
 
-programs=$(cd "${1:?the folder with duramen and duramen-bench is missing, like target/dist}" && pwd)
+programs=$(cd "${1:?the folder with duramen and duramen-bench is missing, like target/release}" && pwd)
 rounds=${2:-3}
 seconds=${DURAMEN_BESIDE_SECONDS:-5}
 built=${XDG_CACHE_HOME:-$HOME/.cache}/duramen/beside

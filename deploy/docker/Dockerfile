@@ -7,9 +7,9 @@ WORKDIR /src
 COPY . .
 # What the programs say that they were built from: the history is not in the build's context.
 ARG DURAMEN_COMMIT=
-RUN cargo build --profile dist --locked --workspace --bins \
-    && install -D -t /image/usr/bin target/dist/duramen target/dist/duramen-archiver \
-        target/dist/duramen-restore target/dist/duramenctl \
+RUN cargo build --release --locked --workspace --bins \
+    && install -D -t /image/usr/bin target/release/duramen target/release/duramen-archiver \
+        target/release/duramen-restore target/release/duramenctl \
     && install -d -m 0700 /image/var/lib/duramen
 
 FROM gcr.io/distroless/cc-debian12:nonroot

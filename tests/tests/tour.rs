@@ -10,8 +10,8 @@ use duramen_tests::{Deadline, Shell, minio_program, programs, shell_blocks, work
 fn as_in_a_test(commands: &str, files: &Path, ports: &Ports) -> Result<String> {
     let built = programs()?.duramen.parent().context("a program is in a directory")?;
     let substitutions = [
-        ("cargo build --release --workspace", ":".to_owned()),
-        ("$PWD/target/release", built.display().to_string()),
+        ("cargo build --workspace", ":".to_owned()),
+        ("$PWD/target/debug", built.display().to_string()),
         ("/tmp/duramen-tour", files.display().to_string()),
         ("127.0.0.1:9000", format!("127.0.0.1:{}", ports.minio)),
         ("127.0.0.1:7702", format!("127.0.0.1:{}", ports.admin)),

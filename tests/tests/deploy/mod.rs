@@ -265,7 +265,7 @@ fn the_packaged_configuration_is_valid_also_with_everything_in_it_switched_on() 
 fn the_image_is_linted_and_names_what_exists() -> Result<()> {
     let file = text("deploy/docker/Dockerfile");
     for program in ["duramen", "duramen-archiver", "duramen-restore", "duramenctl"] {
-        ensure!(file.contains(&format!("target/dist/{program}")), "{program} is not in the image");
+        ensure!(file.contains(&format!("target/release/{program}")), "{program} is not in the image");
     }
     // What it is built with is what the workspace is checked with, and it runs on the C library that it was built for.
     let manifest: toml::Table = text("Cargo.toml").parse()?;
@@ -343,7 +343,7 @@ fn image_has_the_programs_and_a_directory(dockerfile: &str) -> Result<()> {
     let install = install
         .trim_start()
         .trim_start_matches("&&")
-        .replace("target/dist/", &format!("{}/", built.display()))
+        .replace("target/release/", &format!("{}/", built.display()))
         .replace("/image/", &format!("{}/", image.path().display()));
     run(Command::new("sh").args(["-ec", &install]))?;
     for line in dockerfile.lines().filter_map(|line| line.strip_prefix("COPY --from=build ")) {

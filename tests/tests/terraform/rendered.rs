@@ -162,7 +162,7 @@ fn a_schedule_starts_a_verification_with_leave_to_read_and_to_record() -> Result
     let dockerfile = std::fs::read_to_string(workspace().join("deploy/docker/Dockerfile"))?;
     let program = words(&container["entryPoint"]).concat();
     ensure!(
-        program == "/usr/bin/duramen-restore" && dockerfile.contains("target/dist/duramen-restore"),
+        program == "/usr/bin/duramen-restore" && dockerfile.contains("target/release/duramen-restore"),
         "{program}"
     );
     // The program takes these words and variables: it gets as far as the archive, which isn't there.
