@@ -223,7 +223,7 @@ impl Shared {
     }
 
     /// The archiver of a shard that this node leads, from where the leader before it stopped; `None` where another one leads.
-    async fn led_archiver<'a>(
+    pub(super) async fn led_archiver<'a>(
         &self,
         opened: &Opened,
         shard: &Shard,

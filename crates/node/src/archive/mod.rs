@@ -283,12 +283,14 @@ impl ArchiveTask {
     pub async fn snapshot(&self) -> Result<serde_json::Value> {
         let opened = self.opened().await?;
         let mut written = Vec::new();
-        for archiver in &opened.archivers {
+        for (shard, held) in self.shared.shards.iter().zip(&opened.archivers) {
             // One that is at work while the store is down waits for it.
-            let Ok(mut archiver) = tokio::time::timeout(STORE_TIMEOUT, archiver.lock()).await else {
+            let Ok(mut held) = tokio::time::timeout(STORE_TIMEOUT, held.lock()).await else {
                 return Err(self.no_answer());
             };
-            let Some(archiver) = &mut archiver.archiver else { continue };
+            let archiver =
+                self.bounded(async { Ok(self.shared.led_archiver(&opened, shard, &mut held).await) }).await?;
+            let Some(archiver) = archiver.map_err(|_| self.not_open())? else { continue };
             let shard = archiver.shard();
             if self.shared.has_rival() {
                 let why = self.shared.troubles.sentence().unwrap_or_default();

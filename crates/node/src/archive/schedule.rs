@@ -124,9 +124,11 @@ impl Shared {
             return true;
         }
         let mut complete = true;
-        for archiver in &opened.archivers {
-            let mut archiver = archiver.lock().await;
-            let Some(archiver) = &mut archiver.archiver else { continue };
+        for (shard, held) in self.shards.iter().zip(&opened.archivers) {
+            let mut held = held.lock().await;
+            let archiver = self.led_archiver(opened, shard, &mut held).await;
+            complete &= archiver.is_ok();
+            let Ok(Some(archiver)) = archiver else { continue };
             let changed = archiver.last_snapshot().is_none_or(|last| last < archiver.boundary().user_end());
             if !changed {
                 continue;
