@@ -135,7 +135,7 @@ impl Node {
     /// Where the node's byte budget is used up it waits if `wait` is set (a session's backpressure), and else fails
     /// with [`Code::ResourceExhausted`].
     pub async fn append(&self, request: AppendRequest, wait: bool) -> Result<PendingAppend> {
-        self.observe_time(request.seen)?;
+        self.merge_client_time(request.seen).await?;
         let admitted = self.clock().wall().monotonic();
         super::users_only(&request.stream)?;
         self.check_replicated(self.shard_of(&request.stream))?;
@@ -293,7 +293,7 @@ impl Node {
     }
 
     pub(super) fn now_millis(&self) -> i64 {
-        i64::try_from(self.clock().wall().now().as_micros() / 1000).unwrap_or(i64::MAX)
+        i64::try_from(self.clock().cluster_time().as_micros() / 1000).unwrap_or(i64::MAX)
     }
 
     /// Makes a valid, normalised batch of what the client sent.

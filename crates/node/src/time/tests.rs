@@ -120,3 +120,13 @@ fn nobody_leads_the_clock_into_the_future_step_by_step() {
     }
     assert!(hybrid.latest().since(recovered) <= LARGEST_SKEW + Duration::from_millis(1));
 }
+
+#[test]
+fn adopted_time_does_not_raise_the_allowance_for_clients() {
+    let clock = HybridClock::new(Arc::new(duramen_types::SystemClock::new()));
+    let ahead = clock.cluster_time().after(DAY);
+    clock.adopt(ahead);
+    assert_eq!(clock.observe(ahead), Ok(()));
+    assert!(clock.observe(ahead.after(Duration::from_millis(400))).is_err());
+    assert_eq!(clock.latest(), ahead);
+}
