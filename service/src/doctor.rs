@@ -10,7 +10,7 @@ use clap::Args;
 use duramen_restore::Restored;
 use duramen_types::{Index, ShardId, counted};
 use duramen_wal::datadir::{DataDir, NodeDescription};
-use duramen_wal::{Disk, RealDisk};
+use duramen_wal::{Disk, RealDisk, SegmentReport};
 use serde::Serialize;
 
 use crate::archive::archived_ends;
@@ -115,6 +115,13 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
             problem: found.reason.clone(),
         })
         .collect();
+    let is_member = directory.is_member()?;
+    let marked = duramen_wal::marked_frame(&*disk, &directory.wal());
+    let is_short = |last: &&SegmentReport| is_member && damage.is_empty() && last.frames.end <= marked;
+    if let Some(last) = report.segments.last().filter(is_short) {
+        let problem = format!("the WAL ends before frame {marked}, which was fsynced");
+        damage.push(Damage { file: last.path.display().to_string(), offset: last.good_through, problem });
+    }
     let mut shards = Vec::new();
     let mut bad_checkpoints = Vec::new();
     // What the log has lost, as far as others than the log tell.
@@ -221,7 +228,6 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
             args.data.display()
         ));
     }
-    let is_member = directory.is_member()?;
     if is_member && !damage.is_empty() {
         // A member is rebuilt by its peers, and `repair` rejects it.
         advice = vec![MEMBER_ADVICE.to_owned()];

@@ -41,7 +41,7 @@ pub use inspect::{Damage, DamageKind, Report, SegmentReport, inspect, salvage};
 pub use options::{FrameObserver, FrameWritten, Fsync, Keep, WalOptions};
 pub use recovery::{RecoveryReport, TailCut};
 pub use stats::Stats;
-pub use sync_mark::SyncMarkPolicy;
+pub use sync_mark::{SyncMarkPolicy, marked_frame};
 pub use unreadable::UnreadableEntry;
 pub use wal::{Completion, LogState, Reservation, SegmentIdSource, SegmentInfo, Space, Wal};
 pub use writer::Progress;

@@ -183,6 +183,11 @@ impl SyncMarkFile {
     }
 }
 
+/// The last frame that the sync mark in the WAL directory `dir` shows to have been fsynced; 0 without a valid mark.
+pub fn marked_frame(disk: &dyn Disk, dir: &Path) -> u64 {
+    SyncMark::load(disk, dir).frame
+}
+
 /// Whether `names`, the files of the WAL's directory, include the suspect flag.
 pub(crate) fn has_suspect_flag(names: &[String]) -> bool {
     names.iter().any(|name| name == SUSPECT_FILE)

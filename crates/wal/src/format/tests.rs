@@ -103,6 +103,8 @@ fn a_damaged_segment_header_is_an_error() {
 fn a_header_of_a_newer_version_asks_for_a_newer_release() {
     let mut bytes = header().encode();
     bytes[4] = 2;
+    let (covered, crc) = bytes.split_last_chunk_mut::<4>().unwrap();
+    *crc = crc32fast::hash(covered).to_le_bytes();
     let error = SegmentHeader::decode(&bytes).unwrap_err();
     assert!(error.to_string().contains("use a newer release"), "{error}");
 }
