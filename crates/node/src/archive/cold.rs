@@ -1,5 +1,6 @@
 //! Reading what is archived: states of the past, and streams' older records.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use duramen_archive::{BranchView, BytesBefore, History, HistoryError, ShardView, StreamReader};
 use duramen_state::ShardState;
 use duramen_types::batch::Batch;
-use duramen_types::{HybridTime, Index, Offset, ShardId, StreamId};
+use duramen_types::{EntryId, HybridTime, Index, Offset, ShardId, StreamId};
 
 use super::ArchiveTask;
 use super::restored::Readable;
@@ -67,6 +68,21 @@ impl ArchiveTask {
             )),
             state => state.map_err(|error| archive_error(&error)),
         }
+    }
+
+    /// The last archived entry of each shard that has one, as the store has it now.
+    pub(crate) async fn last_entries(&self) -> Result<BTreeMap<ShardId, EntryId>> {
+        let (opened, mut entries) = (self.opened().await?, BTreeMap::new());
+        for shard in opened.view.shard_ids() {
+            let read = async {
+                let log = opened.view.log(shard).await?;
+                log.refresh().await?;
+                Ok(log.tip())
+            };
+            let tip = self.bounded(read).await?;
+            entries.extend(tip.end.previous().map(|index| (shard, EntryId { index, term: tip.term })));
+        }
+        Ok(entries)
     }
 
     /// The state at the end of the shard's archived history, where a replay of the local log begins.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use duramen_wal::datadir::{DataDir, LOST};
 use parking_lot::Mutex;
 
 use super::Node;
@@ -13,19 +14,27 @@ use crate::status::Condition;
 const REMEMBERED: usize = 64;
 
 /// The damages met since the process started.
-#[derive(Debug, Default)]
-pub(super) struct Damages(Mutex<BTreeSet<String>>);
+#[derive(Debug)]
+pub(super) struct Damages {
+    met: Mutex<BTreeSet<String>>,
+    /// Why the node's former files are in `.lost`, until an operator has moved that folder.
+    set_aside: Mutex<Option<String>>,
+}
 
 impl Damages {
+    pub(super) fn new(directory: &DataDir) -> Self {
+        Self { met: Mutex::default(), set_aside: Mutex::new(directory.set_aside_reason()) }
+    }
+
     /// Remembers a damage; whether it is a new one.
     fn add(&self, message: &str) -> bool {
-        let mut met = self.0.lock();
+        let mut met = self.met.lock();
         met.len() < REMEMBERED && met.insert(message.to_owned())
     }
 
     /// The first damage, and how many more there are.
     fn summary(&self) -> Option<String> {
-        let met = self.0.lock();
+        let met = self.met.lock();
         let more = if met.len() > 1 { format!(" (and {} more)", met.len() - 1) } else { String::new() };
         Some(format!("{}{more}", met.first()?))
     }
@@ -55,16 +64,28 @@ impl Node {
                 self.metrics().observed().local_damage();
             }
         }
-        self.damages().summary()
+        let served = self
+            .damages()
+            .summary()
+            .map(|what| format!("{what}. What the archive has of it is read from there meanwhile"));
+        served.or_else(|| self.former_corruption())
+    }
+
+    /// The corruption after which this node has rejoined its cluster.
+    fn former_corruption(&self) -> Option<String> {
+        let mut reason = self.damages().set_aside.lock();
+        reason.as_ref()?;
+        *reason = self.0.directory.lock().as_ref().and_then(DataDir::set_aside_reason);
+        Some(format!(
+            "it has rejoined after corruption ({}): check its disk, and move `{LOST}` to other storage",
+            reason.as_ref()?
+        ))
     }
 
     /// The health check `local_files`.
     pub(super) fn local_files_condition(&self) -> (Condition, String) {
         match self.known_corruption() {
-            Some(what) => (
-                Condition::Degraded,
-                format!("{what}. What the archive has of it is read from there meanwhile"),
-            ),
+            Some(what) => (Condition::Degraded, what),
             None => (Condition::Ok, "no read has met damage in local files".to_owned()),
         }
     }

@@ -202,6 +202,7 @@ impl Node {
         let shards: Vec<Arc<Shard>> = shards.into_iter().map(Arc::new).collect();
         let membership = peers
             .map(|(peers, memory)| Membership::new(peers, memory, voter_target, config, &around, &shards));
+        let damages = Damages::new(&directory);
         let age = Age::new(Arc::clone(&clock), hybrid.latest());
         let archive = binding.map(|binding| {
             let settings = archive::Settings {
@@ -251,7 +252,7 @@ impl Node {
             places: [(); 2].map(|()| Places::new(config.listen.readers, config.listen.header_timeout)),
             archive,
             metrics,
-            damages: Damages::default(),
+            damages,
             probe: Probe::default(),
             access,
             membership,
@@ -265,6 +266,7 @@ impl Node {
             let answering = tokio::spawn(port.serve(door, node.0.closing.clone()));
             *membership.door.lock() = Some(answering);
             tokio::spawn(members::run(Arc::downgrade(&node.0)));
+            node.check_growth_with_peers(membership).await;
             if !is_member && node.0.archive.is_none() {
                 tokio::time::sleep(members::GREETED_WITHIN).await;
             }

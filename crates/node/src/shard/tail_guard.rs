@@ -99,6 +99,16 @@ impl TailGuard {
         }
     }
 
+    /// Whether this replica's log, or one of those in `probes`, is at least as up to date as a log that ends with `id`.
+    pub(crate) fn any_log_reaches(&self, probes: &Probes, id: EntryId) -> bool {
+        self.last_log_id().max(probes.bound().last) >= Some(log_id(id))
+    }
+
+    fn last_log_id(&self) -> Option<RaftLogId> {
+        let log = self.wal.log_state(self.shard);
+        log.last.or(log.purged).map(log_id)
+    }
+
     /// Asks `nodes` for their terms and last log ids, with a pre-vote that changes nothing and that every release responds to.
     pub(crate) async fn probe(&self, peers: &Peers, nodes: impl IntoIterator<Item = u64>) -> Probes {
         let mut out = Writer::new();
@@ -129,9 +139,7 @@ impl TailGuard {
     /// A lower bound replaces a higher one, because the only node with the highest id may have lost that uncommitted entry since.
     pub(crate) async fn limit_to(&self, bound: Bound) {
         if self.is_suspect() && stored_term(&self.wal, self.shard) < bound.term {
-            let log = self.wal.log_state(self.shard);
-            let request =
-                VoteRequest::new(RaftVote::new(bound.term, NOBODY), log.last.or(log.purged).map(log_id));
+            let request = VoteRequest::new(RaftVote::new(bound.term, NOBODY), self.last_log_id());
             // A granted vote is durable, so the term survives a power cut.
             if !self.raft.vote(request).await.is_ok_and(|response| response.vote_granted) {
                 return;

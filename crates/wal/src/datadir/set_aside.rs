@@ -38,6 +38,12 @@ impl DataDir {
         self.write(REJOIN, &RejoinMarker { node, reason: reason.to_owned(), is_released: false })
     }
 
+    /// Why [`DataDir::set_aside`] has moved files to `.lost`, while that folder is there.
+    pub fn set_aside_reason(&self) -> Option<String> {
+        let bytes = self.read(&format!("{LOST}/{REJOIN}")).ok()??;
+        serde_json::from_slice::<RejoinMarker>(&bytes).ok().map(|marker| marker.reason)
+    }
+
     /// Whether files that were set aside earlier are still there.
     pub fn has_lost_files(&self) -> bool {
         let parents = FOLDERS.iter().map(|name| self.root.join(name)).chain([self.root.clone()]);

@@ -124,9 +124,15 @@ impl Node {
         let others = &self.shard(ShardId::META).members().voters - &[peers.me.replica].into();
         membership.reach.lock().after_round(&answers.into_inner(), &others, self.uptime());
         self.update_clock_bounds(membership);
-        let removal = taken_off(peers.me.replica);
-        membership.standing.lock().is_told_removed =
-            refusals.iter().flatten().any(|(_, reason)| *reason == removal);
+        let (removal, meta) = (taken_off(peers.me.replica), self.shard(ShardId::META));
+        // A deposed leader doesn't know the members that joined after its time, so only the current one is believed.
+        let (leader, known) = (self.leader_of(meta), peers.all());
+        let is_believed = |address: &String| {
+            leader.is_none_or(|leader| known.get(&leader).is_some_and(|peer| peer.address == *address))
+        };
+        let is_removed =
+            refusals.iter().flatten().any(|(address, reason)| *reason == removal && is_believed(address));
+        membership.standing.lock().is_removed = is_removed;
         // Just after a start, the others may still take this node for the process before it.
         if self.uptime() < AWAY_AFTER {
             return;

@@ -54,6 +54,8 @@ const AT_FIRST: Duration = Duration::from_millis(200);
 const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 /// A cluster that expects a node at an address has greeted it after this time.
 pub(super) const GREETED_WITHIN: Duration = PERIOD.saturating_add(GREETING_TIMEOUT);
+/// The shortest time between two rounds of greetings that clients cause.
+const TIME_REFRESH_PAUSE: Duration = Duration::from_millis(50);
 /// How long another node may take to archive what it leads.
 const FLUSHED: Duration = Duration::from_secs(70);
 
@@ -199,7 +201,7 @@ impl Node {
             return Err(unavailable(reason.clone()));
         }
         self.check_not_missed(membership).map_err(unavailable)?;
-        if self.is_removed(membership) {
+        if membership.standing.lock().is_removed {
             return Err(unavailable(format!(
                 "node {} was removed from the cluster: use another node",
                 self.number()
@@ -214,11 +216,19 @@ impl Node {
     /// Lets a node with a cut WAL tail vote again without the nodes that don't respond. This may lose the last acknowledged writes.
     pub async fn accept_tail_loss(&self) -> Result<AcceptedTailLoss> {
         let accepted = match &self.0.membership {
-            Some(membership) => membership.tail.accept_loss().await,
-            None => Err(OverrideError::NotSuspect),
+            Some(membership) if self.wal().is_suspect() => {
+                let archived = match &self.0.archive {
+                    Some(archive) => archive.last_entries().await?,
+                    None => BTreeMap::new(),
+                };
+                membership.tail.accept_loss(&archived).await
+            }
+            _ => Err(OverrideError::NotSuspect),
         };
         let ignored = accepted.map_err(|error| match error {
-            OverrideError::NotSuspect => Error::new(Code::InvalidArgument, error.to_string()),
+            OverrideError::NotSuspect | OverrideError::ArchiveIsAhead(_) => {
+                Error::new(Code::InvalidArgument, error.to_string())
+            }
             OverrideError::NoMajority(_) => Error::new(Code::Unavailable, error.to_string()),
         })?;
         let ignored_nodes: Vec<u64> = ignored.into_iter().map(shown).collect();
@@ -229,12 +239,20 @@ impl Node {
         Ok(AcceptedTailLoss { node: self.number(), ignored_nodes })
     }
 
+    /// Before a former single node serves alone: learns from its peers whether its directory is a snapshot from before they joined.
+    pub(super) async fn check_growth_with_peers(&self, membership: &Membership) {
+        if membership.voter_target.is_growing() {
+            self.greet(membership).await;
+        }
+    }
+
     /// Learns the peers' latest hybrid times. Concurrent callers share one round of greetings.
     pub(super) async fn refresh_time(&self) {
         let Some(membership) = &self.0.membership else { return };
         let asked = self.uptime();
         let mut refreshed = membership.time_refreshed.lock().await;
         if *refreshed <= asked {
+            tokio::time::sleep((*refreshed + TIME_REFRESH_PAUSE).saturating_sub(asked)).await;
             *refreshed = self.uptime();
             self.greet(membership).await;
         }

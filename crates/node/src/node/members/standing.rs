@@ -28,8 +28,8 @@ pub(super) struct Standing {
     missed: Option<(ClusterId, Duration)>,
     /// The uptime when an entry had last waited for the disk for too long.
     pub(super) stalled: Option<Duration>,
-    /// In the last round of greetings, a leader of shard 0 said that this node was removed.
-    pub(super) is_told_removed: bool,
+    /// In the last round of greetings, the leader of shard 0 said that this node was removed.
+    pub(super) is_removed: bool,
     pub(super) is_stopping: bool,
     pub(super) was_unfit: bool,
 }
@@ -67,6 +67,10 @@ impl Node {
         for (shard, kept) in self.shards().iter().zip(of_me.flat_map(|known| &known.kept)) {
             let end = self.wal().log_state(shard.id).end.max(shard.view.progress().end).get();
             if end < *kept {
+                // A sole voter commits alone, so it may have acknowledged records that its former peers never saw.
+                if self.shards().iter().any(|shard| shard.voters() == 1 && shard.is_leader()) {
+                    return Err(membership.peers.fence(Fence::Contradicted { shard: shard.id }));
+                }
                 let fence = Fence::MissingEntries {
                     shard: shard.id,
                     end,
@@ -145,13 +149,6 @@ impl Node {
         (low > LARGEST_LEAD).then_some(low).or((high < -LARGEST_LEAD).then_some(high))
     }
 
-    /// Whether this node was removed from its cluster. A deposed leader may say so wrongly, so the own replica must agree.
-    pub(super) fn is_removed(&self, membership: &Membership) -> bool {
-        let (meta, is_told) = (self.shard(ShardId::META), membership.standing.lock().is_told_removed);
-        is_told
-            && !(meta.members().replicas.contains(&membership.peers.me.replica) && meta.has_recent_contact())
-    }
-
     /// What is wrong with an entry of the shard that this node can't read, and that the archive doesn't have either.
     pub(super) fn unarchived_corruption(&self, shard: &Shard) -> Option<String> {
         let entry = self.wal().unreadable(shard.id)?;
@@ -161,7 +158,7 @@ impl Node {
     /// Why this node should leave the leading to others, and what to do about it.
     pub(in crate::node) fn unfit(&self) -> Option<String> {
         let membership = self.0.membership.as_ref()?;
-        if self.is_removed(membership) {
+        if membership.standing.lock().is_removed {
             return Some("it was taken off the cluster: stop it".to_owned());
         }
         if let Some(trouble) = membership.tail.trouble() {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use duramen_archive::Blocking;
-use duramen_types::ShardId;
+use duramen_types::{EntryId, ShardId};
 use duramen_wal::Wal;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -32,6 +32,11 @@ pub(super) enum OverrideError {
         "this node and the nodes that respond are no majority of shard {0}, so accepting the loss would not help: start more nodes"
     )]
     NoMajority(ShardId),
+    #[error(
+        "the archive has entries of shard {0} that neither this node nor a node that responds has, so continuing would discard \
+         them: run `duramen-restore salvage` (runbook, \"Cluster majority lost\")"
+    )]
+    ArchiveIsAhead(ShardId),
 }
 
 #[derive(Debug)]
@@ -115,7 +120,12 @@ impl TailRecovery {
     }
 
     /// Takes the bound from the voters that respond. Returns the nodes that were ignored, whose disks may hold lost entries.
-    pub(super) async fn accept_loss(&self) -> Result<BTreeSet<u64>, OverrideError> {
+    ///
+    /// `archived` has each shard's last archived entry. A leader without it could never archive again.
+    pub(super) async fn accept_loss(
+        &self,
+        archived: &BTreeMap<ShardId, EntryId>,
+    ) -> Result<BTreeSet<u64>, OverrideError> {
         let probed = join_all(self.untrusted().map(async |shard| (shard, self.probe(shard).await))).await;
         if probed.is_empty() {
             return Err(OverrideError::NotSuspect);
@@ -126,6 +136,9 @@ impl TailRecovery {
                 voters.iter().filter(|voter| **voter == self.peers.me.replica || probes.has(**voter));
             if present.count() <= voters.len() / 2 {
                 return Err(OverrideError::NoMajority(shard.id));
+            }
+            if archived.get(&shard.id).is_some_and(|id| !shard.tail_guard.any_log_reaches(probes, *id)) {
+                return Err(OverrideError::ArchiveIsAhead(shard.id));
             }
         }
         self.has_accepted_loss.store(true, Ordering::Relaxed);

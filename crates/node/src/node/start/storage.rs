@@ -74,6 +74,7 @@ impl Opener<'_> {
                 Attempt::Opened(storage) => return Ok(*storage),
                 Attempt::Corrupt { cluster, replica, reason } => (cluster, replica, reason),
             };
+            self.metrics.observed().local_damage();
             let Some(port) = &self.peer_port else { return Err(StartError::Other(reason)) };
             let (me, clock) = (port.me(cluster, replica), Arc::clone(self.clock));
             Quarantine::new(self.config, self.directory, me, port.transport(), clock, reason)
