@@ -8,12 +8,16 @@
 mod cases;
 #[path = "clusters/clocks.rs"]
 mod clocks;
+#[path = "clusters/corrupt_disks.rs"]
+mod corrupt_disks;
 #[path = "clusters/disks.rs"]
 mod disks;
 #[path = "clusters/faults.rs"]
 mod faults;
 #[path = "clusters/game.rs"]
 mod game;
+#[path = "clusters/health.rs"]
+mod health;
 #[path = "clusters/local.rs"]
 mod local;
 #[path = "clusters/restores.rs"]
@@ -37,7 +41,7 @@ fn main() -> Result<()> {
         println!("seed {seed}: {report}");
         return Ok(());
     }
-    let cases = [cases::ALL.as_slice(), &local::ALL].concat();
+    let cases = [cases::ALL.as_slice(), &local::ALL, &corrupt_disks::ALL, &health::ALL].concat();
     if let Some(number) = support::setting::<usize>("DURAMEN_SIM_CLUSTER_CASE") {
         let (name, case) = cases.get(number).context("there is no such case")?;
         println!("{name}: {}", support::seeded(1, || case()?.finish()).context(*name)?);

@@ -1,1 +1,207 @@
-//! Corruption, wrong clocks and truthful status on real processes.
+//! Corruption and truthful status on real processes.
+
+use std::io::Read as _;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use duramen_tests::{Deadline, NodeSettings, Process, Tool, agent, free_addresses, programs};
+use serde_json::Value;
+
+use crate::cluster::Cluster;
+
+const LAST: &str = "the last acknowledged record";
+
+/// A node that may not get ready, with an admin port that is known beforehand.
+struct Unready {
+    process: Process,
+    admin: String,
+}
+
+impl Unready {
+    fn spawn(settings: &NodeSettings) -> Result<Self> {
+        let admin = free_addresses::<1>()?[0].to_string();
+        Ok(Self { process: settings.clone().set("listen.admin", &admin).spawn()?, admin })
+    }
+
+    fn get(&self, path: &str) -> Result<(u16, Value)> {
+        let mut response = agent().get(format!("http://{}{path}", self.admin)).call()?;
+        Ok((response.status().as_u16(), serde_json::from_str(&response.body_mut().read_to_string()?)?))
+    }
+
+    /// Waits until `/ready` is 503 because of the check with this name.
+    fn wait_until_unready(&self, check: &str) -> Result<()> {
+        Deadline::after_secs(60).wait(|| {
+            let (status, health) = self.get("/ready")?;
+            let mut checks = health["checks"].as_array().into_iter().flatten();
+            let fails = checks.any(|one| one["name"] == check && one["condition"] == "unhealthy");
+            ensure!(status == 503 && fails, "{status} {health}");
+            Ok(())
+        })
+    }
+
+    fn ctl(&self, line: &str) -> Result<Tool> {
+        Ok(Tool::at(&programs()?.duramenctl).line(line).args(["--admin", &self.admin]))
+    }
+}
+
+/// The WAL segment that holds [`LAST`], its bytes, and the record's offset in them.
+fn find_last(data: &Path) -> Result<(PathBuf, Vec<u8>, usize)> {
+    for file in std::fs::read_dir(data.join("wal"))? {
+        let path = file?.path();
+        let bytes = std::fs::read(&path)?;
+        if let Some(at) = bytes.windows(LAST.len()).position(|window| window == LAST.as_bytes()) {
+            return Ok((path, bytes, at));
+        }
+    }
+    anyhow::bail!("no WAL segment has the record")
+}
+
+fn append(cluster: &Cluster, at: usize, value: &str) -> Result<()> {
+    Tool::ctl(&cluster.nodes[at])?.line("append orders --ack quorum").input(value).succeed().map(drop)
+}
+
+fn read(cluster: &Cluster, at: usize) -> Result<String> {
+    Deadline::after_secs(60).wait(|| Tool::ctl(&cluster.nodes[at])?.line("read orders").succeed())
+}
+
+/// Only the first two nodes have [`LAST`], and all three are down.
+fn acknowledged_by_two() -> Result<Cluster> {
+    let mut cluster = Cluster::with(|settings| settings.set("archive.segment_age", "10m"))?;
+    append(&cluster, 0, "first")?;
+    cluster.nodes[2].terminate()?;
+    append(&cluster, 0, LAST)?;
+    // With these, the second node's WAL records that the entry is committed.
+    (0..2).try_for_each(|_| append(&cluster, 0, "later"))?;
+    cluster.nodes[0].kill_9()?;
+    cluster.nodes[1].kill_9()?;
+    Ok(cluster)
+}
+
+#[test]
+fn flipped_bit_in_last_frame_loses_no_quorum_write() -> Result<()> {
+    let mut cluster = acknowledged_by_two()?;
+    let data = cluster.nodes[0].data().to_owned();
+    let (file, mut bytes, at) = find_last(&data)?;
+    // Without the later frames, nothing in the segment shows that this one was fsynced.
+    bytes[at] ^= 16;
+    bytes[at.next_multiple_of(4096)..].fill(0);
+    std::fs::write(&file, &bytes)?;
+    Tool::node()?.line("doctor --data").args([&data]).fail(3, &[])?;
+
+    let (corrupt, stale) = (Unready::spawn(&cluster.settings[0])?, Unready::spawn(&cluster.settings[2])?);
+    corrupt.wait_until_unready("startup")?;
+    ensure!(corrupt.get("/live")?.0 == 200 && std::fs::read(&file)? == bytes);
+    Deadline::after_secs(60).wait(|| {
+        let (_, status) = stale.get("/cluster")?;
+        let codes: Vec<_> =
+            status["problems"].as_array().into_iter().flatten().map(|one| &one["code"]).collect();
+        ensure!(
+            ["no_leader", "node_ineligible"].iter().all(|code| codes.contains(&&Value::from(*code))),
+            "{status}"
+        );
+        Ok(())
+    })?;
+
+    cluster.nodes[1].start_again()?;
+    corrupt.ctl("cluster wait-healthy --wait 100s")?.succeed()?;
+    for at in 0..3 {
+        ensure!(read(&cluster, at)?.contains(LAST), "node {at} lacks the record");
+    }
+    ensure!(std::fs::read(data.join(".lost/wal").join(file.file_name().context("it has a name")?))? == bytes);
+    Ok(())
+}
+
+#[test]
+fn accept_tail_loss_resumes_and_is_audited() -> Result<()> {
+    let mut cluster = acknowledged_by_two()?;
+    let (file, bytes, at) = find_last(cluster.nodes[0].data())?;
+    std::fs::write(&file, &bytes[..at])?;
+    std::fs::remove_file(cluster.nodes[0].data().join("wal/synced"))?;
+    let (mut suspect, stale) = (Unready::spawn(&cluster.settings[0])?, Unready::spawn(&cluster.settings[2])?);
+    suspect.wait_until_unready("membership")?;
+    stale.wait_until_unready("shards")?;
+    stale.ctl("node accept-tail-loss")?.fail(1, &[])?;
+
+    let accepted =
+        Deadline::after_secs(60).wait(|| suspect.ctl("node accept-tail-loss --json")?.succeed())?;
+    ensure!(
+        serde_json::from_str::<Value>(&accepted)?["ignored_nodes"].as_array().map(Vec::len) == Some(1),
+        "{accepted}"
+    );
+    suspect.process.wait_for_line(Deadline::after_secs(30), |line| {
+        let line: Value = serde_json::from_str(line).ok()?;
+        (line["act"] == "accept_tail_loss" && line["outcome"] == "ok").then_some(())
+    })?;
+    suspect.ctl("health --degraded-ok --wait 60s")?.succeed()?;
+    ensure!(!read(&cluster, 0)?.contains(LAST));
+
+    // The ignored node has the record, and must neither serve it nor give it up.
+    let (status, said) = cluster.settings[1].clone().start_expecting_refusal()?;
+    ensure!(status.code() == Some(1) && said.contains("salvage --copy"), "{said}");
+    find_last(cluster.nodes[1].data())?;
+    cluster.nodes.clear();
+    Ok(())
+}
+
+#[test]
+fn rolled_back_member_rejoins_without_a_supervisor() -> Result<()> {
+    let mut cluster = Cluster::of_three()?;
+    let (data, snapshot) =
+        (cluster.nodes[0].data().to_owned(), cluster.nodes[0].data().with_extension("snapshot"));
+    cluster.nodes[0].terminate()?;
+    Tool::at(Path::new("cp")).line("-a").args([&data, &snapshot]).succeed()?;
+    cluster.nodes[0].start_again()?;
+    append(&cluster, 0, LAST)?;
+    // Once a peer reports the node's new position, it knows that the snapshot is outdated.
+    Deadline::after_secs(60).wait(|| {
+        let status = cluster.nodes[1].admin_page("/cluster")?;
+        ensure!(status["nodes"].as_array().into_iter().flatten().all(|node| node["behind"] == 0), "{status}");
+        Ok(())
+    })?;
+    cluster.nodes[0].terminate()?;
+    std::fs::remove_dir_all(&data)?;
+    std::fs::rename(&snapshot, &data)?;
+
+    let mut restored = Unready::spawn(&cluster.settings[0])?;
+    restored.process.wait_until(Deadline::after_secs(60), || {
+        ensure!(data.join(".lost/node.json").exists(), "the files are not set aside");
+        Ok(())
+    })?;
+    restored.ctl("cluster wait-healthy --wait 100s")?.succeed()?;
+    ensure!(read(&cluster, 0)?.contains(LAST));
+    Ok(())
+}
+
+#[test]
+fn nodes_without_a_majority_are_not_ready() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let peers = free_addresses::<3>()?.map(|address| address.to_string());
+    let member = |name: &str, at: usize| {
+        NodeSettings::in_directory(&directory.path().join(name))
+            .set("cluster.join", &peers.join(","))
+            .set("listen.peers", &peers[at])
+    };
+    // Without an archive, nobody can bootstrap the cluster.
+    Unready::spawn(&member("joiner", 1))?.wait_until_unready("startup")?;
+    let founder =
+        Unready::spawn(&member("founder", 0).archive_in_directory(&directory.path().join("archive")))?;
+    founder.wait_until_unready("membership")?;
+    founder.ctl("health")?.fail(2, &[]).map(drop)
+}
+
+#[test]
+fn broken_connection_is_an_unknown_outcome_for_a_change() -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let admin = listener.local_addr()?.to_string();
+    std::thread::spawn(move || {
+        for mut connection in listener.incoming().flatten() {
+            let _ = connection.read(&mut [0; 4096]);
+        }
+    });
+    let ctl = |line: &str| {
+        anyhow::Ok(Tool::at(&programs()?.duramenctl).line(line).args(["--admin", &format!("http://{admin}")]))
+    };
+    ctl("node leave 2 --json")?.fail(3, &["\"may_have_had_effect\":true"])?;
+    ctl("cluster status --json")?.fail(1, &["\"may_have_had_effect\":false"]).map(drop)
+}

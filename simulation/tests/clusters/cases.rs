@@ -94,7 +94,7 @@ pub fn is_refused(cluster: &mut Cluster, at: usize, reason: &str) -> Result<()> 
     cluster.spoiled = Some(at);
     for _ in 0..2 {
         cluster.start(at);
-        cluster.until("the node ends", 5 * SECOND, |cluster| Ok(cluster.machines[at].failure().is_some()))?;
+        cluster.until("the node ends", PATIENCE, |cluster| Ok(cluster.machines[at].failure().is_some()))?;
         let said = cluster.machines[at].failure().unwrap_or_default();
         ensure!(said.contains(reason) && said.contains("Keep it"), "{said}");
         cluster.end(at, End::Killed);

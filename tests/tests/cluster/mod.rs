@@ -21,7 +21,7 @@ use serde_json::Value;
 /// Three nodes on this machine, which are one log.
 pub struct Cluster {
     directory: tempfile::TempDir,
-    settings: Vec<NodeSettings>,
+    pub settings: Vec<NodeSettings>,
     pub nodes: Vec<NodeProcess>,
 }
 

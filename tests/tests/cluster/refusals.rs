@@ -53,7 +53,7 @@ fn a_node_that_does_not_fit_is_refused_and_the_cluster_goes_on() -> Result<()> {
     cluster.wait_until_healthy(2)?;
     // The directory says that it is a cluster's, where the settings don't.
     is_refused(alone("copy", "archive").set("wal.fsync", "interval"), &["wal.fsync", "always"])?;
-    is_refused(fourth("copy"), &["copy", "empty directory"])?;
+    is_refused(fourth("copy"), &["copy", ".lost"])?;
 
     (0..3).try_for_each(|at| cluster.wait_until_healthy(at))
 }

@@ -1,0 +1,359 @@
+//! Scripted corruption: cut WAL tails, unreadable entries, and members that rejoin.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, ensure};
+use duramen::Node;
+use duramen::api::{AppendPayload, AppendRequest, Code, Error};
+use duramen_simulation::cluster::{Cluster, Corruption, End, FileKind, Invariants, Machine};
+use duramen_simulation::{Weather, observe, stream_ref};
+use duramen_types::batch::Record;
+use duramen_wal::{Disk as _, durable};
+
+use crate::cases::{
+    Case, PATIENCE, SECOND, found, has_rejoined, is_refused, led, rejoins, stop, three, troubles, unspread,
+};
+use crate::game::Game;
+
+pub const ALL: [Case; 14] = [
+    ("a corrupt last frame costs no quorum write", corrupt_last_frame),
+    ("a suspect node elects nobody while its witness is down", suspect_waits_for_witness),
+    ("accepted tail loss resumes, and the witness keeps its files", tail_loss_accepted),
+    ("a suspect node votes only for a log that reaches the bound", suspect_respects_bound),
+    ("a torn write beside a dead node needs no operator", torn_write_beside_dead_node),
+    ("a commit without the suspect node clears it", cleared_by_commit),
+    ("torn writes on all nodes need no operator", all_torn),
+    ("corrupt archived entries on two nodes stop nobody", corrupt_archived_entries),
+    ("a leader with a corrupt unarchived entry hands over", corrupt_unarchived_entry),
+    ("a corrupt member waits while .lost is in use", lost_folder_in_use),
+    ("a corrupt member that was removed does not rejoin", removed_member_stays_out),
+    ("a member without node.json rejoins", node_json_missing),
+    ("two corrupt members keep their files", corrupt_majority),
+    ("tail loss is not accepted if the archive has the tail", archive_has_the_tail),
+];
+
+const STREAM: &str = "ledger";
+/// A value that occurs once in a WAL.
+const NEEDLE: &str = "the acknowledged record";
+
+fn append(cluster: &mut Cluster, at: usize, value: &str) -> Result<()> {
+    let record = Record { value: Some(value.to_owned().into()), ..Record::default() };
+    let request = AppendRequest::new(stream_ref(STREAM), AppendPayload::Records(vec![record]));
+    cluster.ask(at, "an append", |node| async move { node.append_and_wait(request).await })??;
+    Ok(())
+}
+
+fn has_needle(cluster: &mut Cluster, at: usize) -> Result<bool> {
+    let log = cluster.ask(at, "a read", |node| async move { observe::now(&node).await })??;
+    Ok(log.get(STREAM).is_some_and(|seen| seen.values.iter().any(|value| value == NEEDLE)))
+}
+
+/// The WAL segment that holds [`NEEDLE`], and its offset there.
+fn find_needle(machine: &Machine) -> Result<(PathBuf, u64)> {
+    let mut files = [FileKind::SealedSegment, FileKind::NewestSegment]
+        .map(|kind| machine.files(kind))
+        .concat()
+        .into_iter();
+    let position = |file: &PathBuf| {
+        machine.disk.content(file).ok()?.windows(NEEDLE.len()).position(|bytes| bytes == NEEDLE.as_bytes())
+    };
+    files.find_map(|file| position(&file).map(|at| (file, at as u64))).context("no segment has the record")
+}
+
+fn flip_needle(machine: &Machine) -> Result<()> {
+    let (file, byte) = find_needle(machine)?;
+    Ok(machine.disk.flip_bit(&file, byte, 0)?)
+}
+
+fn contents(machine: &Machine) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
+    let files = machine.disk.files().into_iter().filter(|file| !file.ends_with("LOCK"));
+    files.map(|file| Ok((file.clone(), machine.disk.content(&file)?))).collect()
+}
+
+/// Leaves what a power cut does in the middle of a write that was never acknowledged.
+fn tear_next_frame(machine: &Machine) -> Result<()> {
+    let file = machine.files(FileKind::NewestSegment).pop().context("it has a WAL")?;
+    let end = machine.frames(&file)?.last().map_or(4096, |frame| frame.body.end.next_multiple_of(4096));
+    let frames = machine.frames(&file)?.len() as u64;
+    let first =
+        u64::from_le_bytes(*machine.disk.content(&file)?[48..].first_chunk().context("it has a header")?);
+    let segment = machine.disk.open(&file)?;
+    segment.write_all_at(
+        &[b"DFRM\0\0\0\0".as_slice(), &(first + frames).to_le_bytes(), &[0xff; 64]].concat(),
+        end,
+    )?;
+    Ok(segment.sync_data()?)
+}
+
+/// Three nodes whose WAL keeps everything, in segments that are archived only on request.
+fn keeping_everything(segment_kib: u64) -> Result<Game> {
+    let mut cluster = unspread(3);
+    for machine in &mut cluster.machines {
+        machine.config.local_retention.bytes = bytesize::ByteSize::gib(1);
+        machine.config.wal.checkpoint_bytes = bytesize::ByteSize::gib(1);
+        machine.config.wal.segment_size = bytesize::ByteSize::kib(segment_kib);
+    }
+    found(cluster)
+}
+
+/// Whether [`NEEDLE`] reaches the archive.
+#[derive(Clone, Copy, PartialEq)]
+enum Archiving {
+    Pending,
+    Done,
+}
+
+/// Only the first two nodes have [`NEEDLE`], and all three are down.
+fn acknowledged_by_two(archiving: Archiving) -> Result<Game> {
+    let mut game = keeping_everything(1024)?;
+    let cluster = &mut game.cluster;
+    append(cluster, 0, "first")?;
+    cluster.ask(0, "a flush", |node| async move { node.archive_flush().await })??;
+    cluster.wait(SECOND / 2)?;
+    stop(cluster, 2)?;
+    append(cluster, 0, NEEDLE)?;
+    // With these, the second node's WAL records that the entry is committed.
+    (0..2).try_for_each(|_| append(cluster, 0, "later"))?;
+    if archiving == Archiving::Done {
+        cluster.ask(0, "a flush", |node| async move { node.archive_flush().await })??;
+    }
+    (0..2).for_each(|at| cluster.end(at, End::Killed));
+    Ok(game)
+}
+
+/// The first node loses [`NEEDLE`] together with the sync mark, as after a power cut, and starts with the third node.
+fn suspect_and_stale(archiving: Archiving) -> Result<Game> {
+    let mut game = acknowledged_by_two(archiving)?;
+    let machine = &mut game.cluster.machines[0];
+    let (file, length) = find_needle(machine)?;
+    machine.corrupt(&file, &Corruption::Truncate { length })?;
+    durable::remove_file(&machine.disk, &machine.files(FileKind::SyncMark)[0])?;
+    [0, 2].into_iter().for_each(|at| game.cluster.start(at));
+    game.cluster.wait(5 * SECOND)?;
+    ensure!(game.cluster.machines[0].node().is_some(), "the suspect node is not up");
+    ensure!(led(&game.cluster, 0) + led(&game.cluster, 2) == 0, "{}", game.cluster.describe());
+    Ok(game)
+}
+
+fn keeps_needle_once_whole(mut game: Game) -> Result<Game> {
+    let cluster = &mut game.cluster;
+    (0..3).for_each(|at| cluster.start(at));
+    cluster.until("it is whole", PATIENCE, |cluster| Ok(cluster.is_whole()))?;
+    for at in 0..3 {
+        ensure!(has_needle(cluster, at)?, "machine {at} lacks the record");
+    }
+    Ok(game)
+}
+
+fn corrupt_last_frame() -> Result<Game> {
+    let mut game = acknowledged_by_two(Archiving::Pending)?;
+    let cluster = &mut game.cluster;
+    flip_needle(&cluster.machines[0])?;
+    let before = contents(&cluster.machines[0])?;
+    [0, 2].into_iter().for_each(|at| cluster.start(at));
+    cluster.wait(40 * SECOND)?;
+    ensure!(led(cluster, 2) == 0 && troubles(cluster, 2).contains("corrupt"), "{}", cluster.describe());
+    ensure!(contents(&cluster.machines[0])? == before, "the corrupt node changed its files without a proof");
+    let game = keeps_needle_once_whole(game)?;
+    ensure!(has_rejoined(&game.cluster.machines[0]) && warning_codes(&game.cluster, 1) == ["corruption"]);
+    Ok(game)
+}
+
+fn suspect_waits_for_witness() -> Result<Game> {
+    let game = suspect_and_stale(Archiving::Pending)?;
+    ensure!(troubles(&game.cluster, 2).contains("WAL tail"), "{}", game.cluster.describe());
+    keeps_needle_once_whole(game)
+}
+
+/// The witness responds to the probes and dies again before it can lead.
+fn suspect_respects_bound() -> Result<Game> {
+    let mut game = suspect_and_stale(Archiving::Pending)?;
+    let cluster = &mut game.cluster;
+    // Without its `peers.json`, the witness doesn't expose the loss. Without the third node, it wins no election at once.
+    let witness = &cluster.machines[1];
+    durable::remove_file(&witness.disk, &witness.config.node.data.join("peers.json"))?;
+    cluster.wires.cut(&witness.address, &cluster.machines[2].address);
+    cluster.start(1);
+    cluster.until("it has a bound", PATIENCE, |cluster| Ok(troubles(cluster, 0).contains("caught up")))?;
+    cluster.end(1, End::Killed);
+    cluster.wires.mend();
+    cluster.wait(5 * SECOND)?;
+    ensure!(has_needle(cluster, 2).is_err(), "the shard has a leader without the record");
+    keeps_needle_once_whole(game)
+}
+
+fn tail_loss_accepted() -> Result<Game> {
+    let mut game = suspect_and_stale(Archiving::Pending)?;
+    let cluster = &mut game.cluster;
+    let accept = |node: Node| async move { node.accept_tail_loss().await };
+    let elsewhere = cluster.ask(2, "the override", accept)?;
+    ensure!(elsewhere.is_err_and(|error| error.code == Code::InvalidArgument));
+    cluster.end(2, End::Killed);
+    ensure!(cluster.ask(0, "the override", accept)?.is_err_and(|error| error.code == Code::Unavailable));
+    cluster.start(2);
+    cluster.wait(2 * SECOND)?;
+    // The operator replaces a committed entry on purpose.
+    cluster.invariants = Invariants::default();
+    ensure!(cluster.ask(0, "the override", accept)??.ignored_nodes.len() == 1);
+    append(cluster, 0, "after the loss")?;
+    ensure!(!has_needle(cluster, 2)?);
+    is_refused(cluster, 1, "salvage --copy")?;
+    Ok(game)
+}
+
+fn archive_has_the_tail() -> Result<Game> {
+    let mut game = suspect_and_stale(Archiving::Done)?;
+    let accepted =
+        game.cluster.ask(0, "the override", |node| async move { node.accept_tail_loss().await })?;
+    ensure!(accepted.as_ref().is_err_and(|error| error.code == Code::InvalidArgument), "{accepted:?}");
+    keeps_needle_once_whole(game)
+}
+
+fn torn_write_beside_dead_node() -> Result<Game> {
+    let mut game = three()?;
+    game.cluster.end(2, End::Killed);
+    game.work(8 * SECOND)?;
+    game.cluster.end(0, End::PowerCut);
+    tear_next_frame(&game.cluster.machines[0])?;
+    game.cluster.start(0);
+    game.append()?;
+    Ok(game)
+}
+
+fn cleared_by_commit() -> Result<Game> {
+    let mut game = found(unspread(5))?;
+    let cluster = &mut game.cluster;
+    [3, 4].into_iter().for_each(|at| cluster.end(at, End::PowerCut));
+    tear_next_frame(&cluster.machines[3])?;
+    cluster.start(3);
+    cluster.until("it is suspect", SECOND, |cluster| Ok(troubles(cluster, 0).contains("WAL tail")))?;
+    cluster.until("it is cleared", 5 * SECOND, |cluster| Ok(troubles(cluster, 0).is_empty()))?;
+    // Now the majority needs its vote.
+    cluster.end(0, End::Killed);
+    game.append()?;
+    Ok(game)
+}
+
+fn all_torn() -> Result<Game> {
+    let mut game = three()?;
+    game.work(SECOND)?;
+    for at in 0..3 {
+        game.cluster.end(at, End::PowerCut);
+        tear_next_frame(&game.cluster.machines[at])?;
+    }
+    (0..3).for_each(|at| game.cluster.start(at));
+    game.append()?;
+    ensure!(!game.cluster.machines.iter().any(has_rejoined));
+    Ok(game)
+}
+
+fn warning_codes(cluster: &Cluster, at: usize) -> Vec<&'static str> {
+    let report = cluster.machines[at].look(Node::cluster_report);
+    report.into_iter().flat_map(|report| report.warnings).map(|warning| warning.code).collect()
+}
+
+fn corrupt_archived_entries() -> Result<Game> {
+    let mut game = keeping_everything(48)?;
+    stop(&mut game.cluster, 2)?;
+    append(&mut game.cluster, 0, NEEDLE)?;
+    game.work(3 * SECOND)?;
+    for at in 0..2 {
+        game.cluster.end(at, End::Killed);
+        flip_needle(&game.cluster.machines[at])?;
+    }
+    let game = keeps_needle_once_whole(game)?;
+    ensure!(!game.cluster.machines.iter().any(has_rejoined));
+    ensure!(warning_codes(&game.cluster, 2) == ["corruption"; 2], "{:?}", warning_codes(&game.cluster, 2));
+    Ok(game)
+}
+
+fn corrupt_unarchived_entry() -> Result<Game> {
+    let mut game = keeping_everything(48)?;
+    let set_store = |cluster: &Cluster, weather: Weather| {
+        cluster.machines.iter().for_each(|machine| machine.store.set(weather))
+    };
+    set_store(&game.cluster, Weather { down: true, ..Weather::clear() });
+    append(&mut game.cluster, 0, NEEDLE)?;
+    game.work(2 * SECOND)?;
+    let cluster = &mut game.cluster;
+    flip_needle(&cluster.machines[0])?;
+    let read = has_needle(cluster, 0);
+    let code = read.as_ref().err().and_then(|error| error.downcast_ref::<Error>()).map(|error| error.code);
+    ensure!(code == Some(Code::Unavailable), "{read:?}");
+    cluster.until("it hands over", 5 * SECOND, |cluster| {
+        Ok(led(cluster, 0) == 0 && troubles(cluster, 1).contains("corrupt"))
+    })?;
+    set_store(cluster, Weather::clear());
+    keeps_needle_once_whole(game)
+}
+
+fn corrupt_first_frame(cluster: &mut Cluster, at: usize) -> Result<()> {
+    cluster.end(at, End::Killed);
+    let file = cluster.machines[at].files(FileKind::NewestSegment).pop().context("it has a WAL")?;
+    Ok(cluster.machines[at].disk.flip_bit(&file, 20, 0)?)
+}
+
+fn lost_folder_in_use() -> Result<Game> {
+    let mut game = three()?;
+    let cluster = &mut game.cluster;
+    corrupt_first_frame(cluster, 1)?;
+    let (disk, lost) = (cluster.machines[1].disk.clone(), cluster.machines[1].config.node.data.join(".lost"));
+    disk.create_dir(&lost)?;
+    durable::write_file(&disk, &lost.join("earlier"), b"files")?;
+    cluster.start(1);
+    cluster.wait(5 * SECOND)?;
+    ensure!(
+        !has_rejoined(&cluster.machines[1]) && troubles(cluster, 0).contains(".lost"),
+        "{}",
+        cluster.describe()
+    );
+    durable::remove_file(&disk, &lost.join("earlier"))?;
+    rejoins(cluster, 1)?;
+    Ok(game)
+}
+
+fn removed_member_stays_out() -> Result<Game> {
+    let mut game = three()?;
+    let cluster = &mut game.cluster;
+    let number = cluster.machines[2].look(Node::number).context("it runs")?;
+    corrupt_first_frame(cluster, 2)?;
+    cluster.ask(0, "its removal", |node| async move { node.remove_node(number).await })??;
+    cluster.start(2);
+    cluster.wait(10 * SECOND)?;
+    ensure!(!has_rejoined(&cluster.machines[2]) && cluster.machines[2].node().is_none());
+    cluster.end(2, End::Wiped);
+    Ok(game)
+}
+
+fn node_json_missing() -> Result<Game> {
+    let mut game = three()?;
+    let cluster = &mut game.cluster;
+    let number = cluster.machines[1].look(Node::number);
+    cluster.end(1, End::Killed);
+    durable::remove_file(&cluster.machines[1].disk, &cluster.machines[1].config.node.data.join("node.json"))?;
+    cluster.start(1);
+    cluster.until("it rejoins", PATIENCE, |cluster| Ok(cluster.is_whole()))?;
+    ensure!(cluster.machines[1].look(Node::number) != number);
+    Ok(game)
+}
+
+fn corrupt_majority() -> Result<Game> {
+    let mut game = three()?;
+    let cluster = &mut game.cluster;
+    let mut before = Vec::new();
+    for at in 0..2 {
+        corrupt_first_frame(cluster, at)?;
+        before.push(contents(&cluster.machines[at])?);
+        cluster.start(at);
+    }
+    cluster.wait(10 * SECOND)?;
+    ensure!(troubles(cluster, 2).contains("salvage"), "{}", cluster.describe());
+    ensure!([contents(&cluster.machines[0])?, contents(&cluster.machines[1])?] == *before);
+    // An operator repairs one of them, and it notices without a restart.
+    let file = cluster.machines[0].files(FileKind::NewestSegment).pop().context("it has a WAL")?;
+    cluster.machines[0].disk.flip_bit(&file, 20, 0)?;
+    cluster.until("one rejoins", 2 * PATIENCE, |cluster| Ok(cluster.is_whole()))?;
+    ensure!(!has_rejoined(&cluster.machines[0]) && has_rejoined(&cluster.machines[1]));
+    Ok(game)
+}

@@ -1,0 +1,213 @@
+//! Scripted clock jumps and membership changes, and what health checks and errors say about them.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use duramen::Node;
+use duramen::api::{Code, ReadFrom, ReadRequest};
+use duramen::status::Condition;
+use duramen_simulation::cluster::{Cluster, End};
+use duramen_simulation::{Weather, stream_ref};
+use duramen_types::HybridTime;
+
+use crate::cases::{Case, PATIENCE, SECOND, first_change, found, is_refused, led, stop, three, unspread};
+use crate::game::Game;
+
+pub const ALL: [Case; 10] = [
+    ("one wrong clock does not move the log's time", minority_clock_ahead),
+    ("as_of rejects a time inside a jump of all clocks", as_of_inside_jump),
+    ("a single node accepts appends throughout its growth", single_node_grows),
+    ("a snapshot of the former single node serves nothing", single_node_snapshot),
+    ("a new founder accepts no append alone", founder_waits),
+    ("status reports dead nodes within three seconds", dead_nodes_are_reported),
+    ("a cluster is healthy after a removal, and the node is not", shrinks),
+    ("a stalled removal has an unknown outcome", stalled_removal),
+    ("a follower rejects an impossible removal for certain", impossible_removal),
+    ("a former leader takes snapshots through the new one", snapshot_after_handover),
+];
+
+const HOUR: i64 = 3_600_000_000;
+
+/// The node's overall condition, and the checks that are not `ok`.
+fn health(cluster: &mut Cluster, at: usize) -> Result<(Condition, Vec<&'static str>)> {
+    let health = cluster.ask(at, "its health", |node| async move { node.health().await })?;
+    let failing = health.checks.iter().filter(|check| check.condition != Condition::Ok);
+    Ok((health.condition, failing.map(|check| check.name).collect()))
+}
+
+/// The codes of the problems and of the warnings that a node reports.
+fn findings(cluster: &Cluster, at: usize) -> Result<[Vec<&'static str>; 2]> {
+    let report = cluster.machines[at].look(Node::cluster_report).context("it runs")?;
+    Ok([report.problems, report.warnings].map(|all| all.iter().map(|finding| finding.code).collect()))
+}
+
+fn minority_clock_ahead() -> Result<Game> {
+    let mut game = three()?;
+    game.cluster.max_time_ahead = Some(Duration::from_millis(300));
+    game.cluster.machines[0].clock.jump(HOUR);
+    game.work(3 * SECOND)?;
+    // Every node in turn boots with the wrong clock, beside one other node only.
+    for wrong in 0..3 {
+        (0..3).for_each(|at| game.cluster.end(at, End::Killed));
+        game.cluster.machines.iter().for_each(|machine| machine.clock.set_right());
+        game.cluster.machines[wrong].clock.jump(365 * 24 * HOUR);
+        [wrong, (wrong + 1) % 3].into_iter().for_each(|at| game.cluster.start(at));
+        game.work(3 * SECOND)?;
+    }
+    game.cluster.machines[2].clock.set_right();
+    Ok(game)
+}
+
+fn as_of_inside_jump() -> Result<Game> {
+    let mut game = three()?;
+    let before = game.cluster.true_time();
+    game.append()?;
+    game.cluster.machines.iter().for_each(|machine| machine.clock.jump(HOUR));
+    game.work(3 * SECOND)?;
+    game.cluster.machines.iter().for_each(|machine| machine.clock.set_right());
+    game.work(3 * SECOND)?;
+    let cluster = &mut game.cluster;
+    ensure!(health(cluster, 1)? == (Condition::Degraded, vec!["clock"]), "{:?}", health(cluster, 1)?);
+    ensure!(findings(cluster, 1)? == [vec![], vec!["log_time_ahead"]], "{:?}", findings(cluster, 1)?);
+    let inside = cluster.true_time().before(SECOND);
+    let mut read = |time: HybridTime| {
+        let (from, as_of) = (ReadFrom::Tail, Some(time));
+        let request = ReadRequest {
+            stream: stream_ref("orders"),
+            from,
+            max_records: None,
+            max_bytes: None,
+            follow: false,
+            as_of,
+            seen: HybridTime::ZERO,
+        };
+        cluster.ask(1, "a read", |node| async move { node.read(request).await.map(drop) })
+    };
+    let error = read(inside)?.err().context("a time inside the jump was read")?;
+    let last_good = error.more.as_ref().and_then(|more| more.time).context("the error names a time")?;
+    ensure!(error.code == Code::FutureTime && (before..inside).contains(&last_good), "{error}");
+    read(last_good)??;
+    read(before)??;
+    Ok(game)
+}
+
+fn single_node_grows() -> Result<Game> {
+    let mut cluster = unspread(3);
+    let (join, peers) =
+        (cluster.machines[0].config.cluster.join.take(), cluster.machines[0].config.listen.peers.take());
+    first_change(&mut cluster, 0, Duration::ZERO)??;
+    stop(&mut cluster, 0)?;
+    (cluster.machines[0].config.cluster.join, cluster.machines[0].config.listen.peers) = (join, peers);
+    first_change(&mut cluster, 0, Duration::ZERO)??;
+    first_change(&mut cluster, 1, 5 * SECOND)??;
+    ensure!(health(&mut cluster, 0)? == (Condition::Degraded, vec!["membership"]));
+    ensure!(findings(&cluster, 0)?[1] == ["one_copy"]);
+    // The learner dies, and the first node restarts as a member.
+    (0..2).for_each(|at| cluster.end(at, End::Killed));
+    first_change(&mut cluster, 0, SECOND)??;
+    let game = found(cluster)?;
+    let first = &game.cluster.machines[0];
+    ensure!(
+        first.disk.content(&first.config.node.data.join("single-node")).is_err(),
+        "it may still serve alone"
+    );
+    Ok(game)
+}
+
+fn single_node_snapshot() -> Result<Game> {
+    let mut cluster = unspread(3);
+    let join = cluster.machines[0].config.cluster.join.take();
+    first_change(&mut cluster, 0, Duration::ZERO)??;
+    stop(&mut cluster, 0)?;
+    cluster.machines[0].config.cluster.join = join;
+    let snapshot = cluster.machines[0].disk.fork(1);
+    let mut game = found(cluster)?;
+    let cluster = &mut game.cluster;
+    cluster.end(0, End::Killed);
+    (cluster.machines[0].disk, cluster.spoiled) = (snapshot, Some(0));
+    // The archive would show the rollback too.
+    cluster.machines[0].store.set(Weather { down: true, ..Weather::clear() });
+    is_refused(cluster, 0, "salvage --copy")?;
+    cluster.machines[0].store.set(Weather::clear());
+    Ok(game)
+}
+
+fn founder_waits() -> Result<Game> {
+    let mut cluster = unspread(3);
+    for _ in 0..2 {
+        cluster.end(0, End::PowerCut);
+        let change = first_change(&mut cluster, 0, SECOND)?;
+        ensure!(change.is_err_and(|error| error.code == Code::Unavailable));
+        ensure!(health(&mut cluster, 0)? == (Condition::Unhealthy, vec!["membership"]));
+    }
+    found(cluster)
+}
+
+fn dead_nodes_are_reported() -> Result<Game> {
+    let mut game = three()?;
+    let cluster = &mut game.cluster;
+    cluster.end(2, End::Killed);
+    cluster.wait(3 * SECOND)?;
+    ensure!(findings(cluster, 1)?[0] == ["node_unreachable"], "{:?}", findings(cluster, 1)?);
+    ensure!(health(cluster, 0)?.0 == Condition::Ok);
+    cluster.end(1, End::Killed);
+    cluster.wait(SECOND * 3 / 2)?;
+    ensure!(findings(cluster, 0)?[0].contains(&"no_leader") && health(cluster, 0)?.0 == Condition::Unhealthy);
+    Ok(game)
+}
+
+fn shrinks() -> Result<Game> {
+    let mut game = three()?;
+    let cluster = &mut game.cluster;
+    let number = cluster.machines[2].look(Node::number).context("it runs")?;
+    cluster.ask(2, "its removal", |node| async move { node.remove_node(number).await })??;
+    ensure!(health(cluster, 2)?.0 == Condition::Unhealthy);
+    cluster.end(2, End::Wiped);
+    for _ in 0..2 {
+        cluster.wait(3 * SECOND)?;
+        ensure!(findings(cluster, 1)? == [vec![], vec!["stale_join"]], "{:?}", findings(cluster, 1)?);
+        cluster.end(1, End::Killed);
+        cluster.start(1);
+    }
+    Ok(game)
+}
+
+fn stalled_removal() -> Result<Game> {
+    let mut game = three()?;
+    let cluster = &mut game.cluster;
+    let number = cluster.machines[2].look(Node::number).context("it runs")?;
+    // It responds to greetings and heartbeats at first, and can't store the new membership.
+    cluster.machines[1].set_disk_latency(25 * SECOND);
+    let removal = cluster.ask(2, "its removal", |node| async move { node.remove_node(number).await })?;
+    ensure!(removal.as_ref().is_err_and(|error| error.code == Code::UnknownOutcome), "{removal:?}");
+    cluster.machines[1].set_disk_latency(duramen_simulation::cluster::DISK_LATENCY);
+    let members = |cluster: &Cluster| {
+        cluster.machines[0].look(Node::cluster).map(|status| (status.healthy, status.nodes.len()))
+    };
+    cluster.until("the removal completes", PATIENCE, |cluster| Ok(members(cluster) == Some((true, 2))))?;
+    cluster.end(2, End::Wiped);
+    Ok(game)
+}
+
+fn impossible_removal() -> Result<Game> {
+    let mut game = three()?;
+    let cluster = &mut game.cluster;
+    cluster.end(2, End::Killed);
+    for number in [4711, cluster.machines[1].look(Node::number).context("it runs")?] {
+        let removal = cluster.ask(1, "a removal", |node| async move { node.remove_node(number).await })?;
+        ensure!(removal.as_ref().is_err_and(|error| error.code == Code::InvalidArgument), "{removal:?}");
+    }
+    Ok(game)
+}
+
+fn snapshot_after_handover() -> Result<Game> {
+    let mut game = three()?;
+    game.cluster.machines[0].clock.jump(400_000);
+    game.cluster.until("it hands over", PATIENCE, |cluster| Ok(led(cluster, 0) == 0))?;
+    game.cluster.machines[0].clock.set_right();
+    game.append()?;
+    game.cluster.ask(0, "a flush", |node| async move { node.archive_flush().await })??;
+    let taken = game.cluster.ask(0, "snapshots", |node| async move { node.snapshot().await })??;
+    ensure!(taken["snapshots"].as_array().map(Vec::len) == Some(3), "{taken}");
+    Ok(game)
+}
