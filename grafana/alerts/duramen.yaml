@@ -67,6 +67,16 @@ groups:
           summary: '{{ $labels.instance }} refused times that are more than 500 ms ahead of its own, {{ printf "%.0f" $value }} times in 15 minutes'
           runbook_url: docs/operations/RUNBOOK.md#clock-refused
 
+      - alert: DuramenLogTimeAhead
+        expr: max by (cluster, instance) (duramen_hybrid_time_skew_seconds) > 5
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The log's time is {{ $value | humanizeDuration }} ahead of the clock of {{ $labels.instance }}"
+          description: "If every node reports it, a clock jump has moved the log's time, and recent records can't be restored by time."
+          runbook_url: docs/operations/RUNBOOK.md#log-time-ahead
+
       - alert: DuramenConsumerBehind
         # One that works through what has piled up comes nearer, and one that is up to date has no more than its last batches before it.
         expr: duramen_cursor_lag_records and delta(duramen_cursor_lag_records[15m]) >= 0 and min_over_time(duramen_cursor_lag_records[15m]) > 1000

@@ -330,6 +330,35 @@ tests:
       - eval_time: 15m
         alertname: DuramenClockRefused
         exp_alerts: []
+  - name: DuramenLogTimeAhead fires
+    interval: 30s
+    input_series:
+      - series: 'duramen_hybrid_time_skew_seconds{cluster="prod", instance="n1"}'
+        values: '0x9 3600x20'
+    alert_rule_test:
+      - eval_time: 5m30s
+        alertname: DuramenLogTimeAhead
+        exp_alerts: []
+      - eval_time: 7m
+        alertname: DuramenLogTimeAhead
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              cluster: prod
+              instance: n1
+            exp_annotations:
+              summary: "The log's time is 1h 0m 0s ahead of the clock of n1"
+              description: "If every node reports it, a clock jump has moved the log's time, and recent records can't be restored by time."
+              runbook_url: docs/operations/RUNBOOK.md#log-time-ahead
+  - name: DuramenLogTimeAhead is silent
+    interval: 30s
+    input_series:
+      - series: 'duramen_hybrid_time_skew_seconds{cluster="prod", instance="n1"}'
+        values: '0.25x20 4x20'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: DuramenLogTimeAhead
+        exp_alerts: []
   - name: DuramenConsumerBehind fires
     # It stops at two minutes, where it is 1,080 records behind; a little is appended later on.
     interval: 30s
