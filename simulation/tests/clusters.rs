@@ -20,6 +20,8 @@ mod game;
 mod health;
 #[path = "clusters/local.rs"]
 mod local;
+#[path = "clusters/operator.rs"]
+mod operator;
 #[path = "clusters/restores.rs"]
 mod restores;
 #[path = "support/runner.rs"]
@@ -47,9 +49,11 @@ fn main() -> Result<()> {
         println!("{name}: {}", support::seeded(1, || case()?.finish()).context(*name)?);
         return Ok(());
     }
-    runner::for_each(0..cases.len() as u64, |number| {
-        println!("{}", runner::again("DURAMEN_SIM_CLUSTER_CASE", number)?);
-        Ok(())
-    })?;
+    if support::setting::<u64>("DURAMEN_SIM_FIRST").is_none() {
+        runner::for_each(0..cases.len() as u64, |number| {
+            println!("{}", runner::again("DURAMEN_SIM_CLUSTER_CASE", number)?);
+            Ok(())
+        })?;
+    }
     seeds::play("DURAMEN_SIM_CLUSTER_SEED", support::setting("DURAMEN_SIM_CLUSTERS").unwrap_or(4))
 }

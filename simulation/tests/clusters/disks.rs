@@ -15,6 +15,7 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
 use crate::game::Game;
+use crate::operator;
 
 /// After a voter has been unreachable for this long, the others sync their mark before every acknowledgement.
 const EXACT_MARK_AFTER: Duration = Duration::from_secs(7);
@@ -28,6 +29,7 @@ enum Mark {
 
 /// Corrupts a file of the machine `at`, whose node is running. Returns the name of the fault.
 pub fn corrupt(game: &mut Game, at: usize) -> Result<&'static str> {
+    operator::delete_lost_files(&game.cluster.machines[at]);
     match game.random.random_range(0..10) {
         0..3 => {
             // The power may fail at any moment.
@@ -76,6 +78,8 @@ fn corrupt_tail_while_others_lag(game: &mut Game, at: usize) -> Result<&'static 
     let Some(uptime) = game.cluster.machines[at].look(Node::uptime) else {
         return Ok("was down with a minority");
     };
+    // It may have rejoined in the meantime.
+    operator::delete_lost_files(&game.cluster.machines[at]);
     let mark = match crash(&mut game.cluster, at, &mut game.random) {
         _ if is_long && uptime > EXACT_MARK_AFTER => Mark::Current,
         mark => mark,

@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
 use crate::game::{Game, closed};
-use crate::{clocks, disks, restores, support};
+use crate::{clocks, disks, operator, restores, support};
 
 /// The length and the load of a history.
 #[derive(Debug, Clone, Copy)]
@@ -31,7 +31,6 @@ const LONG: Pace = Pace { duration: Duration::from_secs(25), max_pause_millis: 2
 /// How far the clocks of a minority may move the log's time ahead of the true time.
 const MAX_TIME_AHEAD: Duration = Duration::from_secs(1);
 const FAULT_CLASSES: [&str; 3] = ["disks", "clocks", "restores"];
-const DEFAULT_FAULT_CLASSES: [&str; 0] = [];
 
 /// The optional fault classes of one history. Each history has only some, so that one class doesn't mask another.
 #[derive(Debug)]
@@ -54,7 +53,7 @@ impl Profile {
             );
         }
         let [has_disks, has_clocks, has_restores] = FAULT_CLASSES.map(|class| {
-            let is_drawn = random.random() && DEFAULT_FAULT_CLASSES.contains(&class);
+            let is_drawn = random.random();
             chosen.as_ref().map_or(is_drawn, |chosen| chosen.contains(&class))
         });
         let [bad_disks, bad_clocks] = [has_disks, has_clocks].map(|is_active| {
@@ -111,7 +110,8 @@ pub fn play(seed: u64) -> Result<String> {
     }
     mend(&mut game.cluster);
     eprintln!("{:?}: no more faults", game.cluster.now());
-    Ok(format!("{}, {faults:?}", game.finish()?))
+    let released = operator::release_stuck_nodes(&mut game)?;
+    Ok(format!("{}, {released} released by the operator, {faults:?}", game.finish()?))
 }
 
 /// Injects one fault. Returns the machine and the name of the fault.

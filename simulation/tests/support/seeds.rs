@@ -1,20 +1,36 @@
 //! Histories by their seeds, each in a process of its own.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Result, ensure};
+use parking_lot::Mutex;
 
 use crate::{runner, support};
 
-/// Plays so many from `DURAMEN_SIM_FIRST` on, by running this program again with `variable`; every 25th one twice, which must have the same
-/// history both times.
+/// Plays `count` seeds from `DURAMEN_SIM_FIRST` on, by running this program again with `variable`.
+///
+/// Every 25th seed is played twice, and must give the same history. A failure doesn't stop the run: the error lists all failed seeds.
 pub fn play(variable: &str, count: u64) -> Result<()> {
     let first: u64 = support::setting("DURAMEN_SIM_FIRST").unwrap_or(1);
+    let failed = Mutex::new(BTreeSet::new());
     runner::for_each(first..first.saturating_add(count), |seed| {
-        let said = runner::again(variable, seed)?;
-        println!("{said}");
-        if (seed - first).is_multiple_of(25) {
-            let again = runner::again(variable, seed)?;
-            ensure!(said == again, "the same seed had another history:\n{said}\n{again}");
+        if let Err(error) = play_one(variable, seed, (seed - first).is_multiple_of(25)) {
+            eprintln!("{error:#}");
+            failed.lock().insert(seed);
         }
         Ok(())
-    })
+    })?;
+    let failed = failed.into_inner();
+    ensure!(failed.is_empty(), "{} of {count} seeds failed: {failed:?}", failed.len());
+    Ok(())
+}
+
+fn play_one(variable: &str, seed: u64, is_repeated: bool) -> Result<()> {
+    let report = runner::again(variable, seed)?;
+    println!("{report}");
+    if is_repeated {
+        let again = runner::again(variable, seed)?;
+        ensure!(report == again, "the same seed had another history:\n{report}\n{again}");
+    }
+    Ok(())
 }

@@ -1,0 +1,76 @@
+//! The two things that a cluster leaves to its operator after disk faults.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use duramen::Node;
+use duramen_simulation::cluster::{Cluster, Machine};
+use duramen_wal::datadir::{LOST, NODE};
+
+use crate::game::Game;
+
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the nodes get to clear a suspicion by themselves.
+const GRACE_PERIOD: Duration = Duration::from_secs(3);
+
+/// Deletes the files of an earlier rejoin, which would block the next one.
+pub fn delete_lost_files(machine: &Machine) {
+    let folder = machine.config.node.data.join(LOST);
+    if machine.disk.files().iter().any(|file| file.starts_with(&folder)) {
+        machine.disk.remove_tree(&folder);
+    }
+}
+
+/// Starts all nodes, and accepts the tail loss of those that wait for a member whose disk is gone. Returns their number.
+///
+/// Only nodes with an intact disk are told to, so the cut tail is a torn write and no acknowledged record may be lost.
+pub fn release_stuck_nodes(game: &mut Game) -> Result<u32> {
+    // A node that could not reach the store may be slow to start. Corrupt and new nodes may need a majority first.
+    restart_until(game, START_TIMEOUT, |cluster| {
+        cluster.machines.iter().all(|machine| machine.node().is_some() || !is_intact_member(machine))
+    })?;
+    restart_until(game, GRACE_PERIOD, |cluster| {
+        !cluster.machines.iter().any(|machine| is_stuck(cluster, machine))
+    })?;
+    let mut released = 0;
+    for at in 0..game.cluster.machines.len() {
+        if is_stuck(&game.cluster, &game.cluster.machines[at]) {
+            let accept = |node: Node| async move { node.accept_tail_loss().await };
+            let outcome = game.cluster.ask(at, "accept-tail-loss", accept)?;
+            eprintln!("    {}: accept-tail-loss: {outcome:?}", game.cluster.machines[at].address);
+            released += u32::from(outcome.is_ok());
+        }
+    }
+    Ok(released)
+}
+
+/// Keeps all nodes started until `holds`, or until `longest` has passed.
+fn restart_until(game: &mut Game, longest: Duration, holds: impl Fn(&Cluster) -> bool) -> Result<()> {
+    let end = game.cluster.now() + longest;
+    while !holds(&game.cluster) && game.cluster.now() < end {
+        (0..game.cluster.machines.len()).for_each(|at| game.cluster.start(at));
+        game.work(Duration::from_millis(100))?;
+    }
+    Ok(())
+}
+
+fn has_file(machine: &Machine, name: &str) -> bool {
+    machine.disk.content(&machine.config.node.data.join(name)).is_ok()
+}
+
+fn is_intact_member(machine: &Machine) -> bool {
+    has_file(machine, NODE) && !machine.was_corrupted()
+}
+
+fn is_stuck(cluster: &Cluster, machine: &Machine) -> bool {
+    is_intact_member(machine) && has_file(machine, "wal/suspect") && misses_a_member(cluster, machine)
+}
+
+/// Whether `machine` counts on a replica that no machine runs any more.
+fn misses_a_member(cluster: &Cluster, machine: &Machine) -> bool {
+    let running: BTreeSet<u64> =
+        cluster.machines.iter().filter_map(|other| other.look(Node::number)).collect();
+    let shards = machine.look(Node::cluster).into_iter().flat_map(|status| status.shards);
+    shards.flat_map(|shard| shard.replicas).any(|replica| !running.contains(&replica.node))
+}
