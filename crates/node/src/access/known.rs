@@ -197,7 +197,7 @@ impl Files {
             version: 0,
             own: None,
             has_caught_up: false,
-            of_parent: node.cut.and(node.archive).is_none().then(BTreeSet::new),
+            of_parent: node.cut.is_none().then(BTreeSet::new),
         })
     }
 

@@ -35,12 +35,9 @@ impl Node {
     /// Finds out, once, which tokens have to wait; or accepts them, if the configuration says so.
     pub(super) async fn look_at_parent(&self) {
         let (known, accepts) = (&self.access().known, self.access().config.load().access.accept_restored);
-        // Without an archive, a node starts with no waiting tokens. That is wrong after a salvage, which alone sets `cut` there.
-        let is_salvaged_locally = !self.has_archive() && self.description().cut.is_some();
         let is_settled = || {
             let known = known.read();
-            known.stored.table.accepted
-                || known.of_parent.as_ref().is_some_and(|hashes| !hashes.is_empty() || !is_salvaged_locally)
+            known.stored.table.accepted || known.of_parent.is_some()
         };
         if (self.access().mode == Tokens::Off && !accepts)
             || is_settled()
