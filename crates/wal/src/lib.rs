@@ -10,6 +10,7 @@ mod catalog;
 mod disk;
 mod error;
 pub mod format;
+mod incomplete_terms;
 mod inspect;
 mod newest;
 mod options;

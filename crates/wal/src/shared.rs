@@ -10,6 +10,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::catalog::Catalog;
 use crate::disk::Disk;
 use crate::format::{FrameHeader, Record, encoded_len};
+use crate::incomplete_terms::IncompleteTerms;
 use crate::pages::PageCache;
 use crate::room::Room;
 use crate::spare::Spare;
@@ -36,6 +37,8 @@ pub(crate) struct Shared {
     /// Signalled when a spare file is wanted.
     pub(crate) spare_wanted: Condvar,
     pub(crate) pages: Mutex<PageCache>,
+    /// Never held together with another lock.
+    pub(crate) incomplete_terms: Mutex<IncompleteTerms>,
 }
 
 /// See [`crate::Wal::wake_with`].

@@ -12,6 +12,7 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::disk::Disk;
 use crate::format::{FrameHeader, RECORD_HEAD_BYTES, Record};
+use crate::incomplete_terms::IncompleteTerms;
 use crate::options::Fsync;
 use crate::pages::PageCache;
 use crate::recovery::{self, RecoveryReport};
@@ -170,6 +171,7 @@ impl Wal {
         let mut state = State::new(recovered.catalog, recovered.spares, &options);
         state.is_suspect = recovered.is_suspect;
         let shared = Arc::new(Shared {
+            incomplete_terms: Mutex::new(IncompleteTerms::load(&*disk, dir)),
             disk,
             dir: dir.to_owned(),
             clock,
@@ -197,6 +199,16 @@ impl Wal {
         sync_mark::clear_suspect_flag(&*self.shared.disk, &self.shared.dir)?;
         self.shared.state.lock().is_suspect = false;
         Ok(())
+    }
+
+    /// Records that uncommitted entries of each shard's term, or of earlier ones, may be lost; durable when it returns.
+    pub fn record_incomplete(&self, terms: &[(ShardId, Term)]) -> Result<(), Error> {
+        self.shared.incomplete_terms.lock().extend(&*self.shared.disk, &self.shared.dir, terms)
+    }
+
+    /// Whether uncommitted entries of a shard's term may be lost, because the WAL is suspect or the term was recorded as incomplete.
+    pub fn is_incomplete(&self, shard: ShardId, term: Term) -> bool {
+        self.is_suspect() || self.shared.incomplete_terms.lock().covers(shard, term)
     }
 
     /// Chooses whether the sync mark is synced before every acknowledgement, at the cost of a second fsync. A write that tears while

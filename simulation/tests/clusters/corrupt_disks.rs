@@ -49,20 +49,20 @@ fn has_needle(cluster: &mut Cluster, at: usize) -> Result<bool> {
     Ok(log.get(STREAM).is_some_and(|seen| seen.values.iter().any(|value| value == NEEDLE)))
 }
 
-/// The WAL segment that holds [`NEEDLE`], and its offset there.
-fn find_needle(machine: &Machine) -> Result<(PathBuf, u64)> {
+/// The WAL segment that holds `value`, and its offset there.
+pub fn find_in_wal(machine: &Machine, value: &str) -> Result<(PathBuf, u64)> {
     let mut files = [FileKind::SealedSegment, FileKind::NewestSegment]
         .map(|kind| machine.files(kind))
         .concat()
         .into_iter();
     let position = |file: &PathBuf| {
-        machine.disk.content(file).ok()?.windows(NEEDLE.len()).position(|bytes| bytes == NEEDLE.as_bytes())
+        machine.disk.content(file).ok()?.windows(value.len()).position(|bytes| bytes == value.as_bytes())
     };
     files.find_map(|file| position(&file).map(|at| (file, at as u64))).context("no segment has the record")
 }
 
 fn flip_needle(machine: &Machine) -> Result<()> {
-    let (file, byte) = find_needle(machine)?;
+    let (file, byte) = find_in_wal(machine, NEEDLE)?;
     Ok(machine.disk.flip_bit(&file, byte, 0)?)
 }
 
@@ -126,7 +126,7 @@ fn acknowledged_by_two(archiving: Archiving) -> Result<Game> {
 fn suspect_and_stale(archiving: Archiving) -> Result<Game> {
     let mut game = acknowledged_by_two(archiving)?;
     let machine = &mut game.cluster.machines[0];
-    let (file, length) = find_needle(machine)?;
+    let (file, length) = find_in_wal(machine, NEEDLE)?;
     machine.corrupt(&file, &Corruption::Truncate { length })?;
     durable::remove_file(&machine.disk, &machine.files(FileKind::SyncMark)[0])?;
     [0, 2].into_iter().for_each(|at| game.cluster.start(at));

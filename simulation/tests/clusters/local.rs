@@ -7,17 +7,18 @@ use duramen::Node;
 use duramen::api::{AppendPayload, AppendRequest, Appended, Code, Error};
 use duramen::status::WindowFate;
 use duramen_restore::{BranchOptions, Target, branch};
-use duramen_simulation::cluster::{Cluster, DISK_LATENCY, End, Invariants};
+use duramen_simulation::cluster::{Cluster, Corruption, DISK_LATENCY, End, FileKind, Invariants};
 use duramen_simulation::{observe, stream_ref};
 use duramen_types::batch::Record;
 use duramen_types::{Acknowledgement, BranchName, FencingToken, Offset};
 use rand::Rng as _;
 
 use crate::cases::{Case, PATIENCE, SECOND, cut_off, firsts, found, led, stop, three, unspread};
+use crate::corrupt_disks::find_in_wal;
 use crate::game::{Game, has_rescued, store, windows};
 use crate::support::setting;
 
-pub const ALL: [Case; 16] = [
+pub const ALL: [Case; 18] = [
     ("only plain batches that say `local` are answered ahead", only_plain_batches),
     ("the window has a size and an age", window_is_bounded),
     ("without a lease appends are held for two seconds", majority_away),
@@ -34,6 +35,8 @@ pub const ALL: [Case; 16] = [
     ("all nodes lose their power", all_lose_power),
     ("all nodes lose their disks", all_lose_disks),
     ("leaders are changed by force", forced_changes),
+    ("provisional records in a cut WAL tail stay reported", provisional_tail_cut),
+    ("a corrupt displaced entry is reported, and the rest rescued", displaced_entry_corrupt),
 ];
 
 const STREAM: &str = "readings";
@@ -387,4 +390,39 @@ fn forced_changes() -> Result<Game> {
         comes_back(&mut game.cluster)?;
     }
     Ok(game)
+}
+
+/// The last provisional record is gone. The others are rescued, and the report never says that all of them are.
+fn stays_reported(mut game: Game, answer: &Appended) -> Result<Game> {
+    for _ in 0..2 {
+        comes_back(&mut game.cluster)?;
+        game.cluster.wait(3 * SECOND)?;
+        holds(&mut game.cluster, 2, 3, &DISPLACED[..2])?;
+        is_reported(&mut game.cluster, answer, WindowFate::GivenUp)?;
+        game.cluster.end(0, End::Killed);
+    }
+    Ok(game)
+}
+
+fn provisional_tail_cut() -> Result<Game> {
+    let (mut game, answer) = answered_alone()?;
+    game.cluster.end(0, End::Killed);
+    let machine = &mut game.cluster.machines[0];
+    let (file, length) = find_in_wal(machine, DISPLACED[2])?;
+    machine.corrupt(&file, &Corruption::Truncate { length })?;
+    duramen_wal::durable::remove_file(&machine.disk, &machine.files(FileKind::SyncMark)[0])?;
+    game.cluster.wait(2 * SECOND)?;
+    stays_reported(game, &answer)
+}
+
+fn displaced_entry_corrupt() -> Result<Game> {
+    let (mut game, answer) = answered_alone()?;
+    game.cluster.wait(2 * SECOND)?;
+    let machine = &game.cluster.machines[0];
+    let (file, byte) = find_in_wal(machine, DISPLACED[2])?;
+    machine.disk.flip_bit(&file, byte, 0)?;
+    comes_back(&mut game.cluster)?;
+    // A clean stop seals the segment, so the next start doesn't read the corrupt frame.
+    stop(&mut game.cluster, 0)?;
+    stays_reported(game, &answer)
 }

@@ -43,16 +43,26 @@ impl Shard {
             // If a crash loses this, the next rescue is a duplicate.
             self.wal.note(vec![Record::Released { shard: self.id, id }]).map_err(io_error)?;
         }
-        let own: Vec<Term> = {
+        let own: Vec<(Term, WindowState)> = {
             let state = self.view.state.read();
             let unsettled =
                 state.windows().range(..now).filter(|(_, window)| window.state != WindowState::Settled);
             unsettled
                 .filter(|(_, window)| (window.scope.cluster, window.scope.node) == me)
-                .map(|(term, _)| *term)
+                .map(|(term, window)| (*term, window.state))
                 .collect()
         };
-        for term in own {
+        for (term, state) in own {
+            if self.wal.is_incomplete(self.id, term) {
+                if state == WindowState::Open {
+                    self.conclude_window(WindowOp::GiveUp(term)).await?;
+                    tracing::warn!(
+                        shard = %self.id, %term,
+                        "the WAL may have lost `local` records of this term, and the rest is rescued: see `duramenctl rescued`"
+                    );
+                }
+                continue;
+            }
             self.conclude_window(WindowOp::Settle(term)).await?;
             tracing::info!(shard = %self.id, %term, "nothing that this node answered ahead is missing: see `duramenctl rescued`");
         }
@@ -72,8 +82,14 @@ impl Shard {
     }
 
     async fn rescue_entry(&self, id: EntryId) -> io::Result<()> {
-        let entry =
-            Entry::decode(self.wal.displaced_entry(self.id, id).map_err(io_error)?).map_err(io_error)?;
+        let payload = match self.wal.displaced_entry(self.id, id) {
+            // Waiting would rescue nothing, and would keep this segment and all later ones forever.
+            Err(duramen_wal::Error::Corrupt { .. }) => {
+                return self.wal.record_incomplete(&[(self.id, id.term)]).map_err(io_error);
+            }
+            payload => payload.map_err(io_error)?,
+        };
+        let entry = Entry::decode(payload).map_err(io_error)?;
         // A displaced rescue is made again by the node that still has its origin.
         let EntryBody::Append(_) = entry.body() else { return Ok(()) };
         let mut streams: BTreeMap<StreamId, Vec<AppendItem>> = BTreeMap::new();

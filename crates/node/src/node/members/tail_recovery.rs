@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use duramen_archive::Blocking;
-use duramen_types::{EntryId, ShardId};
+use duramen_types::{EntryId, ShardId, Term};
 use duramen_wal::Wal;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -91,7 +91,12 @@ impl TailRecovery {
             *self.awaited.lock() = awaited.into_iter().flatten().collect();
             if self.untrusted().next().is_none() {
                 let wal = self.wal.clone();
-                match self.blocking.run(move || wal.clear_suspect()).await {
+                // A term that this process leads began after the cut.
+                let last_term =
+                    |shard: &Shard| Term::new(shard.term().saturating_sub(shard.is_leader().into()));
+                let terms: Vec<_> = self.shards.iter().map(|shard| (shard.id, last_term(shard))).collect();
+                let clear = move || wal.record_incomplete(&terms).and_then(|()| wal.clear_suspect());
+                match self.blocking.run(clear).await {
                     Ok(Ok(())) => {
                         return tracing::info!(
                             "this node has everything that it may have acknowledged, and votes again"
