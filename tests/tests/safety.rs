@@ -1,5 +1,7 @@
 //! Corruption and truthful status on real processes.
 
+#![expect(clippy::disallowed_methods, reason = "the tests corrupt and replace files on purpose")]
+
 use std::io::Read as _;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
