@@ -35,6 +35,10 @@ sims first="1" count="100":
 sim-cluster seed:
     DURAMEN_SIM_CLUSTER_SEED={{ seed }} cargo test -p duramen-simulation --test clusters
 
+# A range of cluster histories, with crashes, partitions, corrupted disks, clock jumps and restores
+sim-clusters first="1" count="5000":
+    DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_CLUSTERS={{ count }} cargo test -p duramen-simulation --test clusters
+
 # The demo: append, archive, a mishap, a branch before it, a rebuilt node
 demo *arguments:
     cargo run -- demo {{ arguments }}
