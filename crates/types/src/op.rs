@@ -116,7 +116,7 @@ pub enum ControlOp {
         expected: Option<FencingToken>,
         token: Option<FencingToken>,
     },
-    /// A new producer whose id is the index of this entry; meta shard only.
+    /// Allocates a producer. The node derives its id from this entry. Meta shard only.
     AllocateProducer,
     /// Meta shard only.
     CreateTenant {
