@@ -198,7 +198,8 @@ impl Age {
 /// What an operator is told about a log whose time is `ahead` of the wall clock.
 pub(crate) fn describe_jump(ahead: Duration) -> String {
     format!(
-        "the log's time is {} s ahead of the clock, so recent records can't be restored by time: see the runbook, \"Log time ahead\"",
+        "the log's time is {} s ahead of the clock: a clock was ahead, or one is behind now. Recent records can't be restored by \
+         time: see the runbook, \"Log time ahead\"",
         ahead.as_secs()
     )
 }

@@ -273,7 +273,7 @@ impl Node {
             Code::Unavailable,
             format!(
                 "{voters} of the cluster's {} nodes are ready, and it takes appends from {needed} on. \
-                 Start the others, or leave them out of cluster.join",
+                 Start the others. If they were removed, take them out of cluster.join and restart this node",
                 membership.expected.len()
             ),
         ))
