@@ -203,8 +203,7 @@ pub(crate) fn scan(
             }
             Found::Torn(_, reason) => scan.tail = ScanEnd::Broken(reason),
             Found::Nothing { resembles, .. } if resembles.contains(&scan.end_frame) => {
-                scan.tail =
-                    ScanEnd::Broken(format!("the header of frame {} fails its checksum", scan.end_frame));
+                scan.tail = ScanEnd::Broken(format!("the header of frame {} is invalid", scan.end_frame));
             }
             Found::Nothing { zero, .. } if zero || header.recycled => {}
             Found::Nothing { .. } => {
