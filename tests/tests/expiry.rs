@@ -140,9 +140,8 @@ async fn after_ten_weeks_the_archive_stands_still_and_its_window_restores() -> R
     let main = BranchName::default();
     ensure!(duramen_restore::verify(&store, &main, &VerifyOptions::new(Depth::Full)).await?.is_clean());
     for _ in 0..(mib / 10).min(50) {
-        let time = HybridTime::from_micros(
-            random.random_range(today[0].0.as_micros()..=today[RECORDS - 1].0.as_micros()),
-        );
+        // The object store's clock did not move with the test's, so a time between two records would lie inside a clock jump.
+        let time = today[random.random_range(0..RECORDS)].0;
         let copy = tempfile::tempdir()?;
         config.node.data = copy.path().to_owned();
         let options = HydrateOptions { copy: true, ..HydrateOptions::new(NodeId::new(1)) };
