@@ -77,6 +77,8 @@ impl Scene {
             .filter_map(|rule| rule["name"].as_str().map(str::to_owned))
             .collect();
         ensure!(unseen.len() >= 11, "Prometheus has the alerts {unseen:?}");
+        // No clock jumps in this scene. The rule's own test is in grafana/alerts/tests.
+        unseen.remove("DuramenLogTimeAhead");
         if full.is_none() {
             unseen.retain(|name| !name.starts_with("DuramenDisk"));
         }
