@@ -21,7 +21,7 @@ fn open(disk: &SimDisk) -> Result<Wal, Error> {
         .map(|(wal, _)| wal)
 }
 
-/// Three acknowledged frames, in blocks 1 to 3 of the first segment. The clock stands still, so the mark is not synced.
+/// Three acknowledged frames, in blocks 1 to 3 of the first segment. The clock does not advance, so the mark is not fsynced.
 fn three_frames(disk: &SimDisk) -> Wal {
     let wal = open(disk).unwrap();
     (0..3).for_each(|index| write(&wal, vec![entry(1, index, 1, 100)]).unwrap());
