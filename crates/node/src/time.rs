@@ -10,8 +10,8 @@ use std::time::Duration;
 use duramen_types::{Clock, HybridTime};
 use parking_lot::Mutex;
 
-use self::peer_clocks::ClockBounds;
 pub(crate) use self::peer_clocks::PeerClocks;
+use self::peer_clocks::{ClockBounds, LocalClocks};
 
 /// A time further ahead of this node's than this is refused: taking it over would push every later entry into the
 /// future.
@@ -62,6 +62,10 @@ impl HybridClock {
     pub(crate) fn cluster_time(&self) -> HybridTime {
         let (local, bounds) = (self.clock.now(), *self.bounds.lock());
         bounds.map_or(local, |bounds| bounds.clamp(local, self.clock.monotonic()))
+    }
+
+    pub(crate) fn local_clocks(&self) -> LocalClocks {
+        LocalClocks { wall: self.clock.now(), log: self.latest(), monotonic: self.clock.monotonic() }
     }
 
     /// Replaces what [`Self::cluster_time`] knows of the other voters' clocks.

@@ -24,6 +24,8 @@ pub const ALL: [Case; 10] = [
     ("a stalled removal has an unknown outcome", stalled_removal),
     ("a follower rejects an impossible removal for certain", impossible_removal),
     ("a former leader takes snapshots through the new one", snapshot_after_handover),
+    ("one slow clock beside a dead node does not hold the log back", slow_clock_beside_dead_node),
+    ("a cluster that shrinks to one node keeps accepting appends", shrinks_to_one),
 ];
 
 const HOUR: i64 = 3_600_000_000;
@@ -55,6 +57,30 @@ fn minority_clock_ahead() -> Result<Game> {
         game.work(3 * SECOND)?;
     }
     game.cluster.machines[2].clock.set_right();
+    Ok(game)
+}
+
+fn slow_clock_beside_dead_node() -> Result<Game> {
+    let mut game = three()?;
+    for slow in 0..2 {
+        let cluster = &mut game.cluster;
+        (0..3).for_each(|at| cluster.end(at, End::Killed));
+        cluster.machines[slow].clock.jump(-8 * HOUR);
+        (0..2).for_each(|at| cluster.start(at));
+        game.work(7 * SECOND)?;
+        let earliest = game.cluster.true_time().before(SECOND);
+        game.append()?;
+        ensure!(game.clients[0].time > earliest, "a record was stamped too early");
+        for at in 0..2 {
+            ensure!(
+                findings(&game.cluster, at)?[1] == ["clocks_disagree"],
+                "{:?}",
+                findings(&game.cluster, at)?
+            );
+            ensure!(health(&mut game.cluster, at)? == (Condition::Degraded, vec!["clock"]));
+        }
+        game.cluster.machines[slow].clock.set_right();
+    }
     Ok(game)
 }
 

@@ -127,8 +127,9 @@ impl Node {
         if let Some(detail) = self.access().trouble() {
             checks.push(self.check("access", || (Condition::Degraded, detail.to_owned())));
         }
-        if let Some(ahead) = self.clock().jump() {
-            checks.push(self.check("clock", || (Condition::Degraded, crate::time::describe_jump(ahead))));
+        let jump = || self.clock().jump().map(crate::time::describe_jump);
+        if let Some(detail) = self.clock_disagreement().or_else(jump) {
+            checks.push(self.check("clock", || (Condition::Degraded, detail)));
         }
         if let Some(membership) = &self.0.membership {
             checks.push(self.check("membership", || self.membership_condition(membership)));

@@ -24,6 +24,8 @@ pub(super) struct Facts {
     pub(super) covered_corruption: Vec<(u64, String)>,
     /// How far the log's time is ahead of the cluster's clocks after a jump.
     pub(super) clock_jump: Option<Duration>,
+    /// Two clocks differ while a voter is unreachable.
+    pub(super) clock_disagreement: Option<String>,
 }
 
 fn of_node(code: &'static str, node: u64, what: impl std::fmt::Display) -> Finding {
@@ -105,6 +107,7 @@ pub(super) fn warnings(status: &ClusterStatus, facts: &Facts) -> Vec<Finding> {
     found.extend(
         facts.clock_jump.map(|ahead| of_cluster("log_time_ahead", crate::time::describe_jump(ahead))),
     );
+    found.extend(facts.clock_disagreement.iter().map(|message| of_cluster("clocks_disagree", message)));
     found
 }
 

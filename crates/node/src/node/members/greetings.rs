@@ -150,7 +150,7 @@ impl Node {
         let (clock, voters) = (self.clock(), self.shard(ShardId::META).members().voters);
         let mut clocks = membership.clocks.lock();
         clocks.drop_silent_outliers(clock.cluster_time(), clock.wall().monotonic());
-        clock.set_bounds(clocks.bounds(membership.peers.me.replica, &voters));
+        clock.set_bounds(clocks.bounds(membership.peers.me.replica, &voters, clock.local_clocks()));
     }
 
     /// Answers a greeting.

@@ -149,6 +149,25 @@ impl Node {
         (low > LARGEST_LEAD).then_some(low).or((high < -LARGEST_LEAD).then_some(high))
     }
 
+    /// Describes a voter's clock that differs from this node's, while another voter is unreachable and can't tell which is right.
+    pub(in crate::node) fn clock_disagreement(&self) -> Option<String> {
+        let membership = self.0.membership.as_ref()?;
+        let mut others = self.shard(ShardId::META).members().voters;
+        others.remove(&membership.peers.me.replica);
+        let (silent, responding): (Vec<u64>, Vec<u64>) =
+            others.iter().partition(|voter| membership.peers.is_silent(**voter, AWAY_AFTER));
+        let standing = membership.standing.lock();
+        let mut leads = responding.iter().filter_map(|voter| Some((voter, *standing.clocks.get(voter)?)));
+        let (other, lead) = leads.find(|(_, lead)| !silent.is_empty() && lead.abs() > 2.0 * LARGEST_LEAD)?;
+        let (ahead, behind) =
+            if lead > 0.0 { (self.number(), shown(*other)) } else { (shown(*other), self.number()) };
+        Some(format!(
+            "the clock of node {ahead} is {:.1} s ahead of that of node {behind}, and another node is unreachable. Records may get \
+             wrong times: check the time synchronisation of both nodes",
+            lead.abs()
+        ))
+    }
+
     /// What is wrong with an entry of the shard that this node can't read, and that the archive doesn't have either.
     pub(super) fn unarchived_corruption(&self, shard: &Shard) -> Option<String> {
         let entry = self.wal().unreadable(shard.id)?;

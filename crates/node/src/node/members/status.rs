@@ -64,6 +64,7 @@ impl Node {
         let mut facts = Facts {
             is_changing: members.is_changing || self.shards().iter().any(|shard| shard.members() != members),
             clock_jump: self.clock().jump(),
+            clock_disagreement: self.clock_disagreement(),
             covered_corruption: self
                 .known_corruption()
                 .map(|what| (self.number(), what))
