@@ -220,8 +220,8 @@ pub async fn accept_tail_loss(to: &Connection, as_json: bool) -> Result<(), Fail
     output::line(&format!("node {} takes part in elections again", accepted["node"]))?;
     items(&accepted["ignored_nodes"]).try_for_each(|node| {
         output::line(&format!(
-            "node {node} was ignored, and its disk may have acknowledged records that the others lack. Keep the disk, and don't \
-             start a node on it, which would discard them: see the runbook, \"WAL tail cut\""
+            "node {node} was ignored, and can't return: replace it. Keep its disk, which may have acknowledged records that the \
+             others lack (runbook, \"WAL tail cut\")"
         ))
     })
 }

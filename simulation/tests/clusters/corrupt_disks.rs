@@ -97,15 +97,17 @@ fn keeping_everything(segment_kib: u64) -> Result<Game> {
     found(cluster)
 }
 
-/// Whether [`NEEDLE`] reaches the archive.
-#[derive(Clone, Copy, PartialEq)]
-enum Archiving {
-    Pending,
-    Done,
+/// How far [`NEEDLE`] gets before the nodes crash.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum Reached {
+    Acknowledgement,
+    /// The second node's WAL records that the entry is committed.
+    CommitRecord,
+    Archive,
 }
 
 /// Only the first two nodes have [`NEEDLE`], and all three are down.
-fn acknowledged_by_two(archiving: Archiving) -> Result<Game> {
+fn acknowledged_by_two(reached: Reached) -> Result<Game> {
     let mut game = keeping_everything(1024)?;
     let cluster = &mut game.cluster;
     append(cluster, 0, "first")?;
@@ -113,9 +115,10 @@ fn acknowledged_by_two(archiving: Archiving) -> Result<Game> {
     cluster.wait(SECOND / 2)?;
     stop(cluster, 2)?;
     append(cluster, 0, NEEDLE)?;
-    // With these, the second node's WAL records that the entry is committed.
-    (0..2).try_for_each(|_| append(cluster, 0, "later"))?;
-    if archiving == Archiving::Done {
+    if reached >= Reached::CommitRecord {
+        (0..2).try_for_each(|_| append(cluster, 0, "later"))?;
+    }
+    if reached == Reached::Archive {
         cluster.ask(0, "a flush", |node| async move { node.archive_flush().await })??;
     }
     (0..2).for_each(|at| cluster.end(at, End::Killed));
@@ -123,8 +126,8 @@ fn acknowledged_by_two(archiving: Archiving) -> Result<Game> {
 }
 
 /// The first node loses [`NEEDLE`] together with the sync mark, as after a power cut, and starts with the third node.
-fn suspect_and_stale(archiving: Archiving) -> Result<Game> {
-    let mut game = acknowledged_by_two(archiving)?;
+fn suspect_and_stale(reached: Reached) -> Result<Game> {
+    let mut game = acknowledged_by_two(reached)?;
     let machine = &mut game.cluster.machines[0];
     let (file, length) = find_in_wal(machine, NEEDLE)?;
     machine.corrupt(&file, &Corruption::Truncate { length })?;
@@ -147,7 +150,7 @@ fn keeps_needle_once_whole(mut game: Game) -> Result<Game> {
 }
 
 fn corrupt_last_frame() -> Result<Game> {
-    let mut game = acknowledged_by_two(Archiving::Pending)?;
+    let mut game = acknowledged_by_two(Reached::CommitRecord)?;
     let cluster = &mut game.cluster;
     flip_needle(&cluster.machines[0])?;
     let before = contents(&cluster.machines[0])?;
@@ -161,14 +164,14 @@ fn corrupt_last_frame() -> Result<Game> {
 }
 
 fn suspect_waits_for_witness() -> Result<Game> {
-    let game = suspect_and_stale(Archiving::Pending)?;
+    let game = suspect_and_stale(Reached::CommitRecord)?;
     ensure!(troubles(&game.cluster, 2).contains("WAL tail"), "{}", game.cluster.describe());
     keeps_needle_once_whole(game)
 }
 
 /// The witness responds to the probes and dies again before it can lead.
 fn suspect_respects_bound() -> Result<Game> {
-    let mut game = suspect_and_stale(Archiving::Pending)?;
+    let mut game = suspect_and_stale(Reached::CommitRecord)?;
     let cluster = &mut game.cluster;
     // Without its `peers.json`, the witness doesn't expose the loss. Without the third node, it wins no election at once.
     let witness = &cluster.machines[1];
@@ -184,7 +187,7 @@ fn suspect_respects_bound() -> Result<Game> {
 }
 
 fn tail_loss_accepted() -> Result<Game> {
-    let mut game = suspect_and_stale(Archiving::Pending)?;
+    let mut game = suspect_and_stale(Reached::CommitRecord)?;
     let cluster = &mut game.cluster;
     let accept = |node: Node| async move { node.accept_tail_loss().await };
     let elsewhere = cluster.ask(2, "the override", accept)?;
@@ -202,8 +205,21 @@ fn tail_loss_accepted() -> Result<Game> {
     Ok(game)
 }
 
+fn ignored_node_returns() -> Result<Game> {
+    let mut game = suspect_and_stale(Reached::Acknowledgement)?;
+    let cluster = &mut game.cluster;
+    cluster.invariants = Invariants::default();
+    cluster.ask(0, "the override", |node| async move { node.accept_tail_loss().await })??;
+    append(cluster, 0, "after the loss")?;
+    // The third node alone must remember the exclusion.
+    [0, 2].into_iter().for_each(|at| cluster.end(at, End::PowerCut));
+    cluster.start(2);
+    is_refused(cluster, 1, "salvage --copy")?;
+    Ok(game)
+}
+
 fn archive_has_the_tail() -> Result<Game> {
-    let mut game = suspect_and_stale(Archiving::Done)?;
+    let mut game = suspect_and_stale(Reached::Archive)?;
     let accepted =
         game.cluster.ask(0, "the override", |node| async move { node.accept_tail_loss().await })?;
     ensure!(accepted.as_ref().is_err_and(|error| error.code == Code::InvalidArgument), "{accepted:?}");

@@ -27,6 +27,12 @@ pub(crate) enum Fence {
          this directory. Keep it, and run `duramen-restore salvage --copy` (runbook, \"Committed entries contradicted\")"
     )]
     Contradicted { shard: ShardId },
+    /// A leader would truncate the entries that the others have lost, because this node may not know that they were committed.
+    #[error(
+        "the other nodes have continued without it after `accept-tail-loss`. Acknowledged records may exist only in this \
+         directory. Keep it, and run `duramen-restore salvage --copy` (runbook, \"Committed entries contradicted\")"
+    )]
+    Excluded,
 }
 
 impl Fence {

@@ -68,8 +68,18 @@ pub struct Report {
 pub struct Known {
     pub replica: u64,
     pub address: String,
-    /// By shard: the highest [`Report::kept`].
+    /// By shard: the highest [`Report::kept`]. `u64::MAX` for shard 0 says that a tail loss was accepted without this node.
     pub kept: Vec<u64>,
+}
+
+/// The end of shard 0 that an excluded node is said to have reached. No log does, so every release fences such a node.
+pub(super) const EXCLUDED: u64 = u64::MAX;
+
+impl Known {
+    /// Whether an operator has accepted a tail loss without this node.
+    pub(crate) fn is_excluded(&self) -> bool {
+        self.kept.first() == Some(&EXCLUDED)
+    }
 }
 
 impl Greeting {

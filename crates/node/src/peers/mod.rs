@@ -178,6 +178,9 @@ impl Peers {
     /// Asks the node with this number.
     pub async fn ask(&self, replica: u64, kind: Kind, body: Bytes, limit: Duration) -> Result<Bytes, Failed> {
         let address = match self.known.write().get_mut(&replica) {
+            Some(peer) if peer.kept.first() == Some(&greeting::EXCLUDED) => {
+                return Err(Failed::Unsent(format!("node {} is excluded from the cluster", shown(replica))));
+            }
             Some(peer) if peer.greeting.is_some() => {
                 peer.sent += body.len() as u64;
                 peer.address.clone()
@@ -283,6 +286,13 @@ impl Peers {
         if let Some(peer) = self.known.write().get_mut(&replica) {
             peer.has_kept(std::iter::repeat_n(0, usize::from(shard.get())).chain([end]));
         }
+    }
+
+    /// Sends the node no entries any more, because they would replace records that only it may have.
+    ///
+    /// Greetings and `peers.json` pass that on, and the node fences itself when it learns of it.
+    pub(crate) fn exclude(&self, replica: u64) {
+        self.known.write().entry(replica).or_default().has_kept([greeting::EXCLUDED]);
     }
 
     /// The node waits for its own replica to learn of a commit.

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::{Inner, Membership, Node};
 use crate::peers::{
-    Answer, Answers, Greeting, Kind, Request, bundle, encode_answer, joined, shown, unbundle,
+    Answer, Answers, Greeting, Kind, Known, Request, bundle, encode_answer, joined, shown, unbundle,
 };
 use crate::shard::{BEATS, Job, NotProposed, Waiting, is_handed_over};
 
@@ -58,7 +58,13 @@ impl Node {
         match kind {
             Kind::Greet => {
                 let greeting = Greeting::decode(&body).map_err(|error| error.to_string())?;
-                self.greeted(membership, greeting)
+                let has_exclusion = greeting.known.iter().any(Known::is_excluded);
+                let response = self.greeted(membership, greeting);
+                if has_exclusion {
+                    // Durable before the sender allows an election, so that no restart lets this node truncate the excluded one.
+                    self.remember(membership).await;
+                }
+                response
             }
             Kind::Enrol => self.enrol().await.map(|number| Bytes::copy_from_slice(&number.to_le_bytes())),
             Kind::Flush => match &self.0.archive {

@@ -50,7 +50,8 @@ impl File {
 
     fn without_positions(&self) -> Self {
         let mut file = self.clone();
-        file.peers.iter_mut().for_each(|known| known.kept.clear());
+        // An exclusion is stored as a position, and must not wait.
+        file.peers.iter_mut().for_each(|known| known.kept.truncate(usize::from(known.is_excluded())));
         file
     }
 }

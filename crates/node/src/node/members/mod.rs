@@ -221,7 +221,11 @@ impl Node {
                     Some(archive) => archive.last_entries().await?,
                     None => BTreeMap::new(),
                 };
-                membership.tail.accept_loss(&archived).await
+                let announce = async {
+                    self.remember(membership).await;
+                    self.greet(membership).await;
+                };
+                membership.tail.accept_loss(&archived, announce).await
             }
             _ => Err(OverrideError::NotSuspect),
         };

@@ -10,7 +10,7 @@ use duramen_types::{ClusterId, HybridTime, ShardId};
 
 use super::{Membership, Node};
 use crate::api::{self, Code, Error};
-use crate::peers::{AWAY_AFTER, Fence, Greeting, REPLACE_ADVICE, shown};
+use crate::peers::{AWAY_AFTER, Fence, Greeting, Known, REPLACE_ADVICE, shown};
 use crate::shard::{Shard, describe_corruption};
 
 /// Seconds by which a clock may differ from those of a majority.
@@ -59,11 +59,14 @@ pub(super) fn lead_of_clock(during: Range<HybridTime>, theirs: HybridTime) -> f6
 impl Node {
     /// Bars this node if it lacks entries that it once had: its vote could elect a leader that lacks them too.
     pub(super) fn check_up_to_date(&self, membership: &Membership, other: &Greeting) -> Result<(), String> {
+        let of_me = other.known.iter().filter(|known| known.replica == membership.peers.me.replica);
+        if of_me.clone().any(Known::is_excluded) {
+            return Err(membership.peers.fence(Fence::Excluded));
+        }
         // A node that was ignored then knows of the lost entries when it returns. Leaving the cluster would not bring them back.
         if membership.tail.has_accepted_loss() {
             return Ok(());
         }
-        let of_me = other.known.iter().filter(|known| known.replica == membership.peers.me.replica);
         for (shard, kept) in self.shards().iter().zip(of_me.flat_map(|known| &known.kept)) {
             let end = self.wal().log_state(shard.id).end.max(shard.view.progress().end).get();
             if end < *kept {

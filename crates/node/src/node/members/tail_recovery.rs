@@ -124,12 +124,14 @@ impl TailRecovery {
         ))
     }
 
-    /// Takes the bound from the voters that respond. Returns the nodes that were ignored, whose disks may hold lost entries.
+    /// Takes the bound from the voters that respond, and excludes the others, whose disks may hold lost entries. Returns those.
     ///
-    /// `archived` has each shard's last archived entry. A leader without it could never archive again.
+    /// `archived` has each shard's last archived entry. A leader without it could never archive again. `announce` stores the
+    /// exclusions and tells the peers, before any of them can be elected.
     pub(super) async fn accept_loss(
         &self,
         archived: &BTreeMap<ShardId, EntryId>,
+        announce: impl Future<Output = ()>,
     ) -> Result<BTreeSet<u64>, OverrideError> {
         let probed = join_all(self.untrusted().map(async |shard| (shard, self.probe(shard).await))).await;
         if probed.is_empty() {
@@ -147,15 +149,16 @@ impl TailRecovery {
             }
         }
         self.has_accepted_loss.store(true, Ordering::Relaxed);
-        let mut ignored = BTreeSet::new();
-        for (shard, (probes, missing)) in probed {
+        let ignored: BTreeSet<u64> = probed.iter().flat_map(|(_, (_, missing))| missing).copied().collect();
+        ignored.iter().for_each(|node| self.peers.exclude(*node));
+        announce.await;
+        for (shard, (probes, _)) in probed {
             shard.tail_guard.limit_to(probes.bound()).await;
             // Storing the term fails only while the vote from before the restart still has its lease.
             while shard.tail_guard.is_suspect() && shard.failure().is_none() {
                 tokio::time::sleep(PROBE_INTERVAL).await;
                 shard.tail_guard.limit_to(probes.bound()).await;
             }
-            ignored.extend(missing);
         }
         Ok(ignored)
     }
