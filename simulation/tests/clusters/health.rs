@@ -13,7 +13,7 @@ use duramen_types::HybridTime;
 use crate::cases::{Case, PATIENCE, SECOND, first_change, found, is_refused, led, stop, three, unspread};
 use crate::game::Game;
 
-pub const ALL: [Case; 10] = [
+pub const ALL: [Case; 12] = [
     ("one wrong clock does not move the log's time", minority_clock_ahead),
     ("as_of rejects a time inside a jump of all clocks", as_of_inside_jump),
     ("a single node accepts appends throughout its growth", single_node_grows),
@@ -194,6 +194,24 @@ fn shrinks() -> Result<Game> {
         ensure!(findings(cluster, 1)? == [vec![], vec!["stale_join"]], "{:?}", findings(cluster, 1)?);
         cluster.end(1, End::Killed);
         cluster.start(1);
+    }
+    Ok(game)
+}
+
+fn shrinks_to_one() -> Result<Game> {
+    let mut game = three()?;
+    game.cluster.invariants.majority = 1;
+    for at in [2, 1] {
+        let number = game.cluster.machines[at].look(Node::number).context("it runs")?;
+        game.cluster.ask(0, "a removal", |node| async move { node.remove_node(number).await })??;
+        game.cluster.end(at, End::Wiped);
+    }
+    for _ in 0..2 {
+        game.append()?;
+        let found = findings(&game.cluster, 0)?;
+        ensure!(found == [vec![], vec!["one_copy", "stale_join"]], "{found:?}");
+        game.cluster.end(0, End::Killed);
+        game.cluster.start(0);
     }
     Ok(game)
 }

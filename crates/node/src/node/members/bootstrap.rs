@@ -41,9 +41,9 @@ impl VoterTarget {
         self.is_growing.load(Ordering::Relaxed)
     }
 
-    /// The voters without which the node accepts no appends.
-    pub(super) fn required(&self) -> usize {
-        if self.is_growing() { 1 } else { self.majority() }
+    /// The voters without which the node accepts no appends, after an operator has removed `departed` nodes.
+    pub(super) fn required(&self, departed: usize) -> usize {
+        if self.is_growing() { 1 } else { self.expected.saturating_sub(departed) / 2 + 1 }
     }
 
     const fn majority(&self) -> usize {

@@ -59,7 +59,7 @@ impl Node {
             available: self.available(),
             unfit: self.unfit().or_else(|| Some(format!("{COVERED_CORRUPTION}{}", self.known_corruption()?))),
             lease: membership.lease,
-            majority: membership.voter_target.required() as u64,
+            majority: self.required_voters(membership) as u64,
             closed: self.0.archive.iter().flat_map(|archive| archive.closed()).collect(),
             reports: self.shards().iter().map(|shard| shard.report()).collect(),
             known: self.known(membership),

@@ -262,14 +262,22 @@ impl Node {
         }
     }
 
+    fn required_voters(&self, membership: &Membership) -> usize {
+        membership.voter_target.required(self.departed(membership).len())
+    }
+
     /// Rejects what the shard can't promise: its cluster is still bootstrapping, or its replicas disagree.
     pub(super) fn check_replicated(&self, shard: &Shard) -> Result<()> {
         let Some(membership) = &self.0.membership else { return Ok(()) };
         membership.standing.lock().check_agreed(shard)?;
         self.check_takes_part(membership, shard)?;
+        let voters = shard.voters();
+        if voters >= membership.voter_target.required(0) {
+            return Ok(());
+        }
         // The leader decides: a single node that is growing waits for nobody.
         let leader = || shard.leader().and_then(|leader| membership.peers.greeting(leader));
-        let (voters, needed) = (shard.voters(), membership.voter_target.required());
+        let needed = self.required_voters(membership);
         if voters >= needed || leader().is_some_and(|leader| voters as u64 >= leader.majority) {
             return Ok(());
         }
