@@ -275,9 +275,7 @@ fn advice(error: &Error) -> String {
         ErrorCode::NotCovered => {
             "choose an instant inside the recovery window (duramen-restore list)".to_owned()
         }
-        ErrorCode::FutureTime => {
-            "choose an instant that has passed, and compare the machines' clocks".to_owned()
-        }
+        ErrorCode::FutureTime => "choose an earlier time, and compare the machines' clocks".to_owned(),
         ErrorCode::LimitReached => {
             "delete streams or cursors that nobody needs; tenants and restore points stay".to_owned()
         }

@@ -191,6 +191,7 @@ fn cluster_that_never_archived_a_record_is_salvaged() -> Result<()> {
         let mut rescue = old.rescue(&[0, 1])?;
         let report = rescue.salvage(|_| {})?;
         ensure!(beyond_archive(&report) == 4, "{report:?}");
+        ensure!(report.branch.as_ref().is_some_and(|name| !name.as_str().contains("1970")), "{report:?}");
         rescue.check_cluster(&report, &old.acknowledged, 3)
     })
 }

@@ -186,6 +186,8 @@ fn nodes_without_a_majority_are_not_ready() -> Result<()> {
     };
     // Without an archive, nobody can bootstrap the cluster.
     Unready::spawn(&member("joiner", 1))?.wait_until_unready("startup")?;
+    let with_tokens = member("joiner-with-tokens", 2).set("access.tokens", "require");
+    Unready::spawn(&with_tokens)?.wait_until_unready("startup")?;
     let founder =
         Unready::spawn(&member("founder", 0).archive_in_directory(&directory.path().join("archive")))?;
     founder.wait_until_unready("membership")?;

@@ -326,6 +326,10 @@ pub(crate) async fn name(view: &BranchView, plan: Plan, options: &HydrateOptions
     let (store, parent) = (view.store(), &view.branch().name);
     let branch = match &options.branch {
         Some(name) => name.clone(),
+        // Nothing is archived yet, so the restore position has no time.
+        None if plan.time == HybridTime::ZERO => {
+            free_name(store, parent, view.branch().created, options.copy).await?
+        }
         None => free_name(store, parent, plan.time, options.copy).await?,
     };
     let details = Details {

@@ -57,22 +57,16 @@ impl Listeners {
 }
 
 fn respond(path: &str, reason: Option<String>) -> Response {
+    let reason =
+        reason.unwrap_or_else(|| "it is waiting for its cluster, and its server log says why".to_owned());
     match path {
         "/live" => Json(Health { condition: Condition::Ok, checks: Vec::new() }).into_response(),
         "/health" | "/ready" => {
             let condition = Condition::Unhealthy;
-            let checks =
-                reason.map(|detail| Check { name: "startup", condition, duration_seconds: 0.0, detail });
-            (
-                StatusCode::SERVICE_UNAVAILABLE,
-                Json(Health { condition, checks: checks.into_iter().collect() }),
-            )
-                .into_response()
+            let checks = vec![Check { name: "startup", condition, duration_seconds: 0.0, detail: reason }];
+            (StatusCode::SERVICE_UNAVAILABLE, Json(Health { condition, checks })).into_response()
         }
-        _ => {
-            let reason = reason.unwrap_or_else(|| "its server log says why".to_owned());
-            Failure::from(Error::new(Code::Unavailable, format!("this node has not started: {reason}")))
-                .into_response()
-        }
+        _ => Failure::from(Error::new(Code::Unavailable, format!("this node has not started: {reason}")))
+            .into_response(),
     }
 }

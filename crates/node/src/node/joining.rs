@@ -77,8 +77,8 @@ pub(super) async fn join(
                     .to_owned(),
             ),
             None => Some(
-                "none of them belongs to a cluster yet, and without an archive nobody can tell who \
-                 is to found one: start one node without cluster.join (--join) first"
+                "none of them responds as a member of a cluster. If the cluster exists, start its nodes. To bootstrap a new \
+                 cluster without an archive, start one node without cluster.join (--join) first"
                     .to_owned(),
             ),
             Some(store) => match Owner::read(store, &config.archive.branch.clone().unwrap_or_default()).await
