@@ -13,6 +13,7 @@
 mod access;
 mod archived;
 mod copy;
+mod description;
 mod error;
 mod replica;
 mod report;
@@ -75,7 +76,7 @@ impl Inputs {
     }
 }
 
-/// Follows the progress in `restore.json`. Nodes and `duramen doctor` quote it, and otherwise suggest `hydrate`.
+/// Follows the progress in `restore.json`, which nodes and `duramen doctor` quote.
 pub(crate) const RERUN_HINT: &str =
     "a salvage was interrupted, which `hydrate` can't finish: run the same `duramen-restore salvage` again";
 
@@ -92,7 +93,7 @@ pub async fn salvage(
     to: &Path,
     options: &SalvageOptions,
 ) -> Result<SalvageReport> {
-    let survivors = Survivors::lock(&options.restore.disk, from, to)?;
+    let survivors = Survivors::lock(&options.restore.disk, from, to, store).await?;
     let inputs =
         Inputs { cluster: survivors.cluster, survivors: survivors.nodes(), copy: options.restore.copy };
     let begun = reopen(to, &inputs, options)?;

@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use duramen_node::has_had_peers;
 use duramen_restore::Restored;
 use duramen_types::{Index, ShardId, counted};
-use duramen_wal::datadir::{DataDir, NodeDescription};
+use duramen_wal::datadir::{DataDir, NODE, NodeDescription};
 use duramen_wal::{Disk, RealDisk, SegmentReport};
 use serde::Serialize;
 
@@ -98,8 +99,16 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
         args.data.display()
     );
     let disk = Arc::new(RealDisk);
-    let directory = DataDir::open_to_look(disk.clone(), &args.data)?;
-    let node = directory.node()?;
+    let directory = DataDir::open_unchecked(disk.clone(), &args.data)?;
+    let has_peers = has_had_peers(&directory);
+    let (node, identity_problem) = match directory.node() {
+        Ok(None) if has_peers => (None, Some("the file is missing".to_owned())),
+        Ok(node) => (node, None),
+        Err(error) => match error.node_corruption().filter(|_| has_peers) {
+            Some(reason) => (None, Some(reason.to_owned())),
+            None => return Err(error.into()),
+        },
+    };
     let has_log = directory.wal().is_dir();
     let report = if has_log {
         duramen_wal::inspect(&*disk, &directory.wal())?
@@ -115,7 +124,9 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
             problem: found.reason.clone(),
         })
         .collect();
-    let is_member = directory.is_member()?;
+    let is_member = identity_problem.is_some() || directory.is_member()?;
+    let file = args.data.join(NODE).display().to_string();
+    damage.extend(identity_problem.map(|problem| Damage { file, offset: 0, problem }));
     let marked = duramen_wal::marked_frame(&*disk, &directory.wal());
     let is_short = |last: &&SegmentReport| is_member && damage.is_empty() && last.frames.end <= marked;
     if let Some(last) = report.segments.last().filter(is_short) {
@@ -190,11 +201,12 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
         })
     });
     if let Some(restore) = note.filter(|_| !activated) {
-        advice.push(format!(
-            "a restore of branch {} has not finished ({}): run `duramen-restore hydrate` again, it goes on \
-             where it stopped",
-            restore.branch, restore.progress
-        ));
+        let unfinished =
+            format!("a restore of branch {} has not finished ({})", restore.branch, restore.progress);
+        // The progress of a salvage names its command.
+        let is_salvage = !restore.details["salvage"].is_null();
+        let command = if is_salvage { "" } else { ": run `duramen-restore hydrate` again, and it resumes" };
+        advice.push(unfinished + command);
     }
     if let Some(archive) = node.as_ref().and_then(|node| node.archive).filter(|_| activated) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -241,8 +253,8 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
     }
     let sound = advice.is_empty();
     if !bad_checkpoints.is_empty() {
-        let of_single_node = "a damaged checkpoint is made anew at the next start: from the log or, where the log doesn't \
-             begin at its first entry, from the archive, which has to answer then";
+        let of_single_node = "a damaged checkpoint is rebuilt at the next start from the WAL. If the WAL doesn't begin at its \
+             first entry, the archive must be reachable then";
         advice.push(if is_member { MEMBER_ADVICE } else { of_single_node }.to_owned());
         advice.dedup();
         damage.append(&mut bad_checkpoints);

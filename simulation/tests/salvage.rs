@@ -3,6 +3,7 @@
 #[path = "salvage/scenario.rs"]
 mod scenario;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -89,6 +90,9 @@ fn stale_leader_loses_only_its_uncommitted_tail() -> Result<()> {
             "{report:?}"
         );
         alone.check_cluster(&report, &archived, 1)?;
+
+        let copy = old.rescue(&[stale])?.salvage(|options| options.copy = true)?;
+        ensure!((beyond_archive(&copy), left_out(&copy)) == (2, 0), "a copy keeps the tail: {copy:?}");
 
         let mut both = old.rescue(&[stale, other])?;
         let report = both.salvage(|_| {})?;
@@ -274,24 +278,25 @@ fn rerun_with_other_survivors_is_rejected() -> Result<()> {
     })
 }
 
-/// Flips a bit in the payload of the `nth` newest append of shard 1 in a survivor's WAL.
+/// Flips a bit in the payload of the `nth` newest append of shard 1, in each copy that a survivor's WAL has of it.
 fn damage_append(rescue: &mut Rescue, survivor: usize, nth: usize) -> Result<()> {
-    let mut appends = Vec::new();
+    let mut appends: BTreeMap<_, Vec<_>> = BTreeMap::new();
     duramen_wal::salvage(
         &rescue.disk,
         &Rescue::dir(survivor).join("wal"),
         &mut |file: &Path, offset, record| {
-            if let Record::Entry { shard, payload, .. } = record
+            if let Record::Entry { shard, id, payload } = record
                 && shard.get() == 1
                 && duramen_types::Entry::decode(payload).is_ok_and(|entry| !entry.body().batches().is_empty())
             {
-                appends.push((file.to_owned(), offset));
+                appends.entry(id.index).or_default().push((file.to_owned(), offset));
             }
             Ok(())
         },
     )?;
-    let (file, offset) = appends.iter().nth_back(nth).context("there are enough appends")?;
-    rescue.disk.flip_bit(file, offset + 40, 3)?;
+    for (file, offset) in appends.values().nth_back(nth).context("there are enough appends")? {
+        rescue.disk.flip_bit(file, offset + 40, 3)?;
+    }
     rescue.remember_survivors()
 }
 
@@ -311,9 +316,36 @@ fn damaged_survivor_is_read_to_its_gap_unless_another_fills_it() -> Result<()> {
         let mut both = old.rescue(&[1, 2])?;
         damage_append(&mut both, 1, 1)?;
         damage_append(&mut both, 2, 2)?;
+        for dir in &both.from {
+            let mut one = both.fork(0);
+            one.from = vec![dir.clone()];
+            let report = one.salvage(|options| options.dry_run = true)?;
+            ensure!(!report.is_complete(), "each survivor needs the other: {report:?}");
+        }
         let report = both.salvage(|_| {})?;
         ensure!(report.is_complete(), "{report:?}");
         both.check_cluster(&report, &old.acknowledged, 1)
+    })
+}
+
+#[test]
+fn survivors_with_a_corrupt_node_json_are_salvaged() -> Result<()> {
+    on_large_stack(|| {
+        let mut old = half_archived()?;
+        let file = Rescue::dir(1).join("node.json");
+        for (survivors, is_missing) in [(&[1][..], false), (&[1], true), (&[1, 2], false)] {
+            let mut rescue = old.rescue(survivors)?;
+            if is_missing {
+                duramen_wal::durable::remove_file(&rescue.disk, &file)?;
+            } else {
+                rescue.disk.flip_bit(&file, 0, 0)?;
+            }
+            rescue.remember_survivors()?;
+            let report = rescue.salvage(|_| {})?;
+            ensure!(report.is_complete() && report.survivors[0].damage.len() == 1, "{report:?}");
+            rescue.check_cluster(&report, &old.acknowledged, 1)?;
+        }
+        Ok(())
     })
 }
 

@@ -153,7 +153,7 @@ fn a_damaged_checkpoint_is_made_anew() -> Result<()> {
         std::fs::write(&file, bytes)?;
     }
     let said = doctor(&directory)?.succeed()?;
-    ensure!(said.contains("is damaged") && said.contains("made anew at the next start"), "{said}");
+    ensure!(said.contains("is damaged") && said.contains("rebuilt at the next start"), "{said}");
     let node = settings.start()?;
     ensure!(content(&node)? == held);
     Ok(())

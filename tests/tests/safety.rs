@@ -176,6 +176,21 @@ fn rolled_back_member_rejoins_without_a_supervisor() -> Result<()> {
 }
 
 #[test]
+fn member_with_an_empty_node_json_rejoins() -> Result<()> {
+    let mut cluster = Cluster::of_three()?;
+    append(&cluster, 0, LAST)?;
+    cluster.nodes[0].terminate()?;
+    let data = cluster.nodes[0].data().to_owned();
+    std::fs::write(data.join("node.json"), "")?;
+    Tool::node()?.line("doctor --data").args([&data]).fail(3, &[])?;
+
+    let restarted = Unready::spawn(&cluster.settings[0])?;
+    restarted.ctl("cluster wait-healthy --wait 100s")?.succeed()?;
+    ensure!(data.join(".lost/node.json").exists() && read(&cluster, 0)?.contains(LAST));
+    Ok(())
+}
+
+#[test]
 fn nodes_without_a_majority_are_not_ready() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let peers = free_addresses::<3>()?.map(|address| address.to_string());

@@ -18,7 +18,7 @@ pub mod tls;
 
 pub use node::{
     Encoder, Environment, Extent, Failure, LogDriver, NO_TIMESTAMP, Node, PendingAppend, Position,
-    ReadSession, StartError, StartupStatus,
+    ReadSession, StartError, StartupStatus, has_had_peers,
 };
 
 #[cfg(test)]

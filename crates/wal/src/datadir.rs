@@ -79,8 +79,8 @@ pub enum Error {
     InUse { dir: PathBuf, holder: Option<u32> },
     /// A file in it is not what it should be.
     #[error(
-        "{file} can't be read: {reason}; restore it from a copy, or rebuild the directory with \
-         `duramen-restore hydrate`"
+        "{file} can't be read: {reason}; restore it from a copy. Otherwise rebuild a single node with \
+         `duramen-restore hydrate`, or replace a cluster member (runbook, \"Cluster node replaced\")"
     )]
     Malformed { file: PathBuf, reason: String },
     /// A newer release wrote it.
@@ -113,6 +113,16 @@ pub enum Error {
     NotEmpty { dir: PathBuf, node: NodeId },
 }
 
+impl Error {
+    /// Why the content of `node.json` is invalid, if that is the error.
+    pub fn node_corruption(&self) -> Option<&str> {
+        match self {
+            Self::Malformed { file, reason } if file.ends_with(NODE) => Some(reason),
+            _ => None,
+        }
+    }
+}
+
 /// Who a data directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -133,6 +143,20 @@ pub struct NodeDescription {
     /// closed before the directory was repaired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cut: Option<HybridTime>,
+}
+
+impl NodeDescription {
+    /// Rejects values that no release writes to the directory `root`.
+    ///
+    /// One flipped bit turns a member's version 2 into 0, with which it would take itself for the only voter.
+    pub fn validated(self, root: &Path) -> Result<Self, Error> {
+        let reason = match (self.format_version, self.shards) {
+            (0, _) => "format_version is 0",
+            (_, 0) => "shards is 0",
+            _ => return Ok(self),
+        };
+        Err(Error::Malformed { file: root.join(NODE), reason: reason.to_owned() })
+    }
 }
 
 /// What a restore brings into the directory, and how far it is.
@@ -217,11 +241,16 @@ impl DataDir {
 
     /// Locks the directory, which must exist, and makes nothing in it but the lock's file.
     pub fn open_to_look(disk: Arc<dyn Disk>, root: &Path) -> Result<Self, Error> {
-        let lock = lock(&*disk, root)?;
-        let dir = Self { disk, root: root.to_owned(), _lock: Arc::new(lock) };
+        let dir = Self::open_unchecked(disk, root)?;
         // Whatever is refused is refused now.
         dir.node()?;
         Ok(dir)
+    }
+
+    /// Like [`open_to_look`](Self::open_to_look), for a directory whose `node.json` may be corrupt.
+    pub fn open_unchecked(disk: Arc<dyn Disk>, root: &Path) -> Result<Self, Error> {
+        let lock = lock(&*disk, root)?;
+        Ok(Self { disk, root: root.to_owned(), _lock: Arc::new(lock) })
     }
 
     /// The directory itself.
@@ -272,7 +301,8 @@ impl DataDir {
 
     /// Who the directory belongs to; `None` while it is new.
     pub fn node(&self) -> Result<Option<NodeDescription>, Error> {
-        self.read_versioned(NODE, MEMBER_VERSION)
+        let node = self.read_versioned::<NodeDescription>(NODE, MEMBER_VERSION)?;
+        node.map(|node| node.validated(&self.root)).transpose()
     }
 
     /// Whether the directory is one of a cluster's.

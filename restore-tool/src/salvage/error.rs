@@ -36,6 +36,11 @@ pub enum SalvageError {
         url.as_ref().map(|url| format!(" (last used at {url})")).unwrap_or_default()
     )]
     ArchiveRequired { archive: ArchiveId, url: Option<String> },
+    #[error(
+        "{dir} has no readable node.json, so its branch must be found in its archive (last used at {url}): give that archive's \
+         URL with --archive"
+    )]
+    BranchNotFound { dir: PathBuf, url: String },
     #[error("the surviving directories have no archive, so no branch is created: leave out --new-branch")]
     BranchWithoutArchive,
     /// Two histories were committed. `other` is `None` if the second history is the archive's.
@@ -69,6 +74,7 @@ impl SalvageError {
                 | Self::DuplicateSurvivor { .. }
                 | Self::TargetInSurvivor { .. }
                 | Self::ArchiveRequired { .. }
+                | Self::BranchNotFound { .. }
                 | Self::BranchWithoutArchive
         )
     }

@@ -73,7 +73,7 @@ impl SalvageReport {
             tails.iter().map(|(base, selection)| SalvagedShard::new(survivors, base, selection)).collect();
         let reports = survivors.all.iter().map(|survivor| SurvivorReport {
             dir: survivor.dir.clone(),
-            fenced: survivor.fenced.clone(),
+            fenced: survivor.description.fenced.clone(),
             damage: survivor.damage.clone(),
         });
         Self {

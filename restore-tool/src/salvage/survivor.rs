@@ -11,9 +11,9 @@ use duramen_archive::{Identity, Owner, Store};
 use duramen_types::{ArchiveId, BranchName, ClusterId, Entry, Index, NodeId, ShardId};
 use duramen_wal::datadir::{self, MEMBER_VERSION, NodeDescription};
 use duramen_wal::{Disk, File, LockGuard, durable};
-use serde_json::Value;
 
 use super::access::Access;
+use super::description::{Description, archive_url, malformed};
 use super::error::{Result, SalvageError};
 use super::replica::{Location, Replica, checksum};
 use crate::{Error, HydrateOptions};
@@ -49,10 +49,8 @@ pub(super) struct Binding {
 #[derive(Debug)]
 pub(super) struct Survivor {
     pub dir: PathBuf,
-    /// Why the node was fenced from its cluster, if it was.
-    pub fenced: Option<String>,
+    pub description: Description,
     pub damage: Vec<String>,
-    node: NodeDescription,
     /// Indexed by shard. Empty until the WAL is read.
     replicas: Vec<Replica>,
     /// The WAL segments that [`Location::segment`] refers to.
@@ -62,7 +60,12 @@ pub(super) struct Survivor {
 
 impl Survivors {
     /// Locks the directories in `from`, and checks that they belong to one cluster and that `to` is none of them.
-    pub(super) fn lock(disk: &Arc<dyn Disk>, from: &[PathBuf], to: &Path) -> Result<Self> {
+    pub(super) async fn lock(
+        disk: &Arc<dyn Disk>,
+        from: &[PathBuf],
+        to: &Path,
+        store: Option<&Store>,
+    ) -> Result<Self> {
         check_paths(from, to)?;
         let mut all = from.iter().map(|dir| Survivor::lock(&**disk, dir)).collect::<Result<Vec<_>>>()?;
         let mut access = Access::default();
@@ -72,24 +75,31 @@ impl Survivors {
                 format!("{}: {error}; repeat any recent `duramenctl token revoke`", file.display())
             }));
         }
-        let (first, cluster) =
+        let (_, cluster) =
             agreed(&all, "cluster", |node| Some(node.cluster))?.ok_or(SalvageError::NoSurvivors)?;
+        let intact = all.iter().position(|survivor| survivor.description.damage.is_none());
+        let Survivor { description, dir, .. } = &mut all[intact.unwrap_or_default()];
+        if intact.is_none() {
+            description.complete(&**disk, dir, store).await?;
+        }
+        let shards = description.node.shards;
+        for survivor in all.iter_mut().filter(|survivor| survivor.description.damage.is_some()) {
+            survivor.description.node.shards = shards;
+        }
         agreed(&all, "a cluster with shard count", |node| Some(node.shards))?;
         let archive = agreed(&all, "archive", |node| node.archive)?;
         let branch = agreed(&all, "branch", |node| node.branch.clone())?;
         let binding = archive.zip(branch).map(|((survivor, archive), (_, branch))| {
             let dir = survivor.dir.clone();
             let branch = BranchName::parse(&branch).map_err(|error| malformed(&dir, &error))?;
-            let url = durable::read_file(&**disk, &dir.join("archive.url"), MAX_JSON_BYTES).ok();
-            let url = url.map(|url| String::from_utf8_lossy(&url).trim().to_owned());
-            Ok::<_, SalvageError>(Binding { archive, branch, url, dir })
+            Ok::<_, SalvageError>(Binding { archive, branch, url: archive_url(&**disk, &dir), dir })
         });
-        Ok(Self { cluster, shards: first.node.shards, binding: binding.transpose()?, all, access })
+        Ok(Self { cluster, shards, binding: binding.transpose()?, all, access })
     }
 
     /// The survivors' node numbers, sorted.
     pub(super) fn nodes(&self) -> Vec<NodeId> {
-        let mut nodes: Vec<_> = self.all.iter().map(|survivor| survivor.node.node).collect();
+        let mut nodes: Vec<_> = self.all.iter().map(|survivor| survivor.description.node.node).collect();
         nodes.sort_unstable();
         nodes
     }
@@ -141,32 +151,22 @@ impl Binding {
 
 impl Survivor {
     fn lock(disk: &dyn Disk, dir: &Path) -> Result<Self> {
-        let Some(node) = read_if_present(disk, &dir.join(datadir::NODE))? else {
-            return Err(SalvageError::NotADataDirectory { dir: dir.to_owned() });
-        };
         let lock = lock(disk, dir)?;
-        let node: Value = serde_json::from_slice(&node).map_err(|error| malformed(dir, &error))?;
-        if let Some(found) = node["format_version"].as_u64().filter(|found| *found > MEMBER_VERSION.into()) {
-            let found = u32::try_from(found).unwrap_or(u32::MAX);
-            return Err(datadir::Error::Newer { dir: dir.to_owned(), found, newest: MEMBER_VERSION }.into());
-        }
-        let node = serde_json::from_value(node).map_err(|error| malformed(dir, &error))?;
+        let description = Description::read(disk, dir)?;
         let exists = |name| disk.open_read(&dir.join(name)).is_ok();
         if exists("restore.json") && !exists("activated.json") {
             return Err(SalvageError::UnfinishedSurvivor { dir: dir.to_owned() });
         }
-        // Only reported: a fenced node's entries are checked like any others.
-        let peers = read_if_present(disk, &dir.join("peers.json")).ok().flatten();
-        let peers = peers.and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
-        let fenced = peers.and_then(|peers| peers["barred"].as_str().map(str::to_owned));
-        let (damage, replicas, segments) = Default::default();
-        Ok(Self { dir: dir.to_owned(), fenced, damage, node, replicas, segments, _lock: lock })
+        let (damage, (replicas, segments)) =
+            (description.damage.iter().cloned().collect(), Default::default());
+        Ok(Self { dir: dir.to_owned(), description, damage, replicas, segments, _lock: lock })
     }
 
     /// Reads every valid record of the WAL, including those after damage.
     fn read(&mut self, disk: &dyn Disk, archived: &BTreeMap<ShardId, Index>) -> crate::Result<()> {
         let archived = |shard| archived.get(&ShardId::new(shard)).copied().unwrap_or_default();
-        self.replicas = (0..=self.node.shards).map(|shard| Replica::new(archived(shard))).collect();
+        self.replicas =
+            (0..=self.description.node.shards).map(|shard| Replica::new(archived(shard))).collect();
         let wal = self.dir.join("wal");
         match disk.list(&wal) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -193,7 +193,7 @@ impl Survivor {
             }
             Ok(())
         })?;
-        let is_sole_voter = self.node.format_version != MEMBER_VERSION;
+        let is_sole_voter = self.description.node.format_version != MEMBER_VERSION;
         self.replicas.iter_mut().for_each(|replica| replica.finish(is_sole_voter));
         Ok(())
     }
@@ -232,7 +232,7 @@ fn agreed<'a, T: PartialEq + ToString>(
     what: &'static str,
     field: impl Fn(&NodeDescription) -> Option<T>,
 ) -> Result<Option<(&'a Survivor, T)>> {
-    let mut values = all.iter().filter_map(|survivor| Some((survivor, field(&survivor.node)?)));
+    let mut values = all.iter().filter_map(|survivor| Some((survivor, field(&survivor.description.node)?)));
     let Some((first, expected)) = values.next() else { return Ok(None) };
     match values.find(|(_, found)| *found != expected) {
         None => Ok(Some((first, expected))),
@@ -275,7 +275,14 @@ fn lock(disk: &dyn Disk, dir: &Path) -> Result<Option<LockGuard>> {
     match disk.open_read(&path).and_then(|_| disk.lock(&path)) {
         Ok(guard) => Ok(Some(guard)),
         // No node runs without a lock file, or on a read-only file system.
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ReadOnlyFilesystem) => Ok(None),
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::ReadOnlyFilesystem
+            ) =>
+        {
+            Ok(None)
+        }
         Err(error) if error.kind() == ErrorKind::WouldBlock => {
             let holder = durable::read_file(disk, &path, 64).ok();
             let holder = holder.and_then(|bytes| String::from_utf8(bytes).ok()?.trim().parse().ok());
@@ -285,18 +292,10 @@ fn lock(disk: &dyn Disk, dir: &Path) -> Result<Option<LockGuard>> {
     }
 }
 
-fn read_if_present(disk: &dyn Disk, path: &Path) -> crate::Result<Option<Vec<u8>>> {
-    read_json(disk, path).map_err(|source| Error::Io { action: "read", path: path.to_owned(), source })
-}
-
 /// The bytes of one of a data directory's JSON files, or `None` if the file doesn't exist.
 pub(super) fn read_json(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     match durable::read_file(disk, path, MAX_JSON_BYTES) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
         read => read.map(Some),
     }
-}
-
-fn malformed(dir: &Path, error: &impl ToString) -> datadir::Error {
-    datadir::Error::Malformed { file: dir.join(datadir::NODE), reason: error.to_string() }
 }

@@ -12,11 +12,12 @@ use duramen_types::batch::Record;
 use duramen_wal::{Disk as _, durable};
 
 use crate::cases::{
-    Case, PATIENCE, SECOND, found, has_rejoined, is_refused, led, rejoins, stop, three, troubles, unspread,
+    Case, PATIENCE, SECOND, first_change, found, has_rejoined, is_refused, led, rejoins, stop, three,
+    troubles, unspread,
 };
 use crate::game::Game;
 
-pub const ALL: [Case; 14] = [
+pub const ALL: [Case; 16] = [
     ("a corrupt last frame costs no quorum write", corrupt_last_frame),
     ("a suspect node elects nobody while its witness is down", suspect_waits_for_witness),
     ("accepted tail loss resumes, and the witness keeps its files", tail_loss_accepted),
@@ -28,9 +29,11 @@ pub const ALL: [Case; 14] = [
     ("a leader with a corrupt unarchived entry hands over", corrupt_unarchived_entry),
     ("a corrupt member waits while .lost is in use", lost_folder_in_use),
     ("a corrupt member that was removed does not rejoin", removed_member_stays_out),
-    ("a member without node.json rejoins", node_json_missing),
+    ("a member whose node.json is missing or corrupt rejoins", node_json_corrupt),
     ("two corrupt members keep their files", corrupt_majority),
     ("tail loss is not accepted if the archive has the tail", archive_has_the_tail),
+    ("an ignored node keeps records that it didn't know to be committed", ignored_node_returns),
+    ("a member with a wrong shard count accepts no append", wrong_shard_count),
 ];
 
 const STREAM: &str = "ledger";
@@ -342,15 +345,54 @@ fn removed_member_stays_out() -> Result<Game> {
     Ok(game)
 }
 
-fn node_json_missing() -> Result<Game> {
+/// Kills the node, and replaces `old` in its `node.json`.
+fn edit_node_json(cluster: &mut Cluster, at: usize, old: &str, new: &str) -> Result<()> {
+    cluster.end(at, End::Killed);
+    let (disk, file) = (&cluster.machines[at].disk, cluster.machines[at].config.node.data.join("node.json"));
+    let text = String::from_utf8(disk.content(&file)?)?;
+    ensure!(text.contains(old), "{text}");
+    Ok(durable::write_file(disk, &file, text.replace(old, new).as_bytes())?)
+}
+
+fn rejoins_without_node_json(cluster: &mut Cluster, at: usize) -> Result<()> {
+    let number = cluster.machines[at].look(Node::number);
+    cluster.end(at, End::Killed);
+    durable::remove_file(
+        &cluster.machines[at].disk,
+        &cluster.machines[at].config.node.data.join("node.json"),
+    )?;
+    cluster.start(at);
+    cluster.until("it rejoins", PATIENCE, |cluster| Ok(cluster.is_whole()))?;
+    ensure!(cluster.machines[at].look(Node::number) != number);
+    Ok(())
+}
+
+fn node_json_corrupt() -> Result<Game> {
     let mut game = three()?;
     let cluster = &mut game.cluster;
-    let number = cluster.machines[1].look(Node::number);
-    cluster.end(1, End::Killed);
-    durable::remove_file(&cluster.machines[1].disk, &cluster.machines[1].config.node.data.join("node.json"))?;
-    cluster.start(1);
-    cluster.until("it rejoins", PATIENCE, |cluster| Ok(cluster.is_whole()))?;
-    ensure!(cluster.machines[1].look(Node::number) != number);
+    // Each is one flipped bit.
+    for (at, old, new) in [(0, "\"format_version\": 2", "\"format_version\": 0"), (1, "{", "z")] {
+        edit_node_json(cluster, at, old, new)?;
+        rejoins(cluster, at)?;
+    }
+    rejoins_without_node_json(cluster, 2)?;
+    Ok(game)
+}
+
+fn wrong_shard_count() -> Result<Game> {
+    let mut game = three()?;
+    let cluster = &mut game.cluster;
+    edit_node_json(cluster, 1, "\"shards\": 2", "\"shards\": 3")?;
+    // The setting and the archive would show the mistake too.
+    let shards = cluster.machines[1].config.cluster.shards.take();
+    cluster.machines[1].store.set(Weather { down: true, ..Weather::clear() });
+    cluster.spoiled = Some(1);
+    let change = first_change(cluster, 1, 3 * SECOND)?;
+    ensure!(change.as_ref().is_err_and(|error| error.code == Code::Unavailable), "{change:?}");
+    cluster.machines[1].config.cluster.shards = shards;
+    cluster.machines[1].store.set(Weather::clear());
+    rejoins_without_node_json(cluster, 1)?;
+    cluster.spoiled = None;
     Ok(game)
 }
 

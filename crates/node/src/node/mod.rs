@@ -48,7 +48,7 @@ use crate::time::HybridClock;
 pub use append::{Encoder, NO_TIMESTAMP, PendingAppend};
 pub(crate) use catalogue::page;
 pub use environment::{Environment, LogDriver};
-pub use members::Position;
+pub use members::{Position, has_had_peers};
 pub use read::{Extent, ReadSession};
 pub(crate) use reserved::{Tail, first_value, reserved};
 pub use start::{Failure, StartError, StartupStatus};

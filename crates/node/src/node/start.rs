@@ -111,7 +111,13 @@ impl Node {
         if config.is_for_cluster() {
             port = Some(network.bind(config.peers_address()).await?);
         }
-        let directory = DataDir::open(Arc::clone(&disk), &config.node.data)?;
+        let directory = match DataDir::open(Arc::clone(&disk), &config.node.data) {
+            // A member rejoins. For any other node, the error comes again when the directory is bound.
+            Err(error) if port.is_some() && error.node_corruption().is_some() => {
+                DataDir::open_unchecked(Arc::clone(&disk), &config.node.data)?
+            }
+            opened => opened?,
+        };
         if port.is_none() && directory.is_member()? {
             if config.wal.fsync == config::Fsync::Interval {
                 let reason = "this data directory belongs to a cluster: set wal.fsync to \"always\"";

@@ -29,7 +29,10 @@ impl DataDir {
     /// The marker, unless it is unreadable or was left by a member that this directory no longer belongs to.
     pub fn rejoin_marker(&self) -> Result<Option<RejoinMarker>, Error> {
         let marker = self.read(REJOIN)?.and_then(|bytes| serde_json::from_slice::<RejoinMarker>(&bytes).ok());
-        let owner = self.node()?;
+        let owner = match self.node() {
+            Err(error) if error.node_corruption().is_some() => None,
+            owner => owner?,
+        };
         Ok(marker.filter(|marker| owner.is_none_or(|owner| owner.node == marker.node)))
     }
 

@@ -183,6 +183,17 @@ impl Node {
                 "node {me} writes archive {ours}, node {it} {theirs}: give all nodes the same archive.url"
             ));
         }
+        // Such a node would route streams to the wrong shards. A corrupt member that waits outside Raft reports no shards.
+        if ![0, self.description().shards].contains(&other.shards) {
+            return Err(format!(
+                "node {} has {} shards, and node {} has {}: the node.json of one of them is corrupt. Move that file out of its data \
+                 directory and restart the node, so that it rejoins",
+                self.number(),
+                self.description().shards,
+                shown(other.replica),
+                other.shards
+            ));
+        }
         self.check_up_to_date(membership, &other)?;
         // Before the first vote is exchanged with the peer: no leader stamps without the clocks of its majority.
         let now = self.clock().wall().monotonic();

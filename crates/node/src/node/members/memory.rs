@@ -61,6 +61,11 @@ pub(in crate::node) fn stored_identity(directory: &DataDir) -> Option<(ClusterId
     File::read(directory).filter(|file| !file.peers.is_empty()).map(|file| (file.cluster, file.replica))
 }
 
+/// Whether the directory remembers other nodes. That shows a cluster member even if its `node.json` is corrupt.
+pub fn has_had_peers(directory: &DataDir) -> bool {
+    stored_identity(directory).is_some()
+}
+
 pub(super) fn known_peers(directory: &DataDir, me: &Me) -> Vec<Known> {
     File::of(directory, me).peers
 }

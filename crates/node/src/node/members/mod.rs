@@ -33,6 +33,7 @@ use tokio::task::JoinHandle;
 
 pub(super) use self::bootstrap::VoterTarget;
 pub(super) use self::door::Door;
+pub use self::memory::has_had_peers;
 pub(super) use self::memory::{Memory, stored_identity};
 pub(super) use self::rejoin::Quarantine;
 use self::standing::Standing;

@@ -128,12 +128,16 @@ impl Opener<'_> {
                 .list(&directory.wal())
                 .is_ok_and(|files| files.iter().any(|name| name.ends_with(".wal")))
         };
-        let (identity, reason) = match (directory.node()?, marker) {
-            (Some(node), Some(marker)) => (Some((node.cluster, node.node.get())), marker.reason),
-            (None, _) if self.peer_port.is_some() && has_wal() => {
+        let (identity, reason) = match (directory.node(), marker) {
+            (Ok(Some(node)), Some(marker)) => (Some((node.cluster, node.node.get())), marker.reason),
+            (Ok(None), _) if self.peer_port.is_some() && has_wal() => {
                 (stored_identity(directory), "node.json is missing".to_owned())
             }
-            _ => return Ok(None),
+            (Ok(_), _) => return Ok(None),
+            (Err(error), _) => match error.node_corruption().zip(stored_identity(directory)) {
+                Some((reason, identity)) => (Some(identity), format!("node.json can't be read: {reason}")),
+                None => return Err(error.into()),
+            },
         };
         Ok(identity.map(|(cluster, replica)| Attempt::Corrupt { cluster, replica, reason }))
     }
