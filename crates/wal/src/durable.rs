@@ -92,6 +92,8 @@ pub fn move_dir(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
 
 /// Moves the files `names` from one directory to another, skipping those that don't exist; durable when it returns.
 pub fn move_files(disk: &dyn Disk, from: &Path, to: &Path, names: &[&str]) -> io::Result<()> {
+    // An earlier rename without an fsync could otherwise bring a moved file back after a power cut.
+    disk.sync_dir(from)?;
     for name in names {
         match disk.rename(&from.join(name), &to.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -178,6 +178,18 @@ mod tests {
     }
 
     #[test]
+    fn file_with_an_unsynced_name_does_not_return() {
+        let disk = SimDisk::new(1);
+        let directory = open(&disk);
+        let [old, new] = ["newest-1", "newest-2"].map(|name| directory.wal().join(name));
+        durable::write_file(&disk, &old, &[]).unwrap();
+        disk.rename(&old, &new).unwrap();
+        directory.set_aside(OLD, "corrupt").unwrap();
+        disk.power_cut();
+        assert_eq!(disk.list(&directory.wal()).unwrap(), [""; 0]);
+    }
+
+    #[test]
     fn marker_of_an_earlier_member_is_ignored() {
         let directory = open(&SimDisk::new(1));
         directory.require_rejoin(OLD, "corrupt").unwrap();
