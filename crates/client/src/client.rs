@@ -295,7 +295,15 @@ fn address(url: &str, credentials: &Credentials) -> Result<Uri, Error> {
         )));
     }
     credentials.token_for(url)?;
-    url.parse().map_err(|error| Error::Invalid(format!("the endpoint {url:?} is not a URL: {error}")))
+    let parsed: Uri =
+        url.parse().map_err(|error| Error::Invalid(format!("the endpoint {url:?} is not a URL: {error}")))?;
+    // `Uri` accepts any port, and reports none if it is not a 16-bit number. The connection would then go to port 80 or 443.
+    let after_host = parsed.authority().and_then(|authority| authority.as_str().rsplit([']', '@']).next());
+    let port = after_host.and_then(|text| text.split_once(':')).map(|(_, port)| port);
+    if port.is_some_and(|port| !port.is_empty()) && parsed.port_u16().is_none() {
+        return Err(Error::Invalid(format!("the port of the endpoint {url:?} is not a number up to 65535")));
+    }
+    Ok(parsed)
 }
 
 fn endpoint(url: &Uri, options: &ConnectOptions) -> Endpoint {
@@ -310,4 +318,20 @@ fn endpoint(url: &Uri, options: &ConnectOptions) -> Endpoint {
         .max_frame_size(FRAME)
         .http2_keep_alive_interval(Duration::from_secs(10))
         .keep_alive_timeout(Duration::from_secs(10))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoint_with_an_invalid_port_is_rejected() {
+        let is_accepted = |url| address(url, &Credentials::default()).is_ok();
+        for url in ["http://a:77000", "http://a:x", "https://[::1]:65536/"] {
+            assert!(!is_accepted(url), "{url}");
+        }
+        for url in ["http://a:7700", "http://a", "http://a:", "https://[::1]", "https://[::1]:7700/"] {
+            assert!(is_accepted(url), "{url}");
+        }
+    }
 }
