@@ -210,8 +210,16 @@ fn shrinks_to_one() -> Result<Game> {
         game.append()?;
         let found = findings(&game.cluster, 0)?;
         ensure!(found == [vec![], vec!["one_copy", "stale_join"]], "{found:?}");
+        game.cluster.wait(2 * SECOND)?;
         game.cluster.end(0, End::Killed);
-        game.cluster.start(0);
+        first_change(&mut game.cluster, 0, SECOND)??;
+    }
+    // Without `cluster.join` it forgets the removed nodes, and then it grows again.
+    let join = game.cluster.machines[0].config.cluster.join.take();
+    for join in [None, join] {
+        stop(&mut game.cluster, 0)?;
+        game.cluster.machines[0].config.cluster.join = join;
+        first_change(&mut game.cluster, 0, 2 * SECOND)??;
     }
     Ok(game)
 }

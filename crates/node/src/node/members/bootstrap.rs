@@ -69,9 +69,9 @@ impl VoterTarget {
         self.is_growing() && voters >= self.majority().max(2)
     }
 
-    /// From now on the node needs a majority of `cluster.join` like any other member. Remove the directory's flag first.
-    pub(super) fn end_growth(&self) {
-        self.is_growing.store(false, Ordering::Relaxed);
+    /// A node that is not growing needs a majority of `cluster.join` like any other member. Change the directory's flag first.
+    pub(super) fn set_growing(&self, is_growing: bool) {
+        self.is_growing.store(is_growing, Ordering::Relaxed);
     }
 }
 

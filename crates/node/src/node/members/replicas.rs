@@ -22,7 +22,7 @@ impl Node {
     /// Brings the replicas of each shard that is led here in line: of shard 0 with who is there, of the others with shard 0.
     pub(super) async fn keep_replicas(&self, membership: &Membership) {
         let meta = self.shard(ShardId::META);
-        self.end_growth_if_due(membership).await;
+        self.update_single_node_flag(membership).await;
         if meta.is_leader()
             && let Some(target) = self.wanted(membership, &meta.members(), &meta.near())
             && let Err(error) = self.change(membership, meta, &target).await
@@ -50,21 +50,27 @@ impl Node {
         .await;
     }
 
-    /// Ends a single node's right to accept appends alone once it has other voters, or turns out to be a wiped member.
-    async fn end_growth_if_due(&self, membership: &Membership) {
+    /// Gives the last node of a shrunk cluster the right to accept appends alone while it grows again. Ends that right once a node
+    /// has other voters, or turns out to be a wiped member.
+    async fn update_single_node_flag(&self, membership: &Membership) {
         let target = &membership.voter_target;
         let settled_voters = |members: Members| if members.is_changing { 0 } else { members.voters.len() };
-        let voters =
-            self.shards().iter().map(|shard| settled_voters(shard.members())).min().unwrap_or_default();
-        if !(target.is_reached_with(voters)
-            || (target.is_growing() && self.check_not_missed(membership).is_err()))
-        {
+        let voters = || self.shards().iter().map(|shard| settled_voters(shard.members()));
+        let is_single = self.check_not_missed(membership).is_ok()
+            && if target.is_growing() {
+                !target.is_reached_with(voters().min().unwrap_or_default())
+            } else {
+                voters().all(|count| count == 1)
+                    && self.shard(ShardId::META).is_leader()
+                    && self.required_voters(membership) == 1
+            };
+        if is_single == target.is_growing() {
             return;
         }
         let Some(directory) = self.0.directory.lock().clone() else { return };
-        match self.blocking().run(move || directory.set_single_node_flag(false)).await {
-            Ok(Ok(())) => target.end_growth(),
-            failed => tracing::debug!(?failed, "the single-node flag can't be removed; retrying"),
+        match self.blocking().run(move || directory.set_single_node_flag(is_single)).await {
+            Ok(Ok(())) => target.set_growing(is_single),
+            failed => tracing::debug!(?failed, "the single-node flag can't be changed; retrying"),
         }
     }
 
