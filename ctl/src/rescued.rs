@@ -30,6 +30,9 @@ pub async fn run(to: &Connection, give_up: Option<u64>, as_json: bool) -> Result
     if let Some(window) = items(&windows).find(|window| window["fate"] == "possibly_lost") {
         let node = &window["node"];
         output::line(&format!("start node {node} on its old disk, and it rescues what it has"))?;
+        output::line(
+            "if it has rejoined after corruption, export them from its `.lost` (runbook, \"Records possibly lost\")",
+        )?;
         output::line(&format!(
             "if that disk is gone, or the node was replaced: duramenctl rescued --give-up {node}"
         ))?;
