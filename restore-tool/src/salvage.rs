@@ -104,7 +104,7 @@ pub async fn salvage(
     let Some(store) = store else {
         return Err(SalvageError::ArchiveRequired { archive: binding.archive, url: binding.url });
     };
-    binding.check(store, survivors.cluster).await?;
+    survivors.check_archive(&binding, store).await?;
     let run = Box::pin(async {
         let archive = Archive::open(store, &binding.branch).await?;
         salvage.with_archive(survivors, &archive).await

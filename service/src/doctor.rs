@@ -133,6 +133,12 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
         let problem = format!("the WAL ends before frame {marked}, which was fsynced");
         damage.push(Damage { file: last.path.display().to_string(), offset: last.good_through, problem });
     }
+    if let Some((node, last)) = node.as_ref().zip(report.shards.keys().next_back())
+        && last.get() > node.shards
+    {
+        let problem = format!("it names {} shards, and the WAL has {last}: correct that number", node.shards);
+        damage.push(Damage { file: args.data.join(NODE).display().to_string(), offset: 0, problem });
+    }
     let mut shards = Vec::new();
     let mut bad_checkpoints = Vec::new();
     // What the log has lost, as far as others than the log tell.

@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, bail, ensure};
 use duramen::Node;
 use duramen_restore::{Error, HydrateOptions, SalvageError, SalvageReport};
-use duramen_simulation::cluster::End;
+use duramen_simulation::cluster::{Corruption, End, FileKind};
 use duramen_types::{BranchName, NodeId};
 use duramen_wal::Record;
 
@@ -345,6 +345,39 @@ fn survivors_with_a_corrupt_node_json_are_salvaged() -> Result<()> {
             ensure!(report.is_complete() && report.survivors[0].damage.len() == 1, "{report:?}");
             rescue.check_cluster(&report, &old.acknowledged, 1)?;
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn wrong_shard_count_in_node_json_is_rejected() -> Result<()> {
+    on_large_stack(|| {
+        for mut old in [half_archived()?, without_archive()?] {
+            for count in [1, 3] {
+                let (rescue, file) = (old.rescue(&[0])?, Rescue::dir(0).join("node.json"));
+                let text = String::from_utf8(rescue.disk.content(&file)?)?;
+                let text = text.replace("\"shards\": 2", &format!("\"shards\": {count}"));
+                duramen_wal::durable::write_file(&rescue.disk, &file, text.as_bytes())?;
+                let result = rescue.salvage(|_| {});
+                ensure!(matches!(result, Err(SalvageError::ShardCount { found: 2, .. })), "{result:?}");
+            }
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn truncated_wal_is_reported_as_damage() -> Result<()> {
+    on_large_stack(|| {
+        let mut old = half_archived()?;
+        let machine = &mut old.cluster.machines[1];
+        machine.disk.write_back();
+        let newest = machine.files(FileKind::NewestSegment).pop().context("it has a WAL")?;
+        // The very last frame may not be fsynced yet.
+        let length = machine.frames(&newest)?.iter().nth_back(1).context("it has two frames")?.start;
+        machine.corrupt(&newest, &Corruption::Truncate { length })?;
+        let report = old.rescue(&[1])?.salvage(|options| options.dry_run = true)?;
+        ensure!(report.survivors[0].damage.len() == 1, "{report:?}");
         Ok(())
     })
 }

@@ -141,7 +141,11 @@ fn accept_tail_loss_resumes_and_is_audited() -> Result<()> {
     // The ignored node has the record, and must neither serve it nor give it up.
     let (status, said) = cluster.settings[1].clone().start_expecting_refusal()?;
     ensure!(status.code() == Some(1) && said.contains("salvage --copy"), "{said}");
-    find_last(cluster.nodes[1].data())?;
+    let [archive, copy] = ["archive", "copy"].map(|name| cluster.nodes[1].data().with_file_name(name));
+    let salvage = Tool::restore(&format!("file://{}", archive.display()))?.line("salvage --copy --to");
+    salvage.args([&copy]).line("--from").args([cluster.nodes[1].data()]).succeed()?;
+    let exported = NodeSettings::in_directory(&copy).archive_in_directory(&archive).start()?;
+    ensure!(Tool::ctl(&exported)?.line("read orders").succeed()?.contains(LAST));
     cluster.nodes.clear();
     Ok(())
 }
@@ -188,6 +192,18 @@ fn member_with_an_empty_node_json_rejoins() -> Result<()> {
     restarted.ctl("cluster wait-healthy --wait 100s")?.succeed()?;
     ensure!(data.join(".lost/node.json").exists() && read(&cluster, 0)?.contains(LAST));
     Ok(())
+}
+
+#[test]
+fn single_node_with_too_few_shards_in_node_json_does_not_start() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let settings = NodeSettings::in_directory(directory.path());
+    settings.clone().set("cluster.shards", "3").start()?.terminate()?;
+    let file = directory.path().join("node.json");
+    std::fs::write(&file, std::fs::read_to_string(&file)?.replace("\"shards\": 3", "\"shards\": 2"))?;
+    let (status, said) = settings.set("cluster.shards", "2").start_expecting_refusal()?;
+    ensure!(status.code() == Some(1) && said.contains("node.json"), "{said}");
+    Tool::node()?.line("doctor --data").args([directory.path()]).fail(3, &[]).map(drop)
 }
 
 #[test]

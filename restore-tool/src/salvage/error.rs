@@ -32,6 +32,10 @@ pub enum SalvageError {
     )]
     Mismatch { dir: PathBuf, other: PathBuf, what: &'static str, found: String, expected: String },
     #[error(
+        "node.json in {dir} names {named} shards, but {witness} has {found}: that file is corrupt, so correct the number"
+    )]
+    ShardCount { dir: PathBuf, named: u16, witness: &'static str, found: u16 },
+    #[error(
         "the surviving directories belong to archive {archive}{}, which holds their older records: give its URL with --archive",
         url.as_ref().map(|url| format!(" (last used at {url})")).unwrap_or_default()
     )]

@@ -116,36 +116,57 @@ impl Survivors {
     ) -> Result<Self> {
         let disk = Arc::clone(&options.disk);
         let read = options.blocking.run(move || {
-            self.all.iter_mut().try_for_each(|survivor| survivor.read(&*disk, &archived))?;
-            Ok::<_, Error>(self)
+            let mut last_shard = 0;
+            for survivor in &mut self.all {
+                last_shard = last_shard.max(survivor.read(&*disk, &archived)?);
+            }
+            Ok::<_, Error>((self, last_shard))
         });
-        Ok(read.await.map_err(|error| Error::Interrupted(error.to_string()))??)
+        let (survivors, last_shard) = read.await.map_err(|error| Error::Interrupted(error.to_string()))??;
+        survivors.check_shard_count(last_shard)?;
+        Ok(survivors)
+    }
+
+    /// Rejects a corrupt count in `node.json`, which would drop whole shards or hide their streams. The WALs end with `last_shard`.
+    fn check_shard_count(&self, last_shard: u16) -> Result<()> {
+        // An archive has a count of its own, which was compared already.
+        let has_all_shards =
+            self.binding.is_none() && self.all.iter().any(|survivor| survivor.damage.is_empty());
+        if last_shard > self.shards || (has_all_shards && last_shard < self.shards) {
+            return Err(self.wrong_shard_count("the WAL", last_shard));
+        }
+        Ok(())
+    }
+
+    fn wrong_shard_count(&self, witness: &'static str, found: u16) -> SalvageError {
+        SalvageError::ShardCount { dir: self.all[0].dir.clone(), named: self.shards, witness, found }
+    }
+
+    /// Checks that `store` holds the archive of `binding`, and that this cluster owns the branch.
+    pub(super) async fn check_archive(&self, binding: &Binding, store: &Store) -> Result<()> {
+        let Identity { archive: found, shards, .. } = Identity::open(store).await.map_err(Error::from)?;
+        if found != binding.archive {
+            let (dir, url) = (binding.dir.clone(), Arc::clone(store.url()));
+            return Err(Error::OtherArchive { dir, url, expected: binding.archive, found }.into());
+        }
+        if shards != self.shards {
+            return Err(self.wrong_shard_count("the archive", shards));
+        }
+        match Owner::read(store, &binding.branch).await.map_err(Error::from)? {
+            Some(owner) if owner.cluster != self.cluster => Err(SalvageError::Mismatch {
+                dir: binding.dir.clone(),
+                other: format!("branch {}", binding.branch).into(),
+                what: "cluster",
+                found: self.cluster.to_string(),
+                expected: owner.cluster.to_string(),
+            }),
+            _ => Ok(()),
+        }
     }
 
     /// Each survivor's replica of a shard.
     pub(super) fn replicas(&self, shard: ShardId) -> Vec<&Replica> {
         self.all.iter().map(|survivor| &survivor.replicas[usize::from(shard.get())]).collect()
-    }
-}
-
-impl Binding {
-    /// Checks that `store` holds this archive, and that `cluster` owns the branch.
-    pub(super) async fn check(&self, store: &Store, cluster: ClusterId) -> Result<()> {
-        let found = Identity::open(store).await.map_err(Error::from)?.archive;
-        if found != self.archive {
-            let (dir, url) = (self.dir.clone(), Arc::clone(store.url()));
-            return Err(Error::OtherArchive { dir, url, expected: self.archive, found }.into());
-        }
-        match Owner::read(store, &self.branch).await.map_err(Error::from)? {
-            Some(owner) if owner.cluster != cluster => Err(SalvageError::Mismatch {
-                dir: self.dir.clone(),
-                other: format!("branch {}", self.branch).into(),
-                what: "cluster",
-                found: cluster.to_string(),
-                expected: owner.cluster.to_string(),
-            }),
-            _ => Ok(()),
-        }
     }
 }
 
@@ -162,8 +183,8 @@ impl Survivor {
         Ok(Self { dir: dir.to_owned(), description, damage, replicas, segments, _lock: lock })
     }
 
-    /// Reads every valid record of the WAL, including those after damage.
-    fn read(&mut self, disk: &dyn Disk, archived: &BTreeMap<ShardId, Index>) -> crate::Result<()> {
+    /// Reads every valid record of the WAL, including those after damage. Returns the highest shard that has a record.
+    fn read(&mut self, disk: &dyn Disk, archived: &BTreeMap<ShardId, Index>) -> crate::Result<u16> {
         let archived = |shard| archived.get(&ShardId::new(shard)).copied().unwrap_or_default();
         self.replicas =
             (0..=self.description.node.shards).map(|shard| Replica::new(archived(shard))).collect();
@@ -171,7 +192,7 @@ impl Survivor {
         match disk.list(&wal) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 self.damage.push(format!("{}: the directory is missing", wal.display()));
-                return Ok(());
+                return Ok(0);
             }
             _ => {}
         }
@@ -184,7 +205,14 @@ impl Survivor {
                 .chain(torn)
                 .map(|(file, offset, reason)| format!("{} at byte {offset}: {reason}", file.display())),
         );
+        let marked = duramen_wal::marked_frame(disk, &wal);
+        if self.damage.is_empty() && report.segments.last().is_some_and(|last| last.frames.end <= marked) {
+            self.damage
+                .push(format!("{}: the WAL ends before frame {marked}, which was fsynced", wal.display()));
+        }
+        let mut last_shard = 0;
         duramen_wal::salvage(disk, &wal, &mut |file, offset, record| {
+            last_shard = last_shard.max(record.shard().get());
             if self.segments.last().is_none_or(|last| last != file) {
                 self.segments.push(file.to_owned());
             }
@@ -195,7 +223,7 @@ impl Survivor {
         })?;
         let is_sole_voter = self.description.node.format_version != MEMBER_VERSION;
         self.replicas.iter_mut().for_each(|replica| replica.finish(is_sole_voter));
-        Ok(())
+        Ok(last_shard)
     }
 
     /// The path of the WAL segment that holds an entry.

@@ -89,7 +89,20 @@ impl StartError {
         }
     }
 
-    /// The same for a member of a cluster, whose corrupt directory is replaced and not repaired.
+    /// Whether the error may mean that `node.json` doesn't match the WAL, the settings or the archive.
+    pub(super) fn is_mismatch(&self) -> bool {
+        match self {
+            Self::Directory(error) => {
+                matches!(error, datadir::Error::Foreign { .. } | datadir::Error::Shards { .. })
+            }
+            Self::Log(error) => matches!(error, duramen_wal::Error::Foreign { .. }),
+            Self::Archive(error) => !error.is_retryable(),
+            Self::Claim(_) | Self::OtherBranch { .. } | Self::NoBranch(_) => true,
+            _ => false,
+        }
+    }
+
+    /// Adapts the error to a cluster member, whose corrupt directory is replaced and not repaired.
     pub(super) fn of_member(self) -> Self {
         match self.corruption() {
             Some(corruption) => {

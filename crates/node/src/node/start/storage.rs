@@ -2,19 +2,20 @@
 //!
 //! A member whose files are corrupt doesn't get further. It waits in [`Quarantine`], and begins again as a new node.
 
+use std::io;
 use std::sync::Arc;
 
 use duramen_archive::{Blocking, Random, Store};
-use duramen_types::{Clock, ClusterId, SegmentId, ShardId};
-use duramen_wal::datadir::{DataDir, NodeDescription};
+use duramen_types::{Clock, ClusterId, Index, SegmentId, ShardId};
+use duramen_wal::datadir::{DataDir, NODE, NodeDescription};
 use duramen_wal::{SyncMarkPolicy, Wal};
 
 use super::{StartError, StartupStatus, wal_options};
 use crate::config::Config;
 use crate::node::binding::{Binding, bind};
 use crate::node::joining;
-use crate::node::members::{Memory, Quarantine, VoterTarget, stored_identity};
-use crate::peers::{Me, Network, Peers, Transport};
+use crate::node::members::{Memory, Quarantine, VoterTarget, has_had_peers, stored_identity};
+use crate::peers::{Me, Network, Peers, REPLACE_ADVICE, SALVAGE_ADVICE, Transport};
 use crate::shard::{ArchivedEntries, EntryReader, check_member_replica};
 use crate::telemetry::Metrics;
 use crate::time::HybridClock;
@@ -69,8 +70,17 @@ enum Attempt {
 
 impl Opener<'_> {
     pub(super) async fn open(&self) -> Result<Storage, StartError> {
+        let has_peers = has_had_peers(self.directory);
         loop {
-            let (cluster, replica, reason) = match self.attempt().await? {
+            let attempt = self.attempt().await.inspect_err(|error| {
+                if has_peers && error.is_mismatch() {
+                    tracing::error!(
+                        "this directory is a cluster member's, so don't rebuild it with `hydrate`. If the other nodes run with \
+                         the same settings, its node.json may be corrupt. {REPLACE_ADVICE}. {SALVAGE_ADVICE}"
+                    );
+                }
+            });
+            let (cluster, replica, reason) = match attempt? {
                 Attempt::Opened(storage) => return Ok(*storage),
                 Attempt::Corrupt { cluster, replica, reason } => (cluster, replica, reason),
             };
@@ -184,6 +194,15 @@ impl Opener<'_> {
             tracing::warn!(
                 file = %cut.file.display(), offset = cut.offset, reason = cut.reason,
                 "the unsynced end of the log was cut off"
+            );
+        }
+        // The streams of the further shards would seem not to exist.
+        if wal.log_state(ShardId::new(description.shards.saturating_add(1))).end > Index::ZERO {
+            let (file, shards) = (self.directory.root().join(NODE), description.shards);
+            let reason =
+                format!("{} is corrupt: it names {shards} shards, and the WAL has more", file.display());
+            return Err(
+                io::Error::new(io::ErrorKind::InvalidData, format!("{reason}. Correct that number")).into()
             );
         }
         for shard in (0..=description.shards).map(ShardId::new).filter(|_| is_member) {
