@@ -28,7 +28,8 @@ fn announced_in(wal: &Wal, shard: ShardId) -> Option<EntryId> {
 
 /// Checks, without writing anything, that a member's replica can be recovered. Corruption is [`io::ErrorKind::InvalidData`].
 ///
-/// The entries after the checkpoint are read, because a replica that can't apply its log must not take part in Raft.
+/// The entries after the checkpoint are read, because a replica that can't apply its log must not take part in Raft. So is the
+/// first entry of the log, without which Raft doesn't start.
 pub(crate) async fn check_member_replica(
     reader: &EntryReader,
     disk: &dyn Disk,
@@ -46,11 +47,20 @@ pub(crate) async fn check_member_replica(
         check_recoverable(&state, log.purged, log.last)?;
         check_terms(&state, &log)?;
     }
+    let to_io = |error| match error {
+        ReadError::Corrupt { .. } => io::Error::new(io::ErrorKind::InvalidData, error),
+        error => io_error(error),
+    };
+    let first = first_of(log.purged);
+    if first < next.min(log.end) {
+        match reader.read(first..first.next()).await {
+            // Raft waits for the store by itself.
+            Err(error) if !error.is_transient() => return Err(to_io(error)),
+            _ => {}
+        }
+    }
     while next < log.end {
-        let entries = reader.read(next..log.end).await.map_err(|error| match error {
-            ReadError::Corrupt { .. } => io::Error::new(io::ErrorKind::InvalidData, error),
-            error => io_error(error),
-        })?;
+        let entries = reader.read(next..log.end).await.map_err(to_io)?;
         next = entries.last().map_or(log.end, |(id, _)| id.index.next());
     }
     Ok(())
