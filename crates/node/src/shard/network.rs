@@ -29,7 +29,7 @@ use super::raft::{
     RaftLogId, RaftMembership, RaftVote, ShardRaft, decode_stored_membership, decode_vote,
     encode_stored_membership, encode_vote, entry_id, from_log, read_id, to_log, write_id,
 };
-use super::tail_guard::TailGuard;
+use super::tail_guard::{PROBE_TERM, TailGuard};
 use crate::peers::{Kind, Peers};
 
 /// How long a follower may take for entries: it writes and syncs them.
@@ -360,6 +360,7 @@ pub async fn answer(
         Kind::Vote | Kind::PreVote => {
             let request = read_vote(reader).map_err(text)?;
             let may_vote = guard.may_vote_for(request.last_log_id);
+            let is_probe = kind == Kind::PreVote && request.vote.leader_id.term == PROBE_TERM;
             // A pre-vote changes nothing, and its response has the term and the last log id that a rejection needs.
             let response = if kind == Kind::Vote && may_vote {
                 raft.vote(request).await
@@ -368,6 +369,10 @@ pub async fn answer(
             };
             let mut response = response.map_err(text)?;
             response.vote_granted &= may_vote;
+            // A learner's copy commits nothing, and a learner can't lead. The prober would wait forever for a candidate with its log.
+            if is_probe && !raft.voter_ids().any(|voter| voter == *raft.node_id()) {
+                response.last_log_id = None;
+            }
             write_voted(&response, &mut out);
         }
         Kind::TransferLeader => {

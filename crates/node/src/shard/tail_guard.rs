@@ -25,6 +25,8 @@ use crate::peers::{Kind, Peers};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The candidate of a vote that only records a term. No node has this number.
 const NOBODY: u64 = 0;
+/// The term of a pre-vote that is only a probe. No candidate asks for this term.
+pub(super) const PROBE_TERM: u64 = 0;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -112,7 +114,10 @@ impl TailGuard {
     /// Asks `nodes` for their terms and last log ids, with a pre-vote that changes nothing and that every release responds to.
     pub(crate) async fn probe(&self, peers: &Peers, nodes: impl IntoIterator<Item = u64>) -> Probes {
         let mut out = Writer::new();
-        write_vote(&VoteRequest::new(RaftVote::new(0, peers.me.replica), None), out.u16(self.shard.get()));
+        write_vote(
+            &VoteRequest::new(RaftVote::new(PROBE_TERM, peers.me.replica), None),
+            out.u16(self.shard.get()),
+        );
         let body = bytes::Bytes::from(out.into_bytes());
         let responses = nodes.into_iter().map(async |node| {
             let response = peers.ask(node, Kind::PreVote, body.clone(), PROBE_TIMEOUT).await.ok()?;
