@@ -65,7 +65,7 @@ impl ScriptedPeer {
         peers
             .met(Arc::new(Greeting { replica: FOLLOWER, ..Greeting::default() }), Some("follower:1"))
             .unwrap();
-        let mut ways = Ways { shard: SHARD, peers: Some(Arc::new(peers)) };
+        let mut ways = Ways { shard: SHARD, peers: Some(Arc::new(peers)), wal: None };
         (peer, ways.new_client(FOLLOWER, &EmptyNode::default()).await)
     }
 

@@ -176,7 +176,7 @@ impl Shard {
         born: RaftMembership,
         archive: Option<Arc<ArchivedEntries>>,
     ) -> io::Result<Self> {
-        let ways = Ways { shard: id, peers: around.peers.clone() };
+        let ways = Ways { shard: id, peers: around.peers.clone(), wal: Some(around.wal.clone()) };
         Self::open_with(id, around, born, ways, archive).await
     }
 

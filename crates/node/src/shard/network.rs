@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_types::{DecodeError, EntryId, Reader, ShardId, Writer};
+use duramen_wal::Wal;
 use futures::Stream;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -48,6 +49,8 @@ const REFERENCE_PAUSE: Duration = Duration::from_millis(500);
 pub struct Ways {
     pub shard: ShardId,
     pub peers: Option<Arc<Peers>>,
+    /// Tells where replication is stalled by a corrupt entry.
+    pub(super) wal: Option<Wal>,
 }
 
 /// The way to one of them.
@@ -56,21 +59,30 @@ pub struct Way {
     ways: Ways,
     to: u64,
     is_for_heartbeats: bool,
+    /// The position before a corrupt entry that the follower has confirmed already.
+    stalled_at: Option<RaftLogId>,
 }
 
 impl RaftNetworkFactory<ShardRaft> for Ways {
     type Network = Way;
 
     async fn new_client(&mut self, to: u64, _node: &openraft::impls::EmptyNode) -> Way {
-        Way { ways: self.clone(), to, is_for_heartbeats: false }
+        Way { ways: self.clone(), to, is_for_heartbeats: false, stalled_at: None }
     }
 
     async fn new_heartbeat_client(&mut self, to: u64, _node: &openraft::impls::EmptyNode) -> Way {
-        Way { ways: self.clone(), to, is_for_heartbeats: true }
+        Way { ways: self.clone(), to, is_for_heartbeats: true, stalled_at: None }
     }
 }
 
 impl Way {
+    /// The position of an empty request with which replication waits before a corrupt entry; `None` for any other request.
+    fn stall_position(&self, request: &AppendEntriesRequest<ShardRaft>) -> Option<RaftLogId> {
+        let prev = request.prev_log_id.filter(|_| !self.is_for_heartbeats && request.entries.is_empty())?;
+        let corrupt = self.ways.wal.as_ref()?.unreadable(self.ways.shard)?;
+        (prev.index() < corrupt.id.index.get()).then_some(prev)
+    }
+
     async fn ask<T>(
         &self,
         kind: Kind,
@@ -110,6 +122,12 @@ impl RaftNetworkV2<ShardRaft> for Way {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<ShardRaft>, RPCError<ShardRaft>> {
         let limit = if self.is_for_heartbeats { option.hard_ttl() } else { APPEND_LIMIT };
+        // A leader that hands over stops its heartbeats, so that a follower which has the entry can be elected. Repeating this
+        // request would act as a heartbeat.
+        let stall = self.stall_position(&request);
+        if stall.is_some() && stall == self.stalled_at {
+            return Err(unreachable("replication waits at a corrupt entry".to_owned()).into());
+        }
         let (original_prev, mut skipped) = (request.prev_log_id, Vec::new());
         if let Some(peers) = self.ways.peers.as_ref().filter(|_| !request.entries.is_empty()) {
             // The library searches for the end of a replica's log by sending it megabytes of entries, most of which it has.
@@ -126,6 +144,7 @@ impl RaftNetworkV2<ShardRaft> for Way {
         };
         let response =
             self.ask(Kind::Append, |out| write_append(&request, out), read_appended, limit).await?;
+        self.stalled_at = stall.filter(|_| matches!(response, AppendEntriesResponse::Success));
         if skipped.is_empty() || !matches!(response, AppendEntriesResponse::Conflict) {
             return Ok(response);
         }
