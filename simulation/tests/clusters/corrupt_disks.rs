@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, ensure};
 use duramen::Node;
 use duramen::api::{AppendPayload, AppendRequest, Code, Error};
-use duramen_simulation::cluster::{Cluster, Corruption, End, FileKind, Invariants, Machine};
+use duramen_simulation::cluster::{Cluster, Corruption, DISK_LATENCY, End, FileKind, Invariants, Machine};
 use duramen_simulation::{Weather, observe, stream_ref};
 use duramen_types::batch::Record;
 use duramen_wal::{Disk as _, durable};
@@ -16,8 +16,9 @@ use crate::cases::{
     troubles, unspread,
 };
 use crate::game::Game;
+use crate::operator;
 
-pub const ALL: [Case; 16] = [
+pub const ALL: [Case; 18] = [
     ("a corrupt last frame costs no quorum write", corrupt_last_frame),
     ("a suspect node elects nobody while its witness is down", suspect_waits_for_witness),
     ("accepted tail loss resumes, and the witness keeps its files", tail_loss_accepted),
@@ -34,6 +35,8 @@ pub const ALL: [Case; 16] = [
     ("tail loss is not accepted if the archive has the tail", archive_has_the_tail),
     ("an ignored node keeps records that it didn't know to be committed", ignored_node_returns),
     ("a member with a wrong shard count accepts no append", wrong_shard_count),
+    ("a member whose first, unarchived entry is corrupt rejoins", first_entry_corrupt),
+    ("an entry that only a learner has blocks no election", learner_is_ahead),
 ];
 
 const STREAM: &str = "ledger";
@@ -264,6 +267,54 @@ fn all_torn() -> Result<Game> {
     (0..3).for_each(|at| game.cluster.start(at));
     game.append()?;
     ensure!(!game.cluster.machines.iter().any(has_rejoined));
+    Ok(game)
+}
+
+fn learner_is_ahead() -> Result<Game> {
+    let mut game = three()?;
+    let cluster = &mut game.cluster;
+    cluster.end(2, End::Wiped);
+    cluster.start(2);
+    cluster.wait(2 * SECOND)?;
+    // The next entries reach neither the leader's disk nor the other voter.
+    cluster.machines[0].set_disk_latency(10 * SECOND);
+    cluster.wires.cut(&cluster.machines[0].address, &cluster.machines[1].address);
+    let leader = cluster.machines[0].node().context("it runs")?;
+    cluster.machines[0].spawn(async move { drop(leader.allocate_producer().await) });
+    cluster.wait(SECOND / 20)?;
+    (0..2).for_each(|at| cluster.end(at, End::PowerCut));
+    cluster.machines[0].set_disk_latency(DISK_LATENCY);
+    cluster.wires.mend();
+    tear_next_frame(&cluster.machines[1])?;
+    ensure!(operator::release_stuck_nodes(&mut game)? > 0);
+    game.cluster.ask(0, "a change", |node| async move { node.allocate_producer().await })??;
+    Ok(game)
+}
+
+fn first_entry_corrupt() -> Result<Game> {
+    let mut cluster = unspread(3);
+    cluster.machines.iter_mut().for_each(|machine| machine.config.archive.segment_age = 20 * SECOND);
+    let mut game = found(cluster)?;
+    game.work(SECOND / 4)?;
+    let cluster = &mut game.cluster;
+    cluster.machines.iter().for_each(|machine| machine.store.set(Weather { down: true, ..Weather::clear() }));
+    stop(cluster, 1)?;
+    let (disk, mut copies) = (&cluster.machines[1].disk, Vec::new());
+    duramen_wal::salvage(
+        disk,
+        &cluster.machines[1].config.node.data.join("wal"),
+        &mut |file, offset, record| {
+            if matches!(record, duramen_wal::Record::Entry { shard, id, .. } if (shard.get(), id.index.get()) == (0, 0))
+            {
+                copies.push((file.to_owned(), offset));
+            }
+            Ok(())
+        },
+    )?;
+    ensure!(!copies.is_empty(), "the entry is purged");
+    copies.iter().try_for_each(|(file, offset)| disk.flip_bit(file, offset + 28, 0))?;
+    cluster.machines.iter().for_each(|machine| machine.store.set(Weather::clear()));
+    rejoins(cluster, 1)?;
     Ok(game)
 }
 

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use duramen::Node;
+use duramen::api::{Code, Error};
 use duramen::status::{WindowFate, WindowStatus};
 use duramen_archive::{BranchView, ClosedTimes, Depth, Random, Store};
 use duramen_restore::VerifyOptions;
 use duramen_simulation::cluster::{Client, Cluster, Manner, Told};
-use duramen_simulation::{SimClock, observe, stream_ref};
+use duramen_simulation::{Log, SimClock, observe, stream_ref};
 use duramen_types::{HybridTime, shard_of};
 use object_store::path::Path;
 use rand::rngs::StdRng;
@@ -219,11 +220,25 @@ pub fn windows(cluster: &mut Cluster, machine: usize) -> Result<Vec<WindowStatus
     Ok(cluster.ask(machine, "the windows", |node| async move { node.rescued().await })??)
 }
 
+/// A node with a corrupt file may be unavailable for the records in it, until they are archived.
+fn read_log(cluster: &mut Cluster, machine: usize) -> Result<Log> {
+    let until = cluster.now() + WHOLE_AGAIN;
+    loop {
+        let log = cluster.ask(machine, "the log is read", |node| async move { observe::now(&node).await })?;
+        let error = log.as_ref().err().and_then(|error| error.downcast_ref::<Error>());
+        let is_unavailable = error.is_some_and(|error| error.code == Code::Unavailable);
+        if !is_unavailable || !cluster.machines[machine].was_corrupted() || cluster.now() >= until {
+            return log;
+        }
+        cluster.wait(Duration::from_millis(500))?;
+    }
+}
+
 /// Everything that was acknowledged is in its place, rescued, or reported; and nothing else is there but what nobody knew of. Gives how
 /// many provisional records were rescued, and how many only reported.
 fn check(cluster: &mut Cluster, machine: usize, clients: &[Client]) -> Result<[usize; 2]> {
     let windows = windows(cluster, machine)?;
-    let log = cluster.ask(machine, "the log is read", |node| async move { observe::now(&node).await })??;
+    let log = read_log(cluster, machine)?;
     let shards = cluster.machines[machine].config.cluster.shards.context("they are set")?;
     let mut displaced = [0; 2];
     for stream in STREAMS {
