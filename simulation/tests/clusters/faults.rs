@@ -111,6 +111,7 @@ pub fn play(seed: u64) -> Result<String> {
     mend(&mut game.cluster);
     eprintln!("{:?}: no more faults", game.cluster.now());
     let released = operator::release_stuck_nodes(&mut game)?;
+    operator::remove_unknown_learner(&mut game)?;
     Ok(format!("{}, {released} released by the operator, {faults:?}", game.finish()?))
 }
 

@@ -1,4 +1,4 @@
-//! The two things that a cluster leaves to its operator after disk faults.
+//! What a cluster leaves to its operator after disk faults.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -45,6 +45,29 @@ pub fn release_stuck_nodes(game: &mut Game) -> Result<u32> {
     Ok(released)
 }
 
+/// Removes a learner that lost its disk before any node had stored its address. No new node can replace it at that address.
+pub fn remove_unknown_learner(game: &mut Game) -> Result<()> {
+    let running = running_nodes(&game.cluster);
+    let view = |at: usize| game.cluster.machines[at].look(Node::cluster);
+    let Some((at, status)) = (0..game.cluster.machines.len()).find_map(|at| Some((at, view(at)?))) else {
+        return Ok(());
+    };
+    let mut learners = status.nodes.iter().filter(|node| !node.voter && node.address.is_empty());
+    if let Some(number) = learners.find(|node| !running.contains(&node.node)).map(|node| node.node) {
+        game.work(GRACE_PERIOD)?;
+        if !running_nodes(&game.cluster).contains(&number) && game.cluster.machines[at].node().is_some() {
+            let outcome =
+                game.cluster.ask(at, "node leave", |node| async move { node.remove_node(number).await })?;
+            eprintln!("    node leave {number}: {:?}", outcome.map(drop));
+        }
+    }
+    Ok(())
+}
+
+fn running_nodes(cluster: &Cluster) -> BTreeSet<u64> {
+    cluster.machines.iter().filter_map(|machine| machine.look(Node::number)).collect()
+}
+
 /// Keeps all nodes started until `holds`, or until `longest` has passed.
 fn restart_until(game: &mut Game, longest: Duration, holds: impl Fn(&Cluster) -> bool) -> Result<()> {
     let end = game.cluster.now() + longest;
@@ -69,8 +92,7 @@ fn is_stuck(cluster: &Cluster, machine: &Machine) -> bool {
 
 /// Whether `machine` counts on a replica that no machine runs any more.
 fn misses_a_member(cluster: &Cluster, machine: &Machine) -> bool {
-    let running: BTreeSet<u64> =
-        cluster.machines.iter().filter_map(|other| other.look(Node::number)).collect();
+    let running = running_nodes(cluster);
     let shards = machine.look(Node::cluster).into_iter().flat_map(|status| status.shards);
     shards.flat_map(|shard| shard.replicas).any(|replica| !running.contains(&replica.node))
 }
