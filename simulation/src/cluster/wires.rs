@@ -105,10 +105,17 @@ impl Wires {
         self.0.lock().cuts.insert((from.to_owned(), to.to_owned()));
     }
 
-    pub fn mend(&self) {
+    /// Ends all partitions, message loss and delays.
+    pub fn heal(&self) {
         let mut inner = self.0.lock();
         inner.cuts.clear();
         inner.traffic = Traffic::FREE;
+    }
+
+    /// The name of `heal` in release 0.2.0.
+    #[doc(hidden)]
+    pub fn mend(&self) {
+        self.heal();
     }
 
     /// Whether somebody still waits for a message that a cut has taken.

@@ -132,7 +132,7 @@ fn rolled_back() -> Result<Game> {
     game.cluster.wires.cut(&first, &third);
     game.work(4 * SECOND)?;
     (0..2).for_each(|at| game.cluster.end(at, End::Killed));
-    game.cluster.wires.mend();
+    game.cluster.wires.heal();
     game.cluster.machines[1].disk = yesterday;
     let cluster = &mut game.cluster;
     cluster.spoiled = Some(1);
@@ -489,7 +489,7 @@ fn cut_off_leader() -> Result<Game> {
     (1..3).for_each(|at| cluster.machines[at].store.set(Weather { down: true, ..Weather::clear() }));
     cluster.wait(12 * SECOND)?;
     (1..3).for_each(|at| cluster.machines[at].store.set(Weather::clear()));
-    cluster.wires.mend();
+    cluster.wires.heal();
     Ok(game)
 }
 
@@ -546,7 +546,7 @@ fn follow_cut_off() -> Result<Game> {
             .cluster
             .ask(at, "its end", |_| async move { tokio::time::timeout(3 * SECOND, read.next()).await })??;
         ensure!(matches!(&end, Some(Err(error)) if error.code == api::Code::Unavailable), "{end:?}");
-        game.cluster.wires.mend();
+        game.cluster.wires.heal();
     }
     Ok(game)
 }
@@ -563,7 +563,7 @@ fn broken_link() -> Result<Game> {
     cluster.wait(10 * SECOND)?;
     ensure!(led(cluster, 2) == 3 && troubles(cluster, 2).contains("doesn't reach"), "{}", cluster.describe());
     game.append()?;
-    game.cluster.wires.mend();
+    game.cluster.wires.heal();
     Ok(game)
 }
 

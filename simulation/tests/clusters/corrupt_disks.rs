@@ -186,7 +186,7 @@ fn suspect_respects_bound() -> Result<Game> {
     cluster.start(1);
     cluster.until("it has a bound", PATIENCE, |cluster| Ok(troubles(cluster, 0).contains("caught up")))?;
     cluster.end(1, End::Killed);
-    cluster.wires.mend();
+    cluster.wires.heal();
     cluster.wait(5 * SECOND)?;
     ensure!(has_needle(cluster, 2).is_err(), "the shard has a leader without the record");
     keeps_needle_once_whole(game)
@@ -284,7 +284,7 @@ fn learner_is_ahead() -> Result<Game> {
     cluster.wait(SECOND / 20)?;
     (0..2).for_each(|at| cluster.end(at, End::PowerCut));
     cluster.machines[0].set_disk_latency(DISK_LATENCY);
-    cluster.wires.mend();
+    cluster.wires.heal();
     tear_next_frame(&cluster.machines[1])?;
     ensure!(operator::release_stuck_nodes(&mut game)? > 0);
     game.cluster.ask(0, "a change", |node| async move { node.allocate_producer().await })??;

@@ -82,12 +82,12 @@ pub fn play(seed: u64) -> Result<String> {
     while game.cluster.now() < end {
         let started = game.cluster.now();
         let (at, fault) = if profile.has_restores && game.random.random_ratio(1, 8) {
-            mend(&mut game.cluster);
+            clear_faults(&mut game.cluster);
             if restores::restore(&mut game, bootstrapped)? {
                 (bootstrapped, was_closed) = (game.cluster.true_time(), HybridTime::ZERO);
                 (0, "was restored with all others")
             } else {
-                (0, "was mended")
+                (0, "had all faults cleared")
             }
         } else {
             inject(&mut game, &profile)?
@@ -108,7 +108,7 @@ pub fn play(seed: u64) -> Result<String> {
         );
         was_closed = is_closed;
     }
-    mend(&mut game.cluster);
+    clear_faults(&mut game.cluster);
     eprintln!("{:?}: no more faults", game.cluster.now());
     let released = operator::release_stuck_nodes(&mut game)?;
     operator::remove_unknown_learner(&mut game)?;
@@ -138,8 +138,8 @@ fn is_exposed(minority: &[usize], at: usize) -> bool {
     minority.is_empty() || minority.contains(&at)
 }
 
-fn mend(cluster: &mut Cluster) {
-    cluster.wires.mend();
+fn clear_faults(cluster: &mut Cluster) {
+    cluster.wires.heal();
     for machine in &cluster.machines {
         machine.disk.set_capacity(u64::MAX);
         machine.disk.fail_power_at(u64::MAX);
@@ -163,8 +163,8 @@ fn happen(cluster: &mut Cluster, at: usize, profile: &Profile, random: &mut StdR
         4..6 => to_machine(cluster, at, profile, random),
         6..8 => to_network(cluster, at, random),
         _ => {
-            mend(cluster);
-            "was mended"
+            clear_faults(cluster);
+            "had all faults cleared"
         }
     }
 }

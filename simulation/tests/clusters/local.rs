@@ -108,7 +108,7 @@ fn is_reported(cluster: &mut Cluster, answer: &Appended, fate: WindowFate) -> Re
 }
 
 fn comes_back(cluster: &mut Cluster) -> Result<()> {
-    cluster.wires.mend();
+    cluster.wires.heal();
     (0..3).for_each(|at| cluster.start(at));
     cluster.until("it has rescued", PATIENCE, |cluster| Ok(cluster.is_whole() && has_rescued(cluster)))
 }
@@ -223,7 +223,7 @@ fn leader_loses_power() -> Result<Game> {
         is_reported(cluster, &answer, WindowFate::PossiblyLost)?;
         cluster.start(0);
         cluster.until("it runs", PATIENCE, |cluster| Ok(cluster.machines[0].node().is_some()))?;
-        cluster.wires.mend();
+        cluster.wires.heal();
         let disk = cluster.machines[0].disk.clone();
         disk.fail_power_at(disk.operations() + step);
         let is_done = |cluster: &Cluster| cluster.is_whole() && has_rescued(cluster);
