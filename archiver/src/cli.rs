@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use duramen_client::when;
+use duramen_text::when;
 use duramen_types::{BranchName, Clock as _, HybridTime, SystemClock};
 
 /// The command line makes no sense; also what clap exits with.

@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, stdin};
 
 use duramen_archive::{Branch, Floor, Store};
 use duramen_archiver::expiry::{Error, Options, expire};
-use duramen_client::when;
+use duramen_text::when;
 
 use crate::cli::Expire;
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use duramen_archive::{HistoryError, SegmentError};
-use duramen_client::when;
+use duramen_text::when;
 use duramen_types::{ArchiveId, BranchName, HybridTime, Index, RestorePointName, ShardId};
 use duramen_wal::datadir;
 

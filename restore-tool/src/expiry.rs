@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_archive::{Branch, Expired, Floor, Hold, Kept, Store, ViewRow};
-use duramen_client::when;
 use duramen_failpoint::Point;
+use duramen_text::when;
 use duramen_types::{BranchName, HybridTime};
 use tokio::task::JoinSet;
 use uuid::Uuid;

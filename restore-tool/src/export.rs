@@ -4,8 +4,8 @@ use std::io::{self, Write};
 use std::ops::Range;
 
 use duramen_archive::{BranchView, History, ShardView, Store};
-use duramen_client::jsonl;
 use duramen_state::{ShardState, Stream};
+use duramen_text::jsonl;
 use duramen_types::access::{ACCESS_STREAM, is_reserved};
 use duramen_types::batch::{Batch, RecordRef};
 use duramen_types::{
@@ -33,7 +33,7 @@ pub enum Streams {
 /// How records are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExportFormat {
-    /// One JSON object a line, as [`duramen_client::jsonl`] describes it.
+    /// One JSON object a line, as [`duramen_text::jsonl`] describes it.
     Jsonl,
     /// The same, compressed with gzip.
     JsonlGz,

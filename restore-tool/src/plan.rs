@@ -8,7 +8,7 @@ use duramen_archive::{
     BranchView, ClosedTimes, Cut, History, HistoryOptions, HistoryPoint, Needs, Present, SegmentCache,
     ShardView, Store,
 };
-use duramen_client::when;
+use duramen_text::when;
 use duramen_types::{ArchiveId, BranchName, HybridTime, Index, RestorePointName, ShardId};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};

@@ -272,7 +272,7 @@ fn layers(
         Some(path) => Some(path.as_path()),
         None => Some(Path::new(USUAL_FILE)).filter(|path| path.exists()),
     };
-    let file = match file.map(|path| (path, duramen_client::text::read(path))) {
+    let file = match file.map(|path| (path, duramen_text::encoding::read(path))) {
         None => None,
         Some((path, Ok(text))) => Some((path.to_owned(), text)),
         Some((path, Err(error))) => {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use duramen_archive::{Floor, Hold, Kept, Store, Witness};
-use duramen_client::when;
+use duramen_text::when;
 use duramen_types::HybridTime;
 use uuid::Uuid;
 

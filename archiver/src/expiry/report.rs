@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use duramen_archive::{Floor, SegmentRow};
-use duramen_client::when;
+use duramen_text::when;
 use duramen_types::{BranchName, HybridTime, counted};
 use serde::Serialize;
 use uuid::Uuid;

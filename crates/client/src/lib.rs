@@ -27,15 +27,13 @@ mod retry;
 mod streams;
 mod tenants;
 
-pub mod jsonl;
-pub mod text;
-pub mod when;
-
 pub use append::{AppendOptions, Appended};
 pub use appender::{AckFuture, Appender, AppenderOptions};
 pub use client::{Client, ConnectOptions};
 pub use credentials::{Credentials, is_on_this_machine};
 pub use duramen_proto::ErrorCode;
+#[doc(inline)]
+pub use duramen_text::{encoding as text, jsonl, when};
 /// What this crate's functions take and give: names, offsets, records, times.
 pub use duramen_types as types;
 pub use error::{Error, NodeError};

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use clap::CommandFactory as _;
 use duramen_archive::{BranchView, Depth, Random, Store};
-use duramen_client::when;
 use duramen_restore::{
     BranchOptions, Error, ExportFormat, ExportOptions, HydrateOptions, Later, Plan, Position, RepairOptions,
     Streams, Target, VerifyOptions, VerifyReport,
 };
+use duramen_text::when;
 use duramen_types::{BranchName, Clock, HybridTime, SystemClock, TenantName, counted};
 
 use super::args::{Cli, Command, Common, FormatArg, HoldCommand, Shown, TargetArgs};
@@ -250,7 +250,7 @@ fn chosen(args: &TargetArgs, now: HybridTime) -> Result<Option<Target>> {
     }
     if let Some(text) = &args.target_position {
         let read = text.strip_prefix('@').map(|file| {
-            duramen_client::text::read(Path::new(file))
+            duramen_text::encoding::read(Path::new(file))
                 .map_err(|error| Failure::usage(format!("--target-position: {file} can't be read: {error}")))
         });
         let text = read.unwrap_or_else(|| Ok(text.clone()))?;

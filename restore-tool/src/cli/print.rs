@@ -5,11 +5,11 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use duramen_archive::{Hold, ProbeOutcome};
-use duramen_client::when;
 use duramen_restore::{
     BranchListing, BranchReport, CheckedStore, ClockJump, Content, HydrateReport, Later, Listing, Plan,
     Position, Reach, RepairReport, VerifyReport,
 };
+use duramen_text::when;
 use duramen_types::access::redacted_archive;
 use duramen_types::{HybridTime, ShardId, counted};
 use serde::Serialize;

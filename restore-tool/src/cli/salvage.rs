@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use clap::Args;
 use duramen_archive::{Random, Store};
-use duramen_client::when;
 use duramen_restore::{HydrateOptions, SalvageError, SalvageOptions, SalvageReport, SalvagedShard};
+use duramen_text::when;
 use duramen_types::access::redacted_archive;
 use duramen_types::{BranchName, Clock, HybridTime, NodeId, counted};
 

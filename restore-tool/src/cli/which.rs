@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use duramen_archive::Store;
-use duramen_client::when;
 use duramen_restore::{Candidate, HydrateOptions, Meant, meant};
+use duramen_text::when;
 use duramen_types::{BranchName, HybridTime};
 
 use super::Failure;

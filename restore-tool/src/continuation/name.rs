@@ -1,7 +1,7 @@
 //! The names that restores make for branches: `main-20261121t142959-000123`, `copy-main-…`, and `…-2` where one is taken.
 
 use duramen_archive::Branch;
-use duramen_client::when;
+use duramen_text::when;
 use duramen_types::{BranchName, HybridTime};
 
 /// The longest branch name.

@@ -18,8 +18,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use duramen_archive::{Blocking, Branch, BranchView, Identity, Owner, Store};
-use duramen_client::when;
 use duramen_failpoint::Point;
+use duramen_text::when;
 use duramen_types::{ArchiveId, BranchName, ClusterId, HybridTime, NodeId};
 use duramen_wal::datadir::{self, DataDir, FORMAT_VERSION, NodeDescription, RestoreDescription};
 use duramen_wal::{Disk, RealDisk};

@@ -46,7 +46,7 @@ async fn check(world: &World, errors: &[Error], key: &ObjectKey) -> HybridTime {
         let Error::NotWhole { whole: Some(whole), .. } = error else {
             panic!("{key} names no instant: {text}")
         };
-        assert!(text.contains(&duramen_client::when::format(*whole)), "{text}");
+        assert!(text.contains(&duramen_text::when::format(*whole)), "{text}");
         instants.push(*whole);
     }
     let whole = instants[0];

@@ -9,12 +9,13 @@ mod rows;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use duramen_archive::paths::ShardFolder;
 use duramen_archive::{
     Branch, BranchView, History, HistoryError, HistoryPoint, Manifest, Needs, ObjectKey, SegmentRow,
-    ShardView, VerifiedShard, ViewCursor, ViewRow, paths::ShardFolder,
+    ShardView, VerifiedShard, ViewCursor, ViewRow,
 };
-use duramen_client::when;
 use duramen_state::ShardState;
+use duramen_text::when;
 use duramen_types::{Index, ManifestNumber, ShardId};
 use futures::TryStreamExt;
 

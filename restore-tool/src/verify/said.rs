@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_archive::{BranchView, Closed, ClosedShard, ObjectKey, SegmentError, ShardView, ViewRow};
-use duramen_client::when;
+use duramen_text::when;
 use duramen_types::{EntryId, HybridTime, NodeId, ShardId};
 
 use super::Context;

@@ -4,8 +4,8 @@ use std::fmt;
 
 use axum::http::{HeaderMap, header};
 use bytes::Bytes;
-use duramen_client::jsonl::{Field, Fields};
-use duramen_client::when::{self, Unit};
+use duramen_text::jsonl::{Field, Fields};
+use duramen_text::when::{self, Unit};
 use duramen_types::batch::Record;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};

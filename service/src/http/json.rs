@@ -5,7 +5,7 @@ use std::fmt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use duramen_client::when;
+use duramen_text::when;
 use duramen_types::HybridTime;
 use duramen_types::batch::{Record, RecordRef};
 use serde::de::{Error as _, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};

@@ -29,7 +29,7 @@ pub(super) fn plain(body: Bytes, headers: &HeaderMap) -> Result<Bytes, Failure> 
             _ => return Ok(body),
         },
     };
-    let text = duramen_client::text::utf16(body.get(mark..).unwrap_or_default(), unit);
+    let text = duramen_text::encoding::utf16(body.get(mark..).unwrap_or_default(), unit);
     let text =
         text.ok_or_else(|| Failure::invalid("the body is written in UTF-16, and damaged: send it in UTF-8"))?;
     Ok(text.into())

@@ -1,7 +1,7 @@
 //! Instants as people and programs write them: `2026-11-21T14:29:59Z`, `-15m`, `now`, microseconds since 1970.
 //!
 //! ```
-//! use duramen_client::when;
+//! use duramen_text::when;
 //! use duramen_types::HybridTime;
 //!
 //! let now = HybridTime::from_micros(1_763_735_399_000_000);
