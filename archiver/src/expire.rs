@@ -3,8 +3,8 @@
 use std::io::{IsTerminal as _, stdin};
 
 use duramen_archive::{Branch, Floor, Store};
-use duramen_archiver::expiry::{Error, Options, expire};
 use duramen_text::when;
+use duramen_tiering::expiry::{Error, Options, expire};
 
 use crate::cli::Expire;
 

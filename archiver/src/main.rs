@@ -11,7 +11,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser as _};
 use duramen_archive::{BranchView, LOG_DIRECTIVES, Random, Store, StoreOptions};
-use duramen_archiver::collect_orphans;
+use duramen_tiering::collect_orphans;
 use duramen_types::access::redacted;
 use duramen_types::{BranchName, Clock, SystemClock, counted};
 
@@ -56,7 +56,7 @@ fn main() -> ExitCode {
                 matches!(
                     cause.downcast_ref::<duramen_archive::Error>(),
                     Some(duramen_archive::Error::Config { .. })
-                ) || matches!(cause.downcast_ref(), Some(duramen_archiver::expiry::Error::Usage(_)))
+                ) || matches!(cause.downcast_ref(), Some(duramen_tiering::expiry::Error::Usage(_)))
             });
             if usage { ExitCode::from(EXIT_USAGE) } else { ExitCode::FAILURE }
         }

@@ -10,7 +10,7 @@ use duramen_archive::{
     Blocking, BranchView, Closed, ClosedShard, ClosedTimes, Committer, History, HistoryOptions, Owner,
     Random, SegmentCache, Store,
 };
-use duramen_archiver::{Cut, Settings, ShardArchiver, check_own};
+use duramen_tiering::{Cut, Settings, ShardArchiver, check_own};
 use duramen_types::{
     BranchName, Clock, Compression, Entry, HybridTime, Index, NodeId, SegmentId, ShardId, counted,
 };

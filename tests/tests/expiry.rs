@@ -369,6 +369,6 @@ fn an_archive_without_a_branch_gets_no_floor() -> Result<()> {
 #[test]
 fn the_model_of_the_rules_holds() -> Result<()> {
     let Some(python) = duramen_tests::tool("python3")? else { return Ok(()) };
-    let model = duramen_tests::workspace().join("archiver/src/expiry/model.py");
+    let model = duramen_tests::workspace().join("specs/expiry.py");
     duramen_tests::run(Command::new(python).arg(model)).map(drop)
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_archive::{BranchView, Depth, History, Hold, ObjectKey, SegmentCache, Store};
-use duramen_archiver::expiry::{Error, Options, Reason, Report};
 use duramen_restore::{BranchOptions, Observer, Target, VerifyOptions};
 use duramen_simulation::{FaultyStore, Weather, stream_ref};
+use duramen_tiering::expiry::{Error, Options, Reason, Report};
 use duramen_types::{BranchName, ShardId};
 use duramen_wal::Disk as _;
 use futures::TryStreamExt as _;

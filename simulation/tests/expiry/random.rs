@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use duramen_archive::Branch;
-use duramen_archiver::expiry::Error;
 use duramen_restore::{BranchOptions, Target};
 use duramen_simulation::Weather;
+use duramen_tiering::expiry::Error;
 use duramen_types::BranchName;
 use rand::Rng as _;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use duramen_archiver::{Cut, ShardArchiver};
+use duramen_tiering::{Cut, ShardArchiver};
 use duramen_types::{Index, ShardId};
 use tokio::sync::{Notify, watch};
 use tracing::{Instrument as _, field};
@@ -267,7 +267,7 @@ impl Shared {
         opened: &Opened,
         shard: &Shard,
         archiver: &mut ShardArchiver,
-        why: &duramen_archiver::Error,
+        why: &duramen_tiering::Error,
     ) -> Result<(), Failure> {
         match archiver.reload(&self.wal, &opened.view, &opened.history).await {
             Ok(()) => {
@@ -275,8 +275,8 @@ impl Shared {
                 shard.note_archived(archiver.manifest(), archiver.end());
                 Ok(())
             }
-            Err(duramen_archiver::Error::Rival { .. }) if !shard.has_all().await => Err(Failure::Transient),
-            Err(error @ duramen_archiver::Error::Rival { .. }) => {
+            Err(duramen_tiering::Error::Rival { .. }) if !shard.has_all().await => Err(Failure::Transient),
+            Err(error @ duramen_tiering::Error::Rival { .. }) => {
                 self.troubles.failed(Part::Shard(shard.id), error.to_string());
                 // Nothing of this node's history belongs into the archive any more, of no shard.
                 self.rival.0.store(true, Ordering::Release);

@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use duramen_archive::{Blocking, BranchView, History, Store};
-use duramen_archiver::ShardArchiver;
 use duramen_state::ShardState;
+use duramen_tiering::ShardArchiver;
 use duramen_types::{ArchiveId, BranchName, ClusterId, Index, NodeId, ShardId};
 use duramen_wal::{Disk, Wal};
 use parking_lot::Mutex;
@@ -89,7 +89,7 @@ struct Opened {
     /// By shard. One that is at work is locked.
     archivers: Vec<tokio::sync::Mutex<Held>>,
     /// How shards are archived.
-    recipe: duramen_archiver::Settings,
+    recipe: duramen_tiering::Settings,
     /// By shard: the state at the end of its archived history, for readers, who must not wait for the archiver.
     boundaries: Vec<ArcSwapOption<ShardState>>,
 }

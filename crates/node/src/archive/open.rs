@@ -11,8 +11,8 @@ use duramen_archive::{
     Blocking, BranchView, Closed, ClosedTimes, Committer, History, HistoryOptions, Identity, Owner,
     SegmentCache, Store, StoreOptions,
 };
-use duramen_archiver::{ShardArchiver, check_own};
 use duramen_state::ShardState;
+use duramen_tiering::{ShardArchiver, check_own};
 use duramen_types::{ArchiveId, BranchName, ClusterId, Compression, ShardId};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
@@ -195,7 +195,7 @@ impl Shared {
         self.closing.begin(ClosedTimes::of(&view).await.map_err(text)?, last_closed);
         let history =
             open_history(&view, settings.restored.hydrated.clone(), &settings.archive, settings.blocking);
-        let archiver = duramen_archiver::Settings {
+        let archiver = duramen_tiering::Settings {
             archive,
             committer: Committer { cluster: settings.cluster, node: settings.node },
             segment_bytes: settings.archive.segment_size.as_u64(),
@@ -241,7 +241,7 @@ impl Shared {
         replayed: Option<ShardState>,
         view: &BranchView,
         history: &History,
-        settings: &duramen_archiver::Settings,
+        settings: &duramen_tiering::Settings,
     ) -> Result<ShardArchiver, String> {
         let text = |error: duramen_archive::Error| error.to_string();
         let log = view.log(shard.id).await.map_err(text)?.clone();
@@ -259,7 +259,7 @@ impl Shared {
         if let Err(error) = check_own(&self.wal, &self.settings.branch, shard.id, log.tip()) {
             // A start that is refused has lengthened the log by an entry of its own: the next one shows so.
             // Where another node leads by now, that one has archived what this log lacks.
-            if matches!(error, duramen_archiver::Error::Rival { .. }) && shard.has_all().await {
+            if matches!(error, duramen_tiering::Error::Rival { .. }) && shard.has_all().await {
                 *self.opening.outdated.lock() = Some(error.to_string());
             }
             return Err(error.to_string());

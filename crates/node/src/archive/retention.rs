@@ -138,7 +138,7 @@ impl Shared {
                     // Another node may have archived it.
                     log.refresh().await.map_err(|error| error.to_string())?;
                 }
-                duramen_archiver::confirm(log).await.map_err(|error| error.to_string())
+                duramen_tiering::confirm(log).await.map_err(|error| error.to_string())
             };
             let confirmed = confirm.await;
             let confirmed = match confirmed {

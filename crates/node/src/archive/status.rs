@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duramen_archiver::ShardArchiver;
+use duramen_tiering::ShardArchiver;
 use duramen_types::HybridTime;
 
 use super::lag::Lag;

@@ -1,0 +1,16 @@
+//! Everything that changes an archive: segment uploads, manifests, snapshots, closed timestamps, orphan collection and expiry.
+//!
+//! [`ShardArchiver`] works on one shard of one branch. The node runs one for each shard that it leads; the
+//! `duramen-archiver` binary runs them for a stopped node's data directory.
+
+mod build;
+mod error;
+pub mod expiry;
+mod orphans;
+mod rival;
+mod shard;
+
+pub use error::{Error, Result};
+pub use orphans::{Orphans, collect_orphans};
+pub use rival::check_own;
+pub use shard::{Cut, Settings, ShardArchiver, Snapshotted, confirm};
