@@ -97,7 +97,7 @@ impl Listeners {
         let stopping = CancellationToken::new();
         let closing = CancellationToken::new();
         let span = tracing::error_span!("node", node = node.number());
-        self.certificate.iter().for_each(|certificate| Arc::clone(certificate).watch(&node));
+        self.certificate.iter().for_each(|certificate| node.watch_certificate(Arc::clone(certificate)));
         let edge = Arc::new(Edge::new(node, Arc::clone(&config), Arc::clone(&metrics), stopping.clone()));
         let receiving = Receiving::new(
             usize::try_from(config.log.byte_budget.as_u64()).unwrap_or(usize::MAX),

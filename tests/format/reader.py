@@ -818,8 +818,8 @@ def everything(root):
     ):
         document(read("crates/archive", f"{name}.json"), kind)
 
-    checkpoint(read("crates/node", "0001.checkpoint"))
-    hot_index(read("crates/node", "0003.index"))
+    checkpoint(read("crates/replication", "0001.checkpoint"))
+    hot_index(read("crates/replication", "0003.index"))
     for name in ("node", "restore", "activated"):
         check(json.loads(read("crates/wal", f"{name}.json"))["format_version"] == 1, f"{name}.json has version 1")
     print(f"read {len(entries)} log entries and every other golden file")

@@ -100,7 +100,7 @@ fn the_second_reader_refuses_altered_files() {
         return;
     }
     let copy = std::env::temp_dir().join(format!("duramen-golden-{}", std::process::id()));
-    let crates = ["crates/types", "crates/state", "crates/wal", "crates/archive", "crates/node"];
+    let crates = ["crates/types", "crates/state", "crates/wal", "crates/archive", "crates/replication"];
     for folder in crates {
         let (from, to) = (root().join(folder).join("tests/golden"), copy.join(folder).join("tests/golden"));
         std::fs::create_dir_all(&to).unwrap();
@@ -117,7 +117,7 @@ fn the_second_reader_refuses_altered_files() {
         ("crates/archive/tests/golden/segment-stored.bin", 400),
         ("crates/archive/tests/golden/snapshot-stored.bin", 200),
         ("crates/archive/tests/golden/page.bin", 50),
-        ("crates/node/tests/golden/0003.index", 500),
+        ("crates/replication/tests/golden/0003.index", 500),
     ];
     let reads = || {
         let script = root().join("tests/format/reader.py");

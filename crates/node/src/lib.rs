@@ -1,41 +1,30 @@
-//! A node without its interfaces: what these call, and what a node is configured by and tells of itself.
+//! A node without its network interfaces: the operations that gRPC, HTTP and embedding programs call.
 
 pub mod access;
-pub mod api;
 pub mod archive;
 pub mod call;
-pub mod config;
-mod cron;
-pub mod index;
+mod compat;
+#[cfg(test)]
+mod golden_requests;
 mod node;
-pub mod peers;
-pub mod shard;
 pub mod shell;
-pub mod status;
-pub mod telemetry;
-pub mod time;
-pub mod tls;
 
+#[doc(hidden)]
+pub use compat::*;
+#[doc(no_inline)]
+pub use duramen_api::{self as api, Encoder, NO_TIMESTAMP, status};
 pub use node::{
-    Encoder, Environment, Extent, Failure, LogDriver, NO_TIMESTAMP, Node, PendingAppend, Position,
-    ReadSession, StartError, StartupStatus, has_had_peers,
+    Environment, Extent, Failure, LogDriver, Node, PendingAppend, Position, ReadSession, StartError,
+    StartupStatus, has_had_peers,
 };
+#[doc(no_inline)]
+pub use {duramen_config as config, duramen_telemetry as telemetry};
 
 #[cfg(test)]
 mod golden {
-    //! The golden files of what only a node reads (`tests/golden`); their tests are beside the formats.
+    //! The golden files in `tests/golden`. Their tests are beside the formats.
 
-    use duramen_golden::{Counting, Golden, golden};
-
-    #[global_allocator]
-    static ALLOCATOR: Counting = Counting;
+    use duramen_golden::{Golden, golden};
 
     pub const GOLDEN: Golden = golden!();
-
-    /// Makes a CRC-32 at the end true again.
-    pub fn mend(bytes: &mut Vec<u8>) {
-        bytes.truncate(bytes.len().saturating_sub(4));
-        let crc = crc32fast::hash(bytes);
-        bytes.extend_from_slice(&crc.to_le_bytes());
-    }
 }

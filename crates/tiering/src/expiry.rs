@@ -1,4 +1,4 @@
-//! Deletes archived segments of which nobody needs a record any more. `docs/EXPIRY.md` has the rules, `expiry/model.py` their model.
+//! Deletes archived segments of which nobody needs a record any more. `docs/EXPIRY.md` has the rules, `specs/expiry.py` their model.
 //!
 //! A run surveys the archive, writes a floor, **then** lists holds and branches again, notes what is dispensable, and deletes what was
 //! noted a week ago. It may be killed anywhere: each step only builds on what is durable.

@@ -1,4 +1,4 @@
-//! A node's checkpoints (`crates/node/src/shard/checkpoint.rs`) and index files (`crates/node/src/index/file.rs`).
+//! A node's checkpoints (`crates/replication/src/shard/checkpoint.rs`) and index files (`crates/replication/src/index/file.rs`).
 
 use super::{CRC, Check, number};
 

@@ -2,7 +2,7 @@
 //!
 //! All goes through what a person touches: `duramenctl`, HTTP, gRPC, and the programs' command lines.
 //! More of the same, closer to where it is decided: names in `crates/types`, record batches in `crates/types/src/batch`,
-//! configuration files in `crates/node/src/config`, data directories in `crates/wal/src/datadir`.
+//! configuration files in `crates/config`, data directories in `crates/wal/src/datadir`.
 
 mod archives;
 mod directories;

@@ -8,6 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_api::{Result, StreamRef};
+use duramen_config::Tokens;
+use duramen_telemetry::Metrics;
 use duramen_types::StreamConfig;
 use duramen_types::access::{AUDIT_STREAM, redacted};
 use parking_lot::Mutex;
@@ -17,10 +20,7 @@ use tokio::time::timeout;
 
 use super::PERIOD;
 use crate::Node;
-use crate::api::{Result, StreamRef};
-use crate::config::Tokens;
 use crate::node::{WeakNode, reserved};
-use crate::telemetry::Metrics;
 
 /// Records that may wait, and that go into one batch.
 const WAITING: usize = 10_000;
@@ -149,7 +149,7 @@ impl Node {
         }
         let mut record = serde_json::json!(entry);
         record["node"] = self.number().into();
-        record["time"] = crate::time::rfc3339(self.wall_time()).into();
+        record["time"] = duramen_replication::time::rfc3339(self.wall_time()).into();
         record.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
         let mut waiting = trail.waiting.lock();
         // A flood of refusals must not crowd out what was done.

@@ -3,16 +3,16 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use duramen_api::{Code, Error, Result};
+use duramen_config::Tokens;
+use duramen_replication::time::rfc3339;
 use duramen_types::access::{NotAToken, Secret, TokenHash};
 
 use super::Guard;
 use super::known::Invalid;
 use super::table::{Right, Token};
 use crate::Node;
-use crate::api::{Code, Error, Result};
 use crate::call::Call;
-use crate::config::Tokens;
-use crate::time::rfc3339;
 
 const NO_TLS: &str = "this port speaks TLS: use https://";
 

@@ -11,14 +11,15 @@ use duramen_types::TenantName;
 use duramen_types::access::is_reserved;
 
 pub use self::records::Session;
+use duramen_api::{Code, Error, Result, StreamRef};
+use duramen_config::Tokens;
+
 use super::audit::Entry;
 use super::known::Invalid;
 use super::meters::Ticket;
 use super::table::{Limit, Right, Token};
 use super::{Caller, Entrance};
 use crate::Node;
-use crate::api::{Code, Error, Result, StreamRef};
-use crate::config::Tokens;
 
 /// A request that was let in. Its call counts as open until the last clone is dropped.
 #[derive(Debug, Clone)]

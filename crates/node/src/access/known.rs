@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use duramen_archive::Random;
+use duramen_config::{Config, Tokens};
 use duramen_types::HybridTime;
 use duramen_types::access::{Secret, TokenHash};
 use duramen_wal::datadir::{ACCESS, ADMIN_TOKEN, DataDir, NodeDescription};
@@ -13,7 +14,6 @@ use duramen_wal::{Disk, durable};
 use serde::{Deserialize, Serialize};
 
 use super::table::{Restrictions, Table, Token, encode};
-use crate::config::{Config, Tokens};
 use crate::node::Tail;
 
 const LARGEST: u64 = 64 << 20;
@@ -191,7 +191,7 @@ impl Files {
             self.save(&stored).map_err(|error| format!("{path} can't be written: {error}"))?;
         }
         Ok(Known {
-            node: crate::peers::shown(node.node.get()),
+            node: duramen_replication::peers::shown(node.node.get()),
             by_hash: by_hash(&stored.table),
             stored,
             version: 0,

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use duramen_api::{Code, Error, Result};
+use duramen_replication::time::rfc3339;
 use duramen_types::access::{ACCESS_STREAM, Streams, TokenHash};
 use duramen_types::{HybridTime, TenantName, TokenName};
 use serde::{Deserialize, Serialize};
@@ -12,9 +14,7 @@ use tokio::time::timeout;
 
 use super::table::{Exception, Limit, Restrictions, Right, Token, encode};
 use crate::Node;
-use crate::api::{Code, Error, Result};
 use crate::node::reserved;
-use crate::time::rfc3339;
 
 /// With a larger table no token is made. A revocation makes it smaller.
 const LARGEST: u64 = 8 << 20;

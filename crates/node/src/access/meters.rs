@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_api::{Code, Error, More, Result, StreamRef};
 use duramen_types::access::TokenHash;
 use duramen_types::{HybridTime, TenantName};
 use parking_lot::Mutex;
@@ -12,7 +13,6 @@ use tokio::sync::OwnedMutexGuard;
 use super::bucket::Bucket;
 use super::table::{Limit, Token};
 use crate::Node;
-use crate::api::{Code, Error, More, Result, StreamRef};
 use crate::call::Call;
 
 /// What a client is told to wait for a call to end.

@@ -32,10 +32,11 @@ use self::known::{Files, Known};
 pub use self::manage::{LimitChange, NewToken};
 pub(crate) use self::meters::Pace;
 pub use self::table::Limit;
+use duramen_config::{Config, Tokens};
+use duramen_telemetry::Metrics;
+
 use crate::Node;
-use crate::config::{Config, Tokens};
 use crate::node::{WeakNode, reserved};
-use crate::telemetry::Metrics;
 
 /// How often expiry is looked at, and what failed is tried again.
 const PERIOD: Duration = Duration::from_secs(1);

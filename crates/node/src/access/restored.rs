@@ -3,16 +3,16 @@
 //!
 //! After a salvage, the old cluster's newest tokens are in this cluster's own log, which continues the survivors' logs.
 
+use duramen_api::{Code, Error, Result};
 use duramen_archive::{Branch, BranchView, History, HistoryError};
+use duramen_config::Tokens;
 use duramen_types::access::ACCESS_STREAM;
 use duramen_types::{BranchName, HybridTime, Offset, shard_of};
 
 use super::audit::Entry;
 use super::table::{Restrictions, Table};
 use crate::Node;
-use crate::api::{Code, Error, Result};
 use crate::archive::archive_error;
-use crate::config::Tokens;
 use crate::node::{first_value, reserved};
 
 /// After the archive could not be read. Each look takes many requests.

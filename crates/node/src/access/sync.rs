@@ -6,6 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_api::{Code, Result};
+use duramen_config::Tokens;
+use duramen_replication::peers::{Answer, Kind, shown};
 use duramen_types::access::{ACCESS_STREAM, TokenHash};
 use duramen_types::{Offset, StreamConfig};
 use futures::future::join_all;
@@ -14,10 +17,7 @@ use tokio::time::timeout;
 
 use super::table::{Restrictions, Table, encode};
 use crate::Node;
-use crate::api::{Code, Result};
-use crate::config::Tokens;
 use crate::node::reserved;
-use crate::peers::{Answer, Kind, shown};
 
 /// How long a restriction waits for a disk; for another node twice as long.
 const PATIENCE: Duration = Duration::from_secs(1);

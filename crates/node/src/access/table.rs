@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_types::access::{Streams, TokenHash};
 use duramen_types::{ClusterId, HybridTime, TenantName, TokenName};
 use serde::{Deserialize, Serialize};
-
-use crate::api::{Code, Error, Result, StreamRef};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

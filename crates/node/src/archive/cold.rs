@@ -5,15 +5,15 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_archive::{BranchView, BytesBefore, History, HistoryError, ShardView, StreamReader};
+use duramen_replication::peers::REPLACE_ADVICE;
 use duramen_state::ShardState;
 use duramen_types::batch::Batch;
 use duramen_types::{EntryId, HybridTime, Index, Offset, ShardId, StreamId};
 
 use super::ArchiveTask;
 use super::restored::Readable;
-use crate::api::{Code, Error, Result, StreamRef};
-use crate::peers::REPLACE_ADVICE;
 
 /// How long one step of a read waits for the store.
 pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(30);

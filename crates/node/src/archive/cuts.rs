@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use duramen_replication::shard::Shard;
+use duramen_telemetry::{number, traced};
 use duramen_tiering::{Cut, ShardArchiver};
 use duramen_types::{Index, ShardId};
 use tokio::sync::{Notify, watch};
@@ -15,8 +17,6 @@ use tracing::{Instrument as _, field};
 
 use super::trouble::Part;
 use super::{Held, Opened, Shared};
-use crate::shard::Shard;
-use crate::telemetry::{number, traced};
 
 /// Cuts on request are at least this far apart for one shard: at most two a second.
 const REQUEST_PAUSE: Duration = Duration::from_millis(500);

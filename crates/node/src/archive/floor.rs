@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use duramen_api::{Code, Error, More, Result};
 use duramen_archive::Floor;
+use duramen_replication::time::rfc3339;
 use duramen_types::HybridTime;
 
 use super::cold::STORE_TIMEOUT;
 use super::{ArchiveTask, Shared};
-use crate::api::{Code, Error, More, Result};
-use crate::time::rfc3339;
 
 /// A read of the past goes by no older look.
 const FRESH: Duration = Duration::from_secs(600);

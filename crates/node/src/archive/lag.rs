@@ -7,13 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_replication::shard::{Progress, Shard};
+use duramen_replication::time::rfc3339;
 use duramen_types::{Entry, HybridTime, Index, ShardId};
 use duramen_wal::Wal;
 
 use super::{Pending, Shared, archived};
-use crate::shard::{Progress, Shard};
 use crate::shell;
-use crate::time::rfc3339;
 
 /// How often a watcher looks at a busy shard.
 const WATCH_PAUSE: Duration = Duration::from_millis(20);

@@ -21,8 +21,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use duramen_api::{Code, Error, Result};
 use duramen_archive::{Blocking, BranchView, History, Store};
+use duramen_config as config;
+use duramen_replication::shard::{Room, Shard};
+use duramen_replication::time::HybridClock;
 use duramen_state::ShardState;
+use duramen_telemetry::Metrics;
 use duramen_tiering::ShardArchiver;
 use duramen_types::{ArchiveId, BranchName, ClusterId, Index, NodeId, ShardId};
 use duramen_wal::{Disk, Wal};
@@ -31,11 +36,6 @@ use tokio::sync::{Notify, OnceCell};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{Code, Error, Result};
-use crate::config;
-use crate::shard::{Room, Shard};
-use crate::telemetry::Metrics;
-use crate::time::HybridClock;
 use cold::STORE_TIMEOUT;
 
 pub use remembered::archived_ends;

@@ -11,6 +11,8 @@ use duramen_archive::{
     Blocking, BranchView, Closed, ClosedTimes, Committer, History, HistoryOptions, Identity, Owner,
     SegmentCache, Store, StoreOptions,
 };
+use duramen_config as config;
+use duramen_replication::shard::Shard;
 use duramen_state::ShardState;
 use duramen_tiering::{ShardArchiver, check_own};
 use duramen_types::{ArchiveId, BranchName, ClusterId, Compression, ShardId};
@@ -20,8 +22,6 @@ use tokio::sync::{Semaphore, watch};
 
 use super::trouble::Part;
 use super::{Held, Opened, Shared};
-use crate::config;
-use crate::shard::Shard;
 
 /// How many shards' histories are replayed at once when a node starts: each holds pages that were read ahead, up to some tens of
 /// megabytes where a segment has tens of thousands of entries.

@@ -3,15 +3,15 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use duramen_api::{Error, Result};
 use duramen_archive::{Blocking, BranchView, History, Store};
+use duramen_config as config;
 use duramen_types::{ArchiveId, BranchName, Clock};
 use duramen_wal::datadir::DataDir;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
 use super::{ArchiveTask, Opened, Shared, open_history};
-use crate::api::{Error, Result};
-use crate::config;
 
 /// Where a restore put what it brought.
 #[derive(Debug, Clone)]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_failpoint::Point;
+use duramen_replication::shard::{Freed, Shard};
 use duramen_types::{EntryId, Index, ShardId};
 use duramen_wal::SegmentInfo;
 use futures::future::join_all;
@@ -14,7 +15,6 @@ use tokio::time::Instant;
 use super::cuts::Worth;
 use super::trouble::Part;
 use super::{Opened, Shared};
-use crate::shard::{Freed, Shard};
 
 /// How long nobody looks for room again where there is none to be had, unless an entry waits for it.
 const ROOM_PAUSE: Duration = Duration::from_secs(1);

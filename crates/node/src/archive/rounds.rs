@@ -13,6 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_archive::{Closed, ClosedShard, ClosedTimes};
+use duramen_replication::shard::{Job, Shard, Waiting, blocked};
+use duramen_telemetry::traced;
 use duramen_types::{HybridTime, Index, ShardId, Term};
 use duramen_wal::Keep;
 use futures::future::join_all;
@@ -24,8 +26,6 @@ use tracing::Instrument as _;
 use super::open::{Entered, identify};
 use super::trouble::Part;
 use super::{Opened, Pending, Shared, cuts, lag, remembered, retention, schedule};
-use crate::shard::{Job, Shard, Waiting, blocked};
-use crate::telemetry::traced;
 
 /// How long the purge of local segments waits, where there is nothing else to do, after an attempt that failed.
 const PURGE_RETRY: Duration = Duration::from_secs(300);

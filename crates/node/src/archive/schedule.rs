@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_archive::Verdict;
+use duramen_config::Cron;
 use duramen_types::HybridTime;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::trouble::Part;
 use super::{Opened, Shared};
-use crate::cron::Cron;
 
 /// How long the schedule sleeps at most: the machine's clock may be set meanwhile.
 const LOOK_AGAIN: Duration = Duration::from_secs(10);

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use duramen_api::status::{ArchiveStatus, ArchivedShard};
+use duramen_telemetry::{ArchiveUse, Observed};
 use duramen_tiering::ShardArchiver;
 use duramen_types::HybridTime;
 
 use super::lag::Lag;
 use super::{ArchiveTask, Shared, archived};
-use crate::status::{ArchiveStatus, ArchivedShard};
-use crate::telemetry::{ArchiveUse, Observed};
 
 impl ArchiveTask {
     /// The present state; contacts nothing.

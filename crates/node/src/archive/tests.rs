@@ -1,15 +1,15 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use duramen_api::{AppendPayload, AppendRequest, ReadFrom, ReadRequest, StreamRef};
 use duramen_archive::{Depth, Finding, Verdict};
+use duramen_config::Config;
 use duramen_types::batch::Record;
 use duramen_types::{Acknowledgement, HybridTime, StreamName, TenantName};
 use duramen_wal::sim::SimDisk;
 use futures::future::join_all;
 
 use super::*;
-use crate::api::{AppendPayload, AppendRequest, ReadFrom, ReadRequest, StreamRef};
-use crate::config::Config;
 use crate::{Environment, Node};
 
 async fn append(node: &Node, stream: &StreamRef, level: Acknowledgement) -> HybridTime {

@@ -5,14 +5,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_api::status::ArchiveTrouble;
+use duramen_replication::time::HybridClock;
 use duramen_types::{HybridTime, ShardId};
 use parking_lot::Mutex;
 
 use super::open::{ClaimError, identify};
 use super::said::Said;
 use super::{ArchiveTask, Shared};
-use crate::status::ArchiveTrouble;
-use crate::time::HybridClock;
 
 /// How long the store has to answer a probe: those who ask for a node's health give up soon.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,13 +1,17 @@
 //! Appends: admission on the way in, the acknowledgement on the way out.
 
-mod encoder;
-
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_api::{
+    AppendPayload, AppendRequest, Appended, Code, Encoder, Error, More, NO_TIMESTAMP, Result, StreamRef,
+    invalid_batch,
+};
+use duramen_replication::shard::{Job, NotProposed, Outcome, Shard, Waiting};
 use duramen_state::{BatchOutcome, Stream};
+use duramen_telemetry::{number, traced};
 use duramen_types::batch::{self, Batch, Limits};
 use duramen_types::{
     Acknowledgement, AppendItem, BatchHeader, HybridTime, Offset, Producer, ProducerId, ShardId,
@@ -19,14 +23,6 @@ use tracing::{Instrument as _, Span, field};
 
 use super::catalogue::producer_id;
 use super::{Node, not_proposed, rejected};
-use crate::api::{AppendPayload, AppendRequest, Appended, Code, Error, More, Result, StreamRef};
-use crate::shard::{Job, NotProposed, Outcome, Shard, Waiting};
-use crate::telemetry::{number, traced};
-
-pub use encoder::Encoder;
-
-/// A record that names no time: Kafka's NO_TIMESTAMP. It gets the time at which it arrived.
-pub const NO_TIMESTAMP: i64 = -1;
 
 /// What a batch takes in the log beside its bytes, at most: an entry with its header and its fencing token.
 const HEADER_BYTES: usize = 4 << 10;
@@ -306,7 +302,7 @@ impl Node {
         match payload {
             AppendPayload::Encoded(bytes) => batch::normalise(bytes)
                 .and_then(|(_, bytes)| validate(bytes, &self.settings().limits))
-                .map_err(|error| invalid(stream, &error)),
+                .map_err(|error| invalid_batch(stream, &error)),
             AppendPayload::Records(records) => {
                 let mut encoder = self.encoder(stream.clone());
                 records.into_iter().try_for_each(|record| encoder.push(record))?;
@@ -385,27 +381,6 @@ fn validate(bytes: Bytes, limits: &Limits) -> std::result::Result<Batch, batch::
         return Err(batch::Error::RecordTooLarge { index: 0, size, limit: limits.max_record_bytes });
     }
     batch::validate(bytes, limits)
-}
-
-fn invalid(stream: &StreamRef, error: &batch::Error) -> Error {
-    let (code, limit, record) = match error {
-        batch::Error::RecordTooLarge { index, limit, .. } => {
-            (Code::RecordTooLarge, Some(*limit), Some(*index))
-        }
-        batch::Error::BatchTooLarge { limit, .. } | batch::Error::UncompressedTooLarge { limit } => {
-            (Code::BatchTooLarge, Some(*limit), None)
-        }
-        batch::Error::Record { index, .. } => (Code::InvalidArgument, None, Some(*index)),
-        batch::Error::TooManyRecords { .. } => (Code::BatchTooLarge, None, None),
-        batch::Error::Empty => (Code::EmptyBatch, None, None),
-        _ => (Code::InvalidArgument, None, None),
-    };
-    let limit = limit.and_then(|limit| u64::try_from(limit).ok());
-    Error::new(code, format!("append to {stream}: {error}")).with_more(More {
-        limit,
-        record,
-        ..More::default()
-    })
 }
 
 fn unknown(stream: &StreamRef, what: &str) -> Error {

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use duramen_archive::{Branch, BranchView, History, Identity, Owner, ProbeOutcome, Random, Store};
+use duramen_config::{self as config, Config};
 use duramen_failpoint::Point;
+use duramen_replication::shard::{Checkpoint, Surroundings, seed};
 use duramen_state::ShardState;
 use duramen_types::{BranchName, Clock, ClusterId, Index, NodeId, ShardId};
 use duramen_wal::datadir::{DataDir, FORMAT_VERSION, MEMBER_VERSION, NodeDescription};
@@ -15,8 +17,6 @@ use tokio::sync::oneshot;
 
 use super::start::StartError;
 use crate::archive;
-use crate::config::{self, Config};
-use crate::shard::{Checkpoint, Surroundings, seed};
 
 /// The archive that a starting node is bound to.
 pub(super) struct Binding {

@@ -5,7 +5,12 @@ pub(super) mod producer_id;
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_api::{
+    Code, CursorInfo, Error, RestorePointInfo, Result, StreamConfigPatch, StreamInfo, StreamPage, StreamRef,
+    TenantInfo,
+};
 use duramen_archive::Random;
+use duramen_replication::shard::{Job, Outcome, Shard, Waiting};
 use duramen_state::{ControlResult, Cursor, Stream};
 use duramen_types::{
     ControlOp, CursorName, FencingToken, HybridTime, Offset, ProducerId, RestorePointName, ShardId,
@@ -19,11 +24,6 @@ use tokio::time::Instant;
 
 use self::producer_id::Allocation;
 use super::{Node, not_proposed, rejected};
-use crate::api::{
-    Code, CursorInfo, Error, RestorePointInfo, Result, StreamConfigPatch, StreamInfo, StreamPage, StreamRef,
-    TenantInfo,
-};
-use crate::shard::{Job, Outcome, Shard, Waiting};
 
 /// How long a look at a cursor waits for the archive to say how old the record is that its reader is at.
 pub(super) const LAG_PATIENCE: Duration = Duration::from_secs(2);
@@ -310,7 +310,7 @@ impl Node {
     pub(super) async fn outcome(
         &self,
         what: &str,
-        outcome: oneshot::Receiver<std::result::Result<Outcome, crate::shard::NotProposed>>,
+        outcome: oneshot::Receiver<std::result::Result<Outcome, duramen_replication::shard::NotProposed>>,
     ) -> Result<Outcome> {
         let unknown = |why: &str| {
             Error::new(

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use duramen_api::status::Condition;
+use duramen_api::{Code, Error};
+use duramen_replication::shard::{Shard, describe_corruption};
 use duramen_wal::datadir::{DataDir, LOST};
 use parking_lot::Mutex;
 
 use super::Node;
-use crate::api::{Code, Error};
-use crate::shard::{Shard, describe_corruption};
-use crate::status::Condition;
 
 /// How many different damages are remembered; one file can have many.
 const REMEMBERED: usize = 64;

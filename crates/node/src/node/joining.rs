@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_archive::{Error as ArchiveError, Identity, Owner, Random, Store};
+use duramen_config::Config;
+use duramen_replication::peers::{self, Failed, Greeting, Kind, Transport};
 use duramen_types::{Clock, NodeId};
 use duramen_wal::datadir::{DataDir, MEMBER_VERSION, NodeDescription};
 use futures::StreamExt as _;
@@ -14,8 +16,6 @@ use futures::stream::FuturesUnordered;
 
 use super::start::{StartError, StartupStatus};
 use crate::archive;
-use crate::config::Config;
-use crate::peers::{self, Failed, Greeting, Kind, Transport};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);

@@ -3,6 +3,7 @@
 mod append;
 mod binding;
 mod catalogue;
+mod certificates;
 mod damage;
 mod environment;
 mod joining;
@@ -22,8 +23,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use duramen_api::{Code, Error, More, Result, StreamRef};
 use duramen_archive::Blocking;
+use duramen_replication::shard::{Room, Shard};
+use duramen_replication::time::HybridClock;
 use duramen_state::ShardState;
+use duramen_telemetry::{Metrics, ReadSource};
 use duramen_types::batch::Limits;
 use duramen_types::{
     Acknowledgement, Compression, HybridTime, Offset, ShardId, StreamId, TimestampPolicy, shard_of,
@@ -39,13 +44,9 @@ use self::probe::Probe;
 use self::read::Places;
 use self::refusals::{corrupt, not_proposed, rejected, rejected_what, unread, users_only};
 use crate::access::Access;
-use crate::api::{Code, Error, More, Result, StreamRef};
 use crate::archive::{ArchiveTask, ColdReader};
-use crate::shard::{Room, Shard};
-use crate::telemetry::{Metrics, ReadSource};
-use crate::time::HybridClock;
 
-pub use append::{Encoder, NO_TIMESTAMP, PendingAppend};
+pub use append::PendingAppend;
 pub(crate) use catalogue::page;
 pub use environment::{Environment, LogDriver};
 pub use members::{Position, has_had_peers};
@@ -153,7 +154,7 @@ impl Node {
 
     /// The node's number in its cluster, as people see it.
     pub fn number(&self) -> u64 {
-        crate::peers::shown(self.description().node.get())
+        duramen_replication::peers::shown(self.description().node.get())
     }
 
     /// What the node counts and measures.
@@ -256,7 +257,7 @@ impl Node {
         }
     }
 
-    fn archive_status_now(&self) -> Option<crate::status::ArchiveStatus> {
+    fn archive_status_now(&self) -> Option<duramen_api::status::ArchiveStatus> {
         self.0.archive.as_ref().map(ArchiveTask::status)
     }
 
@@ -272,7 +273,7 @@ impl Node {
     }
 
     /// How far the archive is, and whether its store answers.
-    pub async fn archive_status(&self) -> Result<crate::status::ArchiveStatus> {
+    pub async fn archive_status(&self) -> Result<duramen_api::status::ArchiveStatus> {
         let archive = self.archive()?;
         archive.probe().await;
         Ok(archive.status())

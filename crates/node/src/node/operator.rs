@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::sync::Weak;
 use std::time::Duration;
 
+use duramen_api::Result;
+use duramen_api::status::{Check, Condition, DiskStatus, Health, ShardStatus, Status};
+use duramen_telemetry::ShownCursors;
 use duramen_types::Index;
 use duramen_wal::datadir::DataDir;
 
 use super::{Inner, Node};
-use crate::api::Result;
-use crate::status::{Check, Condition, DiskStatus, Health, ShardStatus, Status};
-use crate::telemetry::ShownCursors;
 
 /// Archiving further behind than this many times the segment age makes a node degraded.
 const LAG_FACTOR: u32 = 5;
@@ -127,7 +127,7 @@ impl Node {
         if let Some(detail) = self.access().trouble() {
             checks.push(self.check("access", || (Condition::Degraded, detail.to_owned())));
         }
-        let jump = || self.clock().jump().map(crate::time::describe_jump);
+        let jump = || self.clock().jump().map(duramen_replication::time::describe_jump);
         if let Some(detail) = self.clock_disagreement().or_else(jump) {
             checks.push(self.check("clock", || (Condition::Degraded, detail)));
         }
@@ -166,7 +166,7 @@ impl Node {
     }
 
     /// How archiving goes: trouble with it, or a lag, degrades a node and no more, as appends go on.
-    fn archiving(&self, status: &crate::status::ArchiveStatus) -> (Condition, String) {
+    fn archiving(&self, status: &duramen_api::status::ArchiveStatus) -> (Condition, String) {
         // Before the archive is open its end is not known, and much may count that is archived.
         let open = status.shards.iter().all(|shard| shard.archived.is_some());
         let late = open && status.lag_seconds > (self.settings().segment_age * LAG_FACTOR).as_secs_f64();
@@ -215,7 +215,7 @@ impl Node {
         let segments = self.wal().segments();
         let description = self.description();
         Status {
-            version: crate::telemetry::Build::current().version.to_owned(),
+            version: duramen_telemetry::Build::current().version.to_owned(),
             node: self.number(),
             cluster: description.cluster.to_string(),
             branch: description.branch.clone().unwrap_or_default(),
@@ -246,7 +246,7 @@ impl Node {
 
     /// Archives everything committed until now and closes every shard through it, so that `--latest` restores to here;
     /// gives the archive's status afterwards.
-    pub async fn archive_flush(&self) -> Result<crate::status::ArchiveStatus> {
+    pub async fn archive_flush(&self) -> Result<duramen_api::status::ArchiveStatus> {
         self.flush_everywhere().await?;
         Ok(self.archive()?.status())
     }

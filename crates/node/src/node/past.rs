@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use duramen_api::{Code, Error, More, Result};
+use duramen_replication::shard::{Checkpoint, Shard};
+use duramen_replication::time::{JUMP_THRESHOLD, rfc3339};
 use duramen_state::ShardState;
 use duramen_types::{Entry, HybridTime, Index};
 
 use super::Node;
-use crate::api::{Code, Error, More, Result};
-use crate::shard::{Checkpoint, Shard};
-use crate::time::{JUMP_THRESHOLD, rfc3339};
 
 /// Bytes of entries that a replay of the local log reads at once.
 const REPLAY_BYTES: u64 = 4 << 20;

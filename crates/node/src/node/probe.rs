@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_api::status::{Check, Condition};
 use duramen_wal::{Disk, durable};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 use super::Node;
 use super::start::is_full;
-use crate::status::{Check, Condition};
 
 /// How long an answer stands: each costs the log's disk two fsyncs.
 const AGE: Duration = Duration::from_secs(1);
@@ -78,11 +78,11 @@ fn write(disk: &dyn Disk, data: PathBuf) -> (Condition, String) {
 
 #[cfg(test)]
 mod tests {
+    use duramen_config::Config;
     use duramen_wal::sim::SimDisk;
 
     use super::*;
     use crate::Environment;
-    use crate::config::Config;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn who_asks_for_the_health_again_and_again_costs_the_disk_little() {

@@ -7,19 +7,19 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_api::{Code, Error, ReadBatch, Result, StreamRef};
 use duramen_archive::Blocking;
+use duramen_replication::index::Row;
+use duramen_replication::shard::Shard;
+use duramen_telemetry::ReadSource;
 use duramen_types::batch::Batch;
 use duramen_types::{Entry, HybridTime, Index, Offset, StreamId};
 use tokio::sync::Notify;
 
 use super::{Node, corrupt};
 use crate::access::Pace;
-use crate::api::{Code, Error, ReadBatch, Result, StreamRef};
 use crate::archive::ColdReader;
 use crate::call::{Call, attended};
-use crate::index::Row;
-use crate::shard::Shard;
-use crate::telemetry::ReadSource;
 pub(super) use places::Places;
 
 /// Bytes of entries fetched from the log at once by a sequential reader.
@@ -172,7 +172,7 @@ impl ReadSession {
             self.entries.clear();
             match woken {
                 Some(_) if self.follow && self.extent.shard.is_cut_off() => {
-                    let reason = crate::shard::NotProposed::NoLeader(self.extent.shard.id);
+                    let reason = duramen_replication::shard::NotProposed::NoLeader(self.extent.shard.id);
                     return Some(Err(super::not_proposed(&self.extent.name, &reason)));
                 }
                 Some(woken) if self.follow => woken.await,

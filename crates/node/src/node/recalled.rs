@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use duramen_api::{Code, CursorInfo, Error, Result, StreamInfo, StreamPage, StreamRef};
+use duramen_replication::time::rfc3339;
 use duramen_state::{Cursor, ShardState, Stream};
 use duramen_types::{CursorName, HybridTime, StreamId, StreamName, TenantName};
 use futures::StreamExt as _;
@@ -10,8 +12,6 @@ use tokio::time::Instant;
 
 use super::Node;
 use super::catalogue::{LAG_PATIENCE, LAGS_AT_ONCE, page, with_lag};
-use crate::api::{Code, CursorInfo, Error, Result, StreamInfo, StreamPage, StreamRef};
-use crate::time::rfc3339;
 
 /// A stream in the state that its shard had.
 pub(super) struct Recalled {

@@ -1,9 +1,8 @@
 //! What a node says of what it refuses or can't do.
 
+use duramen_api::{Code, Error, More, Result, StreamRef};
+use duramen_replication::shard::NotProposed;
 use duramen_state::Rejection;
-
-use crate::api::{Code, Error, More, Result, StreamRef};
-use crate::shard::NotProposed;
 
 /// A rejection as the interfaces report it.
 pub fn rejected(stream: &StreamRef, rejection: &Rejection) -> Error {
@@ -109,7 +108,7 @@ pub fn rejected_what(what: &str, rejection: &Rejection) -> Error {
     };
     let refused = match rejection {
         Rejection::RestorePointExists(time) => {
-            let time = crate::time::rfc3339(*time);
+            let time = duramen_replication::time::rfc3339(*time);
             Error::new(
                 code,
                 format!("restore point {what} exists already, it names {time}: choose another name"),

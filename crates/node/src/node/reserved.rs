@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use duramen_api::{Code, Error, ReadFrom, Result, StreamRef};
+use duramen_replication::shard::{Job, Waiting};
 use duramen_types::access::RESERVED_TENANT;
 use duramen_types::batch::{Batch, BatchBuilder, Limits, MAX_BATCH_BYTES, Options, Record, normalise};
 use duramen_types::{
@@ -13,8 +15,6 @@ use tokio::sync::{Notify, oneshot};
 
 use super::append::appended;
 use super::{Node, corrupt};
-use crate::api::{Code, Error, ReadFrom, Result, StreamRef};
-use crate::shard::{Job, Waiting};
 
 /// Where a stream ends. The time tells two ends at one offset apart, as after a repair.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,14 +9,14 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use duramen_api::{Result, StreamRef};
 use duramen_archive::BytesBefore;
+use duramen_replication::index::{Kept, Limit};
+use duramen_replication::shard::Shard;
+use duramen_replication::time::Age;
 use duramen_types::{ControlOp, HybridTime, Offset, RetentionPolicy, StreamId};
 
 use super::{Inner, Node};
-use crate::api::{Result, StreamRef};
-use crate::index::{Kept, Limit};
-use crate::shard::Shard;
-use crate::time::Age;
 
 /// How often streams are looked at.
 const PERIOD: Duration = Duration::from_secs(10);

@@ -20,6 +20,14 @@ use tokio_util::sync::CancellationToken;
 pub(super) use self::error::is_full;
 pub use self::error::{Failure, StartError};
 pub use self::status::StartupStatus;
+use duramen_config::tls::Certificate;
+use duramen_config::{self as config, Config, Patterns};
+use duramen_replication::index::page_cache;
+use duramen_replication::peers::{Network, Tcp};
+use duramen_replication::shard::{Job, NotProposed, Room, Shard, Surroundings, Waiting, blocked};
+use duramen_replication::time::{Age, HybridClock};
+use duramen_telemetry::{Metrics, ShownCursors};
+
 use self::storage::{Opener, PeerPort, Storage};
 use super::binding::enter_history;
 use super::damage::Damages;
@@ -29,13 +37,6 @@ use super::read::Places;
 use super::{Environment, Inner, Node, Settings};
 use crate::access::Access;
 use crate::archive::{self, ArchiveTask};
-use crate::config::{self, Config};
-use crate::index::page_cache;
-use crate::peers::{Network, Tcp};
-use crate::shard::{Job, NotProposed, Room, Shard, Surroundings, Waiting, blocked};
-use crate::telemetry::{Metrics, Patterns, ShownCursors};
-use crate::time::{Age, HybridClock};
-use crate::tls::Certificate;
 
 /// How long a start waits for what the archive says: it must not be ahead of the log.
 const FIRST_LOOK: Duration = Duration::from_secs(2);
@@ -74,7 +75,7 @@ impl Node {
         let node =
             Self::start_explained(environment, Arc::new(Tcp::new(certificate.clone())), config, status)
                 .await?;
-        certificate.into_iter().for_each(|certificate| certificate.watch(&node));
+        certificate.into_iter().for_each(|certificate| node.watch_certificate(certificate));
         Ok(node)
     }
 

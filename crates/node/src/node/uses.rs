@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use duramen_api::StreamRef;
+use duramen_replication::shard::Shard;
+use duramen_telemetry::{CursorId, Look, ShownCursors, TenantUse};
 use duramen_types::StreamId;
 
 use super::Node;
-use crate::api::StreamRef;
-use crate::shard::Shard;
-use crate::telemetry::{CursorId, Look, ShownCursors, TenantUse};
 
 /// Streams and cursors that are looked at before appends to their shard may go on.
 const STEP: usize = 2000;

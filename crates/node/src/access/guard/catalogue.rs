@@ -1,5 +1,9 @@
 //! Streams, cursors, tenants and restore points.
 
+use duramen_api::{
+    Code, CursorInfo, Error, RestorePointInfo, Result, StreamConfigPatch, StreamInfo, StreamPage, StreamRef,
+    TenantInfo,
+};
 use duramen_types::access::{Streams, is_reserved};
 use duramen_types::{
     CursorName, FencingToken, HybridTime, Offset, RestorePointName, StreamConfig, StreamName, TenantName,
@@ -7,10 +11,6 @@ use duramen_types::{
 
 use super::Right::{Admin, Append, Read};
 use super::{Entry, Guard, Right, named};
-use crate::api::{
-    Code, CursorInfo, Error, RestorePointInfo, Result, StreamConfigPatch, StreamInfo, StreamPage, StreamRef,
-    TenantInfo,
-};
 
 impl Guard {
     async fn change<T>(

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use duramen_api::status::{
+    AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Health, Status, WindowStatus,
+};
+use duramen_api::{Code, Error, Result};
 use duramen_types::{TenantName, TokenName};
 use serde_json::{Value, json};
 
 use super::{Entry, Guard, Limit, Right, named};
 use crate::access::{LimitChange, NewToken};
-use crate::api::{Code, Error, Result};
-use crate::status::{
-    AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Health, Status, WindowStatus,
-};
 
 impl Guard {
     /// Whether the caller may see more of the node's health than its condition.
@@ -119,7 +119,7 @@ impl Guard {
 
     pub async fn create_token(&self, new: NewToken) -> Result<Value> {
         let token = new.at(self.node().wall_time());
-        let expires = token.expires.map(crate::time::rfc3339);
+        let expires = token.expires.map(duramen_replication::time::rfc3339);
         let detail = json!({ "allow": token.allow, "streams": token.streams, "expires": expires });
         let entry = Entry {
             token: Some(token.name.to_string()),

@@ -1,12 +1,12 @@
 //! Appends and reads.
 
+use duramen_api::{AppendRequest, Appended, Encoder, ReadRequest, Result, StreamRef};
 use duramen_types::{ProducerId, TenantName};
 
 use super::{Guard, Limit, Right, named};
 use crate::access::Pace;
 use crate::access::meters::LOOK_AGAIN;
-use crate::api::{AppendRequest, Appended, ReadRequest, Result, StreamRef};
-use crate::{Encoder, PendingAppend, ReadSession};
+use crate::{PendingAppend, ReadSession};
 
 /// An append counts as at least this: a small one costs the node about as much.
 const LEAST_BYTES: u64 = 1 << 10;

@@ -1,12 +1,12 @@
 use std::path::PathBuf;
 
+use duramen_config::Config;
 use duramen_types::batch::Record;
 use duramen_types::{StreamName, TenantName};
 use duramen_wal::sim::SimDisk;
 
 use super::*;
 use crate::Environment;
-use crate::config::Config;
 
 async fn node_with(disk: &SimDisk, change: impl FnOnce(&mut Config)) -> Node {
     let mut config = Config::default();

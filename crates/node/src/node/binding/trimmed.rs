@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_types::{Entry, HybridTime, Offset, StreamId};
 
 use crate::Node;
-use crate::api::{Code, Error, Result, StreamRef};
 use crate::node::{corrupt, first_value};
 
 /// Reads one stream backwards from its tail, past its trim point. Each record must be a batch by itself.

@@ -3,6 +3,10 @@
 use std::sync::Weak;
 
 use bytes::Bytes;
+use duramen_replication::peers::{
+    Answer, Answers, Greeting, Kind, Known, Request, bundle, encode_answer, joined, shown, unbundle,
+};
+use duramen_replication::shard::{BEATS, Job, NotProposed, Waiting, is_handed_over};
 use duramen_types::ShardId;
 use duramen_wal::Keep;
 use futures::FutureExt as _;
@@ -10,10 +14,6 @@ use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
 
 use super::{Inner, Membership, Node};
-use crate::peers::{
-    Answer, Answers, Greeting, Kind, Known, Request, bundle, encode_answer, joined, shown, unbundle,
-};
-use crate::shard::{BEATS, Job, NotProposed, Waiting, is_handed_over};
 
 impl Node {
     /// A number for a new replica: the index of an entry, which never comes again. The founder's own may look the same to people: that one

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::status::{ClusterStatus, Finding, MemberStatus};
+use duramen_api::status::{ClusterStatus, Finding, MemberStatus};
 
 /// A replica that lacks more entries than this is lagging.
 const MAX_LAG_ENTRIES: u64 = 10_000;
@@ -29,11 +29,11 @@ pub(super) struct Facts {
 }
 
 fn of_node(code: &'static str, node: u64, what: impl std::fmt::Display) -> Finding {
-    Finding { code, node: Some(node), message: format!("node {node}{what}") }
+    Finding::new(code, Some(node), format!("node {node}{what}"))
 }
 
 fn of_cluster(code: &'static str, message: impl Into<String>) -> Finding {
-    Finding { code, node: None, message: message.into() }
+    Finding::new(code, None, message.into())
 }
 
 /// The reasons why the cluster is not healthy, worst first; none if it is healthy.
@@ -105,7 +105,9 @@ pub(super) fn warnings(status: &ClusterStatus, facts: &Facts) -> Vec<Finding> {
         found.push(of_cluster("stale_join", message));
     }
     found.extend(
-        facts.clock_jump.map(|ahead| of_cluster("log_time_ahead", crate::time::describe_jump(ahead))),
+        facts
+            .clock_jump
+            .map(|ahead| of_cluster("log_time_ahead", duramen_replication::time::describe_jump(ahead))),
     );
     found.extend(facts.clock_disagreement.iter().map(|message| of_cluster("clocks_disagree", message)));
     found
@@ -113,8 +115,9 @@ pub(super) fn warnings(status: &ClusterStatus, facts: &Facts) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
+    use duramen_api::status::{GroupStatus, ReplicaStatus};
+
     use super::*;
-    use crate::status::{GroupStatus, ReplicaStatus};
 
     fn healthy(nodes: u64) -> ClusterStatus {
         let member = |node| MemberStatus {

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_replication::peers::{AWAY_AFTER, Answer, Failed, Greeting, Known, shown};
 use duramen_types::ShardId;
 use futures::future::join_all;
 
 use super::standing::lead_of_clock;
 use super::{GREETING_TIMEOUT, Membership, Node};
-use crate::peers::{AWAY_AFTER, Answer, Failed, Greeting, Known, shown};
 
 /// A node that has no replica and is silent for so long is greeted no more.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
@@ -53,7 +53,7 @@ impl Node {
             archive: description.archive,
             branch: description.branch.clone().unwrap_or_default(),
             cut: description.cut,
-            version: crate::telemetry::VERSION.to_owned(),
+            version: duramen_telemetry::VERSION.to_owned(),
             zone: membership.zone.clone(),
             is_new: !self.has_joined(membership),
             available: self.available(),

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_replication::peers::Greeting;
+use duramen_replication::shard::Shard;
 use duramen_types::ShardId;
 use futures::future::join_all;
 
 use super::greetings::ineligibility;
 use super::{GREETED_WITHIN, Membership, Node};
-use crate::peers::Greeting;
-use crate::shard::Shard;
 
 /// A node that has run for less gets no shards to even things out: it may be crashing again and again.
 const STEADY_AFTER: Duration = Duration::from_secs(3);
@@ -27,7 +27,7 @@ fn take_one(loads: &mut Loads, limit: usize) -> Option<u64> {
 
 impl Node {
     /// Whether this node leads the stream's shard.
-    pub fn leads(&self, stream: &crate::api::StreamRef) -> bool {
+    pub fn leads(&self, stream: &duramen_api::StreamRef) -> bool {
         self.shard_of(stream).is_leader()
     }
 

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use duramen_replication::peers::{Known, Me, Peers};
 use duramen_types::{ClusterId, ShardId};
 use duramen_wal::datadir::DataDir;
 use duramen_wal::durable;
@@ -12,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use super::{Membership, Node};
-use crate::peers::{Known, Me, Peers};
 
 /// How often the file is written while nothing changes except how far the others are.
 const EVERY: Duration = Duration::from_secs(60);

@@ -38,14 +38,15 @@ pub(super) use self::memory::{Memory, stored_identity};
 pub(super) use self::rejoin::Quarantine;
 use self::standing::Standing;
 pub use self::status::Position;
+use duramen_api::status::AcceptedTailLoss;
+use duramen_api::{Code, Error, Result};
+use duramen_config::Config;
+use duramen_replication::peers::{Kind, Peers, shown};
+use duramen_replication::shard::{BEATS, Shard, Surroundings};
+use duramen_replication::time::PeerClocks;
+
 use self::tail_recovery::{OverrideError, TailRecovery};
 use super::{Inner, Node, joining};
-use crate::api::{Code, Error, Result};
-use crate::config::Config;
-use crate::peers::{Kind, Peers, shown};
-use crate::shard::{BEATS, Shard, Surroundings};
-use crate::status::AcceptedTailLoss;
-use crate::time::PeerClocks;
 
 /// How often others are greeted.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -241,7 +242,7 @@ impl Node {
             ?ignored_nodes,
             "an operator accepted the loss of the WAL tail: keep the disks of the ignored nodes"
         );
-        Ok(AcceptedTailLoss { node: self.number(), ignored_nodes })
+        Ok(AcceptedTailLoss::new(self.number(), ignored_nodes))
     }
 
     /// Before a former single node serves alone: learns from its peers whether its directory is a snapshot from before they joined.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::peers::{AWAY_AFTER, shown};
+use duramen_replication::peers::{AWAY_AFTER, shown};
 
 /// What the rounds of greetings have shown.
 #[derive(Debug, Default)]

@@ -7,17 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_config::Config;
+use duramen_replication::peers::{
+    Failed, Greeting, Me, Peers, REPLACE_ADVICE, SALVAGE_ADVICE, Transport, shown,
+};
+use duramen_replication::shard::commit_tick_at;
+use duramen_replication::time::HybridClock;
 use duramen_types::{NodeId, ShardId};
 use duramen_wal::datadir::{DataDir, LOST};
 use futures::future::join_all;
 
 use super::greetings::taken_off;
 use super::{GREETING_TIMEOUT, memory};
-use crate::config::Config;
 use crate::node::{StartError, StartupStatus, joining};
-use crate::peers::{Failed, Greeting, Me, Peers, REPLACE_ADVICE, SALVAGE_ADVICE, Transport, shown};
-use crate::shard::commit_tick_at;
-use crate::time::HybridClock;
 
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
 /// How long a leader may take to commit a tick, in addition to a lease.
@@ -156,7 +158,7 @@ impl<'a> Quarantine<'a> {
             process: me.process,
             uptime: self.uptime(),
             wall: self.clock.wall().now(),
-            version: crate::telemetry::VERSION.to_owned(),
+            version: duramen_telemetry::VERSION.to_owned(),
             zone: self.config.node.zone.clone().unwrap_or_default(),
             available: self.available(),
             unfit: Some(trouble),

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_api::status::{ClusterStatus, WindowFate};
+use duramen_api::{Code, Error, Result};
+use duramen_replication::peers::{AWAY_AFTER, Failed, Kind, Peer, shown};
+use duramen_replication::shard::{Members, Shard};
 use duramen_types::ShardId;
 use futures::future::join_all;
 
 use super::{AT_FIRST, Membership, Node};
-use crate::api::{Code, Error, Result};
-use crate::peers::{AWAY_AFTER, Failed, Kind, Peer, shown};
-use crate::shard::{Members, Shard};
-use crate::status::{ClusterStatus, WindowFate};
 
 /// The place of a node that is away for so long is given to a new one at its address.
 const REPLACED_AFTER: Duration = Duration::from_secs(15);

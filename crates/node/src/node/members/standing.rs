@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use duramen_api::{self as api, Code, Error};
+use duramen_replication::peers::{AWAY_AFTER, Fence, Greeting, Known, REPLACE_ADVICE, shown};
+use duramen_replication::shard::{Shard, describe_corruption};
 use duramen_types::{ClusterId, HybridTime, ShardId};
 
 use super::{Membership, Node};
-use crate::api::{self, Code, Error};
-use crate::peers::{AWAY_AFTER, Fence, Greeting, Known, REPLACE_ADVICE, shown};
-use crate::shard::{Shard, describe_corruption};
 
 /// Seconds by which a clock may differ from those of a majority.
 const LARGEST_LEAD: f64 = 0.25;

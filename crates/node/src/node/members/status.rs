@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_api::status::{
+    ClusterReport, ClusterStatus, Condition, GroupStatus, MemberStatus, ReplicaStatus,
+};
+use duramen_replication::peers::{AWAY_AFTER, Peer, shown};
+use duramen_replication::shard::Shard;
+use duramen_telemetry::{ClusterUse, PeerUse};
 use duramen_types::{ChainValue, Entry, EntryId, Index, ShardId};
 
 use super::findings::{self, Facts};
 use super::greetings::{covered_corruption, ineligibility};
 use super::{GREETED_WITHIN, Membership, Node};
-use crate::peers::{AWAY_AFTER, Peer, shown};
-use crate::shard::Shard;
-use crate::status::{ClusterReport, ClusterStatus, Condition, GroupStatus, MemberStatus, ReplicaStatus};
-use crate::telemetry::{ClusterUse, PeerUse};
 
 /// How far a replica is, and in which history: whoever has applied an entry has the same history before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,8 +83,7 @@ impl Node {
             facts.covered_corruption.extend(corruption);
         }
         let (problems, warnings) = (findings::problems(&status, &facts), findings::warnings(&status, &facts));
-        status.healthy = problems.is_empty();
-        ClusterReport { status, problems, warnings }
+        ClusterReport::new(status, problems, warnings)
     }
 
     /// Why this node rejects appends to some shard, other than for lack of a leader.
@@ -140,7 +141,7 @@ impl Node {
                     (Some(said.version.clone()), Some(said.available), ineligibility(said).map(str::to_owned))
                 }
                 None if *replica == me => {
-                    (Some(crate::telemetry::VERSION.to_owned()), Some(self.available()), self.unfit())
+                    (Some(duramen_telemetry::VERSION.to_owned()), Some(self.available()), self.unfit())
                 }
                 None => (None, None, None),
             };

@@ -8,13 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use duramen_archive::Blocking;
+use duramen_replication::peers::{AWAY_AFTER, Peers, shown};
+use duramen_replication::shard::{Probes, Shard};
 use duramen_types::{EntryId, ShardId, Term};
 use duramen_wal::Wal;
 use futures::future::join_all;
 use parking_lot::Mutex;
-
-use crate::peers::{AWAY_AFTER, Peers, shown};
-use crate::shard::{Probes, Shard};
 
 /// The pause between two rounds of probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);

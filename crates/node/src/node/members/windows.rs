@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use duramen_api::status::{RescuedStream, WindowFate, WindowStatus};
+use duramen_api::{Code, Error, Result};
+use duramen_replication::peers::shown;
 use duramen_state::{Window, WindowState};
 use duramen_types::{ShardId, Term, WindowOp};
 use futures::future::{join_all, try_join_all};
 
 use super::{Membership, Node};
-use crate::api::{Code, Error, Result};
-use crate::peers::shown;
-use crate::status::{RescuedStream, WindowFate, WindowStatus};
 
 impl Node {
     pub(super) async fn keep_windows(&self, membership: &Membership) {

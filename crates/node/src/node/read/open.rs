@@ -3,15 +3,15 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use duramen_api::{Code, Error, ReadFrom, ReadRequest, Result, StreamRef};
+use duramen_replication::shard::Shard;
 use duramen_types::batch::Batch;
 use duramen_types::{HybridTime, Offset, StreamId};
 
 use super::{Extent, ReadSession, Scope, below_trim, blocking};
-use crate::api::{Code, Error, ReadFrom, ReadRequest, Result, StreamRef};
 use crate::call::attended;
 use crate::node::recalled::Recalled;
 use crate::node::{Node, corrupt};
-use crate::shard::Shard;
 
 impl Node {
     /// Opens a read; nothing is fetched yet.

@@ -2,14 +2,13 @@
 
 use std::path::PathBuf;
 
+use duramen_config::Config;
+use duramen_replication::peers::REPLACE_ADVICE;
+use duramen_replication::shard::{describe_corruption, is_corruption};
 use duramen_types::{BranchName, ShardId};
-use duramen_wal::Disk;
-use duramen_wal::datadir;
+use duramen_wal::{Disk, datadir};
 
 use crate::archive;
-use crate::config::Config;
-use crate::peers::REPLACE_ADVICE;
-use crate::shard::{describe_corruption, is_corruption};
 
 /// Why a node could not start; nothing that was there before is lost.
 #[derive(Debug, thiserror::Error)]

@@ -6,19 +6,19 @@ use std::io;
 use std::sync::Arc;
 
 use duramen_archive::{Blocking, Random, Store};
+use duramen_config::Config;
+use duramen_replication::peers::{Me, Network, Peers, REPLACE_ADVICE, SALVAGE_ADVICE, Transport};
+use duramen_replication::shard::{ArchivedEntries, EntryReader, check_member_replica};
+use duramen_replication::time::HybridClock;
+use duramen_telemetry::Metrics;
 use duramen_types::{Clock, ClusterId, Index, SegmentId, ShardId};
 use duramen_wal::datadir::{DataDir, NODE, NodeDescription};
 use duramen_wal::{SyncMarkPolicy, Wal};
 
 use super::{StartError, StartupStatus, wal_options};
-use crate::config::Config;
 use crate::node::binding::{Binding, bind};
 use crate::node::joining;
 use crate::node::members::{Memory, Quarantine, VoterTarget, has_had_peers, stored_identity};
-use crate::peers::{Me, Network, Peers, REPLACE_ADVICE, SALVAGE_ADVICE, Transport};
-use crate::shard::{ArchivedEntries, EntryReader, check_member_replica};
-use crate::telemetry::Metrics;
-use crate::time::HybridClock;
 
 /// What a start needs to open the node's storage.
 pub(super) struct Opener<'a> {

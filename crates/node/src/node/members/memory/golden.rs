@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use duramen_replication::peers::{Known, joined};
 use duramen_types::{ArchiveId, ClusterId, HybridTime, NodeId};
 use duramen_wal::RealDisk;
 use duramen_wal::datadir::{DataDir, MEMBER_VERSION, NODE, NodeDescription};
@@ -9,7 +10,6 @@ use duramen_wal::datadir::{DataDir, MEMBER_VERSION, NODE, NodeDescription};
 use super::super::greetings::taken_off;
 use super::File;
 use crate::golden::GOLDEN;
-use crate::peers::{Known, joined};
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
 

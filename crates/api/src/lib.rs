@@ -1,0 +1,13 @@
+//! A node's requests, responses and errors. gRPC, HTTP, the admin port and embedding programs all use these types.
+
+mod encoder;
+mod error;
+mod requests;
+pub mod status;
+
+pub use encoder::{Encoder, NO_TIMESTAMP};
+pub use error::{Code, Error, More, Result, invalid_batch};
+pub use requests::{
+    AppendPayload, AppendRequest, Appended, CursorInfo, ReadBatch, ReadFrom, ReadRequest, RestorePointInfo,
+    StreamConfigPatch, StreamInfo, StreamPage, StreamRef, TenantInfo,
+};

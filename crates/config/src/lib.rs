@@ -1,0 +1,161 @@
+//! A node's configuration: `duramen.toml`, then the environment (`DURAMEN_SECTION__KEY`), then flags; the last wins.
+//!
+//! Every setting is declared once, in `sections.rs`, with its type, default, range and documentation. From that
+//! one list come the loader, the checks, `duramen --validate` and `docs/CONFIGURATION.md`.
+
+mod address;
+mod compat;
+mod cron;
+mod load;
+mod memory;
+mod patterns;
+mod reference;
+mod section;
+mod sections;
+pub mod tls;
+mod unread;
+mod validate;
+mod value;
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+
+use bytesize::ByteSize;
+pub use compat::CertificateOwner;
+pub use cron::Cron;
+use duramen_types::access::{redacted, redacted_archive, redacted_endpoint};
+pub use load::{Layers, Loaded, Problem, Problems, Source};
+pub use patterns::Patterns;
+pub use reference::reference;
+pub use sections::{
+    Access, Archive, CloudWatch, Cluster, DEFAULT_SHARDS, Limits, Listen, LocalRetention, Log, Node, Peers,
+    Shutdown, Telemetry, Wal,
+};
+pub use unread::Unread;
+pub use value::{Fsync, LogFormat, Tokens};
+
+use section::Setting;
+
+macro_rules! config {
+    ($($field:ident: $type:ident),+) => {
+        /// Everything that can be set of a node; `Config::default()` is what a node without any configuration has.
+        #[derive(Debug, Clone, Default, PartialEq)]
+        pub struct Config {
+            $(pub $field: $type,)+
+        }
+
+        impl Config {
+            /// All settings in place, in the order in which they are declared.
+            fn settings(&mut self) -> Vec<Setting<'_>> {
+                let mut all = Vec::new();
+                $(all.extend(self.$field.settings());)+
+                all
+            }
+        }
+
+        /// Each section's name and documentation.
+        const SECTIONS: &[(&str, &str)] = &[$(($type::NAME, $type::ABOUT)),+];
+    };
+}
+
+config! {
+    node: Node,
+    cluster: Cluster,
+    listen: Listen,
+    peers: Peers,
+    access: Access,
+    limits: Limits,
+    wal: Wal,
+    log: Log,
+    archive: Archive,
+    local_retention: LocalRetention,
+    telemetry: Telemetry,
+    cloudwatch: CloudWatch,
+    shutdown: Shutdown
+}
+
+impl Config {
+    /// Each setting with its value, for people.
+    pub fn values(&self) -> BTreeMap<&'static str, Option<String>> {
+        let value = |setting: &Setting<'_>| (setting.key, setting.value.show().as_deref().map(redacted));
+        self.without_logins().settings().iter().map(value).collect()
+    }
+
+    fn without_logins(&self) -> Self {
+        let mut config = self.clone();
+        for url in [&mut config.archive.endpoint, &mut config.telemetry.otlp_endpoint].into_iter().flatten() {
+            *url = redacted_endpoint(url);
+        }
+        config.archive.url = config.archive.url.as_deref().map(redacted_archive);
+        config
+    }
+
+    /// Rejects an append rate limit so low that a throttled session would time out and send everything again.
+    pub fn check_append_rate(&self, rate: ByteSize) -> Result<(), String> {
+        let lowest = ByteSize(self.log.batch_limit.as_u64() / 5);
+        if rate >= lowest {
+            return Ok(());
+        }
+        Err(format!(
+            "the lowest append rate is {lowest} a second, a fifth of log.batch_limit: lower that first"
+        ))
+    }
+
+    /// Whether others may join the node, or it is to join them.
+    pub fn is_for_cluster(&self) -> bool {
+        self.cluster.join.is_some() || self.listen.peers.is_some()
+    }
+
+    /// Where the node listens for the others of its cluster, if it has any.
+    pub fn peers_address(&self) -> SocketAddr {
+        let set = self.listen.peers.as_deref().and_then(|address| address.trim().parse().ok());
+        set.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 7701)))
+    }
+}
+
+impl Loaded {
+    /// The keys of the settings of which `other` has another value, in the order in which they are declared.
+    pub fn differences(&self, other: &Self) -> Vec<&'static str> {
+        let (mut one, mut other) = (self.config.clone(), other.config.clone());
+        let pairs = one.settings().into_iter().zip(other.settings());
+        let differing = pairs.filter(|(one, other)| one.value.toml() != other.value.toml());
+        differing.map(|(setting, _)| setting.key).collect()
+    }
+
+    /// The effective configuration as a `duramen.toml`, each line with where its value came from, and the memory that it permits.
+    pub fn show(&self) -> String {
+        let mut config = self.config.without_logins();
+        let mut lines = Vec::new();
+        for setting in config.settings() {
+            let (section, name) = split(setting.key);
+            let line = match setting.value.toml() {
+                Some(value) => format!("{name} = {}", redacted(&value)),
+                None => format!("# {name} is not set"),
+            };
+            lines.push((section, line, self.source(setting.key).to_string()));
+        }
+        let width = lines.iter().map(|(_, line, _)| line.chars().count()).max().unwrap_or(0);
+        let mut text = String::new();
+        let mut current = "";
+        for (section, line, source) in lines {
+            if section != current {
+                let gap = if current.is_empty() { "" } else { "\n" };
+                writeln!(text, "{gap}[{section}]").expect("writing to a String can't fail");
+                current = section;
+            }
+            writeln!(text, "{line:width$}  # {source}").expect("writing to a String can't fail");
+        }
+        text.push('\n');
+        text.push_str(&memory::memory(&self.config));
+        text
+    }
+}
+
+/// A key's section and name.
+fn split(key: &str) -> (&str, &str) {
+    key.split_once('.').unwrap_or((key, ""))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,80 @@
+//! The value of `telemetry.cursors`: glob patterns that select cursors.
+
+use duramen_types::{CursorName, StreamName, TenantName};
+
+/// Patterns of cursors: `tenant/stream/cursor`, several with commas between them, where `*` stands for any characters.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Patterns(Vec<[String; 3]>);
+
+impl Patterns {
+    /// The patterns, or what is wrong with them.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let patterns = text.split(',').map(str::trim).map(|pattern| {
+            let mut parts = pattern.splitn(3, '/').map(str::to_owned);
+            match (parts.next(), parts.next(), parts.next()) {
+                (Some(tenant), Some(stream), Some(cursor)) => Ok([tenant, stream, cursor]),
+                _ => Err(format!(
+                    "{pattern:?} is not tenant/stream/cursor, like \"*/orders/*\" or \"acme/*/billing-*\""
+                )),
+            }
+        });
+        patterns.collect::<Result<_, _>>().map(Self)
+    }
+
+    /// A predicate for the names of a stream's cursors, or `None` if no cursor of that stream can match.
+    pub fn for_stream<'a>(
+        &'a self,
+        tenant: &TenantName,
+        stream: &StreamName,
+    ) -> Option<impl Fn(&CursorName) -> bool + use<'a>> {
+        let fitting = self.0.iter().filter(|[of_tenant, of_stream, _]| {
+            fits(of_tenant, tenant.as_str()) && fits(of_stream, stream.as_str())
+        });
+        let patterns: Vec<&str> = fitting.map(|[_, _, cursor]| cursor.as_str()).collect();
+        (!patterns.is_empty()).then_some(move |cursor: &CursorName| {
+            patterns.iter().any(|pattern| fits(pattern, cursor.as_str()))
+        })
+    }
+}
+
+/// Whether a text fits a pattern in which `*` stands for any characters.
+fn fits(pattern: &str, text: &str) -> bool {
+    let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
+    let Some(mut text) = text.strip_prefix(first) else { return false };
+    let mut parts = rest.split('*').peekable();
+    while let Some(part) = parts.next() {
+        if parts.peek().is_none() {
+            return text.ends_with(part);
+        }
+        let Some(at) = text.find(part) else { return false };
+        text = text.split_at(at.saturating_add(part.len())).1;
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_star_stands_for_anything() {
+        for (pattern, text) in [
+            ("*", ""),
+            ("*", "a"),
+            ("a", "a"),
+            ("a*", "ab"),
+            ("*b", "ab"),
+            ("a*c*e", "abcde"),
+            ("*a*", "bab"),
+            ("a*a", "aa"),
+        ] {
+            assert!(fits(pattern, text), "{pattern} {text}");
+        }
+        for (pattern, text) in
+            [("", "a"), ("a", "ab"), ("a*", "ba"), ("*b", "ba"), ("a*c*e", "aec"), ("a*a", "a")]
+        {
+            assert!(!fits(pattern, text), "{pattern} {text}");
+        }
+        assert!(Patterns::parse("orders").is_err() && Patterns::parse("*/*/*, ").is_err());
+    }
+}

@@ -1,0 +1,261 @@
+//! What a configuration must keep beyond the type of each value.
+
+use std::net::SocketAddr;
+
+use duramen_archive::StoreOptions;
+use duramen_types::access::redacted_endpoint;
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
+use url::{Host, Url};
+
+use super::{Config, Fsync, Tokens, address};
+use crate::{Cron, Patterns};
+
+/// Every rule that the configuration breaks, as (key, what to do).
+pub(super) fn validate(config: &mut Config) -> Vec<(&'static str, String)> {
+    let mut found = Vec::new();
+    for setting in config.settings() {
+        if let Some(limits) = setting.limits.filter(|limits| !limits.kept) {
+            let value = setting.value.show().unwrap_or_default();
+            let message =
+                format!("{value} is out of range; it must be from {} to {}", limits.lowest, limits.highest);
+            found.push((setting.key, message));
+        }
+    }
+    listeners(config, &mut found);
+    peer_addresses(config, &mut found);
+    access(config, &mut found);
+    collector(config, &mut found);
+    sizes(config, &mut found);
+    archive(config, &mut found);
+    cloudwatch(config, &mut found);
+    log_level(config, &mut found);
+    if let Err(message) = Patterns::parse(&config.telemetry.cursors) {
+        found.push(("telemetry.cursors", message));
+    }
+    found
+}
+
+fn access(config: &Config, found: &mut Vec<(&'static str, String)>) {
+    let (listen, peers) = (&config.listen, &config.peers);
+    let of_ports = [("listen.certificate", &listen.certificate), ("listen.key", &listen.key)];
+    let of_peers =
+        [("peers.certificate", &peers.certificate), ("peers.key", &peers.key), ("peers.ca", &peers.ca)];
+    for files in [&of_ports[..], &of_peers] {
+        let (set, absent): (Vec<_>, Vec<_>) = files.iter().copied().partition(|(_, file)| file.is_some());
+        if let Some((key, _)) = set.first() {
+            found.extend(absent.iter().map(|(other, _)| (*key, format!("needs {other} too"))));
+        }
+    }
+    if let Some(Err(message)) = config.limits.append_rate.map(|rate| config.check_append_rate(rate)) {
+        found.push(("limits.append_rate", message));
+    }
+}
+
+fn log_level(config: &Config, found: &mut Vec<(&'static str, String)>) {
+    let level = &config.telemetry.log_level;
+    if let Err(error) = EnvFilter::builder().parse(level) {
+        found.push(("telemetry.log_level", format!("{level:?}: {error}")));
+        return;
+    }
+    // Any word is a valid filter, for what has this word as its name; alone it silences everything.
+    let is_level = |part: &&str| part.contains(['=', '[']) || part.trim().parse::<LevelFilter>().is_ok();
+    if let Some(part) = level.split(',').find(|part| !is_level(part)) {
+        let levels = "off, error, warn, info, debug or trace";
+        let message = format!(
+            "{part:?} is no level: write {levels}, or a part of the program with its own, as in \"info,duramen=debug\""
+        );
+        found.push(("telemetry.log_level", message));
+    }
+}
+
+fn collector(config: &Config, found: &mut Vec<(&'static str, String)>) {
+    let Some(endpoint) = &config.telemetry.otlp_endpoint else { return };
+    let fits = Url::parse(endpoint).is_ok_and(|url| url.scheme() == "http" && has_valid_host(&url));
+    if !fits || endpoint.parse::<http::Uri>().is_err() {
+        // It may hold a vendor's key, so it is not repeated.
+        let message =
+            "this is not the address of a collector like \"http://127.0.0.1:4317\" (https is not available)";
+        found.push(("telemetry.otlp_endpoint", message.to_owned()));
+    }
+}
+
+fn listeners(config: &Config, found: &mut Vec<(&'static str, String)>) {
+    let listen = &config.listen;
+    if listen.clients == listen.admin && listen.clients.port() != 0 {
+        found.push((
+            "listen.admin",
+            format!("{} is the address for clients too; choose another", listen.admin),
+        ));
+    }
+    let mut check = |key: &'static str, address: SocketAddr, lacks: Option<&str>| {
+        if let Some(lacks) = lacks.filter(|_| !address.ip().is_loopback() && !listen.allow_insecure) {
+            let message = format!(
+                "{address} can be reached from other machines: set {lacks} (docs/ACCESS.md), listen on \
+                 127.0.0.1, or say --allow-insecure-listen where the network itself is protected"
+            );
+            found.push((key, message));
+        }
+    };
+    let lacks = match (&listen.certificate, config.access.tokens) {
+        (Some(_), Some(Tokens::Require)) => None,
+        (Some(_), _) => Some("access.tokens = \"require\""),
+        (None, Some(Tokens::Require)) => Some("listen.certificate and listen.key"),
+        (None, _) => Some("listen.certificate, listen.key and access.tokens = \"require\""),
+    };
+    check("listen.clients", listen.clients, lacks);
+    check("listen.admin", listen.admin, lacks);
+    if config.is_for_cluster() {
+        let lacks = config.peers.ca.is_none().then_some("peers.certificate, peers.key and peers.ca");
+        check("listen.peers", config.peers_address(), lacks);
+    }
+    if listen.peers.as_deref().is_some_and(|address| address.trim().parse::<SocketAddr>().is_err()) {
+        let message = format!(
+            "{:?} is not an address and port like \"10.0.0.1:7701\"",
+            listen.peers.as_deref().unwrap_or_default()
+        );
+        found.push(("listen.peers", message));
+    }
+    if config.is_for_cluster() && config.wal.fsync == Fsync::Interval {
+        let message = "with several nodes it must be \"always\": a node that forgets in a power cut \
+                       whom it voted for can make two leaders"
+            .to_owned();
+        found.push(("wal.fsync", message));
+    }
+}
+
+fn peer_addresses(config: &mut Config, found: &mut Vec<(&'static str, String)>) {
+    let mistakes = config.cluster.join.as_deref().map(address::check_list).unwrap_or_default();
+    found.extend(mistakes.iter().map(|mistake| ("cluster.join", mistake.to_string())));
+    if let Some(advertised) = &mut config.listen.advertise_peers {
+        // Peers dial it exactly as it is sent to them.
+        *advertised = advertised.trim().to_owned();
+        if let Err(mistake) = address::check_one(advertised) {
+            found.push(("listen.advertise_peers", mistake.to_string()));
+        }
+    }
+    let own = config.peers_address();
+    for (key, other) in [("listen.clients", config.listen.clients), ("listen.admin", config.listen.admin)] {
+        if config.is_for_cluster() && own == other && own.port() != 0 {
+            found.push(("listen.peers", format!("{own} is also the address of {key}; choose another")));
+        }
+    }
+}
+
+fn sizes(config: &Config, found: &mut Vec<(&'static str, String)>) {
+    let (log, wal) = (&config.log, &config.wal);
+    if log.record_limit > log.batch_limit {
+        found.push((
+            "log.record_limit",
+            "must not exceed log.batch_limit: a batch holds whole records".to_owned(),
+        ));
+    }
+    if log.batch_limit > log.byte_budget {
+        let message = "must be at least log.batch_limit: else the largest batch never fits".to_owned();
+        found.push(("log.byte_budget", message));
+    }
+    if wal.segment_size.as_u64() < log.batch_limit.as_u64().saturating_mul(2) {
+        let message = "must be at least twice log.batch_limit: an entry never spans two segments".to_owned();
+        found.push(("wal.segment_size", message));
+    }
+}
+
+fn archive(config: &Config, found: &mut Vec<(&'static str, String)>) {
+    let archive = &config.archive;
+    let checked = archive.url.as_deref().map(|url| {
+        check_url(url)?;
+        // Its query has options too; those that are settings of their own are checked with them.
+        let options = StoreOptions { allow_http: archive.allow_http, ..StoreOptions::default() };
+        options.validate(url).map_err(|error| match error {
+            duramen_archive::Error::Config { problems, .. } => problems.join("; "),
+            error => error.to_string(),
+        })
+    });
+    if let Some(Err(message)) = checked {
+        found.push(("archive.url", message));
+    }
+    if let Some(endpoint) = archive.endpoint.as_deref() {
+        match Url::parse(endpoint) {
+            Ok(url) if url.scheme() == "http" && !archive.allow_http && !is_here(&url) => found.push((
+                "archive.endpoint",
+                "is not encrypted: use https://, or set archive.allow_http = true in a protected network"
+                    .to_owned(),
+            )),
+            Ok(url) if matches!(url.scheme(), "http" | "https") && has_valid_host(&url) => {}
+            _ => found.push((
+                "archive.endpoint",
+                format!("{:?} is not a URL like https://store.example:9000", redacted_endpoint(endpoint)),
+            )),
+        }
+    }
+    if Cron::parse(&archive.snapshot_schedule).is_none() {
+        let message = format!(
+            "{:?} is not a cron expression like \"0 0 * * * *\" (second minute hour day month weekday)",
+            archive.snapshot_schedule
+        );
+        found.push(("archive.snapshot_schedule", message));
+    }
+    if config.log.default_acknowledgement == duramen_types::Acknowledgement::Archived && archive.url.is_none()
+    {
+        let message =
+            "\"archived\" needs an archive: set archive.url, or choose \"local\" or \"quorum\"".to_owned();
+        found.push(("log.default_acknowledgement", message));
+    }
+}
+
+/// CloudWatch passes over a whole line for a name that it doesn't take, and says so nowhere that one would look.
+fn cloudwatch(config: &Config, found: &mut Vec<(&'static str, String)>) {
+    let names = [
+        ("cloudwatch.namespace", &config.cloudwatch.namespace),
+        ("cloudwatch.cluster", &config.cloudwatch.cluster),
+    ];
+    for (key, name) in names {
+        let valid = |c: char| c.is_ascii_alphanumeric() || "._-/#".contains(c);
+        if name.is_empty() || name.len() > 255 || !name.chars().all(valid) || name.starts_with("AWS/") {
+            let message = format!(
+                "{name:?} is no name for CloudWatch: it must have 1 to 255 letters, digits and . _ - / #, and not \
+                 begin with AWS/"
+            );
+            found.push((key, message));
+        }
+    }
+}
+
+/// The URL parser accepts commas, semicolons and more in a host.
+fn has_valid_host(url: &Url) -> bool {
+    match url.host() {
+        Some(Host::Domain(name)) => address::is_dns_name(name),
+        Some(Host::Ipv4(_) | Host::Ipv6(_)) => true,
+        None => false,
+    }
+}
+
+/// Whether the URL's host is this machine itself.
+fn is_here(url: &Url) -> bool {
+    match url.host() {
+        Some(Host::Domain(name)) => name == "localhost",
+        Some(Host::Ipv4(address)) => address.is_loopback(),
+        Some(Host::Ipv6(address)) => address.is_loopback(),
+        None => false,
+    }
+}
+
+/// The message never repeats the URL: somebody may have put a secret in it.
+fn check_url(text: &str) -> Result<(), String> {
+    let example =
+        "write s3://bucket/prefix, gs://bucket/prefix, az://container/prefix, file:///directory or memory:";
+    let url = Url::parse(text).map_err(|error| format!("is not a URL ({error}); {example}"))?;
+    if !url.username().is_empty() || url.password().is_some() {
+        return Err(
+            "must not hold credentials: they come from the environment, the profile or the instance".into()
+        );
+    }
+    match url.scheme() {
+        "s3" | "gs" | "az" if url.host_str().is_none_or(str::is_empty) => {
+            Err(format!("names no bucket; {example}"))
+        }
+        "file" if url.path() == "/" => Err("is the root directory; name a directory of its own".into()),
+        "s3" | "gs" | "az" | "file" | "memory" => Ok(()),
+        other => Err(format!("{other:?} is no kind of store known here; {example}")),
+    }
+}

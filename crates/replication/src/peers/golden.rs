@@ -1,0 +1,104 @@
+//! The bytes that nodes of release 0.2.0 exchange: the envelope of every request kind, the greeting and the heartbeat bundle.
+//!
+//! Nodes of different releases run in one cluster during an upgrade, so these files never change. The bodies of the Raft messages
+//! are in `shard/golden.rs`, and those of the restrictions in `access/golden.rs`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_types::{ArchiveId, ChainValue, ClusterId, HybridTime, Index};
+
+use super::wire::decode_answer;
+use super::{Greeting, Kind, Known, Report, Request, bundle, encode_answer, joined, unbundle};
+use crate::golden::GOLDEN;
+
+const TIME: HybridTime = HybridTime::from_micros(1_700_000_000_000_000);
+
+/// The request kinds of 0.2.0, in the order of their codes.
+const KINDS: [Kind; 14] = [
+    Kind::Greet,
+    Kind::Enrol,
+    Kind::Append,
+    Kind::Vote,
+    Kind::PreVote,
+    Kind::TransferLeader,
+    Kind::GoOnFrom,
+    Kind::Committed,
+    Kind::Propose,
+    Kind::Flush,
+    Kind::Leave,
+    Kind::Heartbeats,
+    Kind::Snapshot,
+    Kind::Restrict,
+];
+
+#[test]
+fn request_envelopes_match_golden_file() {
+    let (cluster, body) = (Some(ClusterId::from_bytes([7; 16])), Bytes::from_static(b"body"));
+    let requests =
+        KINDS.map(|kind| Request { kind, cluster, to: 1, from: joined(2), time: TIME, body: body.clone() });
+    let encoded: Vec<u8> = requests.iter().flat_map(Request::encode).collect();
+    let golden = GOLDEN.assert_golden("peer-requests.bin", &encoded);
+    for (bytes, kind) in golden.chunks(golden.len() / KINDS.len()).zip(KINDS) {
+        let request = Request::decode(&Bytes::copy_from_slice(bytes)).unwrap();
+        assert_eq!((request.kind, request.cluster, request.to, request.from), (kind, cluster, 1, joined(2)));
+        assert_eq!((request.time, &request.body), (TIME, &body));
+    }
+}
+
+#[test]
+fn response_envelopes_match_golden_files() {
+    for (name, response) in [
+        ("peer-response.bin", Ok(Bytes::from_static(b"body"))),
+        ("peer-response-rejected.bin", Err("the reason".to_owned())),
+    ] {
+        let golden = GOLDEN.assert_golden(name, &encode_answer(TIME, &response));
+        assert_eq!(decode_answer(&golden.into()).unwrap(), (TIME, response));
+    }
+}
+
+#[test]
+fn greetings_match_golden_files() {
+    // No two numbers are equal, so that swapped fields show.
+    let member = Greeting {
+        cluster: Some(ClusterId::from_bytes([7; 16])),
+        replica: joined(3),
+        address: "10.0.0.3:7701".to_owned(),
+        process: 9,
+        uptime: Duration::from_secs(2),
+        wall: TIME,
+        shards: 8,
+        archive: Some(ArchiveId::from_bytes([6; 16])),
+        branch: "main".to_owned(),
+        cut: Some(HybridTime::from_micros(10)),
+        version: "0.1.0".to_owned(),
+        zone: "eu-west-1a".to_owned(),
+        is_new: true,
+        available: 13,
+        unfit: Some("its disk is full".to_owned()),
+        lease: Duration::from_millis(250),
+        majority: 2,
+        closed: vec![HybridTime::from_micros(15), HybridTime::from_micros(16)],
+        reports: vec![Report {
+            received: 14,
+            synced: 12,
+            kept: 4,
+            marks: vec![(Index::new(5), ChainValue::from_bytes([1; 32]))],
+        }],
+        known: vec![Known { replica: 1, address: "10.0.0.1:7701".to_owned(), kept: vec![17, 0] }],
+        reaches: vec![1, joined(18)],
+    };
+    for (name, greeting) in [("peer-greeting.bin", member), ("peer-greeting-empty.bin", Greeting::default())]
+    {
+        let golden = GOLDEN.assert_golden(name, &greeting.encode());
+        assert_eq!(Greeting::decode(&golden).unwrap(), greeting);
+    }
+}
+
+/// Requests and responses have the same layout. An empty part stands for a shard that didn't respond.
+#[test]
+fn heartbeat_bundle_matches_golden_file() {
+    let parts = [&b"first"[..], b"", b"third"].map(Bytes::from_static);
+    let golden = GOLDEN.assert_golden("peer-heartbeats.bin", &bundle(&parts));
+    assert_eq!(unbundle(&golden.into()).unwrap(), parts);
+}

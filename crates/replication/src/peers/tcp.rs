@@ -1,0 +1,151 @@
+//! Messages between nodes over TCP. The bodies are those of [`super::wire`].
+//!
+//! ```text
+//! frame = length u32 | number u64 | limit u32 | body
+//! ```
+//!
+//! Big-endian. Requests are numbered from 1, and an answer has its request's number. `limit` is how many milliseconds the asker waits.
+//! A node that reads no further says so by a frame without a body, with the number of the last request that it took.
+
+mod asking;
+mod handshake;
+mod serving;
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_config::tls::Certificate;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use self::asking::Call;
+use self::handshake::{Handshakes, Incoming, Outgoing};
+use super::{Failed, Network, Port, Transport};
+
+/// Larger requests have a connection of their own, so that no heartbeat or vote waits behind them.
+const SMALL: usize = 64 << 10;
+/// No node sends more: the largest entry, and those that were read with it.
+const LARGEST: usize = duramen_wal::MAX_PAYLOAD_BYTES + (16 << 20);
+/// A connection on which nothing comes for so long is closed.
+const IDLE: Duration = Duration::from_secs(60);
+
+struct Frame {
+    number: u64,
+    limit: Duration,
+    body: Bytes,
+}
+
+impl Frame {
+    async fn read(from: &mut Incoming) -> io::Result<Self> {
+        let length = from.read_u32().await? as usize;
+        if length > LARGEST {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let (number, limit) = (from.read_u64().await?, from.read_u32().await?);
+        let (mut body, mut rest) = (Vec::with_capacity(length), from.take(length as u64));
+        while body.len() < length {
+            if rest.read_buf(&mut body).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(Self { number, limit: Duration::from_millis(limit.into()), body: body.into() })
+    }
+
+    async fn write(&self, to: &mut Outgoing) -> io::Result<()> {
+        to.write_u32(u32::try_from(self.body.len()).map_err(io::Error::other)?).await?;
+        to.write_u64(self.number).await?;
+        to.write_u32(u32::try_from(self.limit.as_millis()).unwrap_or(u32::MAX)).await?;
+        to.write_all(&self.body).await
+    }
+}
+
+/// The two connections to one peer. Each is opened when it is needed.
+#[derive(Debug, Default)]
+struct Link {
+    small: Option<mpsc::UnboundedSender<Call>>,
+    large: Option<mpsc::UnboundedSender<Call>>,
+    /// Signalled by a connection that is found dead. No heartbeat watches the connection for large requests, so after a partition it
+    /// would otherwise stay in TCP's retransmission backoff until its own requests time out.
+    dead: watch::Sender<()>,
+}
+
+/// Connections to other nodes, by address.
+#[derive(Debug, Default)]
+pub struct Tcp(Mutex<HashMap<String, Link>>, Arc<Handshakes>);
+
+impl Tcp {
+    pub fn new(certificate: Option<Arc<Certificate>>) -> Self {
+        Self(Mutex::default(), Arc::new(Handshakes::new(certificate)))
+    }
+}
+
+impl Transport for Tcp {
+    fn send(
+        &self,
+        address: &str,
+        request: Bytes,
+        limit: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, Failed>> {
+        let mut links = self.0.lock();
+        let Link { small, large, dead } = links.entry(address.to_owned()).or_default();
+        let connection = if request.len() <= SMALL { small } else { large };
+        let (tell, answer) = oneshot::channel();
+        let mut call = Call { request, limit, tell };
+        let connect = || {
+            let (calls, queue) = mpsc::unbounded_channel();
+            tokio::spawn(asking::run(address.to_owned(), Arc::clone(&self.1), queue, dead.clone()));
+            calls
+        };
+        // The second time on a new connection.
+        for _ in 0..2 {
+            let Err(closed) = connection.get_or_insert_with(connect).send(call) else {
+                return answered(address.to_owned(), limit, answer).boxed();
+            };
+            call = closed.0;
+            *connection = None;
+        }
+        std::future::ready(Err(asking::unreached(address))).boxed()
+    }
+}
+
+async fn answered(
+    address: String,
+    limit: Duration,
+    answer: oneshot::Receiver<Result<Bytes, Failed>>,
+) -> Result<Bytes, Failed> {
+    match tokio::time::timeout(limit, answer).await {
+        Ok(Ok(answer)) => answer,
+        Ok(Err(_)) => Err(Failed::Lost(format!("the connection to {address} broke"))),
+        Err(_) => Err(Failed::Lost(format!("{address} gave no answer within {limit:?}"))),
+    }
+}
+
+impl Network for Tcp {
+    fn bind(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Port>>> {
+        async move {
+            let listener = TcpListener::bind(address).await.map_err(|error| {
+                let said = match error.kind() {
+                    io::ErrorKind::AddrInUse => format!(
+                        "{address} (listen.peers) is in use by another process, perhaps by another \
+                         node: stop that, or choose"
+                    ),
+                    _ => format!("can't listen on {address} (listen.peers): {error}: choose"),
+                };
+                io::Error::new(error.kind(), format!("{said} another address with --peer-listen"))
+            })?;
+            Ok(Box::new(serving::Listener(listener, Arc::clone(&self.1))) as Box<dyn Port>)
+        }
+        .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,85 @@
+//! The beginning of a connection between nodes: mutual TLS, where they have certificates.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_config::tls::{Certificate, Connection};
+use parking_lot::Mutex;
+use tokio::io::{BufReader, BufWriter, ReadHalf, WriteHalf};
+use tokio::net::TcpStream;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+
+use super::SMALL;
+
+const PATIENCE: Duration = Duration::from_secs(2);
+/// With more handshakes under way, the oldest is given up: strangers must not use up the process's files.
+const UNDER_WAY: usize = 128;
+/// How often a failure is logged.
+const SAY_AGAIN: Duration = Duration::from_secs(30);
+
+pub(super) type Incoming = BufReader<ReadHalf<Connection>>;
+pub(super) type Outgoing = BufWriter<WriteHalf<Connection>>;
+
+#[derive(Debug, Default)]
+pub(super) struct Handshakes {
+    certificate: Option<Arc<Certificate>>,
+    /// Dropping one ends its handshake.
+    under_way: Mutex<VecDeque<oneshot::Sender<()>>>,
+    said: Mutex<Option<Instant>>,
+}
+
+impl Handshakes {
+    pub(super) fn new(certificate: Option<Arc<Certificate>>) -> Self {
+        Self { certificate, ..Self::default() }
+    }
+
+    pub(super) async fn connect(&self, connection: TcpStream) -> io::Result<(Incoming, Outgoing)> {
+        connection.set_nodelay(true)?;
+        let Some(certificate) = &self.certificate else { return Ok(split(Connection::Left(connection))) };
+        self.finish(connection.peer_addr()?, certificate.connect(connection)).await
+    }
+
+    pub(super) async fn accept(&self, connection: TcpStream) -> io::Result<(Incoming, Outgoing)> {
+        connection.set_nodelay(true)?;
+        let Some(certificate) = &self.certificate else { return Ok(split(Connection::Left(connection))) };
+        let (place, lost) = oneshot::channel();
+        {
+            let mut under_way = self.under_way.lock();
+            under_way.retain(|place| !place.is_closed());
+            under_way.push_front(place);
+            under_way.truncate(UNDER_WAY);
+        }
+        let address = connection.peer_addr()?;
+        tokio::select! {
+            done = self.finish(address, certificate.accept(connection)) => done,
+            _ = lost => Err(io::ErrorKind::TimedOut.into()),
+        }
+    }
+
+    async fn finish(
+        &self,
+        address: SocketAddr,
+        handshake: impl Future<Output = io::Result<Connection>>,
+    ) -> io::Result<(Incoming, Outgoing)> {
+        timeout(PATIENCE, handshake).await?.map(split).inspect_err(|error| {
+            let mut said = self.said.lock();
+            if said.is_none_or(|at| at.elapsed() > SAY_AGAIN) {
+                *said = Some(Instant::now());
+                tracing::warn!(
+                    %address,
+                    %error,
+                    "no TLS with a peer: if that is a node, compare [peers] on both"
+                );
+            }
+        })
+    }
+}
+
+fn split(connection: Connection) -> (Incoming, Outgoing) {
+    let (from, to) = tokio::io::split(connection);
+    (BufReader::with_capacity(SMALL, from), BufWriter::with_capacity(SMALL, to))
+}

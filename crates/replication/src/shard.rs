@@ -1,0 +1,387 @@
+//! A shard: one Raft group on the node's WAL, its sequencer, and the state that readers see.
+
+mod archived_entries;
+mod checkpoint;
+mod entry_reader;
+mod following;
+#[cfg(test)]
+mod golden;
+mod log_store;
+mod machine;
+mod marks;
+mod network;
+mod outcomes;
+mod proposal;
+mod raft;
+mod recovery;
+mod replicas;
+mod rescue;
+mod room;
+mod sequencer;
+mod tail_guard;
+mod window;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use duramen_archive::Blocking;
+use duramen_types::{EntryId, Index, NodeId, ShardId, WindowScope};
+use duramen_wal::{Disk, Wal};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::network::NetSnapshot;
+use openraft::{Config, RaftNetworkFactory, SnapshotPolicy, StoredMembership};
+use tokio::sync::{Semaphore, mpsc, watch};
+
+pub use archived_entries::ArchivedEntries;
+pub use checkpoint::Checkpoint;
+pub use entry_reader::{EntryReader, describe_corruption, is_corruption};
+pub use machine::{Machine, Progress, View};
+pub use network::is_handed_over;
+pub use proposal::{NotProposed, Outcome, Waiting};
+pub use recovery::check_member_replica;
+pub use recovery::{check_recoverable, seed};
+pub use replicas::Members;
+pub use room::{Freed, Room};
+pub use sequencer::commit_tick_at;
+pub use sequencer::{Job, blocked};
+pub use tail_guard::Probes;
+
+use duramen_telemetry::Metrics;
+
+use self::following::Contact;
+use self::log_store::Unapplied;
+use self::machine::Referred;
+use self::network::Ways;
+use self::raft::{RaftMembership, ShardRaft, io_error, sole_voter};
+use self::recovery::{finish_going_on, recover};
+use self::sequencer::{IN_FLIGHT, Sequencer};
+use self::tail_guard::TailGuard;
+use self::window::Window;
+use crate::index::PageCache;
+use crate::peers::{Kind, Peers};
+use crate::time::HybridClock;
+
+/// Heartbeats in the time of one lease.
+pub const BEATS: u32 = 5;
+
+/// Where a shard keeps what is its own, and what it shares with the node's other shards.
+#[derive(Debug, Clone)]
+pub struct Surroundings {
+    pub node: NodeId,
+    pub disk: Arc<dyn Disk>,
+    pub wal: Wal,
+    pub clock: Arc<HybridClock>,
+    pub checkpoints: PathBuf,
+    pub index: PathBuf,
+    pub pages: PageCache,
+    pub metrics: Arc<Metrics>,
+    /// Bytes of applied entries of one shard after which it is due for a checkpoint.
+    pub checkpoint_bytes: u64,
+    pub blocking: Blocking,
+    pub room: Arc<Room>,
+    /// The cluster's other nodes; `None` for a lone one.
+    pub peers: Option<Arc<Peers>>,
+    /// For so long after a majority has heard it, a leader knows that there is no other one.
+    pub lease: Duration,
+    /// How far a leader answers `local` ahead; `None` for a lone node.
+    pub window: Option<WindowScope>,
+}
+
+/// A running shard.
+pub struct Shard {
+    pub id: ShardId,
+    pub view: Arc<View>,
+    raft: openraft::Raft<ShardRaft, Machine>,
+    jobs: mpsc::UnboundedSender<Job>,
+    peers: Option<Arc<Peers>>,
+    lease: Duration,
+    wal: Wal,
+    room: Arc<Room>,
+    contact: parking_lot::Mutex<Contact>,
+    pub tail_guard: TailGuard,
+    window: Option<Arc<Window>>,
+    /// They must go with a group that stops: that is how those who wait for them learn of it.
+    unapplied: Weak<Unapplied>,
+    /// The sequencer's places for entries on their way to being applied.
+    in_flight: Arc<Semaphore>,
+    /// Where the log ended when the shard started: what a disk that was rolled back lacks can't be added later.
+    pub recovered_end: Index,
+    /// The end of the archived log; zero without an archive.
+    pub archived: watch::Sender<Index>,
+}
+
+impl std::fmt::Debug for Shard {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Shard").field("id", &self.id).field("progress", &self.view.progress()).finish()
+    }
+}
+
+impl Shard {
+    /// Recovers the shard of a node without others from its checkpoint and the WAL, and leads it.
+    ///
+    /// When it returns, the term's first entry is applied: the state holds everything that was ever acknowledged.
+    pub async fn start(id: ShardId, around: &Surroundings) -> io::Result<Self> {
+        Self::start_with(id, around, None).await
+    }
+
+    /// Like [`Shard::start`]; corrupt entries are read from `archive`.
+    pub async fn start_with(
+        id: ShardId,
+        around: &Surroundings,
+        archive: Option<Arc<ArchivedEntries>>,
+    ) -> io::Result<Self> {
+        // The group is born with its one voter, so a crash during the first start leaves nothing half initialised.
+        let shard = Self::open(id, around, sole_voter(around.node.get(), None), archive).await?;
+        shard.lead_alone().await?;
+        around.clock.recover(shard.view.progress().time);
+        Ok(shard)
+    }
+
+    /// Recovers this node's replica of a shard that has others too. Where it is the only voter it leads; else its group decides.
+    pub async fn join(id: ShardId, around: &Surroundings) -> io::Result<Self> {
+        Self::join_with(id, around, None).await
+    }
+
+    /// Like [`Shard::join`]; corrupt entries are read from `archive`.
+    pub async fn join_with(
+        id: ShardId,
+        around: &Surroundings,
+        archive: Option<Arc<ArchivedEntries>>,
+    ) -> io::Result<Self> {
+        finish_going_on(id, around).await?;
+        let shard = Self::open(id, around, StoredMembership::default(), archive).await?;
+        // A cut tail may have held the promotion of other voters.
+        if shard.raft.voter_ids().eq([around.node.get()]) && shard.tail_guard.is_trusted() {
+            shard.lead_alone().await?;
+        }
+        around.clock.recover(shard.view.progress().time);
+        Ok(shard)
+    }
+
+    /// Alone there is nobody to wait for: without this, the election timeout would delay every start.
+    async fn lead_alone(&self) -> io::Result<()> {
+        self.raft.trigger().elect(false).await.map_err(io_error)?;
+        lead(&self.raft).await?;
+        // A sole voter has nobody to send heartbeats to; ticks would wake the process for nothing.
+        self.raft.runtime_config().tick(false);
+        Ok(())
+    }
+
+    /// Recovers this node's replica of the shard from its checkpoint and the WAL. Whether it leads or follows is up to its group; `born`
+    /// is the membership of a group that has no log yet.
+    async fn open(
+        id: ShardId,
+        around: &Surroundings,
+        born: RaftMembership,
+        archive: Option<Arc<ArchivedEntries>>,
+    ) -> io::Result<Self> {
+        let ways = Ways { shard: id, peers: around.peers.clone(), wal: Some(around.wal.clone()) };
+        Self::open_with(id, around, born, ways, archive).await
+    }
+
+    async fn open_with<N>(
+        id: ShardId,
+        around: &Surroundings,
+        born: RaftMembership,
+        network: N,
+        archive: Option<Arc<ArchivedEntries>>,
+    ) -> io::Result<Self>
+    where
+        N: RaftNetworkFactory<ShardRaft>,
+        N::Network: NetSnapshot<ShardRaft, SnapshotData = Referred>,
+    {
+        let recovered_end = around.wal.log_state(id).end;
+        let (mut store, mut machine, view) = recover(id, around, born)?;
+        store.fall_back_to(archive);
+        let (window, unapplied) = (store.window.clone(), Arc::downgrade(&store.unapplied()));
+        let archived = watch::Sender::new(Index::ZERO);
+        if around.peers.is_some() {
+            machine.follow(archived.clone());
+        }
+        let node = around.node.get();
+        let raft = openraft::Raft::new(node, Arc::new(config(around)?), network, store, machine)
+            .await
+            .map_err(io_error)?;
+        let (jobs, queue) = mpsc::unbounded_channel();
+        let in_flight = Arc::new(Semaphore::new(IN_FLIGHT as usize));
+        let sequencer = Sequencer {
+            shard: id,
+            raft: raft.clone(),
+            view: Arc::clone(&view),
+            clock: Arc::clone(&around.clock),
+            wal: around.wal.clone(),
+            room: Arc::clone(&around.room),
+            jobs: queue,
+            own_jobs: jobs.downgrade(),
+            window: window.clone(),
+            peers: around.peers.clone(),
+            lease: around.lease,
+            in_flight: Arc::clone(&in_flight),
+        };
+        tokio::spawn(sequencer.run());
+        let peers = around.peers.clone();
+        Ok(Self {
+            id,
+            view,
+            tail_guard: TailGuard::new(id, raft.clone(), around.wal.clone()),
+            raft,
+            jobs,
+            peers,
+            lease: around.lease,
+            wal: around.wal.clone(),
+            room: Arc::clone(&around.room),
+            contact: parking_lot::Mutex::default(),
+            in_flight,
+            window,
+            unapplied,
+            recovered_end,
+            archived,
+        })
+    }
+
+    /// Queues a job; its order among the shard's jobs is fixed from now on.
+    pub fn submit(&self, job: Job) {
+        if let Err(mpsc::error::SendError(job)) = self.jobs.send(job) {
+            job.refuse(NotProposed::ShuttingDown);
+        }
+    }
+
+    /// The current term.
+    pub fn term(&self) -> u64 {
+        self.raft.metrics().borrow_watched().current_term
+    }
+
+    /// Whether this node leads the shard.
+    pub fn is_leader(&self) -> bool {
+        self.raft.is_leader()
+    }
+
+    /// The node that leads the shard, as far as this one knows.
+    pub fn leader(&self) -> Option<u64> {
+        self.raft.metrics().borrow_watched().current_leader
+    }
+
+    /// Why the group has stopped for good, if it has: nothing of it can be acknowledged any more.
+    pub fn failure(&self) -> Option<String> {
+        let metrics = self.raft.metrics();
+        let running = &metrics.borrow_watched().running_state;
+        running.as_ref().err().map(ToString::to_string)
+    }
+
+    /// Makes sure that there is a checkpoint at or beyond `end`, which is applied.
+    pub async fn checkpoint_beyond(&self, end: Index) -> io::Result<()> {
+        let checkpoint = || {
+            self.raft.with_state_machine(move |machine: &mut Machine| {
+                Box::pin(async move { machine.checkpoint_beyond(end).await })
+            })
+        };
+        while let Some(mut done) = checkpoint().await.map_err(io_error)?? {
+            // Out here, because an fsync may take seconds, and entries are applied meanwhile. Closed is done.
+            let _ = done.changed().await;
+        }
+        Ok(())
+    }
+
+    /// Lets the log forget entries through `through`; they must be archived.
+    pub async fn purge(&self, through: EntryId) -> io::Result<()> {
+        // A restart must not need what is about to go.
+        self.checkpoint_beyond(through.index.next()).await?;
+        // The library purges no further than its snapshot, which here is only a reference.
+        self.raft
+            .with_state_machine(move |machine: &mut Machine| {
+                machine.purge_through(through);
+                Box::pin(async {})
+            })
+            .await
+            .map_err(io_error)?;
+        self.raft.trigger().snapshot().await.map_err(io_error)?;
+        self.raft
+            .wait(Some(Duration::from_secs(10)))
+            .metrics(
+                |metrics| metrics.snapshot.as_ref().is_some_and(|id| id.index() >= through.index.get()),
+                "a snapshot reference at the purge position",
+            )
+            .await
+            .map_err(io_error)?;
+        self.raft.trigger().purge_log(through.index.get()).await.map_err(io_error)?;
+        self.raft
+            .wait(Some(Duration::from_secs(10)))
+            .metrics(
+                |metrics| metrics.purged.as_ref().is_some_and(|id| id.index() >= through.index.get()),
+                "the log is purged",
+            )
+            .await
+            .map_err(io_error)?;
+        self.view.index.purge(through.index.next()).map_err(io_error)
+    }
+
+    /// Whether entries are neither in the hot index nor in the archive yet: where an index file is gone, until they are
+    /// archived.
+    pub fn has_gap(&self) -> bool {
+        *self.archived.borrow() < self.view.index.first()
+    }
+
+    /// Stops the group after a checkpoint of everything applied, if the disk takes one.
+    pub async fn stop(&self) -> io::Result<()> {
+        self.raft
+            .with_state_machine(|machine: &mut Machine| Box::pin(async move { machine.checkpoint().await }))
+            .await
+            .map_err(io_error)?;
+        self.raft.shutdown().await.map_err(io_error)
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn config(around: &Surroundings) -> io::Result<Config> {
+    let lease = around.lease;
+    Config {
+        cluster_name: "duramen".to_owned(),
+        heartbeat_interval: millis(lease / BEATS),
+        // See `Shard::beat`.
+        enable_heartbeat: around.peers.is_none(),
+        election_timeout_min: millis(lease * 3 / 5),
+        // The library's lease is as long.
+        election_timeout_max: millis(lease),
+        quorum_loss_probe_interval: Some(millis(lease * 4)),
+        snapshot_policy: SnapshotPolicy::Never,
+        // Logs are purged by `Shard::purge` only. By itself the library would purge everything that a snapshot covers, and a
+        // snapshot here is a reference to what is applied: further than what is archived.
+        max_in_snapshot_log_to_keep: u64::MAX,
+        enable_pre_vote: Some(true),
+        // A leader that resumed its old term after a crash could give an id that a follower holds to another entry.
+        enable_leader_restore: Some(false),
+        // See `TailGuard`.
+        enable_elect: !around.wal.is_suspect(),
+        // A suspect follower may come back without entries that it has acknowledged. Its guard keeps that from costing a commit.
+        allow_log_reversion: Some(true),
+        ..Config::default()
+    }
+    .validate()
+    .map_err(io_error)
+}
+
+/// Waits until this node leads and the first entry of its term is applied.
+async fn lead(raft: &openraft::Raft<ShardRaft, Machine>) -> io::Result<()> {
+    raft.wait(Some(Duration::from_secs(60)))
+        .metrics(
+            |metrics| {
+                metrics.state == openraft::ServerState::Leader
+                    && metrics.last_applied.as_ref().is_some_and(|id| {
+                        id.committed_leader_id().term == metrics.current_term
+                            && Some(id.index()) >= metrics.last_log_index
+                    })
+            },
+            "this node leads and has applied its term's first entry",
+        )
+        .await
+        .map(|_| ())
+        .map_err(io_error)
+}
+
+#[cfg(test)]
+mod tests;

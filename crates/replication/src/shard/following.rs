@@ -1,0 +1,176 @@
+//! A replica that follows: it takes entries and references from its leader, and notices when none come.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_state::ShardState;
+use duramen_types::{Index, Reader, Writer};
+use duramen_wal::{Keep, Reservation};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::storage::{Snapshot, SnapshotMeta};
+use tokio::time::Instant;
+
+use super::network::{Reference, read_append, write_appended};
+use super::raft::{ShardRaft, encode_vote, entry_id, log_id, stored_term, to_log};
+use super::sequencer::{has_lease, held_for};
+use super::{BEATS, Shard};
+use crate::peers::Fence;
+
+/// What a suspect replica responds to a leader.
+pub(super) const SUSPECT: &str =
+    "this replica's WAL tail was cut, and its peers have not ruled out a loss yet";
+/// The shortest silence that counts as a lost leader or quorum in health checks, so that a short lease doesn't make them flap.
+const MIN_CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Between a replica and its leader.
+#[derive(Debug, Default)]
+pub struct Contact {
+    heard: Option<Instant>,
+    /// Whether the consensus library's timer runs, once that was set.
+    ticks: Option<bool>,
+    /// When this replica last led with a lease.
+    led: Option<Instant>,
+    /// At the last beat.
+    was_leader: bool,
+    was_cut_off: bool,
+    /// The end of what is synced, and for how many beats it has stayed there while entries waited.
+    stuck: (Index, u32),
+}
+
+impl Shard {
+    /// Sends heartbeats if this replica leads; else makes sure that it notices a leader that is gone. Notes whether it is cut off,
+    /// and whether its disk stalls.
+    ///
+    /// The node calls this for all shards at once. The library's own timers would wake each shard a hundred times a second, so they run
+    /// only where an election may come.
+    pub async fn beat(&self) {
+        let leads = self.is_leader();
+        if leads {
+            // A group that has stopped ends the node.
+            let _ = self.raft.trigger().heartbeat().await;
+        }
+        let mut contact = self.contact.lock();
+        let ticks = !leads && contact.heard.is_none_or(|heard| heard.elapsed() > self.lease);
+        if contact.ticks.replace(ticks) != Some(ticks) {
+            self.raft.runtime_config().tick(ticks);
+        }
+        if has_lease(&self.raft, self.lease) {
+            contact.led = Some(Instant::now());
+        }
+        let is_cut_off = self.is_silent(&contact);
+        if !std::mem::replace(&mut contact.was_cut_off, is_cut_off) && is_cut_off {
+            // Its clients had better ask another node.
+            if let Some(unapplied) = self.unapplied.upgrade() {
+                unapplied.abandon();
+            }
+            self.view.wake_all();
+        }
+        if !std::mem::replace(&mut contact.was_leader, leads) && leads {
+            tracing::info!(shard = %self.id, term = self.term(), "this node leads the shard");
+        }
+        let log = self.wal.log_state(self.id);
+        let is_stuck = log.flushed < log.end && log.flushed == contact.stuck.0;
+        contact.stuck = (log.flushed, if is_stuck { contact.stuck.1.saturating_add(1) } else { 0 });
+    }
+
+    fn is_silent(&self, contact: &Contact) -> bool {
+        contact.led.max(contact.heard).is_some_and(|last| last.elapsed() > held_for(self.lease))
+    }
+
+    /// Whether this replica has neither led nor heard a leader for longer than an election takes.
+    pub fn is_cut_off(&self) -> bool {
+        self.has_others() && self.is_silent(&self.contact.lock()) && !has_lease(&self.raft, self.lease)
+    }
+
+    /// Whether this replica has heard from a majority as the leader, or from a leader as a follower, within two leases.
+    pub fn has_recent_contact(&self) -> bool {
+        let timeout = MIN_CONTACT_TIMEOUT.max(2 * self.lease);
+        let contact = self.contact.lock();
+        let is_within = |at: Option<Instant>, limit| at.is_some_and(|at: Instant| at.elapsed() < limit);
+        // A leader that has just handed over has not heard from its successor yet.
+        has_lease(&self.raft, timeout)
+            || is_within(contact.heard, timeout)
+            || is_within(contact.led, self.lease)
+    }
+
+    /// Whether a leader names an entry that differs from one that this replica has applied.
+    ///
+    /// A leader of an older term may do so with uncommitted entries. Any other leader must have every committed entry.
+    fn is_contradicted_by(&self, request: &AppendEntriesRequest<ShardRaft>) -> bool {
+        let named = request.prev_log_id.iter().chain(&request.leader_commit);
+        let mut ids = named.chain(request.entries.iter().map(|entry| &entry.log_id)).map(entry_id);
+        let state = self.view.state.read();
+        let differs = ids.any(|id| state.term_at(id.index).is_some_and(|term| term != id.term));
+        drop(state);
+        differs && request.vote.leader_id.term >= stored_term(&self.wal, self.id)
+    }
+
+    /// Whether an entry has waited for the disk for two leases.
+    pub fn is_stalled(&self) -> bool {
+        self.contact.lock().stuck.1 >= 2 * BEATS
+    }
+
+    /// Takes a leader's entries, if the disk has a place for them.
+    pub(super) async fn take_entries(&self, body: &Bytes) -> Result<Bytes, String> {
+        let request = read_append(&mut Reader::new("entries of a leader", body), body);
+        let request = request.map_err(|error| error.to_string())?;
+        if self.tail_guard.is_suspect() {
+            return Err(SUSPECT.to_owned());
+        }
+        if let Some(peers) = self.peers.as_ref().filter(|_| self.is_contradicted_by(&request)) {
+            return Err(peers.fence(Fence::Contradicted { shard: self.id }));
+        }
+        // A leader's appends leave all of its reserve. A follower with a disk like that must be able to take them.
+        let has_batches = request.entries.iter().any(|entry| !to_log(entry).body().batches().is_empty());
+        let keep = if has_batches { Keep::Half } else { Keep::Eighth };
+        let _place =
+            if request.entries.is_empty() { None } else { Some(self.place(body.len(), keep).await?) };
+        let answer = self.raft.append_entries(request).await.map_err(|error| error.to_string())?;
+        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+            self.contact.lock().heard = Some(Instant::now());
+        }
+        let mut out = Writer::new();
+        write_appended(&answer, &mut out);
+        Ok(out.into_bytes().into())
+    }
+
+    async fn place(&self, bytes: usize, keep: Keep) -> Result<Reservation, String> {
+        self.room.reserve(&self.wal, bytes, keep).await.map_err(|error| error.to_string())
+    }
+
+    /// Has this replica go on from what a leader's reference stands for; `state` finds that in the archive.
+    pub async fn go_on_from<F>(&self, body: &[u8], state: impl FnOnce(Index) -> F) -> Result<Bytes, String>
+    where
+        F: Future<Output = Result<ShardState, String>>,
+    {
+        if self.tail_guard.is_suspect() {
+            return Err(SUSPECT.to_owned());
+        }
+        let mut reader = Reader::new("reference of a leader", body);
+        let Reference { vote, last, membership } =
+            Reference::read(&mut reader).map_err(|error| error.to_string())?;
+        let state = state(last.index.next()).await?;
+        if state.applied() != Some(last) {
+            return Err(format!(
+                "shard {}: the archive has another entry than the leader's log before {last}",
+                self.id
+            ));
+        }
+        // The archived state would replace the applied one, and with it the evidence.
+        let applied = self.view.state.read().applied();
+        let is_contradicted =
+            applied.is_some_and(|own| state.term_at(own.index).is_some_and(|term| term != own.term));
+        if let Some(peers) = self.peers.as_ref().filter(|_| is_contradicted) {
+            return Err(peers.fence(Fence::Contradicted { shard: self.id }));
+        }
+        // A checkpoint that fails would stop the shard.
+        let _place = self.place(state.encode().len(), Keep::Eighth).await?;
+        let meta = SnapshotMeta { last_log_id: Some(log_id(last)), last_membership: membership };
+        let done =
+            self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: Some(Box::new(state)) }).await;
+        let vote = done.map_err(|error| error.to_string())?.vote;
+        let mut out = Writer::new();
+        out.short_bytes(&encode_vote(&vote));
+        Ok(out.into_bytes().into())
+    }
+}

@@ -1,0 +1,236 @@
+//! What a replica begins with after a start: its checkpoint and its log, which have to meet.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use duramen_state::ShardState;
+use duramen_types::{EntryId, Index, ShardId};
+use duramen_wal::{Disk, LogState, Record, Wal};
+
+use super::checkpoint::{Checkpoint, Checkpoints};
+use super::entry_reader::{EntryReader, ReadError};
+use super::log_store::{LogStore, write};
+use super::raft::{RaftMembership, decode_vote, io_error, seeded_vote, sole_voter};
+use super::window::Window;
+use super::{Machine, Surroundings, View};
+use crate::index::HotIndex;
+
+/// The last entry of a state from the archive that the log has announced, and doesn't reach.
+fn announced(shard: ShardId, around: &Surroundings) -> Option<EntryId> {
+    announced_in(&around.wal, shard).filter(|_| around.peers.is_some())
+}
+
+fn announced_in(wal: &Wal, shard: ShardId) -> Option<EntryId> {
+    let log = wal.log_state(shard);
+    log.committed.filter(|id| id.index >= log.first && wal.term_of(shard, id.index) != Some(id.term))
+}
+
+/// Checks, without writing anything, that a member's replica can be recovered. Corruption is [`io::ErrorKind::InvalidData`].
+///
+/// The entries after the checkpoint are read, because a replica that can't apply its log must not take part in Raft. So is the
+/// first entry of the log, without which Raft doesn't start.
+pub async fn check_member_replica(
+    reader: &EntryReader,
+    disk: &dyn Disk,
+    checkpoints: &Path,
+) -> io::Result<()> {
+    let (shard, log) = (reader.shard, reader.wal.log_state(reader.shard));
+    let checkpoint = match Checkpoint::load(disk, checkpoints, shard) {
+        Err(_) if log.purged.is_none() => None,
+        loaded => loaded?,
+    };
+    let state = checkpoint.map_or_else(|| ShardState::new(shard), |checkpoint| checkpoint.state);
+    let mut next = state.end();
+    // Otherwise `finish_going_on` makes the log meet the checkpoint.
+    if state.applied().is_none() || state.applied() != announced_in(&reader.wal, shard) {
+        check_recoverable(&state, log.purged, log.last)?;
+        check_terms(&state, &log)?;
+    }
+    let to_io = |error| match error {
+        ReadError::Corrupt { .. } => io::Error::new(io::ErrorKind::InvalidData, error),
+        error => io_error(error),
+    };
+    let first = first_of(log.purged);
+    if first < next.min(log.end) {
+        match reader.read(first..first.next()).await {
+            // Raft waits for the store by itself.
+            Err(error) if !error.is_transient() => return Err(to_io(error)),
+            _ => {}
+        }
+    }
+    while next < log.end {
+        let entries = reader.read(next..log.end).await.map_err(to_io)?;
+        next = entries.last().map_or(log.end, |(id, _)| id.index.next());
+    }
+    Ok(())
+}
+
+/// Purges the log where a crash came between the checkpoint of a state from the archive and that purge.
+pub async fn finish_going_on(shard: ShardId, around: &Surroundings) -> io::Result<()> {
+    let Some(id) = announced(shard, around) else { return Ok(()) };
+    match Checkpoint::load(&*around.disk, &around.checkpoints, shard) {
+        Ok(Some(checkpoint)) if checkpoint.state.applied() == Some(id) => {
+            write(&around.wal, vec![Record::Purged { shard, id }]).await
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The shard's log, and its state from the checkpoint and the hot index; entries after them are applied once the group says that they
+/// are committed.
+pub fn recover(
+    id: ShardId,
+    around: &Surroundings,
+    born: RaftMembership,
+) -> io::Result<(LogStore, Machine, Arc<View>)> {
+    let log = around.wal.log_state(id);
+    let checkpoint = match Checkpoint::load(&*around.disk, &around.checkpoints, id) {
+        Err(error) if log.purged.is_none() => {
+            tracing::warn!(
+                shard = %id, %error,
+                "the checkpoint is not used: the whole log is here and is replayed"
+            );
+            None
+        }
+        loaded => loaded?,
+    };
+    let (state, membership) = match checkpoint {
+        Some(checkpoint) => (checkpoint.state, checkpoint.membership),
+        None => (ShardState::new(id), born.clone()),
+    };
+    check_recoverable(&state, log.purged, log.last)?;
+    check_terms(&state, &log)?;
+
+    let open_index = |end| {
+        HotIndex::open(Arc::clone(&around.disk), &around.index, id, end, around.pages.clone())
+            .map_err(io_error)
+    };
+    let mut index = open_index(state.end())?;
+    let first = first_of(log.purged);
+    let (state, membership) = match index.first() {
+        covered if covered <= first => (state, membership),
+        covered if log.purged.is_none() => {
+            tracing::warn!(
+                shard = %id,
+                "index files of entries before {covered} are missing: the whole log is here and is \
+                 replayed"
+            );
+            index = open_index(Index::ZERO)?;
+            (ShardState::new(id), born)
+        }
+        covered => {
+            tracing::warn!(
+                shard = %id,
+                "index files of entries {first} to before {covered} are missing: they are read from \
+                 the archive, those that are not archived yet as soon as they are"
+            );
+            (state, membership)
+        }
+    };
+    let view = Arc::new(View::new(state, index));
+    let mut store = LogStore::new(id, around.wal.clone(), around.blocking);
+    store.window = around.window.map(|scope| Arc::new(Window::new(scope, Arc::clone(&view))));
+    store.announced = announced(id, around);
+    let checkpoints = Checkpoints::new(
+        Arc::clone(&around.disk),
+        around.wal.clone(),
+        around.checkpoints.clone(),
+        around.checkpoint_bytes,
+        around.blocking,
+    );
+    let machine = Machine::new(
+        Arc::clone(&view),
+        membership,
+        store.unapplied(),
+        checkpoints,
+        Arc::clone(&around.metrics),
+    );
+    Ok((store, machine, view))
+}
+
+/// Gives a shard a checkpoint of `state`, and the records that its log lacks so that it begins after it, in a later term.
+///
+/// The checkpoint is durable when it returns; the records are the caller's to submit.
+pub fn seed(around: &Surroundings, state: ShardState, log: &LogState) -> io::Result<Vec<Record>> {
+    let Some(last) = state.applied() else { return Ok(Vec::new()) };
+    let shard = state.shard();
+    let membership = sole_voter(around.node.get(), Some(last));
+    Checkpoint { state, membership }.save(&*around.disk, &around.checkpoints)?;
+    let mut records = Vec::new();
+    if log.purged.is_none() {
+        records.push(Record::Purged { shard, id: last });
+    }
+    // What a repair saved of the votes may be older than what it saved of the entries.
+    let term = log.last.map_or(last.term, |entry| entry.term);
+    let voted = log.vote.as_deref().map(decode_vote).transpose().map_err(io_error)?;
+    if voted.is_none_or(|vote| vote.leader_id.term < term.get()) {
+        records.push(Record::Vote { shard, bytes: seeded_vote(around.node.get(), term) });
+    }
+    Ok(records)
+}
+
+/// Where a log begins.
+pub fn first_of(purged: Option<EntryId>) -> Index {
+    purged.map_or(Index::ZERO, |id| id.index.next())
+}
+
+/// Refuses a checkpoint and a log that do not meet.
+pub fn check_recoverable(
+    state: &ShardState,
+    purged: Option<EntryId>,
+    last: Option<EntryId>,
+) -> io::Result<()> {
+    let shard = state.shard();
+    let refuse = |reason: String| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    let end = last.max(purged).map_or(Index::ZERO, |id| id.index.next());
+    let first = first_of(purged);
+    if end == Index::ZERO && state.end() > end {
+        return refuse(format!(
+            "shard {shard}: its checkpoint ends at index {}, and the log has lost entries: all that was in \
+             `wal/`. Put the files back, if they are anywhere. Else `duramen-restore hydrate --to ANOTHER \
+             --latest` rebuilds the node from its archive in another directory, with all that is archived",
+            state.end()
+        ));
+    }
+    if state.end() > end {
+        return refuse(format!(
+            "shard {shard}: its checkpoint ends at index {}, its log already at {end}: the log has lost \
+             entries. Run `duramen-restore repair --data DIR --archive URL`. Where that finds nothing \
+             damaged, the end of the log went with a frame that looks like one that a power cut tore: \
+             `duramen-archiver run --data DIR` archives what is left, and `duramen-restore hydrate \
+             --latest` rebuilds the node in another directory",
+            state.end()
+        ));
+    }
+    if state.end() < first {
+        return refuse(format!(
+            "shard {shard}: its log begins at index {first} and its checkpoint ends at {}: entries between \
+             are not here. Run `duramen-restore repair --data DIR --archive URL`",
+            state.end()
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses a log that nobody can continue: where terms run backwards, from what was purged to the one that comes next, the
+/// consensus library would panic.
+pub fn check_terms(state: &ShardState, log: &LogState) -> io::Result<()> {
+    let vote = log.vote.as_deref().map(decode_vote).transpose().map_err(io_error)?;
+    let vote = vote.map_or(0, |vote| vote.leader_id.term);
+    let ids = [log.purged, state.applied(), log.last];
+    let terms = ids.iter().flatten().map(|id| id.term.get());
+    if vote.checked_add(1).is_some_and(|next| terms.chain([next]).is_sorted()) {
+        return Ok(());
+    }
+    let shard = state.shard();
+    let [purged, applied, last] = ids.map(|id| id.map_or_else(|| "none".to_owned(), |id| id.to_string()));
+    Err(io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!(
+            "shard {shard}: its log contradicts itself: the last entry purged is {purged}, the last of the \
+             checkpoint {applied}, the last of all {last}, and the vote is of term {vote}. \
+             `duramen-restore hydrate --latest` rebuilds the node in another directory"
+        ),
+    ))
+}

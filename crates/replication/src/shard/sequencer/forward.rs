@@ -1,0 +1,235 @@
+//! What a replica does that doesn't lead: it has the leader put into the log what was asked here.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_state::BatchOutcome;
+use duramen_types::{
+    Entry, EntryBody, EntryHead, EntryId, HybridTime, Index, Offset, Reader, ShardId, Term, Writer,
+};
+use duramen_wal::Keep;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tokio::time::Instant;
+
+use super::super::proposal::{NotProposed, Outcome, Share, Waiting, parts};
+use super::{Filled, Job, LOOK_AT_LEADER, Role, Sequencer};
+use crate::peers::{Failed, Kind, Peers};
+
+/// How long a leader may take for what another node sent. Who asked gives up before.
+const ANSWERED: Duration = Duration::from_secs(60);
+
+/// What came of what was sent to the leader.
+enum Sent {
+    /// It is in this entry, from this batch on.
+    Done(EntryId, usize),
+    /// The leader has synced it in this entry of this time; its batches will get these offsets.
+    Ahead(EntryId, HybridTime, Vec<Offset>),
+    /// It had no effect, and may be sent again.
+    Again,
+    Refused(NotProposed),
+    /// It may have had an effect.
+    Lost,
+}
+
+impl Sequencer {
+    /// Has the leader put it into the log, or does it itself where it leads by then.
+    pub(super) async fn pass_on(&self, filled: Filled, last: &mut HybridTime, until: Instant) {
+        let Filled { body, shares, keep } = filled;
+        let entry = Filled::entry(body, UNSTAMPED);
+        let (mut filled, foreign) = Filled::again(&entry, shares, keep, |share| !share.is_foreign);
+        foreign.into_iter().for_each(|share| share.waiting.refuse(NotProposed::NotLeader(self.shard)));
+        // Once an answer is lost, nobody can say any more that there was no effect: who waits learns that by what is dropped.
+        let mut may_be_done = false;
+        let give_up = |shares: Vec<Share>, refusal: NotProposed, may_be_done: bool| {
+            for share in shares.into_iter().filter(|_| !may_be_done) {
+                share.waiting.refuse(refusal.clone());
+            }
+        };
+        while !filled.shares.is_empty() {
+            let leader = match self.role(until).await {
+                Role::Follows(leader) => leader,
+                Role::Leads(term) => match self.place().await {
+                    Ok(Some(permit)) => return self.log(term, filled, last, permit).await,
+                    Ok(None) => continue,
+                    Err(error) => {
+                        return give_up(filled.shares, NotProposed::Log(Arc::new(error)), may_be_done);
+                    }
+                },
+                Role::Alone => return give_up(filled.shares, NotProposed::NoLeader(self.shard), may_be_done),
+            };
+            let Filled { body, shares, keep } = filled;
+            let entry = Filled::entry(body, UNSTAMPED);
+            match self.send(leader, &entry, keep, &shares).await {
+                Sent::Ahead(id, time, bases) => {
+                    return parts(shares, &bases)
+                        .for_each(|(share, bases)| share.waiting.tell_ahead(id, time, bases));
+                }
+                Sent::Done(id, item) => {
+                    for share in shares {
+                        self.view.outcomes.expect(id, Share { first: item + share.first, ..share });
+                    }
+                    return;
+                }
+                Sent::Refused(refusal) => return give_up(shares, refusal, may_be_done),
+                Sent::Again => {
+                    filled = Filled::again(&entry, shares, keep, |_| true).0;
+                    tokio::time::sleep(LOOK_AT_LEADER).await;
+                }
+                // What an idempotent producer repeats stays one record. The others learn by what is dropped that nobody knows.
+                Sent::Lost => {
+                    may_be_done = true;
+                    let headers = entry.body().batches();
+                    let repeats =
+                        |share: &Share| headers.get(share.first).is_some_and(|one| one.producer.is_some());
+                    filled = Filled::again(&entry, shares, keep, repeats).0;
+                }
+            }
+            if Instant::now() >= until {
+                return give_up(filled.shares, NotProposed::NoLeader(self.shard), may_be_done);
+            }
+        }
+    }
+
+    /// Sends an entry to the leader, and waits for it as long as that one leads.
+    async fn send(&self, leader: u64, entry: &Entry, keep: Keep, shares: &[Share]) -> Sent {
+        let Some(peers) = &self.peers else { return Sent::Again };
+        let is_local = shares.iter().all(|share| share.waiting.is_local);
+        let request = write_foreign(self.shard, entry, keep, is_local);
+        let replaced = async {
+            while self.raft.metrics().borrow_watched().current_leader == Some(leader) {
+                tokio::time::sleep(LOOK_AT_LEADER).await;
+            }
+            // Its answer may be on its way: it was told to stop, and has done what it was asked.
+            tokio::time::sleep(self.lease).await;
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = peers.ask(leader, Kind::Propose, request, ANSWERED) => answer,
+            () = replaced => Err(Failed::Lost("another node leads by now".to_owned())),
+        };
+        match answer {
+            Ok(answer) => read_sent(&answer, self.shard).unwrap_or(Sent::Lost),
+            // Refused before it came to the log: that one is stopping, or is no more what it was.
+            Err(Failed::Unsent(_) | Failed::Refused(_)) => Sent::Again,
+            Err(Failed::Lost(reason)) => {
+                tracing::debug!(shard = %self.shard, reason, "what the leader did is not known");
+                Sent::Lost
+            }
+        }
+    }
+}
+
+/// Asks `node` to commit a tick, without involving a replica on this node. `None` unless it leads the shard and has done so.
+pub async fn commit_tick_at(peers: &Peers, node: u64, shard: ShardId, timeout: Duration) -> Option<EntryId> {
+    let (tick, is_local) = (Entry::new(EntryHead { time: UNSTAMPED, body: EntryBody::Tick }), false);
+    let request = write_foreign(shard, &tick, Keep::Quarter, is_local);
+    match read_sent(&peers.ask(node, Kind::Propose, request, timeout).await.ok()?, shard) {
+        Ok(Sent::Done(id, _)) => Some(id),
+        _ => None,
+    }
+}
+
+/// The shard's number, followed by what [`read_foreign`] reads.
+fn write_foreign(shard: ShardId, entry: &Entry, keep: Keep, is_local: bool) -> Bytes {
+    let mut out = Writer::with_capacity(entry.payload().len() + 8);
+    out.u16(shard.get()).u8(code(keep)).bool(is_local).put(entry.payload());
+    out.into_bytes().into()
+}
+
+const KEEPS: [Keep; 4] = [Keep::All, Keep::Half, Keep::Quarter, Keep::Eighth];
+
+fn code(keep: Keep) -> u8 {
+    KEEPS.iter().position(|one| *one == keep).and_then(|at| u8::try_from(at).ok()).unwrap_or_default()
+}
+
+/// The time of an entry on its way to the leader, which gives it one.
+const UNSTAMPED: HybridTime = HybridTime::from_micros(1);
+
+/// What another node wants in this log, after the shard's number.
+pub fn read_foreign(body: Bytes, waiting: Waiting) -> Result<Job, duramen_types::DecodeError> {
+    let mut reader = Reader::new("job of a peer", &body);
+    let code = reader.u8()?;
+    let Some(keep) = KEEPS.get(usize::from(code)).copied() else {
+        return reader.invalid(format!("{code} is no part of the reserve"));
+    };
+    let waiting = Waiting { is_local: reader.bool()?, ..waiting };
+    Ok(Job::Foreign(Entry::decode(body.slice(reader.position()..))?, keep, waiting))
+}
+
+/// `0 | index u64 | term u64 | item u32`, `1` where this node doesn't lead or is stopping, `2 | text` where the log refuses, `3` where
+/// nobody knows, `4 | available u64 | reserve u64 | directory` where the leader's disk is full,
+/// `5 | index u64 | term u64 | time u64 | base u64…` ahead of the commit.
+pub fn write_sent(outcome: Option<Result<Outcome, NotProposed>>) -> Bytes {
+    let mut out = Writer::new();
+    match outcome {
+        Some(Ok(Outcome { id, applied, is_provisional: true, .. })) => {
+            out.u8(5).u64(id.index.get()).u64(id.term.get()).u64(applied.time.as_micros());
+            for outcome in &applied.batches {
+                if let BatchOutcome::Appended { base } = outcome {
+                    out.u64(base.get());
+                }
+            }
+        }
+        Some(Ok(outcome)) => {
+            let item = u32::try_from(outcome.item).expect("an entry's batches are counted in 32 bits");
+            out.u8(0).u64(outcome.id.index.get()).u64(outcome.id.term.get()).u32(item);
+        }
+        Some(Err(
+            NotProposed::NotLeader(_)
+            | NotProposed::NoLeader(_)
+            | NotProposed::Behind(_)
+            | NotProposed::ShuttingDown,
+        )) => {
+            out.u8(1);
+        }
+        Some(Err(NotProposed::Log(error))) => match &*error {
+            duramen_wal::Error::Closed => {
+                out.u8(1);
+            }
+            duramen_wal::Error::DiskFull { dir, available, reserve } => {
+                out.u8(4).u64(*available).u64(*reserve).put(dir.display().to_string().as_bytes());
+            }
+            error => {
+                out.u8(2).put(error.to_string().as_bytes());
+            }
+        },
+        Some(Err(NotProposed::Refused(reason))) => {
+            out.u8(2).put(reason.as_bytes());
+        }
+        None => {
+            out.u8(3);
+        }
+    }
+    out.into_bytes().into()
+}
+
+fn read_sent(answer: &[u8], shard: ShardId) -> Result<Sent, duramen_types::DecodeError> {
+    let mut reader = Reader::new("answer of a shard's leader", answer);
+    Ok(match reader.u8()? {
+        0 => {
+            let id = EntryId { index: Index::new(reader.u64()?), term: Term::new(reader.u64()?) };
+            Sent::Done(id, usize::try_from(reader.u32()?).unwrap_or(usize::MAX))
+        }
+        1 => Sent::Again,
+        2 => {
+            let reason = String::from_utf8_lossy(reader.take(reader.remaining())?).into_owned();
+            Sent::Refused(NotProposed::Refused(format!("the leader of shard {shard}: {reason}")))
+        }
+        4 => {
+            let (available, reserve) = (reader.u64()?, reader.u64()?);
+            let dir = String::from_utf8_lossy(reader.take(reader.remaining())?).into_owned().into();
+            Sent::Refused(NotProposed::Log(Arc::new(duramen_wal::Error::DiskFull {
+                dir,
+                available,
+                reserve,
+            })))
+        }
+        5 => {
+            let id = EntryId { index: Index::new(reader.u64()?), term: Term::new(reader.u64()?) };
+            let time = HybridTime::from_micros(reader.u64()?);
+            Sent::Ahead(id, time, std::iter::from_fn(|| reader.u64().ok().map(Offset::new)).collect())
+        }
+        _ => Sent::Lost,
+    })
+}

@@ -1,0 +1,219 @@
+//! The node's hybrid clock: one highest time seen, shared by all shards.
+
+mod peer_clocks;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use duramen_types::{Clock, HybridTime};
+use parking_lot::Mutex;
+
+pub use self::peer_clocks::PeerClocks;
+use self::peer_clocks::{ClockBounds, LocalClocks};
+
+/// A time further ahead of this node's than this is refused: taking it over would push every later entry into the
+/// future.
+pub const LARGEST_SKEW: Duration = Duration::from_millis(500);
+
+/// A log whose time is further ahead of the wall clock than this has been moved by a clock jump.
+pub const JUMP_THRESHOLD: Duration = Duration::from_secs(5);
+
+/// A wall clock that leaps further ahead than [`LEAP`] while the node runs is not followed before it has stood there for so long: a log
+/// can't go back, and what is a week older in it is forgotten.
+const FOLLOWED_AFTER: Duration = Duration::from_secs(60);
+const LEAP: Duration = Duration::from_secs(24 * 3600);
+
+/// The wall clock and the highest hybrid time that this node has stamped or seen.
+#[derive(Debug)]
+pub struct HybridClock {
+    clock: Arc<dyn Clock>,
+    highest: AtomicU64,
+    /// The highest time of what was there at the start.
+    recovered: AtomicU64,
+    /// What the wall clock would have shown when the monotonic one began, had it not leapt since.
+    begin: AtomicU64,
+    /// When it was first seen to have leapt, on the monotonic clock; 0 where it has not.
+    leapt: AtomicU64,
+    /// What the other voters' clocks allow; `None` on a single node.
+    bounds: Mutex<Option<ClockBounds>>,
+}
+
+impl HybridClock {
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        let begin = clock.now().before(clock.monotonic());
+        Self {
+            clock,
+            highest: AtomicU64::new(0),
+            recovered: AtomicU64::new(0),
+            begin: AtomicU64::new(begin.as_micros()),
+            leapt: AtomicU64::new(0),
+            bounds: Mutex::new(None),
+        }
+    }
+
+    /// The clock underneath.
+    pub fn wall(&self) -> &Arc<dyn Clock> {
+        &self.clock
+    }
+
+    /// The wall clock, kept within 250 ms of the time that a majority of the voters' clocks has reached.
+    pub fn cluster_time(&self) -> HybridTime {
+        let (local, bounds) = (self.clock.now(), *self.bounds.lock());
+        bounds.map_or(local, |bounds| bounds.clamp(local, self.clock.monotonic()))
+    }
+
+    pub fn local_clocks(&self) -> LocalClocks {
+        LocalClocks { wall: self.clock.now(), log: self.latest(), monotonic: self.clock.monotonic() }
+    }
+
+    /// Replaces what [`Self::cluster_time`] knows of the other voters' clocks.
+    pub fn set_bounds(&self, bounds: Option<ClockBounds>) {
+        *self.bounds.lock() = bounds;
+    }
+
+    /// How far the log's time is ahead of the cluster's, if that is more than [`JUMP_THRESHOLD`].
+    pub fn jump(&self) -> Option<Duration> {
+        Some(self.latest().since(self.cluster_time())).filter(|ahead| *ahead > JUMP_THRESHOLD)
+    }
+
+    /// The cluster time, except for a large leap ahead that may be a mistake.
+    fn now(&self) -> HybridTime {
+        let shown = self.cluster_time();
+        let leapt = self.leapt.load(Ordering::Relaxed);
+        // The common case asks no other clock.
+        if leapt == 0 && shown.since(self.latest()) <= LEAP {
+            return shown;
+        }
+        let monotonic = self.clock.monotonic();
+        let expected = HybridTime::from_micros(self.begin.load(Ordering::Relaxed)).after(monotonic);
+        if shown.since(expected) <= LEAP {
+            self.leapt.store(0, Ordering::Relaxed);
+            return shown;
+        }
+        let micros = u64::try_from(monotonic.as_micros()).unwrap_or(u64::MAX).max(1);
+        if leapt == 0 {
+            tracing::warn!(
+                clock = rfc3339(shown),
+                expected = rfc3339(expected),
+                "the machine's clock has leapt more than a day ahead: it is followed if it stays there for a minute"
+            );
+            self.leapt.store(micros, Ordering::Relaxed);
+        } else if Duration::from_micros(micros.saturating_sub(leapt)) >= FOLLOWED_AFTER {
+            self.begin.store(shown.before(monotonic).as_micros(), Ordering::Relaxed);
+            self.leapt.store(0, Ordering::Relaxed);
+            return shown;
+        }
+        expected
+    }
+
+    /// A new time: later than `last_in_log`, than every stamp and than everything seen.
+    pub fn stamp(&self, last_in_log: HybridTime) -> HybridTime {
+        let time = HybridTime::stamp(self.now(), last_in_log, self.latest());
+        self.highest.fetch_max(time.as_micros(), Ordering::Relaxed);
+        time
+    }
+
+    /// The highest time stamped or seen.
+    pub fn latest(&self) -> HybridTime {
+        HybridTime::from_micros(self.highest.load(Ordering::Relaxed))
+    }
+
+    /// Takes over a time that is part of this node's own history.
+    pub fn recover(&self, time: HybridTime) {
+        self.recovered.fetch_max(time.as_micros(), Ordering::Relaxed);
+        self.highest.fetch_max(time.as_micros(), Ordering::Relaxed);
+    }
+
+    /// Adopts a peer's hybrid time. Unlike [`Self::recover`] it doesn't raise the allowance for clients' times, because a client could
+    /// then move two nodes forward in turns.
+    pub fn adopt(&self, time: HybridTime) {
+        self.highest.fetch_max(time.as_micros(), Ordering::Relaxed);
+    }
+
+    /// Merges a time that somebody else has seen; gives how far ahead it is if that is too far.
+    ///
+    /// Ahead of the wall clock or of this node's own history, and not of the highest time seen: else who returns that with a
+    /// little more each time would lead this node into the future step by step. The history counts because a crash may have
+    /// taken back an entry whose time somebody was told.
+    pub fn observe(&self, seen: HybridTime) -> Result<(), Duration> {
+        if seen <= self.latest() {
+            return Ok(());
+        }
+        let recovered = HybridTime::from_micros(self.recovered.load(Ordering::Relaxed));
+        let ahead = seen.since(self.now().max(recovered));
+        if ahead > LARGEST_SKEW {
+            return Err(ahead);
+        }
+        self.highest.fetch_max(seen.as_micros(), Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+/// How long a clock that leapt ahead must stay there before records are older by the leap.
+const BELIEVED_AFTER: Duration = Duration::from_secs(24 * 3600);
+
+/// The time by which records grow old: what the wall clock shows, but for leaps ahead of the last day.
+///
+/// A clock may be wrong for a while, above all when a machine has just started; what was deleted by it would be gone.
+#[derive(Debug)]
+pub struct Age {
+    clock: Arc<dyn Clock>,
+    /// When the wall clock was looked at, and what it would have shown when the monotonic one began, with neither having
+    /// leapt since. Both increase: an earlier look with a later beginning decides nothing any more.
+    looks: VecDeque<(Duration, HybridTime)>,
+}
+
+impl Age {
+    /// `last` is the latest time in the log: how long the node was away is not known otherwise. It is taken for right, and so
+    /// is a leap that outlives a restart of the node.
+    pub fn new(clock: Arc<dyn Clock>, last: HybridTime) -> Self {
+        let mut age = Self { clock, looks: VecDeque::new() };
+        let monotonic = age.clock.monotonic();
+        if last > HybridTime::ZERO {
+            age.look(monotonic, last);
+        }
+        age
+    }
+
+    fn look(&mut self, monotonic: Duration, shown: HybridTime) {
+        let begin = shown.before(monotonic);
+        while self.looks.back().is_some_and(|(_, earlier)| *earlier >= begin) {
+            self.looks.pop_back();
+        }
+        self.looks.push_back((monotonic, begin));
+    }
+
+    /// What time it is for the age of records; later with each call, but where the clock was set back.
+    pub fn now(&mut self) -> HybridTime {
+        let (monotonic, shown) = (self.clock.monotonic(), self.clock.now());
+        self.look(monotonic, shown);
+        while let Some((looked, begin)) = self.looks.front() {
+            if monotonic.saturating_sub(*looked) <= BELIEVED_AFTER {
+                return begin.after(monotonic).min(shown);
+            }
+            self.looks.pop_front();
+        }
+        shown
+    }
+}
+
+/// What an operator is told about a log whose time is `ahead` of the wall clock.
+pub fn describe_jump(ahead: Duration) -> String {
+    format!(
+        "the log's time is {} s ahead of the clock: a clock was ahead, or one is behind now. Recent records can't be restored by \
+         time: see the runbook, \"Log time ahead\"",
+        ahead.as_secs()
+    )
+}
+
+/// RFC 3339 in UTC, to the microsecond, for people; beyond the year 9999 the plain number.
+pub fn rfc3339(time: HybridTime) -> String {
+    let instant = i64::try_from(time.as_micros()).ok();
+    let instant = instant.and_then(|micros| jiff::Timestamp::from_microsecond(micros).ok());
+    instant.map_or_else(|| time.to_string(), |instant| instant.to_string())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,180 @@
+//! Which consumers' cursors have a series of their own: there may be millions, and a scrape is to stay small.
+//!
+//! They are those furthest behind, and they change slowly, so that a graph has lines and not dots: a cursor keeps its place until
+//! another one is more than twice as far behind.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+
+use duramen_config::Patterns;
+use duramen_types::{CursorName, StreamName, TenantName};
+
+/// How much further behind than twice the other's lag a cursor must be to take its place.
+const MARGIN: u64 = 1000;
+
+/// A cursor of all that a node has.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CursorId {
+    pub tenant: TenantName,
+    pub stream: StreamName,
+    pub cursor: CursorName,
+}
+
+/// The cursors that have series, with their lags in records.
+#[derive(Debug)]
+pub struct ShownCursors {
+    limit: usize,
+    patterns: Patterns,
+    shown: BTreeMap<CursorId, u64>,
+}
+
+/// One look at all cursors.
+#[derive(Debug)]
+pub struct Look<'a> {
+    limit: usize,
+    patterns: &'a Patterns,
+    /// Those furthest behind so far.
+    furthest: BinaryHeap<Reverse<(u64, CursorId)>>,
+    cursors: u64,
+}
+
+/// What a look found.
+#[derive(Debug, Default)]
+pub struct Found {
+    furthest: Vec<(u64, CursorId)>,
+    /// How many cursors there are.
+    pub cursors: u64,
+}
+
+impl ShownCursors {
+    /// None yet; at most `limit`, of those that fit the patterns.
+    pub const fn new(limit: usize, patterns: Patterns) -> Self {
+        Self { limit, patterns, shown: BTreeMap::new() }
+    }
+
+    /// Begins a look at all cursors.
+    pub fn look(&self) -> Look<'_> {
+        Look { limit: self.limit, patterns: &self.patterns, furthest: BinaryHeap::new(), cursors: 0 }
+    }
+
+    /// Takes what was found, and asks for the lags of those that are shown already; `None` for one that is gone.
+    pub fn update(&mut self, found: Found, lag: impl Fn(&CursorId) -> Option<u64>) {
+        self.shown.retain(|id, behind| {
+            let now = lag(id);
+            *behind = now.unwrap_or(*behind);
+            now.is_some()
+        });
+        let mut new: Vec<_> =
+            found.furthest.into_iter().filter(|(_, id)| !self.shown.contains_key(id)).collect();
+        new.sort_unstable_by(|one, other| other.cmp(one));
+        let mut new = new.into_iter();
+        let room = self.limit.saturating_sub(self.shown.len());
+        let fitting: Vec<_> = new.by_ref().take(room).collect();
+        let mut nearest: Vec<_> = self.shown.iter().map(|(id, behind)| (*behind, id.clone())).collect();
+        nearest.sort_unstable();
+        self.shown.extend(fitting.into_iter().map(|(behind, id)| (id, behind)));
+        for ((behind, id), (least, other)) in new.zip(nearest) {
+            if behind <= least.saturating_mul(2).saturating_add(MARGIN) {
+                break;
+            }
+            self.shown.remove(&other);
+            self.shown.insert(id, behind);
+        }
+    }
+
+    /// Those that are shown now, each with its lag.
+    pub const fn shown(&self) -> &BTreeMap<CursorId, u64> {
+        &self.shown
+    }
+}
+
+impl Look<'_> {
+    /// Sees the cursors of a stream, each with how far it is behind.
+    pub fn see<'a>(
+        &mut self,
+        tenant: &TenantName,
+        stream: &StreamName,
+        cursors: impl ExactSizeIterator<Item = (&'a CursorName, u64)>,
+    ) {
+        self.cursors = self.cursors.saturating_add(u64::try_from(cursors.len()).unwrap_or(u64::MAX));
+        if self.limit == 0 || cursors.len() == 0 {
+            return;
+        }
+        let Some(is_selected) = self.patterns.for_stream(tenant, stream) else {
+            return;
+        };
+        for (cursor, behind) in cursors {
+            let is_full = self.furthest.len() >= self.limit;
+            // What isn't further behind than the nearest needs no look at its name.
+            if is_full && self.furthest.peek().is_some_and(|Reverse((least, _))| behind <= *least) {
+                continue;
+            }
+            if !is_selected(cursor) {
+                continue;
+            }
+            if is_full {
+                self.furthest.pop();
+            }
+            let id = CursorId { tenant: tenant.clone(), stream: stream.clone(), cursor: cursor.clone() };
+            self.furthest.push(Reverse((behind, id)));
+        }
+    }
+
+    pub fn found(self) -> Found {
+        let furthest = self.furthest.into_iter().map(|Reverse(found)| found).collect();
+        Found { furthest, cursors: self.cursors }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cursor(name: &str) -> CursorName {
+        CursorName::parse(name).unwrap()
+    }
+
+    fn id(name: &str) -> CursorId {
+        CursorId {
+            tenant: TenantName::parse("t").unwrap(),
+            stream: StreamName::parse("s").unwrap(),
+            cursor: cursor(name),
+        }
+    }
+
+    /// Looks once at cursors of one stream, and gives the names of those that are shown then.
+    fn looked(shown: &mut ShownCursors, lags: &[(&str, u64)]) -> Vec<String> {
+        let all: BTreeMap<_, _> = lags.iter().map(|(name, lag)| (cursor(name), *lag)).collect();
+        let of = id("any");
+        let mut look = shown.look();
+        look.see(&of.tenant, &of.stream, all.iter().map(|(name, lag)| (name, *lag)));
+        let found = look.found();
+        assert_eq!(found.cursors, lags.len() as u64);
+        shown.update(found, |id| all.get(&id.cursor).copied());
+        let names = shown.shown().keys().map(|id| id.cursor.to_string());
+        names.collect()
+    }
+
+    #[test]
+    fn those_furthest_behind_are_shown_and_keep_their_places() {
+        let mut shown = ShownCursors::new(2, Patterns::parse("*/*/*").unwrap());
+        assert_eq!(looked(&mut shown, &[("a", 0)]), ["a"]);
+        assert_eq!(looked(&mut shown, &[("a", 0), ("b", 5), ("c", 9)]), ["a", "c"]);
+        // Somewhat further behind than the others is not enough: they would take turns.
+        assert_eq!(looked(&mut shown, &[("a", 0), ("b", 900), ("c", 9)]), ["a", "c"]);
+        assert_eq!(looked(&mut shown, &[("a", 7), ("b", 5000), ("c", 9)]), ["b", "c"]);
+        assert_eq!(shown.shown()[&id("b")], 5000);
+        // One that is deleted makes room.
+        assert_eq!(looked(&mut shown, &[("a", 7), ("c", 9)]), ["a", "c"]);
+    }
+
+    #[test]
+    fn an_operator_chooses_by_name() {
+        let of = |patterns: &str| ShownCursors::new(1, Patterns::parse(patterns).unwrap());
+        let lags = [("billing-1", 1), ("search", 50)];
+        assert_eq!(looked(&mut of("*/*/billing-*"), &lags), ["billing-1"]);
+        assert_eq!(looked(&mut of("x/*/*, t/s*/*"), &lags), ["search"]);
+        assert!(looked(&mut of("x/*/*"), &lags).is_empty());
+        assert!(looked(&mut ShownCursors::new(0, Patterns::parse("*/*/*").unwrap()), &lags).is_empty());
+    }
+}

@@ -1,0 +1,362 @@
+//! What is looked up every few seconds rather than counted as it happens: the process, its disk, tenants, the archive.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use metrics::{Counter, Gauge};
+use parking_lot::Mutex;
+
+use super::cursors::CursorId;
+use super::metrics::{Registry, float};
+use super::{names, process, written};
+
+/// Tenants with series of their own; the rest share one, so that a scrape stays small whatever users do.
+const TENANTS: usize = 50;
+/// The label of the rest.
+const OTHER: &str = "other";
+
+/// What a tenant has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TenantUse {
+    pub streams: u64,
+    /// Between the trim point and the tail of its streams.
+    pub records: u64,
+    /// The most that one of its cursors is behind.
+    pub cursor_lag: u64,
+}
+
+/// What the archive knows of itself; times in seconds since 1970, 0 for never.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct ArchiveUse {
+    pub failing: bool,
+    pub segment_age_seconds: f64,
+    pub recovery_window_seconds: f64,
+    pub closed_through: f64,
+    pub snapshots: f64,
+    pub verified: f64,
+    pub floor: f64,
+    pub expired: f64,
+    pub findings: u64,
+    pub cache_hits: u64,
+    pub cache_misses: u64,
+}
+
+/// What a node knows of the other nodes of its cluster.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct ClusterUse {
+    /// By shard: whether nobody leads it.
+    pub leaderless: BTreeMap<u16, bool>,
+    /// The sum of the shards' terms: each election begins one. 0 before this node has learned them.
+    pub terms: u64,
+    pub peers: BTreeMap<u64, PeerUse>,
+    pub expected: u64,
+    pub voters: u64,
+    pub possibly_lost: u64,
+}
+
+/// What a node knows of another one.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct PeerUse {
+    pub silent_seconds: f64,
+    /// What it lacks of the shards that are led here; `None` where there are none.
+    pub behind: Option<u64>,
+}
+
+/// Gauges, and counters that are kept elsewhere.
+pub struct Observed {
+    registry: Arc<Registry>,
+    start: Gauge,
+    memory: Gauge,
+    open_files: Gauge,
+    open_files_limit: Gauge,
+    disk_size: Gauge,
+    wal_reads: [Counter; 2],
+    local_damage: Counter,
+    failing: Gauge,
+    segment_age: Gauge,
+    window: Gauge,
+    closed: Gauge,
+    snapshots: Gauge,
+    verified: Gauge,
+    floor: Gauge,
+    expired: Gauge,
+    findings: Gauge,
+    cache: [Counter; 2],
+    tenants: Mutex<BTreeMap<String, TenantGauges>>,
+    all_cursors: Gauge,
+    cursors: Mutex<BTreeMap<CursorId, u64>>,
+    /// What was known last, and the terms that there were at first.
+    cluster: Mutex<Option<(ClusterUse, u64)>>,
+}
+
+struct TenantGauges {
+    streams: Gauge,
+    records: Gauge,
+    cursor_lag: Gauge,
+}
+
+impl fmt::Debug for Observed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Observed").finish_non_exhaustive()
+    }
+}
+
+impl Observed {
+    pub(super) fn new(registry: Arc<Registry>) -> Self {
+        Self {
+            start: registry.gauge(names::PROCESS_START, &[]),
+            memory: registry.gauge(names::PROCESS_MEMORY, &[]),
+            open_files: registry.gauge(names::PROCESS_FILES, &[]),
+            open_files_limit: registry.gauge(names::PROCESS_FILES_LIMIT, &[]),
+            disk_size: registry.gauge(names::DISK_SIZE, &[]),
+            wal_reads: ["memory", "file"].map(|source| registry.counter(names::WAL_READS, &[source])),
+            local_damage: registry.counter(names::LOCAL_DAMAGE, &[]),
+            failing: registry.gauge(names::ARCHIVE_FAILING, &[]),
+            segment_age: registry.gauge(names::ARCHIVE_SEGMENT_AGE, &[]),
+            window: registry.gauge(names::ARCHIVE_WINDOW, &[]),
+            closed: registry.gauge(names::ARCHIVE_CLOSED, &[]),
+            snapshots: registry.gauge(names::ARCHIVE_SNAPSHOT, &[]),
+            verified: registry.gauge(names::ARCHIVE_VERIFIED, &[]),
+            floor: registry.gauge(names::ARCHIVE_FLOOR, &[]),
+            expired: registry.gauge(names::ARCHIVE_EXPIRED, &[]),
+            findings: registry.gauge(names::ARCHIVE_FINDINGS, &[]),
+            cache: ["hit", "miss"].map(|result| registry.counter(names::ARCHIVE_CACHE, &[result])),
+            tenants: Mutex::default(),
+            all_cursors: registry.gauge(names::CURSORS, &[]),
+            cursors: Mutex::default(),
+            cluster: Mutex::default(),
+            registry,
+        }
+    }
+
+    /// When the process started, seconds since 1970.
+    pub fn started(&self, time: f64) {
+        self.start.set(time);
+    }
+
+    /// The process's memory and open files, as the kernel counts them; nothing where that can't be read.
+    pub fn process(&self) {
+        let read = [
+            (&self.memory, process::resident_bytes()),
+            (&self.open_files, process::open_files()),
+            (&self.open_files_limit, process::open_files_limit()),
+        ];
+        for (gauge, value) in read {
+            if let Some(value) = value {
+                gauge.set(float(value));
+            }
+        }
+    }
+
+    /// How many cursors there are, and those that are to have series of their own, with the records that they are behind.
+    pub fn cursors(&self, all: u64, shown: &BTreeMap<CursorId, u64>) {
+        self.all_cursors.set(float(all));
+        self.cursors.lock().clone_from(shown);
+    }
+
+    /// What the library does not write.
+    pub(super) fn write(&self, text: &mut String) {
+        let cpu = process::cpu_seconds().map(|seconds| (Vec::new(), seconds));
+        written::write(text, names::PROCESS_CPU, cpu);
+        let cursors = self.cursors.lock();
+        let series = cursors
+            .iter()
+            .map(|(id, lag)| (vec![id.tenant.as_str(), id.stream.as_str(), id.cursor.as_str()], float(*lag)));
+        written::write(text, names::CURSOR_LAG, series);
+        self.write_cluster(text);
+    }
+
+    /// What this node knows of the others of its cluster; one that is alone never says anything.
+    pub fn cluster(&self, of: ClusterUse) {
+        let mut known = self.cluster.lock();
+        let first = known.as_ref().map(|(_, first)| *first).filter(|first| *first > 0).unwrap_or(of.terms);
+        *known = Some((of, first));
+    }
+
+    fn write_cluster(&self, text: &mut String) {
+        let known = self.cluster.lock();
+        let of = known.as_ref().map(|(of, _)| of);
+        let number = |value: u64| (Vec::new(), float(value));
+        let labels = |of: &dyn ToString| of.to_string();
+        let shards: Vec<_> = of
+            .iter()
+            .flat_map(|of| &of.leaderless)
+            .map(|(shard, leaderless)| (labels(shard), f64::from(u8::from(*leaderless))))
+            .collect();
+        let peers: Vec<_> =
+            of.iter().flat_map(|of| &of.peers).map(|(peer, known)| (labels(peer), *known)).collect();
+        written::write(
+            text,
+            names::CLUSTER_LEADERLESS,
+            shards.iter().map(|(shard, value)| (vec![shard.as_str()], *value)),
+        );
+        let elections = known.as_ref().map(|(of, first)| number(of.terms.saturating_sub(*first)));
+        written::write(text, names::CLUSTER_ELECTIONS, elections);
+        let silent = peers.iter().map(|(peer, known)| (vec![peer.as_str()], known.silent_seconds));
+        written::write(text, names::CLUSTER_SILENT, silent);
+        let behind = peers
+            .iter()
+            .filter_map(|(peer, known)| known.behind.map(|lacks| (vec![peer.as_str()], float(lacks))));
+        written::write(text, names::CLUSTER_BEHIND, behind);
+        written::write(text, names::CLUSTER_EXPECTED, of.map(|of| number(of.expected)));
+        written::write(text, names::CLUSTER_POSSIBLY_LOST, of.map(|of| number(of.possibly_lost)));
+        written::write(text, names::CLUSTER_VOTERS, of.map(|of| number(of.voters)));
+    }
+
+    /// The size of the data directory's file system.
+    pub fn disk_size(&self, bytes: u64) {
+        self.disk_size.set(float(bytes));
+    }
+
+    /// Entries that the log gave from memory and from files, since it was opened.
+    pub fn wal_reads(&self, memory: u64, file: u64) {
+        self.wal_reads[0].absolute(memory);
+        self.wal_reads[1].absolute(file);
+    }
+
+    /// A read met damage in a local file.
+    pub fn local_damage(&self) {
+        self.local_damage.increment(1);
+    }
+
+    /// The requests of one operation since the start: answered, failed, and begun again after a failure.
+    pub fn archive_requests(&self, operation: &'static str, answered: u64, failed: u64, retried: u64) {
+        for (result, count) in [("answered", answered), ("failed", failed)] {
+            self.registry.counter(names::ARCHIVE_REQUESTS, &[operation, result]).absolute(count);
+        }
+        self.registry.counter(names::ARCHIVE_RETRIES, &[operation]).absolute(retried);
+    }
+
+    /// What the archive knows of itself.
+    pub fn archive(&self, of: &ArchiveUse) {
+        self.failing.set(if of.failing { 1.0 } else { 0.0 });
+        self.segment_age.set(of.segment_age_seconds);
+        self.window.set(of.recovery_window_seconds);
+        self.closed.set(of.closed_through);
+        self.snapshots.set(of.snapshots);
+        self.verified.set(of.verified);
+        self.floor.set(of.floor);
+        self.expired.set(of.expired);
+        self.findings.set(float(of.findings));
+        self.cache[0].absolute(of.cache_hits);
+        self.cache[1].absolute(of.cache_misses);
+    }
+
+    /// What each tenant has now. The first tenants seen get series of their own, for as long as the process lives.
+    pub fn tenants(&self, uses: &BTreeMap<String, TenantUse>) {
+        let mut series = self.tenants.lock();
+        let mut shown: BTreeMap<&str, TenantUse> = BTreeMap::new();
+        for (name, tenant) in uses {
+            let own = series.contains_key(name) || series.len() < TENANTS;
+            let label = if own { name.as_str() } else { OTHER };
+            series.entry(label.to_owned()).or_insert_with(|| self.tenant_gauges(label));
+            let sum = shown.entry(label).or_default();
+            sum.streams += tenant.streams;
+            sum.records += tenant.records;
+            sum.cursor_lag = sum.cursor_lag.max(tenant.cursor_lag);
+        }
+        for (label, gauges) in &*series {
+            let tenant = shown.get(label.as_str()).copied().unwrap_or_default();
+            gauges.streams.set(float(tenant.streams));
+            gauges.records.set(float(tenant.records));
+            gauges.cursor_lag.set(float(tenant.cursor_lag));
+        }
+    }
+
+    fn tenant_gauges(&self, tenant: &str) -> TenantGauges {
+        TenantGauges {
+            streams: self.registry.gauge_with(names::TENANT_STREAMS, &[tenant]),
+            records: self.registry.gauge_with(names::TENANT_RECORDS, &[tenant]),
+            cursor_lag: self.registry.gauge_with(names::TENANT_CURSOR_LAG, &[tenant]),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duramen_types::{CursorName, StreamName, TenantName};
+
+    use super::*;
+    use crate::Metrics;
+
+    #[test]
+    fn tenants_beyond_the_cap_are_summed_up_as_other() {
+        let metrics = Metrics::new();
+        let one = TenantUse { streams: 1, records: 10, cursor_lag: 0 };
+        let mut uses: BTreeMap<String, TenantUse> =
+            (0..60).map(|n| (format!("tenant-{n:02}"), one)).collect();
+        uses.insert("tenant-59".to_owned(), TenantUse { cursor_lag: 7, ..one });
+        metrics.observed().tenants(&uses);
+        let text = metrics.render();
+        let series = text.lines().filter(|line| line.starts_with("duramen_tenant_streams{")).count();
+        assert_eq!(series, TENANTS + 1);
+        for line in [
+            "duramen_tenant_streams{tenant=\"tenant-49\"} 1",
+            "duramen_tenant_streams{tenant=\"other\"} 10",
+            "duramen_tenant_records{tenant=\"other\"} 100",
+            "duramen_tenant_cursor_lag_records{tenant=\"other\"} 7",
+        ] {
+            assert!(text.contains(line), "{line} is not in\n{text}");
+        }
+        uses.remove("tenant-07");
+        metrics.observed().tenants(&uses);
+        let text = metrics.render();
+        assert!(text.contains("duramen_tenant_streams{tenant=\"tenant-07\"} 0"), "{text}");
+        assert!(text.contains("duramen_tenant_streams{tenant=\"other\"} 10"), "the others stay together");
+    }
+
+    #[test]
+    fn a_lone_node_says_nothing_of_a_cluster_and_one_of_several_only_of_nodes_that_there_are() {
+        let metrics = Metrics::new();
+        let series = |text: &str| {
+            let mut lines: Vec<_> =
+                text.lines().filter(|line| line.starts_with("duramen_cluster_")).collect();
+            lines.sort_unstable();
+            lines.join("\n")
+        };
+        assert_eq!(series(&metrics.render()), "");
+        metrics.observed().cluster(ClusterUse::default());
+        let peer = PeerUse { silent_seconds: 0.5, behind: Some(7) };
+        let mut of = ClusterUse {
+            possibly_lost: 1,
+            leaderless: [(0, false), (1, true)].into(),
+            terms: 9,
+            peers: [(2, peer), (3, PeerUse { silent_seconds: 12.0, behind: None })].into(),
+            expected: 3,
+            voters: 2,
+        };
+        metrics.observed().cluster(of.clone());
+        assert!(metrics.render().contains("duramen_cluster_elections_total 0\n"), "those before don't count");
+        of.terms = 11;
+        of.peers.remove(&3);
+        metrics.observed().cluster(of);
+        let expected = "duramen_cluster_elections_total 2\n\
+                        duramen_cluster_nodes_expected 3\n\
+                        duramen_cluster_peer_behind_entries{peer=\"2\"} 7\n\
+                        duramen_cluster_peer_silent_seconds{peer=\"2\"} 0.5\n\
+                        duramen_cluster_possibly_lost_windows 1\n\
+                        duramen_cluster_shard_leaderless{shard=\"0\"} 0\n\
+                        duramen_cluster_shard_leaderless{shard=\"1\"} 1\n\
+                        duramen_cluster_voters 2";
+        assert_eq!(series(&metrics.render()), expected);
+    }
+
+    #[test]
+    fn cursors_that_are_shown_have_series_of_their_own_and_others_have_none_any_more() {
+        let metrics = Metrics::new();
+        let id = |cursor| CursorId {
+            tenant: TenantName::parse("acme").unwrap(),
+            stream: StreamName::parse("orders").unwrap(),
+            cursor: CursorName::parse(cursor).unwrap(),
+        };
+        metrics.observed().cursors(7, &[(id("a \"b\\c\""), 12)].into());
+        let text = metrics.render();
+        let series = r#"duramen_cursor_lag_records{tenant="acme",stream="orders",cursor="a \"b\\c\""} 12"#;
+        assert!(text.contains(series) && text.contains("duramen_cursors 7\n"), "{text}");
+        metrics.observed().cursors(7, &[(id("d"), 13)].into());
+        let series =
+            metrics.render().lines().filter(|line| line.starts_with("duramen_cursor_lag_records{")).count();
+        assert_eq!(series, 1);
+    }
+}
