@@ -8,19 +8,17 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use duramen_config::tls::Certificate;
 use duramen_types::access::{redacted, redacted_archive};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cloudwatch;
 use crate::config::{self, Layers, Loaded, Problem, Problems, Source};
 use crate::demo::DemoArgs;
 use crate::doctor::DoctorArgs;
 use crate::reload::Reload;
 use crate::server::{self, Listeners};
-use crate::service_manager;
 use crate::telemetry::{self, LogLevel};
-use crate::tls::Certificate;
-use crate::{Node, StartupStatus};
+use crate::{Node, StartupStatus, cloudwatch, service_manager};
 
 /// The version with the commit that it was built from.
 pub const VERSION: &str = duramen_build_info::VERSION;
@@ -156,7 +154,7 @@ pub fn run() -> ExitCode {
         }
         Some(Command::ConfigReference) => print(config::reference().as_bytes()),
         Some(Command::MetricsReference) => print(telemetry::metrics_reference().as_bytes()),
-        Some(Command::Openapi) => print(crate::http::openapi().as_bytes()),
+        Some(Command::Openapi) => print(duramen_server::openapi().as_bytes()),
     }
 }
 

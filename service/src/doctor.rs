@@ -7,17 +7,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use duramen_node::archive::archived_ends;
 use duramen_node::has_had_peers;
+use duramen_replication::index::check_file;
+use duramen_replication::shard::{Checkpoint, check_recoverable};
+use duramen_replication::time::rfc3339;
 use duramen_restore::Restored;
 use duramen_types::{Index, ShardId, counted};
 use duramen_wal::datadir::{DataDir, NODE, NodeDescription};
 use duramen_wal::{Disk, RealDisk, SegmentReport};
 use serde::Serialize;
-
-use crate::archive::archived_ends;
-use crate::index::check_file;
-use crate::shard::{Checkpoint, check_recoverable};
-use crate::time::rfc3339;
 
 /// What the doctor is asked.
 #[derive(Debug, Clone, Args)]

@@ -1,27 +1,21 @@
-//! The `duramen` program: a node's interfaces, its command line and its demo.
+//! The `duramen` binary as a library: its command line and demo, and what a program needs to embed a node.
 
-mod admin;
 pub mod cli;
 mod cloudwatch;
 mod demo;
 mod doctor;
-mod edge;
-mod grpc;
-mod http;
-pub mod profile;
 mod reload;
-pub mod server;
 mod service_manager;
 
 pub use duramen_node::{
     Encoder, Environment, Extent, Failure, LogDriver, NO_TIMESTAMP, Node, PendingAppend, ReadSession,
     StartError, StartupStatus, api, config, status,
 };
-use duramen_node::{access, archive, call, index, shard, shell, time, tls};
+pub use duramen_server::{listener as server, profile};
 
 /// A node's logs, metrics and traces.
 pub mod telemetry {
-    // Takes the place of the node library's constant, which doesn't know the checkout's commit.
+    // Takes the place of the library's constant, which doesn't know the checkout's commit.
     pub use duramen_build_info::COMMIT;
-    pub use duramen_node::telemetry::*;
+    pub use duramen_telemetry::*;
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use duramen::api::{Code, Error};
+use duramen_api::{Code, Error};
 use duramen_types::{HybridTime, Producer};
 
 use crate::Stream;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen::LogDriver;
+use duramen_node::LogDriver;
 use duramen_wal::Progress;
 use tokio::sync::Notify;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use duramen::api::{Code, ReadFrom, ReadRequest, StreamRef};
-use duramen::{Node, StartError};
+use duramen_api::{Code, ReadFrom, ReadRequest, StreamRef};
+use duramen_node::{Node, StartError};
 use duramen_types::batch::{Limits, normalise, validate};
 use duramen_types::{FencingToken, HybridTime, TenantName};
 
@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Whether a node failed at what was asked of it, which it may, and not at a comparison.
 pub fn is_failure(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<duramen::api::Error>().is_some() || error.downcast_ref::<StartError>().is_some()
+    error.downcast_ref::<duramen_api::Error>().is_some() || error.downcast_ref::<StartError>().is_some()
 }
 
 /// The log as it is now, cursors, configuration and tokens included.
@@ -69,9 +69,9 @@ async fn token(node: &Node, stream: &StreamRef) -> Result<String> {
 }
 
 /// Tries again what is refused for a while, or has no answer: for what changes nothing when it is done twice.
-pub(crate) async fn patiently<T, F: Future<Output = duramen::api::Result<T>>>(
+pub(crate) async fn patiently<T, F: Future<Output = duramen_api::Result<T>>>(
     mut ask: impl FnMut() -> F,
-) -> duramen::api::Result<T> {
+) -> duramen_api::Result<T> {
     for _ in 0..ATTEMPTS {
         match ask().await {
             Err(error) if error.code.is_retryable() => tokio::time::sleep(PAUSE).await,
@@ -99,7 +99,7 @@ pub async fn as_of(
 }
 
 fn unknown(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<duramen::api::Error>().is_some_and(|error| error.code == Code::UnknownStream)
+    error.downcast_ref::<duramen_api::Error>().is_some_and(|error| error.code == Code::UnknownStream)
 }
 
 async fn read(node: &Node, name: &str, as_of: Option<HybridTime>) -> Result<Vec<String>> {

@@ -8,8 +8,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use duramen::api::{AppendPayload, AppendRequest, Code, Error, StreamRef};
-use duramen::{NO_TIMESTAMP, Node};
+use duramen_api::{AppendPayload, AppendRequest, Code, Error, NO_TIMESTAMP, StreamRef};
+use duramen_node::Node;
 use duramen_types::batch::Record;
 use duramen_types::{Acknowledgement, HybridTime, ProducerId, StreamName, TenantName};
 use rand::Rng;
@@ -167,7 +167,7 @@ impl Player {
         node: &Node,
         name: &str,
         to: Option<Stream>,
-        operation: impl Future<Output = duramen::api::Result<T>>,
+        operation: impl Future<Output = duramen_api::Result<T>>,
     ) -> Result<Option<T>> {
         let stream = self.streams.get_mut(name).expect("the stream is this player's");
         stream.pending = Some(Pending { to, after: node.latest_time(), answer: None });

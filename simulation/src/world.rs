@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use duramen::Environment;
-use duramen::config::Config;
 use duramen_archive::{Random, Store};
+use duramen_config::Config;
+use duramen_node::Environment;
 use duramen_restore::{HydrateOptions, Target};
 use duramen_types::{BranchName, Clock, NodeId};
 use duramen_wal::sim::SimDisk;

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen::Node;
-use duramen::api::{ReadFrom, ReadRequest};
-use duramen::config::Config;
+use duramen_api::{ReadFrom, ReadRequest};
+use duramen_config::Config;
+use duramen_node::Node;
 use duramen_simulation::{Bill, CountingStore, FaultyStore, Weather, World, local_append, stream_ref};
 use duramen_types::{HybridTime, ShardId, shard_of};
 
@@ -39,7 +39,7 @@ async fn append(node: &Node, stream: &str) {
 
 /// A stream for each of the default's shards.
 fn one_in_every_shard() -> Vec<String> {
-    let shards = duramen::config::DEFAULT_SHARDS;
+    let shards = duramen_config::DEFAULT_SHARDS;
     let in_shard = |wanted: u16| {
         let named = |n: u32| (format!("s{n}"), stream_ref(&format!("s{n}")));
         let found = (0..)

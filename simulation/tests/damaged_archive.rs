@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen::Node;
+use duramen_node::Node;
 use duramen_simulation::{World, config, local_append, observe, stream_ref};
 use duramen_types::{ShardId, shard_of};
 use futures::TryStreamExt as _;

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use duramen::Node;
-use duramen::config::Config;
+use duramen_config::Config;
+use duramen_node::Node;
 use duramen_restore::RepairOptions;
 use duramen_simulation::observe::is_failure;
 use duramen_simulation::{Player, World, config};

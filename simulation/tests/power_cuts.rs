@@ -18,7 +18,7 @@ mod support;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use duramen::Node;
+use duramen_node::Node;
 use duramen_restore::{BranchOptions, Target};
 use duramen_simulation::{FaultyStore, Weather};
 use duramen_types::BranchName;

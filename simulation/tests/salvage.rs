@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use duramen::Node;
+use duramen_node::Node;
 use duramen_restore::{Error, HydrateOptions, SalvageError, SalvageReport};
 use duramen_simulation::cluster::{Corruption, End, FileKind};
 use duramen_types::{BranchName, NodeId};

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use duramen::Node;
-use duramen::api::Code;
-use duramen::config::Config;
+use duramen_api::Code;
 use duramen_archive::{BranchView, Depth, ObjectKey};
+use duramen_config::Config;
+use duramen_node::Node;
 use duramen_restore::{BranchOptions, HydrateOptions, RepairOptions, Target, VerifyOptions};
 use duramen_simulation::{FaultyStore, Player, Weather, World, config, observe};
 use duramen_tiering::collect_orphans;
@@ -332,6 +332,6 @@ async fn flush(node: &Node) -> Result<()> {
 
 /// Whether a read of the past failed, in a way that it may; not a comparison.
 fn may_fail(error: &anyhow::Error) -> bool {
-    let error = error.downcast_ref::<duramen::api::Error>();
+    let error = error.downcast_ref::<duramen_api::Error>();
     error.is_some_and(|error| matches!(error.code, Code::Unavailable | Code::FutureTime | Code::Corruption))
 }

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use duramen_client::when;
+use duramen_node::shell::quoted;
 use duramen_types::{HybridTime, StreamName};
 
 use super::input::Fields;
-use crate::shell::quoted;
 
 /// Where the second node of the demo would listen, beside the first one on the default ports.
 const OTHER_CLIENTS: &str = "127.0.0.1:7800";

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
-use duramen::NO_TIMESTAMP;
-use duramen::api::{AppendPayload, AppendRequest, Appended, Code, Error};
+use duramen_api::{AppendPayload, AppendRequest, Appended, Code, Error, NO_TIMESTAMP};
 use duramen_types::batch::Record;
 use duramen_types::{Acknowledgement, HybridTime, ProducerId};
 use rand::Rng as _;

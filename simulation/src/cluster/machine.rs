@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen::config::Config;
-use duramen::{Environment, Node};
 use duramen_archive::{Random, Store};
-use duramen_node::{Position, StartError};
+use duramen_config::Config;
+use duramen_node::{Environment, Node, Position, StartError};
 use duramen_types::{Acknowledgement, Clock};
 use duramen_wal::sim::SimDisk;
 use object_store::ObjectStore;

@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use duramen::Node;
 use duramen_archive::Random;
+use duramen_node::Node;
 use duramen_types::{Clock as _, HybridTime};
 use object_store::memory::InMemory;
 use tokio::sync::oneshot;

@@ -1,7 +1,7 @@
 //! The idempotent producers of one client.
 
 use anyhow::{Result, bail};
-use duramen::api::{Code, Error};
+use duramen_api::{Code, Error};
 use duramen_types::{HybridTime, Producer, ProducerId};
 use rand::Rng as _;
 use rand::rngs::StdRng;

@@ -1,14 +1,13 @@
 //! The network between simulated nodes: messages take their time, get lost, damaged or repeated, and may pass in one direction only.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::Bytes;
-use duramen_node::peers::{Answers, Failed, Kind, Network, Port, Request, Transport};
+use duramen_replication::peers::{Answers, Failed, Kind, Network, Port, Request, Transport};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;

@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use duramen::api::{AppendPayload, AppendRequest, Appended, Code, Error};
-use duramen::{NO_TIMESTAMP, Node};
+use duramen_api::{AppendPayload, AppendRequest, Appended, Code, Error, NO_TIMESTAMP};
+use duramen_node::Node;
 use duramen_types::batch::Record;
 use duramen_types::{FencingToken, Offset, Producer, ProducerId};
 use rand::Rng;

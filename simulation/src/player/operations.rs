@@ -1,8 +1,8 @@
 //! Operations that are no appends.
 
 use anyhow::{Result, bail, ensure};
-use duramen::Node;
-use duramen::api::{Code, StreamConfigPatch};
+use duramen_api::{Code, StreamConfigPatch};
+use duramen_node::Node;
 use duramen_types::{CursorName, FencingToken, Offset, Producer, ProducerId, StreamConfig};
 use rand::Rng;
 use rand::rngs::StdRng;

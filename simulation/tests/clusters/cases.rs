@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen::Node;
-use duramen::api;
-use duramen_node::shard::Checkpoint;
+use duramen_api as api;
+use duramen_node::Node;
+use duramen_replication::shard::Checkpoint;
 use duramen_simulation::cluster::{Cluster, DISK_LATENCY, End, Machine};
 use duramen_simulation::{Weather, observe, stream_ref};
 use duramen_types::ShardId;

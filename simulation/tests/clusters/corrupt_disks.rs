@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen::Node;
-use duramen::api::{AppendPayload, AppendRequest, Code, Error};
+use duramen_api::{AppendPayload, AppendRequest, Code, Error};
+use duramen_node::Node;
 use duramen_simulation::cluster::{Cluster, Corruption, DISK_LATENCY, End, FileKind, Invariants, Machine};
 use duramen_simulation::{Weather, observe, stream_ref};
 use duramen_types::batch::Record;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use duramen::Node;
+use duramen_node::Node;
 use duramen_simulation::cluster::{Cluster, Corruption, DISK_LATENCY, End, FileKind, Machine};
 use rand::Rng as _;
 use rand::rngs::StdRng;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use duramen::Node;
+use duramen_node::Node;
 use duramen_simulation::Weather;
 use duramen_simulation::cluster::{Client, Cluster, DISK_LATENCY, End, Traffic};
 use duramen_types::HybridTime;

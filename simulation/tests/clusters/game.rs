@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen::Node;
-use duramen::api::{Code, Error};
-use duramen::status::{WindowFate, WindowStatus};
+use duramen_api::status::{WindowFate, WindowStatus};
+use duramen_api::{Code, Error};
 use duramen_archive::{BranchView, ClosedTimes, Depth, Random, Store};
+use duramen_node::Node;
 use duramen_restore::VerifyOptions;
 use duramen_simulation::cluster::{Client, Cluster, Manner, Told};
 use duramen_simulation::{Log, SimClock, observe, stream_ref};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen::Node;
-use duramen::api::{Code, ReadFrom, ReadRequest};
-use duramen::status::Condition;
+use duramen_api::status::Condition;
+use duramen_api::{Code, ReadFrom, ReadRequest};
+use duramen_node::Node;
 use duramen_simulation::cluster::{Cluster, End};
 use duramen_simulation::{Weather, stream_ref};
 use duramen_types::HybridTime;

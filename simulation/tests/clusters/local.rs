@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen::Node;
-use duramen::api::{AppendPayload, AppendRequest, Appended, Code, Error};
-use duramen::status::WindowFate;
+use duramen_api::status::WindowFate;
+use duramen_api::{AppendPayload, AppendRequest, Appended, Code, Error};
+use duramen_node::Node;
 use duramen_restore::{BranchOptions, Target, branch};
 use duramen_simulation::cluster::{Cluster, Corruption, DISK_LATENCY, End, FileKind, Invariants};
 use duramen_simulation::{observe, stream_ref};
@@ -330,7 +330,7 @@ fn follower_fails() -> Result<Game> {
         ensure!(is_ahead(cluster, local("kept"))?);
         cluster.wait(SECOND / 2)?;
     }
-    let status = cluster.machines[0].look(duramen::Node::cluster).context("it runs")?;
+    let status = cluster.machines[0].look(duramen_node::Node::cluster).context("it runs")?;
     let mut replicas = status.shards.iter().flat_map(|shard| &shard.replicas);
     ensure!(
         replicas.any(|one| one.behind >= 10 && one.behind_bytes > 0 && one.behind_seconds > 0.4),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
-use duramen::Node;
+use duramen_node::Node;
 use duramen_simulation::cluster::{Cluster, Machine};
 use duramen_wal::datadir::{LOST, NODE};
 

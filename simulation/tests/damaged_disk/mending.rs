@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
-use duramen::Node;
 use duramen_archive::Depth;
+use duramen_node::Node;
 use duramen_restore::{HydrateOptions, RepairOptions, Target, VerifyOptions};
 use duramen_simulation::observe;
 use duramen_types::{BranchName, NodeId};

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen::Node;
-use duramen::api::{AppendPayload, AppendRequest};
-use duramen::config::Config;
+use duramen_api::{AppendPayload, AppendRequest};
 use duramen_archive::{Blocking, Branch, BranchView, ClosedTimes, Depth, Floor, ObjectKey, Operation, Store};
+use duramen_config::Config;
+use duramen_node::Node;
 use duramen_restore::{ExportFormat, HydrateOptions, Observer, Streams, Target, VerifyOptions};
 use duramen_simulation::{FaultyStore, SimClock, World, observe, stream_ref};
 use duramen_tiering::expiry::{self, Options, Report};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use duramen::api::Code;
-use duramen::{Node, StartError};
+use duramen_api::Code;
+use duramen_node::{Node, StartError};
 use duramen_simulation::{FaultyStore, Player, Weather};
 use futures::future::join_all;
 use rand::rngs::StdRng;
@@ -279,7 +279,7 @@ async fn runs(node: &Node) -> Result<()> {
     }
 }
 
-fn allowed(error: &duramen::api::Error) -> bool {
+fn allowed(error: &duramen_api::Error) -> bool {
     refused_for_space(error) || error.code == Code::UnknownOutcome
 }
 

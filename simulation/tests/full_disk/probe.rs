@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use duramen::api::{AppendPayload, AppendRequest, Appended, Code, Error, ReadFrom, ReadRequest};
-use duramen::{NO_TIMESTAMP, Node};
+use duramen_api::{AppendPayload, AppendRequest, Appended, Code, Error, NO_TIMESTAMP, ReadFrom, ReadRequest};
+use duramen_node::Node;
 use duramen_simulation::stream_ref;
 use duramen_types::batch::{Batch, Record, normalise};
 use duramen_types::{HybridTime, Offset};

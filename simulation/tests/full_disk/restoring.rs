@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use duramen::{Node, StartError};
+use duramen_node::{Node, StartError};
 use duramen_restore::{HydrateOptions, RepairOptions, Target};
 use duramen_simulation::{FaultyStore, Weather};
 use duramen_types::{BranchName, NodeId};

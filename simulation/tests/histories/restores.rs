@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use duramen::Node;
-use duramen::config::Config;
 use duramen_archive::Blocking;
+use duramen_config::Config;
+use duramen_node::Node;
 use duramen_restore::{BranchOptions, Error, HydrateOptions, Target};
 use duramen_simulation::{Player, Weather, observe};
 use duramen_types::{BranchName, Clock, HybridTime, NodeId};

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use duramen::api::{Code, ReadFrom, ReadRequest};
-use duramen::config::Config;
-use duramen::{Node, StartError};
+use duramen_api::{Code, ReadFrom, ReadRequest};
 use duramen_archive::Depth;
+use duramen_config::Config;
+use duramen_node::{Node, StartError};
 use duramen_restore::VerifyOptions;
 use duramen_simulation::observe::is_failure;
 use duramen_simulation::{FaultyStore, Player, Weather, World, config, observe, stream_ref};
@@ -334,7 +334,7 @@ impl Life<'_> {
     }
 
     /// What may fail while the store does: it is tried again, or given up.
-    fn tolerate(&self, result: duramen::api::Result<()>) -> Result<()> {
+    fn tolerate(&self, result: duramen_api::Result<()>) -> Result<()> {
         match result {
             Err(error) if error.code.is_retryable() || !self.store.is_clear() || self.is_dying() => Ok(()),
             result => Ok(result?),
@@ -435,7 +435,7 @@ async fn client(node: &Node, player: &mut Player, random: &mut StdRng) -> Result
 }
 
 fn has_code(error: &anyhow::Error, code: Code) -> bool {
-    error.downcast_ref::<duramen::api::Error>().is_some_and(|error| error.code == code)
+    error.downcast_ref::<duramen_api::Error>().is_some_and(|error| error.code == code)
 }
 
 fn is_about_the_archive(error: &StartError) -> bool {

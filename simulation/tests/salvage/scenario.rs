@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use duramen::Node;
-use duramen::api::AppendRequest;
-use duramen::config::Config;
+use duramen_api::AppendRequest;
 use duramen_archive::{Blocking, BranchView, ClosedTimes, Depth, Random, Store};
+use duramen_config::Config;
+use duramen_node::Node;
 use duramen_restore::{
     Error, ExportFormat, HydrateOptions, SalvageError, SalvageOptions, SalvageReport, Streams, Target,
     VerifyOptions,

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use duramen::Node;
-use duramen::config::Config;
 use duramen_archive::Depth;
+use duramen_config::Config;
+use duramen_node::Node;
 use duramen_restore::VerifyOptions;
 use duramen_simulation::observe::is_failure;
 use duramen_simulation::{Player, World, config};

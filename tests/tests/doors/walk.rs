@@ -151,8 +151,8 @@ fn every_http_path_takes_its_right() -> Result<()> {
     walk("get", node.client_url() + "/v1/openapi.json", "", ALL)?;
     walk("get", node.client_url() + "/health", "", ALL)?;
     // No document lists the operators' routes.
-    let source =
-        duramen_tests::text("service/src/admin/mod.rs") + &duramen_tests::text("service/src/admin/access.rs");
+    let source = duramen_tests::text("crates/server/src/admin.rs")
+        + &duramen_tests::text("crates/server/src/admin/access.rs");
     let routes: Vec<_> =
         source.lines().filter_map(|line| line.trim().strip_prefix(".route(\"")?.split_once('"')).collect();
     assert_eq!(routes.len(), source.matches(".route(").count());

@@ -61,7 +61,7 @@ impl Node {
 
     /// [`Node::cluster`], with the reasons why the cluster is not healthy.
     pub fn cluster_report(&self) -> ClusterReport {
-        let mut status = self.cluster_without_health();
+        let status = self.cluster_without_health();
         let members = self.shard(ShardId::META).members();
         let mut facts = Facts {
             is_changing: members.is_changing || self.shards().iter().any(|shard| shard.members() != members),

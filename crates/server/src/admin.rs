@@ -1,0 +1,207 @@
+//! HTTP for operators, on a port of its own: health, metrics, status, tokens, and work on the archive.
+
+mod access;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use axum::http::{StatusCode, header};
+use axum::middleware::from_fn_with_state;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Extension, Json, Router};
+use duramen_api::status::{
+    AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Condition, Health, Status, WindowStatus,
+};
+use duramen_node::access::Guard;
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::edge::Edge;
+use crate::http::{Failure, Known, nothing_at, observe, only_known, unknown_method};
+
+/// The text format's content type.
+const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// All of HTTP for operators.
+pub(crate) fn router(edge: &Arc<Edge>) -> Router {
+    Router::new()
+        .route("/live", get(live))
+        .route("/health", get(health))
+        .route("/ready", get(ready))
+        .route("/metrics", get(metrics))
+        .route("/status", get(status))
+        .route("/stats", get(stats))
+        .route("/cluster", get(cluster))
+        .route("/admin/nodes/{node}/leave", post(leave))
+        .route("/admin/accept-tail-loss", post(accept_tail_loss))
+        .route("/rescued", get(rescued))
+        .route("/admin/nodes/{node}/give-up", post(give_up))
+        .route("/admin/snapshot", post(snapshot))
+        .route("/admin/archive/status", get(archive_status))
+        .route("/admin/archive/flush", post(archive_flush))
+        .route("/admin/archive/check", post(archive_check))
+        .route("/admin/config", get(config))
+        .route("/admin/profile/{kind}/{seconds}", post(profile))
+        .merge(access::routes())
+        .fallback(unknown_path)
+        .method_not_allowed_fallback(unknown_method)
+        // None of them takes a parameter.
+        .layer(from_fn_with_state(Arc::new(Known::default()), only_known))
+        .layer(from_fn_with_state(Arc::clone(edge), observe))
+        .with_state(Arc::clone(edge))
+}
+
+/// No such path on this port; its description is on the other one.
+async fn unknown_path(uri: axum::http::Uri) -> Failure {
+    nothing_at(
+        &uri,
+        "this port is for operators, with /health, /ready, /live, /metrics, /status and more; /v1/openapi.json, on the port for \
+         clients, lists what clients may ask",
+    )
+}
+
+const fn verdict(condition: Condition) -> StatusCode {
+    match condition {
+        Condition::Ok | Condition::Degraded => StatusCode::OK,
+        Condition::Unhealthy => StatusCode::SERVICE_UNAVAILABLE,
+    }
+}
+
+/// That a node answers, and what it found of its parts.
+#[derive(Debug, Serialize)]
+struct Page {
+    /// The worst condition of all, under the name that most programs look for.
+    status: Condition,
+    version: &'static str,
+    uptime_seconds: f64,
+    #[serde(flatten)]
+    health: Option<Health>,
+}
+
+/// Strangers get the condition alone.
+fn page(edge: &Edge, guard: &Guard, health: Option<Health>) -> Response {
+    let status = health.as_ref().map_or(Condition::Ok, |health| health.condition);
+    if !guard.observes() {
+        return Json(Health { condition: status, checks: Vec::new() }).into_response();
+    }
+    let uptime_seconds = edge.uptime().as_secs_f64();
+    Json(Page { status, version: duramen_telemetry::Build::current().version, uptime_seconds, health })
+        .into_response()
+}
+
+/// That the process answers. Nothing is looked at: what a new start doesn't mend, like a disk that is full or read-only, is no reason
+/// to end it.
+async fn live(State(edge): State<Arc<Edge>>, Extension(guard): Extension<Guard>) -> Response {
+    page(&edge, &guard, None)
+}
+
+/// The node's checks; 503 only when it is unhealthy.
+async fn health(State(edge): State<Arc<Edge>>, Extension(guard): Extension<Guard>) -> (StatusCode, Response) {
+    let health = guard.health().await;
+    (verdict(health.condition), page(&edge, &guard, Some(health)))
+}
+
+/// The same, and 503 as soon as the node is stopping: it is to get no new work.
+async fn ready(State(edge): State<Arc<Edge>>, Extension(guard): Extension<Guard>) -> (StatusCode, Response) {
+    let health = guard.health().await;
+    let status = if edge.stopping.is_cancelled() {
+        StatusCode::SERVICE_UNAVAILABLE
+    } else {
+        verdict(health.condition)
+    };
+    (status, page(&edge, &guard, Some(health)))
+}
+
+async fn metrics(Extension(guard): Extension<Guard>) -> Result<impl IntoResponse, Failure> {
+    Ok(([(header::CONTENT_TYPE, PROMETHEUS)], guard.metrics()?))
+}
+
+async fn status(Extension(guard): Extension<Guard>) -> Result<Json<Status>, Failure> {
+    Ok(Json(guard.status().await?))
+}
+
+async fn cluster(Extension(guard): Extension<Guard>) -> Result<Json<ClusterReport>, Failure> {
+    Ok(Json(guard.cluster_report()?))
+}
+
+async fn accept_tail_loss(Extension(guard): Extension<Guard>) -> Result<Json<AcceptedTailLoss>, Failure> {
+    Ok(Json(guard.accept_tail_loss().await?))
+}
+
+async fn config(Extension(guard): Extension<Guard>) -> Result<impl IntoResponse, Failure> {
+    Ok(Json(guard.config()?))
+}
+
+async fn profile(
+    Extension(guard): Extension<Guard>,
+    Path((kind, seconds)): Path<(String, u64)>,
+) -> Result<String, Failure> {
+    Ok(guard.profile(crate::profile::take(&kind, seconds)).await?)
+}
+
+async fn leave(
+    Extension(guard): Extension<Guard>,
+    Path(node): Path<u64>,
+) -> Result<Json<ClusterStatus>, Failure> {
+    Ok(Json(guard.remove_node(node).await?))
+}
+
+async fn rescued(Extension(guard): Extension<Guard>) -> Result<Json<Vec<WindowStatus>>, Failure> {
+    Ok(Json(guard.rescued().await?))
+}
+
+async fn give_up(
+    Extension(guard): Extension<Guard>,
+    Path(node): Path<u64>,
+) -> Result<Json<Vec<WindowStatus>>, Failure> {
+    Ok(Json(guard.give_up_on(node).await?))
+}
+
+/// The metrics as JSON for people and scripts: each series with its value.
+async fn stats(Extension(guard): Extension<Guard>) -> Result<Json<BTreeMap<String, f64>>, Failure> {
+    Ok(Json(series(&guard.metrics()?)))
+}
+
+/// The series of Prometheus' text format, buckets left out.
+fn series(text: &str) -> BTreeMap<String, f64> {
+    text.lines()
+        .filter(|line| !line.starts_with('#') && !line.contains("le=\""))
+        .filter_map(|line| line.rsplit_once(' '))
+        .filter_map(|(series, value)| Some((series.to_owned(), value.parse().ok()?)))
+        .collect()
+}
+
+async fn snapshot(Extension(guard): Extension<Guard>) -> Result<Json<Value>, Failure> {
+    Ok(Json(guard.snapshot().await?))
+}
+
+async fn archive_status(Extension(guard): Extension<Guard>) -> Result<Json<ArchiveStatus>, Failure> {
+    Ok(Json(guard.archive_status().await?))
+}
+
+async fn archive_flush(Extension(guard): Extension<Guard>) -> Result<Json<ArchiveStatus>, Failure> {
+    Ok(Json(guard.archive_flush().await?))
+}
+
+async fn archive_check(Extension(guard): Extension<Guard>) -> Result<Json<Value>, Failure> {
+    Ok(Json(guard.archive_check().await?))
+}
+
+#[cfg(test)]
+mod tests {
+    use duramen_telemetry::Metrics;
+
+    use super::*;
+
+    #[test]
+    fn stats_hold_counters_gauges_and_sums_but_no_buckets() {
+        let metrics = Metrics::new();
+        metrics.append_acknowledged(duramen_types::Acknowledgement::Local, 2, 30, 0.5);
+        let stats = series(&metrics.render());
+        assert_eq!(stats["duramen_append_records_total{ack=\"local\"}"], 2.0);
+        assert_eq!(stats["duramen_append_duration_seconds_sum{ack=\"local\"}"], 0.5);
+        assert!(stats.keys().all(|series| !series.contains("_bucket")), "{stats:?}");
+    }
+}

@@ -1,0 +1,72 @@
+//! Tokens and limits, on the operators' port.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::Path;
+use axum::routing::{get, post};
+use axum::{Extension, Json, Router};
+use duramen_node::access::{Guard, Limit, LimitChange, NewToken};
+use duramen_types::{TenantName, TokenName};
+use serde_json::Value;
+
+use crate::edge::Edge;
+use crate::http::{Example, Failure, JsonBody};
+
+type Answer = Result<Json<Value>, Failure>;
+type Changes = BTreeMap<Limit, LimitChange>;
+
+impl Example for NewToken {
+    const EXAMPLE: &'static str =
+        r#"{"name":"shop","hash":"BLAKE3 of the token","allow":["read"],"tenant":"acme"}"#;
+}
+
+impl Example for Changes {
+    const EXAMPLE: &'static str = r#"{"append_rate":10485760,"streams":"none","calls":"default"}"#;
+}
+
+pub(super) fn routes() -> Router<Arc<Edge>> {
+    Router::new()
+        .route("/whoami", get(whoami))
+        .route("/admin/tokens", get(list).post(create))
+        .route("/admin/tokens/{name}/revoke", post(revoke))
+        .route("/admin/access/missing", get(missing))
+        .route("/admin/access/accept-restored", post(accept_restored))
+        .route("/admin/tenants/{tenant}/limits", get(limits).post(limit))
+}
+
+async fn whoami(Extension(guard): Extension<Guard>) -> Answer {
+    Ok(Json(guard.whoami()?))
+}
+
+async fn list(Extension(guard): Extension<Guard>) -> Answer {
+    Ok(Json(guard.tokens().await?))
+}
+
+async fn create(Extension(guard): Extension<Guard>, JsonBody(new): JsonBody<NewToken>) -> Answer {
+    Ok(Json(guard.create_token(new).await?))
+}
+
+async fn revoke(Extension(guard): Extension<Guard>, Path(name): Path<String>) -> Answer {
+    Ok(Json(guard.revoke_token(&TokenName::parse(&name)?).await?))
+}
+
+async fn missing(Extension(guard): Extension<Guard>) -> Answer {
+    Ok(Json(guard.missing()?))
+}
+
+async fn accept_restored(Extension(guard): Extension<Guard>) -> Answer {
+    Ok(Json(guard.accept_restored().await?))
+}
+
+async fn limits(Extension(guard): Extension<Guard>, Path(tenant): Path<String>) -> Answer {
+    Ok(Json(guard.limits(&TenantName::parse(&tenant)?).await?))
+}
+
+async fn limit(
+    Extension(guard): Extension<Guard>,
+    Path(tenant): Path<String>,
+    JsonBody(changes): JsonBody<Changes>,
+) -> Answer {
+    Ok(Json(guard.limit_tenant(&TenantName::parse(&tenant)?, changes).await?))
+}

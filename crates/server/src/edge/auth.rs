@@ -1,0 +1,92 @@
+//! Every request of both ports and protocols passes here before its body is read, and gets its [`Guard`](duramen_node::access::Guard).
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::{HeaderValue, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse as _, Response};
+use axum::{Extension, Router};
+use duramen_node::access::{Caller, Entrance};
+use duramen_telemetry::{Port, Protocol};
+use http_body_util::BodyExt as _;
+
+use super::Edge;
+use super::linger::Rest;
+use crate::http::Failure;
+
+const REQUEST_ID: &str = "x-request-id";
+/// Bytes of a request's id that a client may choose; a longer one is replaced. A session keeps it for as long as it is open.
+const LONGEST_REQUEST_ID: usize = 128;
+
+/// The connection that a request came by.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Origin {
+    pub(crate) client: SocketAddr,
+    /// The port has a certificate, and the client did not ask for it.
+    pub(crate) lacks_tls: bool,
+}
+
+/// A router behind the door, its fallbacks too.
+pub(crate) fn guarded(router: Router, port: Port, protocol: Protocol, edge: &Arc<Edge>) -> Router {
+    router.layer(from_fn_with_state((port, protocol, Arc::clone(edge)), enter))
+}
+
+async fn enter(
+    State((port, protocol, edge)): State<(Port, Protocol, Arc<Edge>)>,
+    Extension(Origin { client, lacks_tls }): Extension<Origin>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let entrance = match (port, protocol, request.uri().path()) {
+        (Port::Admin, _, "/live" | "/health" | "/ready")
+        | (_, Protocol::Grpc, "/grpc.health.v1.Health/Check") => Entrance::Probe,
+        (Port::Admin, ..) => Entrance::Operators,
+        (Port::Clients, ..) => Entrance::Clients,
+    };
+    if entrance == Entrance::Probe {
+        // Strangers must not take room from the bodies of clients.
+        request = request.map(|body| Body::new(http_body_util::Limited::new(body, 256)));
+    }
+    let id = request.headers().get(REQUEST_ID).and_then(|id| id.to_str().ok());
+    let request_id =
+        id.filter(|id| id.len() <= LONGEST_REQUEST_ID).map_or_else(|| edge.request_id(), str::to_owned);
+    let echoed = HeaderValue::from_str(&request_id).ok().filter(|_| protocol == Protocol::Http);
+    // Nothing behind this place can log it.
+    let authorization = request.headers_mut().remove(header::AUTHORIZATION);
+    let caller = Caller { from: client, request_id, entrance, lacks_tls };
+    let rest = (protocol == Protocol::Http && entrance != Entrance::Probe).then(|| Rest::of(&mut request));
+    let mut response = match edge.node.enter(caller, authorization.as_ref().map(HeaderValue::as_bytes)).await
+    {
+        Ok(guard) => {
+            request.extensions_mut().insert(guard.clone());
+            // The call is open until its answer ends.
+            let keep = move |error| {
+                let _open = &guard;
+                error
+            };
+            let response = next.run(request).await;
+            if let Some(rest) = rest {
+                rest.discard(&edge.stopping).await;
+            }
+            response.map(|body| Body::new(body.map_err(keep)))
+        }
+        Err(error) => {
+            edge.metrics.failed(&error);
+            drop(request);
+            if let (Some(rest), Ok(_place)) = (rest, edge.strangers.try_acquire()) {
+                rest.discard(&edge.stopping).await;
+            }
+            match protocol {
+                Protocol::Grpc => crate::grpc::status(&error).into_http(),
+                Protocol::Http => Failure::from(error).into_response(),
+            }
+        }
+    };
+    if let Some(id) = echoed {
+        response.headers_mut().insert(REQUEST_ID, id);
+    }
+    response
+}

@@ -1,0 +1,88 @@
+//! What is left of a request of HTTP that was answered early is read and dropped, as nginx does (`lingering_close`).
+//!
+//! A client that is still sending when its connection is closed, or its call is reset, may never see the answer.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::header;
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::listener::Room;
+
+/// How long the rest is read.
+const LONGEST: Duration = Duration::from_secs(30);
+/// For how long nothing of it may come.
+const PAUSE: Duration = Duration::from_secs(2);
+
+/// What nobody read of a body.
+pub(super) struct Rest {
+    body: oneshot::Receiver<Body>,
+    room: Option<Room>,
+}
+
+/// A body that goes back to its [`Rest`] if it is dropped while its client sends.
+struct Lent {
+    body: Body,
+    is_coming: bool,
+    back: Option<oneshot::Sender<Body>>,
+}
+
+impl Rest {
+    pub(super) fn of(request: &mut Request) -> Self {
+        // One that asks before it sends (RFC 9110, 10.1.1) is told to go on when the body is first read.
+        let asks = request.headers().get(header::EXPECT);
+        let is_coming = !asks.is_some_and(|asks| asks.as_bytes().eq_ignore_ascii_case(b"100-continue"));
+        let (back, body) = oneshot::channel();
+        let lent = Lent { body: std::mem::take(request.body_mut()), is_coming, back: Some(back) };
+        *request.body_mut() = Body::new(lent);
+        Self { body, room: request.extensions().get().cloned() }
+    }
+
+    /// Whether it ends, is cut, takes too long or the node stops: the answer is the same.
+    pub(super) async fn discard(mut self, stopping: &CancellationToken) {
+        let Ok(mut body) = self.body.try_recv() else { return };
+        self.room.iter().for_each(Room::waive);
+        let discard = async { while let Ok(Some(Ok(_))) = timeout(PAUSE, body.frame()).await {} };
+        let _ = timeout(LONGEST, stopping.run_until_cancelled(discard)).await;
+    }
+}
+
+impl HttpBody for Lent {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        self.is_coming = matches!(frame, Some(Ok(_)));
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Drop for Lent {
+    fn drop(&mut self) {
+        if let Some(back) = self.back.take().filter(|_| self.is_coming && !self.body.is_end_stream()) {
+            // The request may have been given up.
+            let _ = back.send(std::mem::take(&mut self.body));
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! gRPC for clients: the service `duramen.v1.Log`, health and reflection. The contract is in the `.proto` files.
+
+mod calls;
+mod convert;
+mod framing;
+mod page;
+mod read;
+mod service;
+mod session;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::routing::post;
+use duramen_api::Error;
+use duramen_node::access::Guard;
+use duramen_proto::v1::log_server::{LogServer, SERVICE_NAME};
+use duramen_proto::{FILE_DESCRIPTOR_SET, status_of, v1};
+use duramen_types::batch::MAX_BATCH_BYTES;
+use tonic::Status;
+use tonic::service::Routes;
+use tonic_health::ServingStatus;
+
+use self::framing::Incoming;
+use self::service::LogService;
+use crate::edge::{Edge, retry_after};
+
+/// The largest message: the largest batch that any node takes, and what is beside it. What is over this node's own limits it can so
+/// refuse by name; a message that is over this one ends the call, and a session with all that it is at.
+const MESSAGE_BYTES: usize = MAX_BATCH_BYTES + (1 << 20);
+/// The name that an empty health request asks for.
+const WHOLE_SERVER: &str = "";
+
+/// Every call that a client can make, in order: the endpoints of metrics.
+const CALLS: [&str; 23] = [
+    "duramen.v1.Log/AllocateProducer",
+    "duramen.v1.Log/Append",
+    "duramen.v1.Log/AppendSession",
+    "duramen.v1.Log/CommitCursor",
+    "duramen.v1.Log/ConfigureStream",
+    "duramen.v1.Log/CreateRestorePoint",
+    "duramen.v1.Log/CreateStream",
+    "duramen.v1.Log/CreateTenant",
+    "duramen.v1.Log/DeleteCursor",
+    "duramen.v1.Log/DeleteStream",
+    "duramen.v1.Log/DescribeStream",
+    "duramen.v1.Log/GetCursor",
+    "duramen.v1.Log/ListCursors",
+    "duramen.v1.Log/ListRestorePoints",
+    "duramen.v1.Log/ListStreams",
+    "duramen.v1.Log/ListTenants",
+    "duramen.v1.Log/Read",
+    "duramen.v1.Log/SetFencingToken",
+    "duramen.v1.Log/TrimStream",
+    "grpc.health.v1.Health/Check",
+    "grpc.health.v1.Health/Watch",
+    "grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+];
+
+/// The call that a path names, if there is one.
+pub(crate) fn known_call(path: &str) -> Option<&'static str> {
+    let call = path.strip_prefix('/')?;
+    CALLS.binary_search(&call).ok().and_then(|at| CALLS.get(at)).copied()
+}
+
+/// An error as it travels.
+fn wire_error(error: &Error) -> v1::Error {
+    let more = error.more();
+    v1::Error {
+        tail: error.tail.map(duramen_types::Offset::get),
+        first_readable: error.first_readable.map(duramen_types::Offset::get),
+        expected_sequence: error.expected_sequence,
+        producer_epoch: more.producer_epoch.map(Into::into),
+        fencing_token: more.fencing_token.map(Into::into),
+        limit: more.limit,
+        record: more.record,
+        time: more.time.map(duramen_types::HybridTime::as_micros),
+        first_offset: more.appended.as_ref().map(|appended| appended.start.get()),
+        next_offset: more.appended.as_ref().map(|appended| appended.end.get()),
+        retry_after_ms: retry_after(error).and_then(|wait| u32::try_from(wait.as_millis()).ok()),
+        ..v1::Error::from_code(error.code, error.message.clone())
+    }
+}
+
+/// An error as the status of a call, without what the node adds to its answers.
+pub(crate) fn status(error: &Error) -> Status {
+    status_of(&wire_error(error))
+}
+
+/// The status of a failed call, with the error in its details; the error is counted.
+fn refuse(edge: &Edge, guard: &Guard, error: Error) -> Status {
+    let error = guard.disclose(error);
+    edge.metrics.failed(&error);
+    let mut status = status(&error);
+    service::stamp(edge, status.metadata_mut());
+    tracing::debug!(code = error.code.as_str(), "a call failed");
+    status
+}
+
+/// All of gRPC for clients.
+///
+/// The health service says `SERVING` from now on, and `NOT_SERVING` once the node is stopping.
+pub(crate) async fn router(edge: &Arc<Edge>) -> Result<Router, tonic_reflection::server::Error> {
+    let service = Arc::new(LogService::new(Arc::clone(edge)));
+    let log = LogServer::from_arc(Arc::clone(&service)).max_decoding_message_size(MESSAGE_BYTES);
+
+    let (reporter, health) = tonic_health::server::health_reporter();
+    reporter.set_serving::<LogServer<LogService>>().await;
+    let stopping = edge.stopping.clone();
+    tokio::spawn(async move {
+        stopping.cancelled().await;
+        reporter.set_not_serving::<LogServer<LogService>>().await;
+        reporter.set_service_status(WHOLE_SERVER, ServingStatus::NotServing).await;
+    });
+
+    let described = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    // Some tools ask in the older version only.
+    let (reflection, older) = (described().build_v1()?, described().build_v1alpha()?);
+    let routes = Routes::new(log).add_service(health).add_service(reflection).add_service(older);
+    Ok(routes.prepare().into_axum_router().merge(streaming(&service)))
+}
+
+/// The calls that stream. Their routes say more than tonic's, and so go first.
+fn streaming(service: &Arc<LogService>) -> Router {
+    let (reads, sessions) = (Arc::clone(service), Arc::clone(service));
+    let read = async move |request| {
+        let answer = match Incoming::request(request).await {
+            Ok(request) => reads.read(request).await,
+            Err(status) => Err(status),
+        };
+        framing::answer(answer, read::write)
+    };
+    let append = async move |request| {
+        let answer = match Incoming::requests(request) {
+            Ok(request) => sessions.append_session(request).await,
+            Err(status) => Err(status),
+        };
+        framing::answer(answer, |answer, outgoing| outgoing.message(&answer))
+    };
+    Router::new()
+        .route(&format!("/{SERVICE_NAME}/Read"), post(read))
+        .route(&format!("/{SERVICE_NAME}/AppendSession"), post(append))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,217 @@
+//! The messages of calls that stream, as gRPC frames them: whether a message is compressed (a byte), its length (four bytes,
+//! big-endian), and the message.
+//!
+//! Tonic does this for all other calls. It copies each message through one buffer, whose room for the largest one it keeps until the call
+//! ends; and these calls are open for weeks. Here a message has memory of its own, and a batch that is read is sent as it is.
+
+use std::convert::Infallible;
+use std::marker::PhantomData;
+
+use axum::body::Body;
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use futures::{FutureExt as _, Stream, StreamExt as _};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::Frame;
+use prost::Message;
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Request, Response, Status};
+
+use super::MESSAGE_BYTES;
+use crate::listener::PREFIX;
+
+/// Bytes of a message that are sent as they are from this length on; fewer are cheaper to copy than to send apart.
+pub(super) const APART: usize = 16 << 10;
+/// So many bytes wait for no further message.
+const TOGETHER: usize = 32 << 10;
+/// Room that a message has at once, whatever length it states: beyond it grows with what arrives.
+const AHEAD: usize = 1 << 20;
+/// The encoding that says that messages are not compressed.
+const PLAIN: &str = "identity";
+
+/// The messages that a client sends.
+#[derive(Debug)]
+pub(super) struct Incoming<M> {
+    body: Body,
+    /// Came in, and belongs to the next messages.
+    rest: Bytes,
+    message: PhantomData<fn() -> M>,
+}
+
+impl<M: Message + Default> Incoming<M> {
+    /// The request of a call whose client streams.
+    pub(super) fn requests(request: http::Request<Body>) -> Result<Request<Self>, Status> {
+        if request.headers().get("grpc-encoding").is_some_and(|encoding| encoding != PLAIN) {
+            let what = "compressed messages are not taken: send them as they are (a batch may be compressed in itself)";
+            let mut status = Status::unimplemented(what);
+            status.metadata_mut().insert("grpc-accept-encoding", MetadataValue::from_static(PLAIN));
+            return Err(status);
+        }
+        Ok(Request::from_http(request.map(|body| Self { body, rest: Bytes::new(), message: PhantomData })))
+    }
+
+    /// The request of a call whose client sends one message.
+    pub(super) async fn request(request: http::Request<Body>) -> Result<Request<M>, Status> {
+        let (metadata, extensions, mut messages) = Self::requests(request)?.into_parts();
+        let message =
+            messages.next().await?.ok_or_else(|| Status::unimplemented("the call has no request"))?;
+        if messages.next().await?.is_some() {
+            return Err(Status::unimplemented("the call has more than one request"));
+        }
+        Ok(Request::from_parts(metadata, extensions, message))
+    }
+
+    /// The next message; `None` when the client has no more, or is gone.
+    pub(super) async fn next(&mut self) -> Result<Option<M>, Status> {
+        match self.receive().await {
+            Err(status) if status.code() == Code::Cancelled => Ok(None),
+            received => received,
+        }
+    }
+
+    async fn receive(&mut self) -> Result<Option<M>, Status> {
+        let Some(mut prefix) = self.take(PREFIX).await? else { return Ok(None) };
+        if prefix.get_u8() != 0 {
+            return Err(Status::internal(
+                "a message is marked as compressed, and the call names no encoding",
+            ));
+        }
+        let length = usize::try_from(prefix.get_u32()).unwrap_or(usize::MAX);
+        if length > MESSAGE_BYTES {
+            let what = format!(
+                "a message has {length} bytes, where {MESSAGE_BYTES} are the most: send less at once"
+            );
+            return Err(Status::out_of_range(what));
+        }
+        let message = self.take(length).await?.ok_or_else(broken_off)?;
+        M::decode(message).map(Some).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// So many bytes; `None` where the body ends before the first of them.
+    async fn take(&mut self, length: usize) -> Result<Option<Bytes>, Status> {
+        if self.rest.len() >= length {
+            return Ok(Some(self.rest.split_to(length)));
+        }
+        let mut whole = BytesMut::with_capacity(length.min(AHEAD));
+        loop {
+            let missing = length.saturating_sub(whole.len());
+            whole.extend_from_slice(&self.rest.split_to(missing.min(self.rest.len())));
+            if whole.len() == length {
+                return Ok(Some(whole.freeze()));
+            }
+            match self.body.frame().await {
+                // Trailers say nothing to a server.
+                Some(Ok(frame)) => self.rest = frame.into_data().unwrap_or_default(),
+                Some(Err(error)) => return Err(Status::from_error(error.into())),
+                None if whole.is_empty() => return Ok(None),
+                None => return Err(broken_off()),
+            }
+        }
+    }
+}
+
+fn broken_off() -> Status {
+    Status::internal("the call ended in the middle of a message")
+}
+
+/// Messages on their way out, in the pieces that they are sent in.
+#[derive(Debug, Default)]
+pub(super) struct Outgoing {
+    pieces: Vec<Bytes>,
+    /// The piece that is being written.
+    open: BytesMut,
+}
+
+impl Outgoing {
+    /// Begins a message of so many bytes, which must follow.
+    pub(super) fn begin(&mut self, length: usize) {
+        let length = u32::try_from(length).expect("what is read or answered at once is far below 4 GiB");
+        self.open.put_u8(0);
+        self.open.put_u32(length);
+    }
+
+    /// Where to write the next bytes.
+    pub(super) const fn buffer(&mut self) -> &mut BytesMut {
+        &mut self.open
+    }
+
+    /// Bytes that are there already.
+    pub(super) fn put(&mut self, bytes: Bytes) {
+        if bytes.len() < APART {
+            return self.open.extend_from_slice(&bytes);
+        }
+        self.close();
+        self.pieces.push(bytes);
+    }
+
+    /// A whole message.
+    pub(super) fn message(&mut self, message: &impl Message) {
+        let length = message.encoded_len();
+        self.open.reserve(PREFIX.saturating_add(length));
+        self.begin(length);
+        message.encode_raw(&mut self.open);
+    }
+
+    fn close(&mut self) {
+        if !self.open.is_empty() {
+            self.pieces.push(std::mem::take(&mut self.open).freeze());
+        }
+    }
+
+    /// Whether it is worth a call of its own to the kernel.
+    fn is_enough(&self) -> bool {
+        !self.pieces.is_empty() || self.open.len() >= TOGETHER
+    }
+
+    /// All pieces, in order.
+    pub(super) fn into_pieces(mut self) -> Vec<Bytes> {
+        self.close();
+        self.pieces
+    }
+}
+
+/// Answers a call with messages as they come, and then its status. Small ones that are at hand are sent together.
+pub(super) fn answer<M: Send + 'static>(
+    answer: Result<Response<impl Stream<Item = Result<M, Status>> + Send + 'static>, Status>,
+    write: fn(M, &mut Outgoing),
+) -> http::Response<Body> {
+    let (metadata, messages, _) = match answer {
+        Ok(response) => response.into_parts(),
+        Err(status) => return status.into_http(),
+    };
+    let frames = async_stream::stream! {
+        let mut messages = std::pin::pin!(messages);
+        let mut end = None;
+        while end.is_none() {
+            let mut outgoing = Outgoing::default();
+            let mut next = Some(messages.next().await);
+            while let Some(message) = next.take() {
+                match message {
+                    Some(Ok(message)) => write(message, &mut outgoing),
+                    Some(Err(status)) => end = Some(status),
+                    None => end = Some(Status::ok("")),
+                }
+                if end.is_none() && !outgoing.is_enough() {
+                    next = messages.next().now_or_never();
+                }
+            }
+            for piece in outgoing.into_pieces() {
+                yield Ok::<_, Infallible>(Frame::data(piece));
+            }
+        }
+        let mut trailers = HeaderMap::new();
+        if let Some(status) = end {
+            // What can't be written as a header is left out of them.
+            let _ = status.add_header(&mut trailers);
+        }
+        yield Ok(Frame::trailers(trailers));
+    };
+    let mut response = http::Response::new(Body::new(StreamBody::new(frames)));
+    *response.headers_mut() = metadata.into_headers();
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
+}
+
+#[cfg(test)]
+mod tests;

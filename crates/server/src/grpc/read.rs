@@ -1,0 +1,144 @@
+//! A read as a stream of messages.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::{Code, Error, ReadBatch, Result};
+use duramen_node::access::Guard;
+use duramen_node::{Extent, ReadSession};
+use duramen_proto::v1::{self, ReadFormat};
+use duramen_types::batch::RecordRef;
+use duramen_types::{HybridTime, Offset};
+use futures::{Stream, TryStreamExt as _};
+use prost::Message as _;
+use prost::encoding::{WireType, encode_key, encode_varint};
+use tonic::Status;
+
+use super::framing::{APART, Outgoing};
+use super::refuse;
+use crate::edge::{Edge, Pieces};
+
+/// A read without news shows that it lives this often.
+const HEARTBEAT: Duration = Duration::from_secs(5);
+/// Batches that are at hand go together until they have this many bytes: a message costs more than a small batch.
+const TOGETHER_BYTES: usize = 256 << 10;
+
+/// The messages of a read; ends with the read, when the client goes, or when the node stops.
+pub(super) fn messages(
+    edge: Arc<Edge>,
+    guard: Guard,
+    mut session: ReadSession,
+    format: ReadFormat,
+    follow: bool,
+) -> impl Stream<Item = std::result::Result<v1::ReadResponse, Status>> + Send {
+    let refusing = Arc::clone(&edge);
+    let messages = async_stream::try_stream! {
+        let together = match format {
+            ReadFormat::Batches => TOGETHER_BYTES,
+            ReadFormat::Records => 0,
+        };
+        let _follower = follow.then(|| edge.metrics.follower());
+        let extent = session.extent().clone();
+        // The first message says where the read starts.
+        let start = position(&edge, &extent, session.position())?;
+        yield start;
+        loop {
+            let at = session.position();
+            let found = {
+                // The same one beyond every sign of life: its time limits count from its beginning.
+                let mut next = std::pin::pin!(session.next_together(together));
+                loop {
+                    let news = tokio::select! {
+                        () = edge.stopping.cancelled(), if follow => {
+                            let what = "the node is stopping: go on from the last next_offset";
+                            Ok(Some(Err(Error::new(Code::Unavailable, what))))
+                        }
+                        news = tokio::time::timeout(HEARTBEAT, next.as_mut()) => news,
+                    };
+                    if let Ok(news) = news {
+                        break news;
+                    }
+                    let alive = position(&edge, &extent, at)?;
+                    yield alive;
+                }
+            };
+            let Some(batches) = found else { return };
+            let batches = batches?;
+            let here = position(&edge, &extent, session.position())?;
+            match format {
+                ReadFormat::Batches => yield stored(batches, here),
+                ReadFormat::Records => for batch in batches {
+                    let time = batch.time;
+                    let mut pieces = Pieces::of(batch)?;
+                    loop {
+                        let records = pieces.next(&edge.decompressed, |record| plain(record, time))?;
+                        let Some(last) = records.last() else { break };
+                        let next_offset = last.offset.saturating_add(1);
+                        yield v1::ReadResponse { records, next_offset, ..here.clone() };
+                    }
+                },
+            }
+        }
+    };
+    messages.map_err(move |error: Error| refuse(&refusing, &guard, error))
+}
+
+/// A message without records.
+fn position(edge: &Edge, extent: &Extent, next: Offset) -> Result<v1::ReadResponse> {
+    let (first, tail) = extent.bounds()?;
+    Ok(v1::ReadResponse {
+        batches: Vec::new(),
+        records: Vec::new(),
+        next_offset: next.get(),
+        tail: tail.get(),
+        first_readable: first.get(),
+        time: edge.latest_time().as_micros(),
+    })
+}
+
+/// Writes a message with its batches as they are.
+pub(super) fn write(mut message: v1::ReadResponse, outgoing: &mut Outgoing) {
+    /// The numbers of the fields `ReadResponse.batches` and `StoredBatch.data`.
+    const BATCHES: u32 = 1;
+    const DATA: u32 = 1;
+
+    outgoing.begin(message.encoded_len());
+    let batches = std::mem::take(&mut message.batches);
+    let copied = batches.iter().map(v1::StoredBatch::encoded_len).filter(|bytes| *bytes < APART);
+    outgoing.buffer().reserve(copied.sum::<usize>().saturating_add(message.encoded_len()));
+    message.encode_raw(outgoing.buffer());
+    for mut batch in batches {
+        encode_key(BATCHES, WireType::LengthDelimited, outgoing.buffer());
+        encode_varint(length(batch.encoded_len()), outgoing.buffer());
+        let data = std::mem::take(&mut batch.data);
+        batch.encode_raw(outgoing.buffer());
+        // Absent is what is empty.
+        if !data.is_empty() {
+            encode_key(DATA, WireType::LengthDelimited, outgoing.buffer());
+            encode_varint(length(data.len()), outgoing.buffer());
+            outgoing.put(data);
+        }
+    }
+}
+
+fn length(bytes: usize) -> u64 {
+    u64::try_from(bytes).expect("a length has at most 64 bits")
+}
+
+fn stored(batches: Vec<ReadBatch>, here: v1::ReadResponse) -> v1::ReadResponse {
+    let stored = |batch: ReadBatch| v1::StoredBatch { data: batch.batch, time: batch.time.as_micros() };
+    v1::ReadResponse { batches: batches.into_iter().map(stored).collect(), ..here }
+}
+
+fn plain(record: &RecordRef<'_>, time: HybridTime) -> v1::StoredRecord {
+    let offset = record.offset.get();
+    let record = record.to_record();
+    v1::StoredRecord {
+        offset,
+        timestamp: record.timestamp,
+        key: record.key,
+        value: record.value,
+        headers: record.headers.into_iter().map(|(name, value)| v1::Header { name, value }).collect(),
+        time: time.as_micros(),
+    }
+}

@@ -1,0 +1,245 @@
+//! The service: each call with its span, its deadline, hybrid times both ways, and its errors in the details.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::Result;
+use duramen_node::access::Guard;
+use duramen_proto::v1::log_server::Log;
+use duramen_proto::{LEADS_HEADER, SEEN_HEADER, TIME_HEADER, v1};
+use duramen_telemetry::continue_trace;
+use duramen_types::HybridTime;
+use futures::future::BoxFuture;
+use futures::{Stream, TryFutureExt as _};
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Request, Response, Status};
+use tracing::{Instrument as _, Span, field};
+
+use super::framing::Incoming;
+use super::{calls, convert, read, refuse, session};
+use crate::edge::{Edge, changing, looking};
+
+type Answer<T> = std::result::Result<Response<T>, Status>;
+
+/// `duramen.v1.Log` over a node. Of the generated trait it has what has one answer.
+pub(super) struct LogService {
+    edge: Arc<Edge>,
+}
+
+/// Whether a call changes something: beyond its deadline the outcome of one that does is unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Changes,
+    Looks,
+}
+
+/// Writes the node's latest hybrid time into an answer's headers or an error's trailers.
+pub(super) fn stamp(edge: &Edge, metadata: &mut MetadataMap) {
+    metadata.insert(TIME_HEADER, MetadataValue::from(edge.latest_time().as_micros()));
+}
+
+/// The client's deadline as gRPC sends it: up to eight digits and a unit. One that isn't understood is none.
+fn deadline(metadata: &MetadataMap) -> Option<Duration> {
+    let text = metadata.get("grpc-timeout")?.to_str().ok()?;
+    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    if digits.len() > 8 || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
+        return None;
+    }
+    let number: u64 = digits.parse().ok()?;
+    Some(match unit {
+        "H" => Duration::from_secs(number.saturating_mul(3600)),
+        "M" => Duration::from_secs(number.saturating_mul(60)),
+        "S" => Duration::from_secs(number),
+        "m" => Duration::from_millis(number),
+        "u" => Duration::from_micros(number),
+        "n" => Duration::from_nanos(number),
+        _ => return None,
+    })
+}
+
+/// The highest hybrid time that the client has seen.
+fn seen(metadata: &MetadataMap) -> Result<HybridTime> {
+    let Some(value) = metadata.get(SEEN_HEADER) else { return Ok(HybridTime::ZERO) };
+    let micros = value.to_str().ok().and_then(|text| text.parse().ok());
+    micros.map(HybridTime::from_micros).ok_or_else(|| {
+        convert::invalid(format!("{SEEN_HEADER} is not a hybrid time: send back what {TIME_HEADER} gave"))
+    })
+}
+
+fn guard_of<M>(request: &Request<M>) -> Guard {
+    request.extensions().get().cloned().expect("every request has passed the door")
+}
+
+/// The span of a call.
+fn span(request_id: &str, call: &'static str, metadata: &MetadataMap) -> Span {
+    // Lines of any level name their request.
+    let span = tracing::error_span!(
+        "request",
+        request_id,
+        method = call,
+        tenant = field::Empty,
+        stream = field::Empty
+    );
+    continue_trace(&span, metadata.as_ref());
+    span
+}
+
+/// Runs a call that has one answer.
+async fn unary<M, T, F>(
+    edge: Arc<Edge>,
+    call: &'static str,
+    effect: Effect,
+    request: Request<M>,
+    operation: impl FnOnce(Guard, M) -> F + Send,
+) -> Answer<T>
+where
+    M: Send,
+    F: Future<Output = Result<T>> + Send,
+{
+    let guard = guard_of(&request);
+    let span = span(guard.request_id(), call, request.metadata());
+    let (metadata, _, message) = request.into_parts();
+    let limit = deadline(&metadata);
+    let run = async {
+        edge.observe_time(seen(&metadata)?).await?;
+        operation(guard.clone(), message).await
+    };
+    async {
+        let result = match effect {
+            Effect::Changes => changing(limit, run).await,
+            Effect::Looks => looking(limit, run).await,
+        };
+        let mut response = Response::new(result.map_err(|error| refuse(&edge, &guard, error))?);
+        stamp(&edge, response.metadata_mut());
+        Ok(response)
+    }
+    .instrument(span)
+    .await
+}
+
+impl LogService {
+    pub(super) const fn new(edge: Arc<Edge>) -> Self {
+        Self { edge }
+    }
+
+    /// `AppendSession`, which [`framing`](super::framing) serves.
+    pub(super) async fn append_session(
+        &self,
+        request: Request<Incoming<v1::AppendSessionRequest>>,
+    ) -> Answer<impl Stream<Item = std::result::Result<v1::AppendSessionResponse, Status>> + Send + use<>>
+    {
+        let guard = guard_of(&request);
+        let span = span(guard.request_id(), "AppendSession", request.metadata());
+        let observed = match seen(request.metadata()) {
+            Ok(seen) => self.edge.observe_time(seen).await,
+            Err(error) => Err(error),
+        };
+        let session =
+            observed.and_then(|()| guard.session()).map_err(|error| refuse(&self.edge, &guard, error))?;
+        let room = request.extensions().get().cloned().unwrap_or_default();
+        let answers = span.in_scope(|| {
+            session::answers(Arc::clone(&self.edge), guard, session, request.into_inner(), room)
+        });
+        let mut response = Response::new(answers);
+        stamp(&self.edge, response.metadata_mut());
+        Ok(response)
+    }
+
+    /// `Read`, which [`framing`](super::framing) serves.
+    pub(super) async fn read(
+        &self,
+        request: Request<v1::ReadRequest>,
+    ) -> Answer<impl Stream<Item = std::result::Result<v1::ReadResponse, Status>> + Send + use<>> {
+        let edge = Arc::clone(&self.edge);
+        let follow = request.get_ref().follow;
+        let seen =
+            seen(request.metadata()).map_err(|error| refuse(&self.edge, &guard_of(&request), error))?;
+        unary(Arc::clone(&self.edge), "Read", Effect::Looks, request, |guard, message| async move {
+            calls::on(&message.tenant, &message.stream)?;
+            let (read, format) = convert::read(message, seen)?;
+            let session = guard.read(read).await?;
+            Ok(read::messages(edge, guard, session, format, follow))
+        })
+        .await
+    }
+}
+
+/// Adds [`LEADS_HEADER`] to the answer, where it is true.
+fn say_who_leads<T>(
+    edge: &Arc<Edge>,
+    request: &v1::DescribeStreamRequest,
+) -> impl FnOnce(Response<T>) -> Response<T> + use<T> {
+    let (edge, stream) = (Arc::clone(edge), convert::stream_ref(&request.tenant, &request.stream));
+    move |mut response| {
+        if stream.is_ok_and(|stream| edge.leads(&stream)) {
+            response.metadata_mut().insert(LEADS_HEADER, MetadataValue::from_static("true"));
+        }
+        response
+    }
+}
+
+/// Implements the generated trait: each call by its name, its function in `calls.rs`, what it does, and what adds to its headers.
+///
+/// It is written as `async_trait` declares it, and the futures are made in functions of their own: where the compiler sees the methods'
+/// lifetimes, it looks through all of a future once more for each, which took a tenth of the time that this crate needs to be checked.
+macro_rules! calls {
+    ($($call:ident: $name:ident($request:ty) -> $answer:ty, $effect:ident $(, $through:ident)?;)*) => {
+        impl Log for LogService {
+            $(fn $name<'a, 'f>(&'a self, request: Request<$request>) -> Pin<Box<dyn Future<Output = Answer<$answer>> + Send + 'f>>
+            where
+                'a: 'f,
+                Self: 'f,
+            {
+                fn run(edge: Arc<Edge>, request: Request<$request>) -> BoxFuture<'static, Answer<$answer>> {
+                    $(let $through = $through(&edge, request.get_ref());)?
+                    let answer = unary(edge, stringify!($call), Effect::$effect, request, calls::$name);
+                    Box::pin(answer$(.map_ok($through))?)
+                }
+                run(Arc::clone(&self.edge), request)
+            })*
+        }
+    };
+}
+
+calls! {
+    Append: append(v1::AppendRequest) -> v1::AppendAck, Changes;
+    CreateStream: create_stream(v1::CreateStreamRequest) -> v1::StreamInfo, Changes;
+    DescribeStream: describe_stream(v1::DescribeStreamRequest) -> v1::StreamInfo, Looks, say_who_leads;
+    ListStreams: list_streams(v1::ListStreamsRequest) -> v1::ListStreamsResponse, Looks;
+    ConfigureStream: configure_stream(v1::ConfigureStreamRequest) -> v1::StreamInfo, Changes;
+    TrimStream: trim_stream(v1::TrimStreamRequest) -> v1::TrimStreamResponse, Changes;
+    DeleteStream: delete_stream(v1::DeleteStreamRequest) -> v1::DeleteStreamResponse, Changes;
+    CommitCursor: commit_cursor(v1::CommitCursorRequest) -> v1::CursorInfo, Changes;
+    GetCursor: get_cursor(v1::GetCursorRequest) -> v1::CursorInfo, Looks;
+    ListCursors: list_cursors(v1::ListCursorsRequest) -> v1::ListCursorsResponse, Looks;
+    DeleteCursor: delete_cursor(v1::DeleteCursorRequest) -> v1::DeleteCursorResponse, Changes;
+    SetFencingToken: set_fencing_token(v1::SetFencingTokenRequest) -> v1::SetFencingTokenResponse, Changes;
+    AllocateProducer: allocate_producer(v1::AllocateProducerRequest) -> v1::AllocateProducerResponse, Changes;
+    CreateTenant: create_tenant(v1::CreateTenantRequest) -> v1::TenantInfo, Changes;
+    ListTenants: list_tenants(v1::ListTenantsRequest) -> v1::ListTenantsResponse, Looks;
+    CreateRestorePoint: create_restore_point(v1::CreateRestorePointRequest) -> v1::RestorePoint, Changes;
+    ListRestorePoints: list_restore_points(v1::ListRestorePointsRequest) -> v1::ListRestorePointsResponse, Looks;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deadline_is_digits_and_a_unit() {
+        let of = |text: &str| {
+            let mut metadata = MetadataMap::new();
+            metadata.insert("grpc-timeout", text.parse().unwrap());
+            deadline(&metadata)
+        };
+        assert_eq!(of("5S"), Some(Duration::from_secs(5)));
+        assert_eq!(of("1500m"), Some(Duration::from_millis(1500)));
+        assert_eq!(of("2M"), Some(Duration::from_secs(120)));
+        for none in ["", "S", "5", "5s", "123456789m", "-1S", "+5S"] {
+            assert_eq!(of(none), None, "{none}");
+        }
+        assert_eq!(deadline(&MetadataMap::new()), None);
+    }
+}

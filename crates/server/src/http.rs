@@ -1,0 +1,137 @@
+//! HTTP/JSON for clients: `/v1/…`, on the same port as gRPC. The contract is the OpenAPI document.
+
+mod append;
+mod body;
+mod choices;
+mod cluster;
+mod coding;
+mod cursors;
+mod error;
+mod json;
+mod known;
+mod layer;
+mod mistakes;
+mod query;
+mod read;
+mod receive;
+mod streams;
+mod text;
+
+use std::sync::{Arc, LazyLock};
+
+use axum::http::StatusCode;
+use axum::middleware::from_fn_with_state;
+use axum::response::{IntoResponse, Response};
+use axum::{Json, Router};
+use duramen_api::{Code, Error};
+use duramen_proto::COMMITTED_HEADER;
+use duramen_types::HybridTime;
+use duramen_types::access::redacted;
+use utoipa::OpenApi;
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::edge::Edge;
+
+/// The answer to a change that has nothing to say but when it was committed.
+pub(crate) struct Committed(pub(crate) HybridTime);
+
+impl IntoResponse for Committed {
+    fn into_response(self) -> Response {
+        let time = [(COMMITTED_HEADER, self.0.as_micros().to_string())];
+        (StatusCode::NO_CONTENT, time).into_response()
+    }
+}
+
+pub(crate) use error::{Failure, JsonBody};
+pub(crate) use known::{Known, only_known};
+pub(crate) use layer::observe;
+pub(crate) use mistakes::Example;
+
+#[derive(OpenApi)]
+#[openapi(
+    info(
+        title = "Duramen",
+        description = include_str!("http/interface.md"),
+        license(name = "Apache-2.0", identifier = "Apache-2.0"),
+    ),
+    servers((url = "http://127.0.0.1:7700", description = "A node on this machine")),
+    security((), ("token" = [])),
+    tags(
+        (name = "records", description = "Append and read"),
+        (name = "streams", description = "Named, totally ordered sequences of records"),
+        (name = "cursors", description = "Named consumer positions"),
+        (name = "tenants", description = "Namespaces"),
+        (name = "producers", description = "Idempotent producers"),
+        (name = "restore points", description = "Named instants"),
+    )
+)]
+struct Document;
+
+fn parts() -> (Router<Arc<Edge>>, utoipa::openapi::OpenApi) {
+    let mut document = Document::openapi();
+    let bearer = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
+    document.components.get_or_insert_default().add_security_scheme("token", bearer);
+    OpenApiRouter::with_openapi(document)
+        .routes(routes!(append::append_records, read::read_records))
+        .routes(routes!(
+            streams::create_stream,
+            streams::describe_stream,
+            streams::configure_stream,
+            streams::delete_stream
+        ))
+        .routes(routes!(streams::list_streams))
+        .routes(routes!(streams::trim_stream))
+        .routes(routes!(streams::set_fencing_token))
+        .routes(routes!(cursors::list_cursors))
+        .routes(routes!(cursors::get_cursor, cursors::commit_cursor, cursors::delete_cursor))
+        .routes(routes!(cluster::create_tenant, cluster::list_tenants))
+        .routes(routes!(cluster::allocate_producer))
+        .routes(routes!(cluster::create_restore_point, cluster::list_restore_points))
+        .split_for_parts()
+}
+
+/// The OpenAPI document of the HTTP interface, as JSON for people: what `/v1/openapi.json` serves.
+pub fn openapi() -> String {
+    let (_, document) = parts();
+    let mut text = document.to_pretty_json().expect("the document holds only what JSON can say");
+    text.push('\n');
+    text
+}
+
+/// The document as a node serves it. Made when it is first asked for: most nodes never are, and it takes half a megabyte.
+static SERVED: LazyLock<utoipa::openapi::OpenApi> = LazyLock::new(|| parts().1);
+
+/// All of HTTP for clients.
+pub(crate) fn router(edge: &Arc<Edge>) -> Router {
+    let (routes, document) = parts();
+    let known = Arc::new(Known::of(&document));
+    routes
+        .route("/v1/openapi.json", axum::routing::get(async || Json(&*SERVED)))
+        .fallback(unknown_path)
+        .method_not_allowed_fallback(unknown_method)
+        .layer(from_fn_with_state(known, only_known))
+        .layer(from_fn_with_state(Arc::clone(edge), observe))
+        .with_state(Arc::clone(edge))
+}
+
+/// No such path, in the shape of errors.
+async fn unknown_path(uri: axum::http::Uri) -> Failure {
+    nothing_at(&uri, "/v1/openapi.json lists what there is")
+}
+
+/// A path where nothing is, with where to look instead.
+pub(crate) fn nothing_at(uri: &axum::http::Uri, instead: &str) -> Failure {
+    let message = format!("there is nothing at {}: {instead}", redacted(uri.path()));
+    Failure::from(Error::new(Code::Unimplemented, message)).with_status(StatusCode::NOT_FOUND)
+}
+
+/// The path is there, its method is not, in the shape of errors.
+pub(crate) async fn unknown_method(method: axum::http::Method, uri: axum::http::Uri) -> Failure {
+    let message = format!("{} does not take {method}", redacted(uri.path()));
+    Failure::from(Error::new(Code::Unimplemented, message)).with_status(StatusCode::METHOD_NOT_ALLOWED)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,520 @@
+//! The records that an append's body holds, given on one at a time: together they take far more memory than the body.
+
+use std::fmt;
+
+use axum::http::{HeaderMap, header};
+use bytes::Bytes;
+use duramen_api::{Code, Error, NO_TIMESTAMP};
+use duramen_text::jsonl::{Field, Fields};
+use duramen_text::when::{self, Unit};
+use duramen_types::batch::Record;
+use serde::Deserialize;
+use serde::de::{DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
+
+use super::error::{Failure, shown};
+use super::json::{RecordIn, RecordsIn};
+use super::mistakes::{Example, explain};
+use super::text;
+
+/// How a body is written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Json,
+    Lines,
+    /// What `curl -d` and many libraries say where they are told nothing.
+    WebForm,
+    Bytes,
+}
+
+/// What a body holds.
+#[derive(Debug)]
+pub(super) struct Form<'r> {
+    headers: &'r HeaderMap,
+    kind: Kind,
+    /// Whether a line, or the document, is a value as it stands.
+    raw: bool,
+    beside: Beside<'r>,
+}
+
+/// What raw records have beside their values.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Beside<'r> {
+    pub(super) key: Option<&'r str>,
+    pub(super) timestamp: Option<i64>,
+    /// The member of each line that is its key, and the one that is its timestamp.
+    pub(super) key_field: Option<&'r str>,
+    pub(super) timestamp_field: Option<&'r str>,
+}
+
+impl<'r> Form<'r> {
+    /// The form that the content type names; fails for a key or a timestamp where the records have their own.
+    pub(super) fn of(headers: &'r HeaderMap, raw: bool, beside: Beside<'r>) -> Result<Self, Failure> {
+        let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
+        let kind = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+        let kind = match kind.as_str() {
+            "application/json" => Kind::Json,
+            "application/x-ndjson"
+            | "application/ndjson"
+            | "application/jsonl"
+            | "application/x-jsonlines" => Kind::Lines,
+            "application/x-www-form-urlencoded" => Kind::WebForm,
+            _ => Kind::Bytes,
+        };
+        let Beside { key, timestamp, key_field, timestamp_field } = beside;
+        let has_fields = key_field.is_some() || timestamp_field.is_some();
+        if has_fields && !(raw && kind == Kind::Lines) {
+            return Err(Failure::invalid(
+                "key_field and timestamp_field are for lines of JSON: send them as application/x-ndjson, \
+                 with raw=true",
+            ));
+        }
+        if (key.is_some() && key_field.is_some()) || (timestamp.is_some() && timestamp_field.is_some()) {
+            return Err(Failure::invalid(
+                "a record has one key and one timestamp: write key or key_field, timestamp or \
+                 timestamp_field",
+            ));
+        }
+        if !raw && matches!(kind, Kind::Json | Kind::Lines) && (key.is_some() || timestamp.is_some()) {
+            return Err(Failure::invalid(
+                "key and timestamp are for raw records: write them into the records themselves",
+            ));
+        }
+        Ok(Self { headers, kind, raw, beside })
+    }
+
+    /// Gives each record of a body to `take`; stops where that fails. Fails if there is none.
+    pub(super) fn for_each_record(
+        &self,
+        body: Bytes,
+        mut take: impl FnMut(Record) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        if self.kind == Kind::WebForm
+            && !self.raw
+            && text::plain(body.clone(), self.headers).is_ok_and(|body| has_records(&body))
+        {
+            return Err(Failure::invalid(
+                "the body is JSON with records, and its Content-Type says that it is a form, which would \
+                 be one record: send it as application/json, as curl --json does (or with raw=true, to \
+                 append it as it stands)",
+            ));
+        }
+        if matches!(self.kind, Kind::WebForm | Kind::Bytes) {
+            return take(self.record(body));
+        }
+        let body = text::plain(body, self.headers)?;
+        match self.kind {
+            _ if !self.raw => self.parse(&body, take),
+            Kind::Lines => {
+                // Among lines of JSON a blank one is none, and a value of its own elsewhere.
+                let is_blank = |line: &Bytes| match self.has_fields() {
+                    true => line.trim_ascii().is_empty(),
+                    false => line.is_empty(),
+                };
+                let filled = (1..).zip(lines(&body)).filter(|(_, line)| !is_blank(line));
+                some(filled, |(number, line)| {
+                    let record = self.record_of_line(line);
+                    take(record.map_err(|what| Failure::invalid(format!("line {number}: {what}")))?)
+                })
+            }
+            _ => take(self.record(body)),
+        }
+    }
+
+    /// Gives on the records of a body that has them as JSON.
+    fn parse(
+        &self,
+        body: &Bytes,
+        mut take: impl FnMut(Record) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let refuse = |text: &[u8], what: String| {
+            text::not_utf8(text, self.headers).unwrap_or_else(|| Failure::invalid(what))
+        };
+        if self.kind == Kind::Json {
+            return document(body, take)
+                .unwrap_or_else(|_| Err(refuse(body, explain::<Document>(body, None))));
+        }
+        let filled = (1..).zip(lines(body)).filter(|(_, line)| !line.trim_ascii().is_empty());
+        some(filled, |(number, line)| {
+            let record: RecordIn = serde_json::from_slice(&line).map_err(|_| {
+                let what = explain::<RecordIn>(&line, Some(number));
+                refuse(
+                    body,
+                    format!(
+                        "{what} (each line is a record of its own, or with raw=true a value as it stands)"
+                    ),
+                )
+            })?;
+            take(record.into_record(format_args!("line {number}"))?)
+        })
+    }
+
+    fn record(&self, value: Bytes) -> Record {
+        Record {
+            key: self.beside.key.map(|key| Bytes::copy_from_slice(key.as_bytes())),
+            value: Some(value),
+            headers: Vec::new(),
+            timestamp: self.beside.timestamp.unwrap_or(NO_TIMESTAMP),
+        }
+    }
+
+    const fn has_fields(&self) -> bool {
+        self.beside.key_field.is_some() || self.beside.timestamp_field.is_some()
+    }
+
+    /// A line as a value, with what is asked for out of its members.
+    fn record_of_line(&self, line: Bytes) -> Result<Record, String> {
+        let Beside { key_field, timestamp_field, .. } = self.beside;
+        let mut record = self.record(line.clone());
+        if self.has_fields() {
+            let fields = Fields::parse(&line)?;
+            if let Some(name) = key_field {
+                record.key = fields.key(name)?;
+            }
+            if let Some(name) = timestamp_field {
+                record.timestamp = timestamp(name, fields.get(name))?;
+            }
+        }
+        Ok(record)
+    }
+}
+
+/// Milliseconds since 1970 out of a member: a number of them, or RFC 3339. One that looks like another unit is refused: nobody asked for
+/// records of January 1970.
+fn timestamp(name: &str, field: Option<Field<'_>>) -> Result<i64, String> {
+    let text = match &field {
+        Some(Field::Text(text)) => &**text,
+        Some(Field::Json(json)) => *json,
+        None => return Err(format!("it has no field {name:?} for the timestamp")),
+    };
+    match Unit::likely(text) {
+        _ if Unit::is_date(text) => Err(format!(
+            "its field {name:?} is {text}, which looks like a date: write milliseconds since 1970, or a time \
+             like 2026-11-21T00:00:00Z"
+        )),
+        Some(unit) if unit != Unit::Milliseconds => Err(format!(
+            "its field {name:?} is {text}, which looks like {unit} since 1970: write milliseconds, or a \
+             time like 2026-11-21T14:29:59Z"
+        )),
+        _ => Unit::whole_millis(text).map_or_else(|| when::parse_millis(text), Ok).map_err(|_| {
+            format!(
+                "its field {name:?} is {}: write milliseconds since 1970, or a time like \
+                 2026-11-21T14:29:59Z",
+                shown(text)
+            )
+        }),
+    }
+}
+
+fn no_records() -> Failure {
+    Error::new(Code::EmptyBatch, "the body holds no record: an append has at least one").into()
+}
+
+/// The lines of a body without their ends, sharing its memory.
+fn lines(body: &Bytes) -> impl Iterator<Item = Bytes> {
+    body.split(|byte| *byte == b'\n').map(|line| body.slice_ref(line.strip_suffix(b"\r").unwrap_or(line)))
+}
+
+/// Gives each to `take`; fails if there is none.
+fn some<T>(
+    each: impl Iterator<Item = T>,
+    mut take: impl FnMut(T) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut is_empty = true;
+    for one in each {
+        is_empty = false;
+        take(one)?;
+    }
+    if is_empty { Err(no_records()) } else { Ok(()) }
+}
+
+/// Gives on the records of a [`RecordsIn`]; the outer error is one of the JSON.
+fn document(
+    body: &[u8],
+    mut take: impl FnMut(Record) -> Result<(), Failure>,
+) -> serde_json::Result<Result<(), Failure>> {
+    let (mut count, mut refused) = (0, None);
+    let each = |record: RecordIn| {
+        count += 1;
+        let taken = record.into_record(format_args!("record {count}")).and_then(&mut take);
+        taken.map_err(|failure| refused = Some(failure))
+    };
+    let mut deserializer = serde_json::Deserializer::from_slice(body);
+    let read = deserializer.deserialize_map(Members(each)).and_then(|()| deserializer.end());
+    match refused {
+        Some(failure) => Ok(Err(failure)),
+        None => read.map(|()| if count == 0 { Err(no_records()) } else { Ok(()) }),
+    }
+}
+
+/// Whether a body is a JSON object with `records`, at whose beginning it is not looked further.
+fn has_records(body: &[u8]) -> bool {
+    struct Looking<'f>(&'f mut bool);
+
+    impl<'de> Visitor<'de> for Looking<'_> {
+        type Value = ();
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("an object")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+            while !*self.0
+                && let Some(member) = map.next_key::<String>()?
+            {
+                *self.0 = member == RECORDS;
+                if !*self.0 {
+                    map.next_value::<IgnoredAny>()?;
+                }
+            }
+            Ok(())
+        }
+    }
+
+    let mut found = false;
+    // What follows the member may be anything.
+    let _ = serde_json::Deserializer::from_slice(body).deserialize_map(Looking(&mut found));
+    found
+}
+
+/// A [`RecordsIn`] of which nothing is kept.
+struct Document;
+
+impl Example for Document {
+    const EXAMPLE: &'static str = RecordsIn::EXAMPLE;
+}
+
+impl<'de> Deserialize<'de> for Document {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Members(|_| Ok(()))).map(|()| Self)
+    }
+}
+
+/// The only member of an append's document.
+const RECORDS: &str = "records";
+
+/// An object with `records`, each of which is given on.
+struct Members<F>(F);
+
+impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> Visitor<'de> for Members<F> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object with records")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<(), A::Error> {
+        let mut is_there = false;
+        while let Some(field) = map.next_key::<String>()? {
+            if field != RECORDS {
+                return Err(A::Error::unknown_field(&field, &[RECORDS]));
+            }
+            if std::mem::replace(&mut is_there, true) {
+                return Err(A::Error::duplicate_field(RECORDS));
+            }
+            map.next_value_seed(List(&mut self.0))?;
+        }
+        if is_there { Ok(()) } else { Err(A::Error::missing_field(RECORDS)) }
+    }
+}
+
+/// The list of records.
+struct List<'f, F>(&'f mut F);
+
+impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> DeserializeSeed<'de> for List<'_, F> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_seq(self)
+    }
+}
+
+impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> Visitor<'de> for List<'_, F> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list of records")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
+        while let Some(record) = list.next_element()? {
+            // Why is told by who refused it.
+            (self.0)(record).map_err(|()| A::Error::custom("a record was refused"))?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::HeaderValue;
+
+    use super::*;
+
+    fn of(kind: &'static str, raw: bool, body: &'static str) -> Result<Vec<Record>, String> {
+        let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(kind))]);
+        let mut records = Vec::new();
+        Form::of(&headers, raw, Beside::default())
+            .and_then(|form| {
+                form.for_each_record(Bytes::from_static(body.as_bytes()), |record| {
+                    records.push(record);
+                    Ok(())
+                })
+            })
+            .map_err(|failure| failure.error.message)?;
+        Ok(records)
+    }
+
+    fn values(records: &[Record]) -> Vec<&[u8]> {
+        records.iter().map(|record| record.value.as_deref().unwrap_or(b"null")).collect()
+    }
+
+    #[test]
+    fn json_records_have_keys_headers_and_timestamps() {
+        let body = r#"{"records":[
+            {"key":"k","value":{"base64":"AP8="},"headers":{"b":"1","a":null},"timestamp":"2026-11-21T14:29:59.5Z"},
+            {"value":"v","headers":[{"name":"x","value":"1"},{"name":"x","value":"2"}],"timestamp":17},
+            {}
+        ]}"#;
+        let records = of("application/json; charset=utf-8", false, body).unwrap();
+        assert_eq!(records[0].key.as_deref(), Some(&b"k"[..]));
+        assert_eq!(records[0].value.as_deref(), Some(&[0, 255][..]));
+        assert_eq!(records[0].headers, [("b".to_owned(), Some(Bytes::from("1"))), ("a".to_owned(), None)]);
+        assert_eq!(records[0].timestamp, 1_795_271_399_500);
+        assert_eq!(records[1].headers.len(), 2);
+        assert_eq!(records[1].timestamp, 17);
+        assert_eq!((records[2].key.clone(), records[2].value.clone()), (None, None));
+        assert_eq!(records[2].timestamp, NO_TIMESTAMP);
+    }
+
+    #[test]
+    fn ndjson_is_a_record_or_with_raw_a_value_a_line() {
+        let records =
+            of("application/x-ndjson", false, "{\"value\":\"a\"}\r\n\n{\"value\":\"b\"}\n").unwrap();
+        assert_eq!(values(&records), [b"a", b"b"]);
+        let records = of("application/x-ndjson", true, "{\"value\":\"a\"}\nb").unwrap();
+        assert_eq!(values(&records), [&b"{\"value\":\"a\"}"[..], b"b"]);
+    }
+
+    #[test]
+    fn any_other_body_is_one_record() {
+        assert_eq!(values(&of("text/plain", false, "a\nb").unwrap()), [b"a\nb"]);
+        assert_eq!(values(&of("application/json", true, "{}").unwrap()), [b"{}"]);
+        assert_eq!(values(&of("image/png", false, "").unwrap()), [b""]);
+    }
+
+    #[test]
+    fn a_bad_body_names_the_record_or_line_and_what_to_write() {
+        let (json, lines) = ("application/json", "application/x-ndjson");
+        for (kind, body, parts) in [
+            (
+                json,
+                "{\"records\":[{},{\"valve\":1}]}",
+                &["record 2 has the unknown member \"valve\"", "key, value, headers, timestamp"][..],
+            ),
+            (
+                json,
+                "{\"records\":[{},{\"value\":{\"base64\":\"%\"}}]}",
+                &["record 2: its value holds invalid"],
+            ),
+            (
+                json,
+                "{\"records\":[{\"timestamp\":\"noon\"}]}",
+                &["record 1: its timestamp", "\"noon\"", "milliseconds"],
+            ),
+            (
+                json,
+                "{\"records\":[{\"timestamp\":1509575121.648}]}",
+                &["number 1509575121.648", "milliseconds"],
+            ),
+            (
+                json,
+                "{\"records\":[{\"value\":{\"delay\":1}}]}",
+                &["its value is an object", "{\\\"delay\\\":1}", "AP8="],
+            ),
+            (json, "{\"records\":[{\"headers\":{\"a\":1}}]}", &["record 1: its headers.a is the number 1"]),
+            (json, "{\"records\":[]}", &["holds no record"]),
+            (json, "{\"value\":\"a\"}", &["\"value\"", "records", "{\"records\":[{"]),
+            (json, "{\"y\":1}", &["the body has the unknown member \"y\": write records"]),
+            (json, "[{\"value\":\"a\"}]", &["the body is a list", "{\"records\":[{"]),
+            (json, "{\"records\":[{}]} x", &["line 1, column 18"]),
+            (json, "", &["{\"records\":[{"]),
+            (lines, "{}\nnonsense\n", &["line 2, column 2", "raw=true"]),
+            (lines, "{\"valve\":5}", &["line 1: it has the unknown member \"valve\""]),
+            (
+                json,
+                "{\"records\":[{\"headers\":[{\"nme\":\"a\"}]}]}",
+                &["its headers[0] has the unknown member \"nme\""],
+            ),
+            (lines, "{}\n\n{\"value\":5}\n", &["line 3: value is the number 5", "raw=true"]),
+            (lines, "{}\n{\"key\":{\"base64\":\"%\"}}", &["line 2: its key holds invalid"]),
+            (lines, "\n \n", &["holds no record"]),
+        ] {
+            let message = of(kind, false, body).unwrap_err();
+            assert!(parts.iter().all(|part| message.contains(part)), "{body}: {message}");
+        }
+    }
+
+    #[test]
+    fn a_raw_line_can_have_its_key_and_timestamp_among_its_members() {
+        let headers =
+            HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"))]);
+        let read = |body: &'static str| {
+            let beside = Beside { key_field: Some("id"), timestamp_field: Some("t"), ..Beside::default() };
+            let mut records = Vec::new();
+            let read = Form::of(&headers, true, beside)?.for_each_record(
+                Bytes::from_static(body.as_bytes()),
+                |record| {
+                    records.push(record);
+                    Ok(())
+                },
+            );
+            read.map(|()| records)
+        };
+        let line = r#"{"id":18446744073709551616,"t":1509575121648}"#;
+        let record = read(line).unwrap().remove(0);
+        assert_eq!(
+            (record.key.as_deref(), record.timestamp),
+            (Some(&b"18446744073709551616"[..]), 1_509_575_121_648)
+        );
+        assert_eq!(record.value.as_deref(), Some(line.as_bytes()));
+        for (body, part) in [
+            (
+                "{\"id\":1,\"t\":1}\n{\"id\":1,\"t\":1509575121}",
+                "line 2: its field \"t\" is 1509575121, which looks like seconds",
+            ),
+            ("{\"id\":1,\"t\":\"20171101\"}", "looks like a date"),
+            ("{\"id\":1}", "no field \"t\""),
+            ("{\"t\":1}", "no field \"id\""),
+            ("{\"id\":1,\"t\":\"noon\"}", "\"noon\""),
+            ("text", "line 1: it is no JSON object"),
+        ] {
+            let message = read(body).unwrap_err().error.message;
+            assert!(message.contains(part), "{body}: {message}");
+        }
+        let beside = Beside { key_field: Some("id"), ..Beside::default() };
+        assert!(Form::of(&headers, false, beside).is_err());
+    }
+
+    #[test]
+    fn nothing_is_read_behind_a_record_that_is_refused() {
+        for (kind, body) in [
+            ("application/json", "{\"records\":[{},{},{},nonsense"),
+            ("application/x-ndjson", "{}\n{}\n{}\nnonsense"),
+        ] {
+            let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(kind))]);
+            let mut left = 2;
+            let failure = Form::of(&headers, false, Beside::default())
+                .and_then(|form| {
+                    form.for_each_record(Bytes::from_static(body.as_bytes()), |_| match left {
+                        0 => Err(Error::new(Code::BatchTooLarge, "no more").into()),
+                        _ => {
+                            left -= 1;
+                            Ok(())
+                        }
+                    })
+                })
+                .unwrap_err();
+            assert_eq!((failure.error.code, &*failure.error.message), (Code::BatchTooLarge, "no more"));
+        }
+    }
+}

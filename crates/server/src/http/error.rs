@@ -1,0 +1,244 @@
+//! The one JSON shape of errors, their HTTP status, and extractors that fail in that shape.
+
+use std::sync::Arc;
+
+use axum::extract::rejection::PathRejection;
+use axum::extract::{FromRequest, FromRequestParts, Request};
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use duramen_api::{Code, Error};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use utoipa::ToSchema;
+
+use super::mistakes::{Example, explain};
+use super::receive::{Limit, receive};
+use super::text;
+use crate::edge::{Edge, retry_after};
+use crate::listener::Cut;
+
+/// A failed request; it becomes the response.
+#[derive(Debug, Clone)]
+pub(crate) struct Failure {
+    pub(crate) error: Error,
+    /// Where it isn't the one of the error's code.
+    status: Option<StatusCode>,
+}
+
+/// Left with the response, so that the error can be counted and logged.
+#[derive(Debug, Clone)]
+pub(super) struct Failed(pub(super) Error);
+
+/// An error as JSON.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct ErrorBody {
+    pub(crate) error: ErrorDetail,
+}
+
+/// What went wrong. Programs act on `code`, the two flags and the positions, never on `message`.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct ErrorDetail {
+    /// Stable.
+    #[schema(value_type = String, example = "offset_mismatch")]
+    code: &'static str,
+    /// What happened, where, what to do.
+    message: String,
+    /// Whether the same request may succeed later. A repeat is safe only if `may_have_had_effect` is false or the
+    /// request is idempotent.
+    retryable: bool,
+    /// Whether the request may have been carried out in spite of this answer.
+    may_have_had_effect: bool,
+    /// The stream's tail: the offset that the next record gets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tail: Option<u64>,
+    /// The stream's first readable offset.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    first_readable: Option<u64>,
+    /// The sequence number that the producer must send next.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expected_sequence: Option<u32>,
+    /// The producer's current epoch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    producer_epoch: Option<u16>,
+    /// The stream's current fencing token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fencing_token: Option<String>,
+    /// The limit that was met: bytes for `record_too_large` and `batch_too_large`, a number for `limit_reached`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit: Option<u64>,
+    /// Which record of the batch is meant, from 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    record: Option<u32>,
+    /// The hybrid time in question, microseconds since 1970: of the existing restore point, or for `not_covered` and
+    /// `future_time` the nearest instant that can be asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time: Option<u64>,
+    /// Where an append is committed and only what it was to wait for is missing, as with `ack=archived`: the offset of its first
+    /// record. Don't send it again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    first_offset: Option<u64>,
+    /// With `first_offset`: the offset after its last record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next_offset: Option<u64>,
+}
+
+impl ErrorBody {
+    pub(crate) fn of(error: &Error) -> Self {
+        let code = error.code;
+        let more = error.more();
+        Self {
+            error: ErrorDetail {
+                code: code.as_str(),
+                message: error.message.clone(),
+                retryable: code.is_retryable(),
+                may_have_had_effect: code.may_have_had_effect(),
+                tail: error.tail.map(duramen_types::Offset::get),
+                first_readable: error.first_readable.map(duramen_types::Offset::get),
+                expected_sequence: error.expected_sequence,
+                producer_epoch: more.producer_epoch,
+                fencing_token: more.fencing_token.map(Into::into),
+                limit: more.limit,
+                record: more.record,
+                time: more.time.map(duramen_types::HybridTime::as_micros),
+                first_offset: more.appended.as_ref().map(|appended| appended.start.get()),
+                next_offset: more.appended.map(|appended| appended.end.get()),
+            },
+        }
+    }
+}
+
+/// The HTTP status of a code.
+pub(crate) const fn status_of(code: Code) -> StatusCode {
+    match code {
+        Code::InvalidArgument | Code::EmptyBatch | Code::FutureTime => StatusCode::BAD_REQUEST,
+        Code::RecordTooLarge | Code::BatchTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        Code::UnknownTenant | Code::UnknownStream | Code::UnknownCursor | Code::UnknownRestorePoint => {
+            StatusCode::NOT_FOUND
+        }
+        Code::StreamExists
+        | Code::TenantExists
+        | Code::RestorePointExists
+        | Code::ProducerFenced
+        | Code::OutOfOrderSequence
+        | Code::UnknownProducer
+        | Code::ConfigChanged
+        | Code::LimitReached => StatusCode::CONFLICT,
+        Code::OffsetMismatch | Code::Fenced => StatusCode::PRECONDITION_FAILED,
+        Code::OutOfRange | Code::NotCovered => StatusCode::RANGE_NOT_SATISFIABLE,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::ResourceExhausted | Code::RateLimited => StatusCode::TOO_MANY_REQUESTS,
+        Code::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::UnknownOutcome => StatusCode::GATEWAY_TIMEOUT,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Corruption | Code::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+impl Failure {
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Error::new(Code::InvalidArgument, message).into()
+    }
+
+    pub(super) fn body_too_large(limit: Limit) -> Self {
+        let Limit { bytes, of } = limit;
+        Error::new(Code::BatchTooLarge, format!("the body is larger than the {bytes} bytes that {of}")).into()
+    }
+
+    /// A body that could not be received to its end.
+    pub(super) fn body_ended(error: &(dyn std::error::Error + 'static)) -> Self {
+        match Cut::of(error) {
+            Some(cut @ Cut::TooSlow) => Self::from(Error::from(cut)).with_status(StatusCode::REQUEST_TIMEOUT),
+            Some(cut @ Cut::NoRoom) => Error::from(cut).into(),
+            None => Self::invalid(format!("the body could not be read: {error}")),
+        }
+    }
+
+    /// The same error under another status, for what HTTP itself has a word for.
+    pub(crate) const fn with_status(mut self, status: StatusCode) -> Self {
+        self.status = Some(status);
+        self
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self { error, status: None }
+    }
+}
+
+impl From<duramen_types::NameError> for Failure {
+    fn from(error: duramen_types::NameError) -> Self {
+        Self::invalid(error.to_string())
+    }
+}
+
+impl IntoResponse for Failure {
+    fn into_response(self) -> Response {
+        let status = self.status.unwrap_or(status_of(self.error.code));
+        let mut response = (status, axum::Json(ErrorBody::of(&self.error))).into_response();
+        if matches!(
+            status,
+            StatusCode::TOO_MANY_REQUESTS
+                | StatusCode::SERVICE_UNAVAILABLE
+                | StatusCode::INSUFFICIENT_STORAGE
+        ) {
+            let seconds = retry_after(&self.error).map_or(1, |wait| wait.as_secs_f64().ceil() as u64);
+            response.headers_mut().insert(header::RETRY_AFTER, seconds.into());
+        } else if status == StatusCode::UNAUTHORIZED {
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        response.extensions_mut().insert(Failed(self.error));
+        response
+    }
+}
+
+impl From<PathRejection> for Failure {
+    fn from(_: PathRejection) -> Self {
+        Self::invalid(
+            "the path has a name that is not UTF-8: write it in UTF-8 and escape that, as in caf%C3%A9",
+        )
+    }
+}
+
+/// Path parameters that fail in the shape of errors.
+#[derive(Debug, FromRequestParts)]
+#[from_request(via(axum::extract::Path), rejection(Failure))]
+pub(super) struct Path<T>(pub(super) T);
+
+/// A JSON body, whatever its content type says; an empty one is `null`.
+#[derive(Debug)]
+pub(crate) struct JsonBody<T>(pub(crate) T);
+
+impl<T: DeserializeOwned + Example> FromRequest<Arc<Edge>> for JsonBody<T> {
+    type Rejection = Failure;
+
+    async fn from_request(request: Request, _: &Arc<Edge>) -> Result<Self, Failure> {
+        let (head, body) = request.into_parts();
+        let body = text::plain(receive(&head, body, Limit::SMALL).await?, &head.headers)?;
+        if body.trim_ascii().is_empty() {
+            return serde_json::from_slice(b"null").map(Self).map_err(|_| {
+                Failure::invalid(format!("the request has no body: send JSON like {}", T::EXAMPLE))
+            });
+        }
+        // Else its elements would be taken for the members in their order.
+        if body.trim_ascii_start().starts_with(b"[") {
+            let what = format!("the body is a list: write an object, as in {}", T::EXAMPLE);
+            return Err(Failure::invalid(what));
+        }
+        serde_json::from_slice(&body).map(Self).map_err(|_| {
+            let wrong = || Failure::invalid(explain::<T>(&body, None));
+            text::not_utf8(&body, &head.headers).unwrap_or_else(wrong)
+        })
+    }
+}
+
+/// A text of a client in a message: quoted, and cut where it is long.
+pub(super) fn shown(text: &str) -> String {
+    const MOST: usize = 80;
+    match text.char_indices().nth(MOST) {
+        Some((end, _)) => format!("{:?}…", text.get(..end).unwrap_or_default()),
+        None => format!("{text:?}"),
+    }
+}

@@ -1,0 +1,321 @@
+//! Records as JSON: bytes are text where they are UTF-8, else `{"base64": …}`, and always say which.
+
+use std::fmt;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use duramen_api::NO_TIMESTAMP;
+use duramen_text::when;
+use duramen_types::HybridTime;
+use duramen_types::batch::{Record, RecordRef};
+use serde::de::{Error as _, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+use utoipa::ToSchema;
+
+use super::error::Failure;
+use super::mistakes::{Example, example};
+
+/// Bytes: a string for UTF-8 text, or an object with their Base64 form.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(untagged)]
+pub(crate) enum Blob {
+    /// UTF-8 text.
+    Text(String),
+    /// Standard Base64 with padding.
+    Base64(Base64),
+}
+
+/// Any bytes in Base64.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Base64 {
+    base64: String,
+}
+
+impl<'de> Deserialize<'de> for Blob {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Either;
+        impl<'de> Visitor<'de> for Either {
+            type Value = Blob;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(
+                    "text as a string (JSON too: \"{\\\"delay\\\":1}\"), other bytes as \
+                     {\"base64\":\"AP8=\"}",
+                )
+            }
+
+            fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Blob, E> {
+                Ok(Blob::Text(text.to_owned()))
+            }
+
+            fn visit_string<E: serde::de::Error>(self, text: String) -> Result<Blob, E> {
+                Ok(Blob::Text(text))
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Blob, A::Error> {
+                if map.next_key::<String>()?.as_deref() == Some("base64") {
+                    let base64 = map.next_value()?;
+                    if map.next_key::<IgnoredAny>()?.is_none() {
+                        return Ok(Blob::Base64(Base64 { base64 }));
+                    }
+                }
+                Err(A::Error::invalid_type(Unexpected::Map, &self))
+            }
+        }
+        deserializer.deserialize_any(Either)
+    }
+}
+
+/// How bytes are written in an answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Encoding {
+    /// As strings where they are UTF-8, else as `{"base64": …}`.
+    #[default]
+    Text,
+    /// Always as `{"base64": …}`.
+    Base64,
+}
+
+impl Blob {
+    pub(crate) fn of(bytes: &[u8], encoding: Encoding) -> Self {
+        match (encoding, std::str::from_utf8(bytes)) {
+            (Encoding::Text, Ok(text)) => Self::Text(text.to_owned()),
+            _ => Self::Base64(Base64 { base64: STANDARD.encode(bytes) }),
+        }
+    }
+
+    fn into_bytes(self) -> Result<Bytes, String> {
+        match self {
+            Self::Text(text) => Ok(text.into()),
+            Self::Base64(Base64 { base64 }) => STANDARD.decode(base64).map(Bytes::from).map_err(|_| {
+                "holds invalid Base64: it is of letters, digits, + and /, with = at its end".to_owned()
+            }),
+        }
+    }
+}
+
+/// A named value beside a record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct HeaderJson {
+    name: String,
+    /// `null` is a null value, which differs from an empty one.
+    #[serde(default)]
+    value: Option<Blob>,
+}
+
+/// How headers may be written: a list in order, or an object of names to values.
+#[derive(ToSchema)]
+#[serde(untagged)]
+#[schema(as = HeadersIn)]
+#[expect(dead_code, reason = "only its schema is used: what is read keeps the order of an object too")]
+pub(crate) enum HeadersSchema {
+    List(Vec<HeaderJson>),
+    Object(std::collections::BTreeMap<String, Blob>),
+}
+
+/// A record's headers: a list of `{"name", "value"}` in order, or an object of names to values.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct HeadersIn(Vec<HeaderJson>);
+
+/// Headers of one record at most: the smallest ones of which a record of 1 MiB is full. Here each takes many times as much.
+const MOST_HEADERS: usize = 1 << 19;
+
+fn add<E: serde::de::Error>(headers: &mut Vec<HeaderJson>, header: HeaderJson) -> Result<(), E> {
+    if headers.len() == MOST_HEADERS {
+        return Err(E::custom(format_args!("a record has more than {MOST_HEADERS} headers")));
+    }
+    headers.push(header);
+    Ok(())
+}
+
+impl<'de> Deserialize<'de> for HeadersIn {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Any;
+        impl<'de> Visitor<'de> for Any {
+            type Value = Vec<HeaderJson>;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a list of {\"name\", \"value\"}, or an object of names to values")
+            }
+
+            fn visit_unit<E: serde::de::Error>(self) -> Result<Self::Value, E> {
+                Ok(Vec::new())
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
+                let mut headers = Vec::new();
+                while let Some(header) = list.next_element()? {
+                    add(&mut headers, header)?;
+                }
+                Ok(headers)
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+                let mut headers = Vec::new();
+                while let Some((name, value)) = map.next_entry()? {
+                    add(&mut headers, HeaderJson { name, value })?;
+                }
+                Ok(headers)
+            }
+        }
+        deserializer.deserialize_any(Any).map(Self)
+    }
+}
+
+/// A time in milliseconds since 1970: a number, or an RFC 3339 string.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Millis(i64);
+
+/// How a time may be written: milliseconds since 1970, or RFC 3339.
+#[derive(ToSchema)]
+#[serde(untagged)]
+#[expect(dead_code, reason = "only its schema is used")]
+pub(crate) enum TimestampIn {
+    Millis(i64),
+    Rfc3339(String),
+}
+
+impl<'de> Deserialize<'de> for Millis {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Time;
+        impl Visitor<'_> for Time {
+            type Value = Millis;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("whole milliseconds since 1970, or a time like \"2026-11-21T14:29:59Z\"")
+            }
+
+            fn visit_i64<E: serde::de::Error>(self, millis: i64) -> Result<Millis, E> {
+                Ok(Millis(millis))
+            }
+
+            fn visit_u64<E: serde::de::Error>(self, millis: u64) -> Result<Millis, E> {
+                let whole = i64::try_from(millis);
+                whole.map(Millis).map_err(|_| E::invalid_value(Unexpected::Unsigned(millis), &self))
+            }
+
+            fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Millis, E> {
+                let time = instant(text).map_err(|_| E::invalid_value(Unexpected::Str(text), &self))?;
+                Ok(Millis(time.as_millisecond()))
+            }
+        }
+        deserializer.deserialize_any(Time)
+    }
+}
+
+/// An instant in RFC 3339.
+pub(super) fn instant(text: &str) -> Result<jiff::Timestamp, String> {
+    text.parse()
+        .or_else(|error| unescaped(text).ok_or(error)?.parse())
+        .map_err(|_| format!("{text:?} is not a time like 2026-11-21T14:29:59Z"))
+}
+
+/// An instant of the past as programs, people and this interface's own answers write it; `now` is what counts as now.
+pub(super) fn hybrid(name: &str, text: &str, now: HybridTime) -> Result<HybridTime, Failure> {
+    let found = when::parse(text, now).or_else(|error| when::parse(&unescaped(text).ok_or(error)?, now));
+    found.map_err(|error| Failure::invalid(format!("{name}: {error}")))
+}
+
+/// An instant before `now`, written as `-15m`, or `now` itself.
+pub(super) fn relative(text: &str, now: HybridTime) -> Option<jiff::Timestamp> {
+    let time = when::parse(text, now).ok()?;
+    jiff::Timestamp::from_microsecond(i64::try_from(time.as_micros()).ok()?).ok()
+}
+
+/// A time whose plus was taken for a blank: in a query, the plus of a zone such as +02:00 stands for one.
+fn unescaped(text: &str) -> Option<String> {
+    text.rsplit_once(' ').map(|(time, zone)| format!("{time}+{zone}"))
+}
+
+/// A record to append.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(example = json!(example(RecordIn::EXAMPLE)))]
+pub(crate) struct RecordIn {
+    #[serde(default)]
+    key: Option<Blob>,
+    /// `null` or absent is a null value, which differs from an empty one.
+    #[serde(default)]
+    value: Option<Blob>,
+    /// In order, as a list of `{"name", "value"}`, or as an object of names to values.
+    #[serde(default)]
+    #[schema(value_type = HeadersSchema)]
+    headers: HeadersIn,
+    /// Milliseconds since 1970, not seconds, or an RFC 3339 string; absent: the time of arrival.
+    #[serde(default)]
+    #[schema(value_type = Option<TimestampIn>)]
+    timestamp: Option<Millis>,
+}
+
+impl Example for RecordIn {
+    const EXAMPLE: &'static str = r#"{"key":"k","value":"text"}"#;
+}
+
+impl RecordIn {
+    /// The record; `place` is where it stands, for the message of an error.
+    pub(super) fn into_record(self, place: fmt::Arguments<'_>) -> Result<Record, Failure> {
+        let bytes = |what: &str, blob: Option<Blob>| {
+            blob.map(Blob::into_bytes)
+                .transpose()
+                .map_err(|error| Failure::invalid(format!("{place}: its {what} {error}")))
+        };
+        let mut headers = Vec::with_capacity(self.headers.0.len());
+        for HeaderJson { name, value } in self.headers.0 {
+            let value = bytes("headers", value)?;
+            headers.push((name, value));
+        }
+        Ok(Record {
+            key: bytes("key", self.key)?,
+            value: bytes("value", self.value)?,
+            headers,
+            timestamp: self.timestamp.map_or(NO_TIMESTAMP, |millis| millis.0),
+        })
+    }
+}
+
+/// Records to append.
+#[derive(ToSchema)]
+#[serde(deny_unknown_fields)]
+#[expect(dead_code, reason = "only its schema is used: its records are read one at a time")]
+#[schema(example = json!(example(RecordsIn::EXAMPLE)))]
+pub(crate) struct RecordsIn {
+    records: Vec<RecordIn>,
+}
+
+impl Example for RecordsIn {
+    const EXAMPLE: &'static str = r#"{"records":[{"key":"k","value":"text"}]}"#;
+}
+
+/// A record of a stream.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub(crate) struct RecordOut {
+    pub(super) offset: u64,
+    /// Milliseconds since 1970.
+    timestamp: i64,
+    /// The hybrid time of its append, microseconds since 1970: `as_of` at or after it shows the record.
+    time: u64,
+    key: Option<Blob>,
+    value: Option<Blob>,
+    headers: Vec<HeaderJson>,
+}
+
+impl RecordOut {
+    pub(super) fn of(record: &RecordRef<'_>, time: HybridTime, encoding: Encoding) -> Self {
+        let blob = |bytes: Option<&[u8]>| bytes.map(|bytes| Blob::of(bytes, encoding));
+        Self {
+            offset: record.offset.get(),
+            timestamp: record.timestamp,
+            time: time.as_micros(),
+            key: blob(record.key),
+            value: blob(record.value),
+            headers: record
+                .headers()
+                .map(|(name, value)| HeaderJson { name: name.to_owned(), value: blob(value) })
+                .collect(),
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Around every HTTP request: its span, hybrid times both ways, its errors counted and logged.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{Request, State};
+use axum::http::uri::Authority;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use duramen_node::access::Guard;
+use duramen_proto::{SEEN_HEADER, TIME_HEADER};
+use duramen_telemetry::continue_trace;
+use duramen_types::HybridTime;
+use tracing::{Instrument as _, field};
+
+use super::error::{Failed, Failure};
+use crate::edge::Edge;
+
+/// How near the page is that a browser sends a request for.
+const SITE: &str = "sec-fetch-site";
+
+/// Runs a request; the answer carries `duramen-time`.
+pub(crate) async fn observe(
+    State(edge): State<Arc<Edge>>,
+    Extension(guard): Extension<Guard>,
+    request: Request,
+    next: Next,
+) -> Response {
+    // Lines of any level name their request.
+    let span = tracing::error_span!(
+        "request",
+        request_id = guard.request_id(),
+        method = %request.method(),
+        tenant = field::Empty,
+        stream = field::Empty,
+    );
+    continue_trace(&span, request.headers());
+    let mut segments = request.uri().path().split('/').skip(2);
+    for (collection, name) in [("tenants", "tenant"), ("streams", "stream")] {
+        if segments.next() == Some(collection)
+            && let Some(value) = segments.next()
+        {
+            span.record(name, value);
+        }
+    }
+    let mut response = async {
+        let admitted = match of_this_site(&request).and_then(|()| seen(&request)) {
+            Ok(seen) => edge.observe_time(seen).await.map_err(Failure::from),
+            Err(failure) => Err(failure),
+        };
+        let response = match admitted {
+            Ok(()) => next.run(request).await,
+            Err(failure) => failure.into_response(),
+        };
+        if let Some(Failed(error)) = response.extensions().get() {
+            edge.metrics.failed(error);
+            let code = error.code;
+            if response.status().is_server_error() {
+                tracing::warn!(code = code.as_str(), status = response.status().as_u16(), "a request failed");
+                return Failure::from(guard.disclose(error.clone()))
+                    .with_status(response.status())
+                    .into_response();
+            } else {
+                tracing::debug!(
+                    code = code.as_str(),
+                    status = response.status().as_u16(),
+                    "a request was refused"
+                );
+            }
+        }
+        response
+    }
+    .instrument(span)
+    .await;
+    response.headers_mut().insert(TIME_HEADER, HeaderValue::from(edge.latest_time().as_micros()));
+    response
+}
+
+/// Refuses what a browser sends for a page of another site: any page that somebody opens beside a node can make it send requests,
+/// and the node has nothing else to tell friend from foe.
+///
+/// Requests that only look may come from a link, and their answers are hidden from such a page by the browser.
+fn of_this_site(request: &Request) -> Result<(), Failure> {
+    let header = |name| request.headers().get(name).map(HeaderValue::as_bytes);
+    let is_ours = match (header(SITE), header(header::ORIGIN.as_str())) {
+        _ if request.method().is_safe() => true,
+        // What the browser itself makes of both, also behind a proxy. It says so only over TLS, and to this machine by a name that nobody
+        // can make lead elsewhere.
+        (Some(site), _) => matches!(site, b"same-origin" | b"none"),
+        (None, Some(origin)) => {
+            let host = header(header::HOST.as_str())
+                .or(request.uri().authority().map(|host| host.as_str().as_bytes()));
+            let origin = origin.split(|byte| *byte == b'/').nth(2);
+            host.zip(origin)
+                .is_some_and(|(host, origin)| host.eq_ignore_ascii_case(origin) && leads_here_only(host))
+        }
+        // Programs send neither.
+        (None, None) => true,
+    };
+    if is_ours {
+        return Ok(());
+    }
+    let what = "a browser sent this request for a page of another site, or of a name that may be made to lead here, which may not \
+                change anything: send it from a program, or through a proxy that decides who may ask and then strips the \
+                headers Origin and Sec-Fetch-Site";
+    Err(Failure::invalid(what).with_status(StatusCode::FORBIDDEN))
+}
+
+/// Whether a host is an address or `localhost`. Any other name may belong to somebody who first gave it to a page of theirs, and then
+/// to this node (DNS rebinding).
+fn leads_here_only(host: &[u8]) -> bool {
+    Authority::try_from(host).is_ok_and(|authority| {
+        let host = authority.host();
+        host.eq_ignore_ascii_case("localhost") || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+    })
+}
+
+fn seen(request: &Request) -> Result<HybridTime, Failure> {
+    let Some(value) = request.headers().get(SEEN_HEADER) else { return Ok(HybridTime::ZERO) };
+    let micros = value.to_str().ok().and_then(|text| text.parse().ok()).ok_or_else(|| {
+        Failure::invalid(format!("{SEEN_HEADER} is not a hybrid time: send back what {TIME_HEADER} gave"))
+    })?;
+    Ok(HybridTime::from_micros(micros))
+}

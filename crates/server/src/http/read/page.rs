@@ -1,0 +1,120 @@
+//! A page of records, written as its client takes it.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use async_stream::stream;
+use axum::body::{Body, Bytes};
+use axum::http::header;
+use axum::response::{IntoResponse as _, Response};
+use duramen_api::Result;
+use duramen_node::ReadSession;
+use duramen_types::batch::RecordRef;
+use duramen_types::{HybridTime, Offset};
+
+use super::RecordsJson;
+use crate::edge::{Edge, Pieces, size};
+use crate::http::json::{Encoding, RecordOut};
+
+/// The records from where the session is, until they have `bytes` bytes.
+///
+/// What goes wrong before the first of them is the answer. Later it ends the page early, and is the answer to the next one.
+pub(super) async fn answer(
+    edge: Arc<Edge>,
+    session: ReadSession,
+    encoding: Encoding,
+    bytes: u64,
+) -> Result<Response> {
+    let bounds = session.extent().bounds()?;
+    let mut page = Page { edge, session, encoding, bounds, bytes_left: Some(bytes), next: None, batch: None };
+    let mut records = page.next().await?;
+    let body = stream! {
+        let (mut text, _) = page.frame();
+        let mut separator = "";
+        while !records.is_empty() {
+            for record in &records {
+                text.push_str(separator);
+                text.push_str(&json(record));
+                separator = ",";
+            }
+            yield Ok::<_, Infallible>(Bytes::from(std::mem::take(&mut text)));
+            records = page.next().await.unwrap_or_else(|error| {
+                tracing::debug!(message = error.message, "a page ends early");
+                Vec::new()
+            });
+        }
+        text.push_str(&page.frame().1);
+        yield Ok(Bytes::from(text));
+    };
+    Ok(([(header::CONTENT_TYPE, "application/json")], Body::from_stream(body)).into_response())
+}
+
+struct Page {
+    edge: Arc<Edge>,
+    session: ReadSession,
+    encoding: Encoding,
+    /// The stream's first readable offset and its tail, as they were last seen.
+    bounds: (Offset, Offset),
+    /// None once the page is full.
+    bytes_left: Option<u64>,
+    /// The offset after the last record of the page.
+    next: Option<u64>,
+    /// What the next records are in.
+    batch: Option<(HybridTime, Pieces)>,
+}
+
+impl Page {
+    /// Some more records; none at the end.
+    async fn next(&mut self) -> Result<Vec<RecordOut>> {
+        while self.bytes_left.is_some() {
+            if let Some((time, pieces)) = &mut self.batch {
+                let (time, encoding) = (*time, self.encoding);
+                let make = |record: &RecordRef<'_>| (size(record), RecordOut::of(record, time, encoding));
+                let found = pieces.next(&self.edge.decompressed, make)?;
+                if !found.is_empty() {
+                    return Ok(found
+                        .into_iter()
+                        .map_while(|(size, record)| self.take(size, record))
+                        .collect());
+                }
+                self.batch = None;
+            }
+            let Some(batch) = self.session.next().await else { break };
+            let batch = batch?;
+            self.batch = Some((batch.time, Pieces::of(batch)?));
+        }
+        Ok(Vec::new())
+    }
+
+    /// The record, if it is the first one or the page has room for it.
+    fn take(&mut self, size: usize, record: RecordOut) -> Option<RecordOut> {
+        let size = u64::try_from(size).unwrap_or(u64::MAX);
+        let left = self.bytes_left.and_then(|left| left.checked_sub(size));
+        self.bytes_left = if self.next.is_none() { Some(left.unwrap_or(0)) } else { left };
+        self.bytes_left?;
+        self.next = Some(record.offset.saturating_add(1));
+        Some(record)
+    }
+
+    /// What is before the page's records, and what is after them.
+    fn frame(&mut self) -> (String, String) {
+        // Of a stream that was deleted meanwhile, what was seen of it counts.
+        self.bounds = self.session.extent().bounds().unwrap_or(self.bounds);
+        let (first, tail) = self.bounds;
+        let page = json(&RecordsJson {
+            encoding: self.encoding,
+            records: Vec::new(),
+            next_offset: self.next.unwrap_or(self.session.position().get()),
+            tail: tail.get(),
+            first_readable: first.get(),
+        });
+        let at = page.find("[]").map_or(page.len(), |at| at.saturating_add(1));
+        let (before, after) = page.split_at(at);
+        (before.to_owned(), after.to_owned())
+    }
+}
+
+fn json(value: &impl serde::Serialize) -> String {
+    serde_json::to_string(value)
+        .expect("these types serialise: their keys are strings and their numbers finite")
+}

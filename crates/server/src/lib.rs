@@ -1,0 +1,13 @@
+//! A node's network interfaces.
+//!
+//! [`listener`] accepts connections on the client port and the admin port. Each request passes `edge`, which authenticates it, and then
+//! goes to `grpc`, `http` or `admin`. These reach the node only through the request's `Guard`.
+
+mod admin;
+mod edge;
+mod grpc;
+mod http;
+pub mod listener;
+pub mod profile;
+
+pub use http::openapi;

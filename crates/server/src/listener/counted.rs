@@ -1,0 +1,86 @@
+//! Counts the requests of a port by endpoint, to the end of their answers.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{MatchedPath, Request, State};
+use axum::http::{HeaderMap, Method};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
+use bytes::Bytes;
+use duramen_telemetry::{Asked, Ended, Endpoint, Metrics, Protocol};
+use hyper::body::{Frame, SizeHint};
+use tonic::Code;
+
+/// A router whose requests are counted, those for no route of it among them.
+pub(super) fn counted(router: Router, protocol: Protocol, metrics: &Arc<Metrics>) -> Router {
+    router.layer(from_fn_with_state((protocol, Arc::clone(metrics)), count))
+}
+
+/// The methods that have a route somewhere; a client may make up others.
+fn known(method: &Method) -> Option<&'static str> {
+    ["GET", "POST", "PUT", "DELETE", "PATCH", "HEAD"].into_iter().find(|known| method == known)
+}
+
+async fn count(
+    State((protocol, metrics)): State<(Protocol, Arc<Metrics>)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let route = request.extensions().get::<MatchedPath>().map(MatchedPath::as_str);
+    let endpoint = match protocol {
+        Protocol::Http => {
+            known(request.method()).zip(route).map(|(method, route)| Endpoint::Http(method, route))
+        }
+        // Its routes stand for whole services.
+        Protocol::Grpc => crate::grpc::known_call(request.uri().path()).map(Endpoint::Grpc),
+    };
+    let mut asked = metrics.requests().begin(endpoint.unwrap_or(Endpoint::Unknown(protocol)));
+    let response = next.run(request).await;
+    match protocol {
+        Protocol::Http => asked.ends(Ended::Http(response.status().as_u16())),
+        Protocol::Grpc => asked.ends(Ended::Grpc(status(response.headers()).unwrap_or(Code::Cancelled))),
+    }
+    response.map(|body| Body::new(Counted { body, asked }))
+}
+
+/// What gRPC says of a call: in its headers where there is nothing else, else in its trailers.
+fn status(headers: &HeaderMap) -> Option<Code> {
+    headers.get("grpc-status").map(|code| Code::from_bytes(code.as_bytes()))
+}
+
+/// An answer on its way out; its request ends with it.
+struct Counted {
+    body: Body,
+    asked: Asked,
+}
+
+impl hyper::body::Body for Counted {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let this = self.get_mut();
+        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
+        if let Some(Ok(frame)) = &frame
+            && let Some(code) = frame.trailers_ref().and_then(status)
+        {
+            this.asked.ends(Ended::Grpc(code));
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

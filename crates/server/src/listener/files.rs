@@ -1,0 +1,64 @@
+//! How many files the process may have open, and how many of them may be connections.
+
+use duramen_config::Listen;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// Files that connections leave to the log, its readers and the requests to the store: a log that can't open its next file stops.
+const KEPT: u64 = 500;
+/// Connections that each port has in any case.
+const LEAST: u64 = 16;
+
+/// Lets the process open as many files as it may: shells and services often begin with far fewer.
+pub fn raise_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    if limit.current == limit.maximum {
+        return;
+    }
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+        // Some systems have a lower limit of their own. What there is will do for fewer connections.
+        tracing::debug!(%error, ?limit, "the limit of open files stays as it is");
+    }
+}
+
+/// The limits of the port for clients and of that for operators, within what the process may open.
+pub(super) fn fit(listen: &Listen) -> [Listen; 2] {
+    let open = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let fitted = shares(open).map(|most| listen.connections.min(usize::try_from(most).unwrap_or(usize::MAX)));
+    if fitted.iter().any(|most| *most < listen.connections) {
+        tracing::warn!(
+            open_files = open,
+            clients = fitted[0],
+            operators = fitted[1],
+            "the process may open too few files for listen.connections, and takes fewer connections: raise the limit \
+             (`ulimit -Hn`, or LimitNOFILE in a systemd unit)"
+        );
+    }
+    fitted.map(|connections| Listen { connections, ..listen.clone() })
+}
+
+/// How many connections each port may have where the process may open so many files: clients get most.
+fn shares(open: u64) -> [u64; 2] {
+    let free = open.saturating_sub(KEPT);
+    [free - free / 4, free / 4].map(|share| share.max(LEAST))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_leave_files_to_the_log() {
+        assert_eq!(shares(1024), [393, 131]);
+        assert_eq!(shares(300), [LEAST; 2]);
+        let [clients, operators] = shares(65_536);
+        assert!(clients + operators + KEPT == 65_536 && operators > 4096);
+        assert!(shares(u64::MAX).iter().all(|share| *share > 1 << 60));
+    }
+
+    #[test]
+    fn the_process_may_open_as_many_files_as_its_hard_limit_allows() {
+        raise_limit();
+        let limit = getrlimit(Resource::Nofile);
+        assert_eq!(limit.current, limit.maximum);
+    }
+}

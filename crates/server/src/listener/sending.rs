@@ -1,0 +1,272 @@
+//! Response bodies on their way out, in pieces.
+//!
+//! HTTP/2's library takes the next piece whether the client has room for it or not. So connections are given only so much that they have
+//! not written: beyond it, what a client does not take stays, but for a small piece, with the call that made it, and counts there.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use duramen_node::call::Call;
+use futures::task::AtomicWaker;
+use hyper::body::{Body, Frame, SizeHint};
+
+use super::crowd::Busy;
+
+/// Each is a call to the kernel of its own: a hundred records of 1 KiB fit into one.
+const PIECE: usize = 128 << 10;
+/// What a connection has unwritten before it takes one piece of each answer at a time, and what all of a port have.
+const MUCH: usize = 4 << 20;
+const MUCH_OF_ALL: usize = 64 << 20;
+/// Such a piece, of a connection that has nothing unwritten, and of others.
+const SMALL_PIECE: usize = 32 << 10;
+const SMALLEST_PIECE: usize = 4 << 10;
+/// A piece keeps at most so many times its own length in memory: those of longer frames are copied.
+const KEPT: usize = 4;
+/// Response bytes that a connection queues for one call of HTTP/2.
+pub(super) const QUEUED: usize = 256 << 10;
+
+/// Counts the bytes of answers that a connection, and all of its port, were given and have not written yet.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Unwritten {
+    connection: Arc<AtomicUsize>,
+    all: Arc<AtomicUsize>,
+}
+
+#[derive(Debug)]
+pub(super) struct Sending<B> {
+    inner: B,
+    /// What is left of the last frame.
+    rest: Bytes,
+    /// The length that it had.
+    frame: usize,
+    queue: Arc<Queue>,
+    /// Bytes of the answer that were not written when that was last looked at.
+    unwritten: usize,
+    busy: Option<Busy>,
+}
+
+/// The pieces of one answer that are not written yet.
+#[derive(Debug)]
+struct Queue {
+    connection: Unwritten,
+    bytes: AtomicUsize,
+    written: AtomicWaker,
+}
+
+/// Counts until the connection lets it go.
+struct Piece {
+    bytes: Bytes,
+    queue: Arc<Queue>,
+}
+
+impl Unwritten {
+    /// Of another connection to the same port.
+    pub(super) fn of_connection(&self) -> Self {
+        Self { connection: Arc::default(), all: Arc::clone(&self.all) }
+    }
+
+    /// The length of the next piece, and whether the one before it must be written first.
+    fn next(&self) -> (usize, bool) {
+        let unwritten = self.connection.load(Ordering::Relaxed);
+        if unwritten < MUCH && self.all.load(Ordering::Relaxed) < MUCH_OF_ALL {
+            (PIECE, false)
+        } else if unwritten == 0 {
+            (SMALL_PIECE, true)
+        } else {
+            (SMALLEST_PIECE, true)
+        }
+    }
+}
+
+impl Piece {
+    fn queued(bytes: Bytes, queue: &Arc<Queue>) -> Bytes {
+        for counter in queue.counters() {
+            counter.fetch_add(bytes.len(), Ordering::Relaxed);
+        }
+        Bytes::from_owner(Self { bytes, queue: Arc::clone(queue) })
+    }
+}
+
+impl AsRef<[u8]> for Piece {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Piece {
+    fn drop(&mut self) {
+        for counter in self.queue.counters() {
+            counter.fetch_sub(self.bytes.len(), Ordering::Release);
+        }
+        self.queue.written.wake();
+    }
+}
+
+impl Queue {
+    fn counters(&self) -> [&AtomicUsize; 3] {
+        [&self.connection.all, &self.connection.connection, &self.bytes]
+    }
+}
+
+impl<B> Sending<B> {
+    pub(super) fn new(inner: B, connection: Unwritten) -> Self {
+        let queue = Queue { connection, bytes: AtomicUsize::new(0), written: AtomicWaker::new() };
+        Self { inner, rest: Bytes::new(), frame: 0, queue: Arc::new(queue), unwritten: 0, busy: None }
+    }
+
+    /// Keeps its connection busy, as long as the client takes something.
+    pub(super) fn of(self, busy: Busy) -> Self {
+        Self { busy: Some(busy), ..self }
+    }
+
+    /// Waits until the connection has written what it was given of this answer.
+    fn poll_written(&mut self, context: &Context<'_>) -> Poll<()> {
+        self.queue.written.register(context.waker());
+        let unwritten = self.queue.bytes.load(Ordering::Acquire);
+        if unwritten < self.unwritten {
+            Call::goes_on();
+        }
+        self.unwritten = unwritten;
+        if unwritten == 0 { Poll::Ready(()) } else { Poll::Pending }
+    }
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Body for Sending<B> {
+    type Data = Bytes;
+    type Error = B::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+        let this = self.get_mut();
+        let (length, is_alone) = this.queue.connection.next();
+        if is_alone {
+            ready!(this.poll_written(context));
+        }
+        Call::goes_on();
+        if this.rest.is_empty() {
+            match ready!(Pin::new(&mut this.inner).poll_frame(context)) {
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) => (this.frame, this.rest) = (data.len(), data),
+                    Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
+                },
+                end => return Poll::Ready(end),
+            }
+        }
+        this.busy.iter().for_each(Busy::goes_on);
+        let mut piece = this.rest.split_to(length.min(this.rest.len()));
+        if piece.len().saturating_mul(KEPT) < this.frame {
+            piece = Bytes::copy_from_slice(&piece);
+        }
+        let piece = Piece::queued(piece, &this.queue);
+        this.unwritten = this.queue.bytes.load(Ordering::Relaxed);
+        Poll::Ready(Some(Ok(Frame::data(piece))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.inner.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let rest = u64::try_from(self.rest.len()).unwrap_or(u64::MAX);
+        let inner = self.inner.size_hint();
+        let mut hint = SizeHint::new();
+        hint.set_lower(inner.lower().saturating_add(rest));
+        if let Some(upper) = inner.upper() {
+            hint.set_upper(upper.saturating_add(rest));
+        }
+        hint
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::time::Duration;
+
+    use futures::{FutureExt as _, stream};
+    use http_body_util::{BodyExt as _, StreamBody};
+
+    use super::*;
+
+    fn data(length: usize) -> Bytes {
+        (0..length).map(|at| at.to_le_bytes()[1]).collect::<Vec<_>>().into()
+    }
+
+    fn sending(
+        frames: Vec<Bytes>,
+        connection: &Unwritten,
+    ) -> Sending<impl Body<Data = Bytes, Error = Infallible> + use<>> {
+        let frames = frames.into_iter().map(|data| Ok(Frame::data(data)));
+        Sending::new(StreamBody::new(stream::iter(frames)), connection.clone())
+    }
+
+    #[tokio::test]
+    async fn a_body_comes_in_pieces_whole_and_in_order() {
+        let frames: Vec<Bytes> = [3, 0, PIECE, PIECE + 1, 9 * PIECE].into_iter().map(data).collect();
+        let connection = Unwritten::default();
+        let mut sending = sending(frames.clone(), &connection);
+        let mut sent = Vec::new();
+        while let Some(frame) = sending.frame().await {
+            let piece = frame.unwrap().into_data().unwrap();
+            assert!(piece.len() <= PIECE);
+            assert_eq!(connection.connection.load(Ordering::Relaxed), piece.len());
+            assert_eq!(sending.size_hint().lower(), sending.rest.len() as u64);
+            sent.extend_from_slice(&piece);
+        }
+        assert!(sent == frames.concat());
+        assert_eq!(connection.all.load(Ordering::Relaxed), 0, "all is written");
+    }
+
+    /// Takes what each of a thousand answers gives at once.
+    fn flood(
+        connections: impl Iterator<Item = Unwritten>,
+    ) -> (Vec<Sending<impl Body<Data = Bytes, Error = Infallible>>>, Vec<Bytes>) {
+        let mut answers: Vec<_> =
+            connections.take(1000).map(|connection| sending(vec![data(PIECE)], &connection)).collect();
+        let mut pieces = Vec::new();
+        for answer in &mut answers {
+            while let Some(Some(frame)) = answer.frame().now_or_never() {
+                pieces.push(frame.unwrap().into_data().unwrap());
+            }
+        }
+        (answers, pieces)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_that_has_much_to_write_takes_one_small_piece_of_each_answer_at_a_time() {
+        let connection = Unwritten::default();
+        let (mut answers, mut pieces) = flood(std::iter::repeat(connection.clone()));
+        let unwritten = connection.connection.load(Ordering::Relaxed);
+        assert!(unwritten <= MUCH + PIECE + answers.len() * SMALLEST_PIECE, "{unwritten} bytes");
+
+        // The last one goes on when its piece is written, whatever becomes of the others.
+        let mut last = answers.pop().unwrap();
+        let next =
+            tokio::spawn(async move { last.frame().await.unwrap().unwrap().into_data().unwrap().len() });
+        tokio::task::yield_now().await;
+        drop(pieces.pop());
+        let next = tokio::time::timeout(Duration::from_secs(1), next).await.expect("it is woken");
+        assert_eq!(next.unwrap(), SMALLEST_PIECE);
+        assert!(connection.connection.load(Ordering::Relaxed) >= MUCH);
+    }
+
+    #[tokio::test]
+    async fn connections_that_have_much_to_write_together_leave_room_for_another() {
+        let port = Unwritten::default();
+        let (answers, _pieces) = flood(std::iter::repeat_with(|| port.of_connection()));
+        let unwritten = port.all.load(Ordering::Relaxed);
+        assert!(unwritten <= MUCH_OF_ALL + PIECE + answers.len() * SMALL_PIECE, "{unwritten} bytes");
+
+        let mut other = sending(vec![data(PIECE)], &port.of_connection());
+        let mut taken = 0;
+        while let Some(frame) = other.frame().await {
+            taken += frame.unwrap().into_data().unwrap().len();
+        }
+        assert_eq!(taken, PIECE);
+    }
+}

@@ -1,0 +1,72 @@
+//! The admin port of a node that is up and can't start yet: it waits to join its cluster, or its files are corrupt.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use axum::{Json, Router};
+use duramen_api::status::{Check, Condition, Health};
+use duramen_api::{Code, Error};
+use duramen_config::{Config, Tokens};
+use duramen_node::StartupStatus;
+use duramen_telemetry::{Metrics, Port};
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use super::accept::{Acceptor, Routers, Terms};
+use super::body::Receiving;
+use super::sending::Unwritten;
+use super::{Listeners, files};
+use crate::http::Failure;
+
+/// Connections wait in the kernel for so long. A node that bootstraps with its peers has started by then, and responds to them.
+const GRACE_PERIOD: Duration = Duration::from_secs(3);
+/// No response needs the request's body.
+const BODY_BUDGET: usize = 1 << 20;
+
+impl Listeners {
+    /// Responds to probes with the reason in `status`, once there is one. It runs until it is dropped.
+    pub async fn report_startup(&self, config: &Config, status: &StartupStatus) -> io::Result<()> {
+        status.blocked().await;
+        tokio::time::sleep(GRACE_PERIOD).await;
+        let socket = socket2::SockRef::from(&self.admin.0).try_clone()?;
+        // No token can be checked yet, and strangers get no details.
+        let status = (config.access.tokens != Some(Tokens::Require)).then(|| status.clone());
+        let respond =
+            async move |uri: Uri| respond(uri.path(), status.as_ref().and_then(StartupStatus::reason));
+        let (metrics, [_, limits]) = (Arc::new(Metrics::new()), files::fit(&config.listen));
+        let acceptor = Acceptor {
+            listener: TcpListener::from_std(socket.into())?,
+            routers: Routers {
+                http: Router::new().fallback(respond),
+                grpc: None,
+                receiving: Receiving::new(BODY_BUDGET, config.listen.header_timeout, Arc::clone(&metrics)),
+                unwritten: Unwritten::default(),
+            },
+            port: Port::Admin,
+            metrics,
+            terms: Terms { limits, certificate: self.certificate.clone(), has_tokens: false },
+            stop: CancellationToken::new(),
+            span: tracing::Span::current(),
+        };
+        acceptor.run().await;
+        Ok(())
+    }
+}
+
+fn respond(path: &str, reason: Option<String>) -> Response {
+    let reason =
+        reason.unwrap_or_else(|| "it is waiting for its cluster, and its server log says why".to_owned());
+    match path {
+        "/live" => Json(Health { condition: Condition::Ok, checks: Vec::new() }).into_response(),
+        "/health" | "/ready" => {
+            let condition = Condition::Unhealthy;
+            let checks = vec![Check { name: "startup", condition, duration_seconds: 0.0, detail: reason }];
+            (StatusCode::SERVICE_UNAVAILABLE, Json(Health { condition, checks })).into_response()
+        }
+        _ => Failure::from(Error::new(Code::Unavailable, format!("this node has not started: {reason}")))
+            .into_response(),
+    }
+}

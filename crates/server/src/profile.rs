@@ -1,0 +1,67 @@
+//! Profiles of the running process as folded stacks: `outermost;…;innermost weight`, one a line.
+
+mod heap;
+
+use std::collections::BTreeMap;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use duramen_api::{Code, Error, Result};
+pub use heap::Allocator;
+use parking_lot::Mutex;
+
+const LONGEST: u64 = 3600;
+/// Samples for each second of processor time; not in step with timers.
+const FREQUENCY: i32 = 199;
+
+static ALONE: Mutex<()> = Mutex::new(());
+
+/// Functions from the innermost on, with their weight.
+type Stacks = Vec<(Vec<String>, usize)>;
+
+/// Watches for `seconds`, or until it is dropped.
+pub(crate) async fn take(kind: &str, seconds: u64) -> Result<String> {
+    let watch = match (kind, seconds) {
+        ("cpu", 1..=LONGEST) => cpu,
+        ("heap", 1..=LONGEST) => heap::watch,
+        _ => {
+            return Err(Error::new(
+                Code::InvalidArgument,
+                format!("a profile is of cpu or heap, for 1 to {LONGEST} seconds"),
+            ));
+        }
+    };
+    let (_waiting, given_up) = mpsc::channel::<()>();
+    let taken = tokio::task::spawn_blocking(move || {
+        let _alone = ALONE.try_lock().ok_or("another one is being taken")?;
+        let stacks = watch(&|| _ = given_up.recv_timeout(Duration::from_secs(seconds)));
+        backtrace::clear_symbol_cache();
+        stacks.map(folded)
+    });
+    let taken = taken.await.unwrap_or_else(|error| Err(error.to_string()));
+    taken.map_err(|reason| Error::new(Code::Unavailable, format!("no profile can be taken: {reason}")))
+}
+
+fn cpu(wait: &dyn Fn()) -> std::result::Result<Stacks, String> {
+    // Unwinding from inside these can deadlock, so time in the C library and in system calls is left out.
+    let builder = pprof::ProfilerGuardBuilder::default()
+        .frequency(FREQUENCY)
+        .blocklist(&["libc", "libgcc", "pthread", "vdso", "ld-linux"]);
+    let sampling = builder.build().map_err(|error| error.to_string())?;
+    wait();
+    let report = sampling.report().build().map_err(|error| error.to_string())?;
+    let stack = |(frames, samples): (pprof::Frames, isize)| {
+        let functions = frames.frames.iter().flatten().map(pprof::Symbol::name);
+        (functions.chain([frames.thread_name_or_id()]).collect(), samples.unsigned_abs())
+    };
+    Ok(report.data.into_iter().map(stack).collect())
+}
+
+fn folded(stacks: Stacks) -> String {
+    let mut lines = BTreeMap::<_, usize>::new();
+    for (functions, weight) in stacks {
+        let functions: Vec<_> = functions.iter().rev().map(|name| name.replace(';', ",")).collect();
+        *lines.entry(functions.join(";")).or_default() += weight;
+    }
+    lines.into_iter().map(|(stack, weight)| format!("{stack} {weight}\n")).collect()
+}
