@@ -3,6 +3,7 @@
 use duramen_archive::{Branch, BranchView, Cut, Store};
 use duramen_failpoint::Point;
 use duramen_types::BranchName;
+use futures::future::BoxFuture;
 use serde::Serialize;
 
 use crate::continuation::name;
@@ -79,27 +80,33 @@ pub async fn branch_and_parent(
 }
 
 /// Writes the branch of a plan, or finds that it is there; whether it was written.
-pub(crate) async fn create(
-    store: &Store,
-    view: &BranchView,
-    name: Option<&BranchName>,
-    plan: &Plan,
-    creator: &str,
-) -> Result<(Branch, bool)> {
-    let name = named(store, view, name, plan).await?;
-    let branch = Branch::child(store, view.branch(), name.clone(), plan.cut(), creator)?;
-    duramen_failpoint::reached(Point::BranchPlanned);
-    match branch.create(store).await {
-        Ok(()) => {
-            duramen_failpoint::reached(Point::BranchCreated);
-            Ok((branch, true))
+pub(crate) fn create<'a>(
+    store: &'a Store,
+    view: &'a BranchView,
+    name: Option<&'a BranchName>,
+    plan: &'a Plan,
+    creator: &'a str,
+) -> BoxFuture<'a, Result<(Branch, bool)>> {
+    Box::pin(async move {
+        let name = named(store, view, name, plan).await?;
+        let branch = Branch::child(store, view.branch(), name.clone(), plan.cut(), creator)?;
+        duramen_failpoint::reached(Point::BranchPlanned);
+        match branch.create(store).await {
+            Ok(()) => {
+                duramen_failpoint::reached(Point::BranchCreated);
+                Ok((branch, true))
+            }
+            Err(error @ duramen_archive::Error::BranchExists { .. }) => {
+                let found = Branch::open(store, &name).await?;
+                if is_same(&found, view.branch(), &plan.cut()) {
+                    Ok((found, false))
+                } else {
+                    Err(error.into())
+                }
+            }
+            Err(error) => Err(error.into()),
         }
-        Err(error @ duramen_archive::Error::BranchExists { .. }) => {
-            let found = Branch::open(store, &name).await?;
-            if is_same(&found, view.branch(), &plan.cut()) { Ok((found, false)) } else { Err(error.into()) }
-        }
-        Err(error) => Err(error.into()),
-    }
+    })
 }
 
 /// Whether `found` is what branching `parent` at `cut` makes.

@@ -10,6 +10,7 @@ use duramen_archive::{
 };
 use duramen_text::when;
 use duramen_types::{ArchiveId, BranchName, HybridTime, Index, RestorePointName, ShardId};
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 
@@ -128,57 +129,61 @@ async fn plan_here(view: &BranchView, target: &Target) -> Result<Plan> {
     Ok(plan)
 }
 
-async fn cut_here(view: &BranchView, target: &Target) -> Result<Plan> {
-    let closed = ClosedTimes::of(view).await?;
-    let resolved = resolve(view, target, &closed).await?;
-    let shards = stream::iter(view.shard_ids())
-        .map(|shard| plan_shard(view, shard, &resolved, &closed))
-        .buffered(SHARDS_AT_ONCE);
-    let shards: Result<Vec<ShardCut>> = shards.try_collect().await;
-    if shards.as_ref().err().is_none_or(Error::is_damage) {
-        expiry::check(view.store(), view.branch(), |kept| match (&shards, &resolved) {
-            (Ok(shards), _) => kept.covers(shards.iter().map(|shard| shard.planned.cut.end)),
-            // The segment that the cut lies in may have expired.
-            (Err(_), Resolved::Time(time)) => kept.time <= *time,
-            (Err(_), Resolved::Position(position)) => kept.covers(position.shards.values().map(|at| at.end)),
-            (Err(_), Resolved::Ends) => true,
-        })
-        .await?;
-    }
-    let shards = shards?;
-    let latest = shards.iter().map(|shard| shard.planned.cut.time).max().unwrap_or_default();
-    let (time, consistent) = match &resolved {
-        Resolved::Time(time) => (*time, true),
-        // Later than everything in the cut, so that what follows is later than everything.
-        Resolved::Position(position) => (position.time.unwrap_or_default().max(latest), false),
-        Resolved::Ends => (latest, false),
-    };
-    let first = shards.iter().filter_map(|shard| shard.first).min();
-    if let (true, Some(first)) = (consistent, first)
-        && time < first
-    {
-        let (url, branch) = place(view);
-        return Err(Error::BeforeWindow { url, branch, asked: time, first });
-    }
-    // Restore points and the latest closed timestamp are times of the log, and are exact whatever its clock did.
-    if let Target::Time(asked) = *target {
-        let points = shards.iter().map(|shard| (shard.planned.shard, shard.planned.cut)).collect();
-        let next: Vec<_> = shards.iter().filter_map(|shard| shard.next.clone()).collect();
-        if let Some(jump) = clock_jump::find(view, asked, &closed, &points, &next).await? {
-            let (url, branch) = place(view);
-            return Err(Error::NotClosed { url, branch, asked, closed: jump.before, shard: jump.shard });
+fn cut_here<'a>(view: &'a BranchView, target: &'a Target) -> BoxFuture<'a, Result<Plan>> {
+    Box::pin(async move {
+        let closed = ClosedTimes::of(view).await?;
+        let resolved = resolve(view, target, &closed).await?;
+        let shards = stream::iter(view.shard_ids())
+            .map(|shard| plan_shard(view, shard, &resolved, &closed))
+            .buffered(SHARDS_AT_ONCE);
+        let shards: Result<Vec<ShardCut>> = shards.try_collect().await;
+        if shards.as_ref().err().is_none_or(Error::is_damage) {
+            expiry::check(view.store(), view.branch(), |kept| match (&shards, &resolved) {
+                (Ok(shards), _) => kept.covers(shards.iter().map(|shard| shard.planned.cut.end)),
+                // The segment that the cut lies in may have expired.
+                (Err(_), Resolved::Time(time)) => kept.time <= *time,
+                (Err(_), Resolved::Position(position)) => {
+                    kept.covers(position.shards.values().map(|at| at.end))
+                }
+                (Err(_), Resolved::Ends) => true,
+            })
+            .await?;
         }
-    }
-    Ok(Plan {
-        archive: view.identity().archive,
-        url: view.store().url().to_string(),
-        branch: view.branch().name.clone(),
-        target: target.clone(),
-        time,
-        at: when::format(time),
-        consistent,
-        shards: shards.into_iter().map(|shard| shard.planned).collect(),
-        reach: None,
+        let shards = shards?;
+        let latest = shards.iter().map(|shard| shard.planned.cut.time).max().unwrap_or_default();
+        let (time, consistent) = match &resolved {
+            Resolved::Time(time) => (*time, true),
+            // Later than everything in the cut, so that what follows is later than everything.
+            Resolved::Position(position) => (position.time.unwrap_or_default().max(latest), false),
+            Resolved::Ends => (latest, false),
+        };
+        let first = shards.iter().filter_map(|shard| shard.first).min();
+        if let (true, Some(first)) = (consistent, first)
+            && time < first
+        {
+            let (url, branch) = place(view);
+            return Err(Error::BeforeWindow { url, branch, asked: time, first });
+        }
+        // Restore points and the latest closed timestamp are times of the log, and are exact whatever its clock did.
+        if let Target::Time(asked) = *target {
+            let points = shards.iter().map(|shard| (shard.planned.shard, shard.planned.cut)).collect();
+            let next: Vec<_> = shards.iter().filter_map(|shard| shard.next.clone()).collect();
+            if let Some(jump) = clock_jump::find(view, asked, &closed, &points, &next).await? {
+                let (url, branch) = place(view);
+                return Err(Error::NotClosed { url, branch, asked, closed: jump.before, shard: jump.shard });
+            }
+        }
+        Ok(Plan {
+            archive: view.identity().archive,
+            url: view.store().url().to_string(),
+            branch: view.branch().name.clone(),
+            target: target.clone(),
+            time,
+            at: when::format(time),
+            consistent,
+            shards: shards.into_iter().map(|shard| shard.planned).collect(),
+            reach: None,
+        })
     })
 }
 
@@ -329,27 +334,29 @@ pub(crate) async fn cut_to_start(view: &BranchView, target: &Target) -> Result<P
 }
 
 /// Finds every object that the cut of a shard at `end` needs.
-async fn reach(view: &BranchView, shard: ShardId, end: Index) -> Result<Reach> {
-    let rows = view.readable(shard).await?;
-    let store = view.store();
-    let needs = history(view).needs(&rows, end).await?;
-    let mut reach = segments(store, &rows, needs, end).await?;
-    let mut nearest = rows.snapshot_at(end).await?;
-    while let Some(snapshot) = nearest {
-        match store.size(&snapshot.key()).await {
-            Ok(bytes) if bytes == snapshot.row.bytes => {
-                reach.snapshots = 1;
-                reach.bytes = reach.bytes.saturating_add(bytes);
-                break;
+fn reach(view: &BranchView, shard: ShardId, end: Index) -> BoxFuture<'_, Result<Reach>> {
+    Box::pin(async move {
+        let rows = view.readable(shard).await?;
+        let store = view.store();
+        let needs = history(view).needs(&rows, end).await?;
+        let mut reach = segments(store, &rows, needs, end).await?;
+        let mut nearest = rows.snapshot_at(end).await?;
+        while let Some(snapshot) = nearest {
+            match store.size(&snapshot.key()).await {
+                Ok(bytes) if bytes == snapshot.row.bytes => {
+                    reach.snapshots = 1;
+                    reach.bytes = reach.bytes.saturating_add(bytes);
+                    break;
+                }
+                // An earlier one and the segments hold the same.
+                Ok(_) => {}
+                Err(error) if error.is_missing() => {}
+                Err(error) => return Err(error.into()),
             }
-            // An earlier one and the segments hold the same.
-            Ok(_) => {}
-            Err(error) if error.is_missing() => {}
-            Err(error) => return Err(error.into()),
+            nearest = rows.snapshot_before(&snapshot).await?;
         }
-        nearest = rows.snapshot_before(&snapshot).await?;
-    }
-    Ok(reach)
+        Ok(reach)
+    })
 }
 
 /// Finds the needed segments before `end`.

@@ -102,11 +102,13 @@ impl Nodes {
         !self.are_several && self.hosts.iter().all(|host| host.tls.is_none())
     }
 
-    pub(crate) async fn connect(&self) -> Result<Channel, tonic::transport::Error> {
-        if self.is_simple() {
-            return self.endpoint.connect().await;
-        }
-        self.endpoint.connect_with_connector(tower::service_fn(self.connector())).await
+    pub(crate) fn connect(&self) -> BoxFuture<'_, Result<Channel, tonic::transport::Error>> {
+        Box::pin(async move {
+            if self.is_simple() {
+                return self.endpoint.connect().await;
+            }
+            self.endpoint.connect_with_connector(tower::service_fn(self.connector())).await
+        })
     }
 
     pub(crate) fn connect_lazy(&self) -> Channel {

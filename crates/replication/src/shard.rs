@@ -29,6 +29,7 @@ use std::time::Duration;
 use duramen_archive::Blocking;
 use duramen_types::{EntryId, Index, NodeId, ShardId, WindowScope};
 use duramen_wal::{Disk, Wal};
+use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::network::NetSnapshot;
 use openraft::{Config, RaftNetworkFactory, SnapshotPolicy, StoredMembership};
@@ -171,14 +172,16 @@ impl Shard {
 
     /// Recovers this node's replica of the shard from its checkpoint and the WAL. Whether it leads or follows is up to its group; `born`
     /// is the membership of a group that has no log yet.
-    async fn open(
+    fn open(
         id: ShardId,
         around: &Surroundings,
         born: RaftMembership,
         archive: Option<Arc<ArchivedEntries>>,
-    ) -> io::Result<Self> {
-        let ways = Ways { shard: id, peers: around.peers.clone(), wal: Some(around.wal.clone()) };
-        Self::open_with(id, around, born, ways, archive).await
+    ) -> BoxFuture<'_, io::Result<Self>> {
+        Box::pin(async move {
+            let ways = Ways { shard: id, peers: around.peers.clone(), wal: Some(around.wal.clone()) };
+            Self::open_with(id, around, born, ways, archive).await
+        })
     }
 
     async fn open_with<N>(

@@ -19,6 +19,7 @@ use duramen_config::tls::Certificate;
 use duramen_config::{Config, Listen, Tokens};
 use duramen_node::Node;
 use duramen_telemetry::{Metrics, Port, Protocol};
+use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -93,60 +94,71 @@ impl Listeners {
         config: Arc<Config>,
         metrics: Arc<Metrics>,
     ) -> Result<Serving, Error> {
-        let (clients_address, admin_address) = (self.clients(), self.admin());
-        let stopping = CancellationToken::new();
-        let closing = CancellationToken::new();
-        let span = tracing::error_span!("node", node = node.number());
-        self.certificate.iter().for_each(|certificate| node.watch_certificate(Arc::clone(certificate)));
-        let edge = Arc::new(Edge::new(node, Arc::clone(&config), Arc::clone(&metrics), stopping.clone()));
-        let receiving = Receiving::new(
-            usize::try_from(config.log.byte_budget.as_u64()).unwrap_or(usize::MAX),
-            config.listen.header_timeout,
-            Arc::clone(&metrics),
-        );
-        let [clients_limits, admin_limits] = files::fit(&config.listen);
-        let served =
-            |router, port, protocol| counted(guarded(router, port, protocol, &edge), protocol, &metrics);
-        let clients = Acceptor {
-            listener: self.clients.0,
-            routers: Routers {
-                http: served(crate::http::router(&edge), Port::Clients, Protocol::Http),
-                grpc: Some(served(crate::grpc::router(&edge).await?, Port::Clients, Protocol::Grpc)),
-                receiving: receiving.clone(),
-                unwritten: Unwritten::default(),
-            },
-            port: Port::Clients,
-            metrics: Arc::clone(&metrics),
-            terms: Terms {
-                limits: clients_limits,
-                certificate: self.certificate.clone(),
-                has_tokens: config.access.tokens == Some(Tokens::Require),
-            },
-            stop: stopping.clone(),
-            span: span.clone(),
-        };
-        let admin = Acceptor {
-            listener: self.admin.0,
-            routers: Routers {
-                http: served(crate::admin::router(&edge), Port::Admin, Protocol::Http),
-                grpc: None,
-                receiving,
-                unwritten: Unwritten::default(),
-            },
-            port: Port::Admin,
-            metrics: Arc::clone(&metrics),
-            terms: Terms { limits: admin_limits, certificate: self.certificate, has_tokens: false },
-            stop: closing.clone(),
-            span,
-        };
-        Ok(Serving {
-            clients_address,
-            admin_address,
-            clients: tokio::spawn(clients.run()),
-            admin: tokio::spawn(admin.run()),
-            upkeep: tokio::spawn(upkeep(metrics)),
-            stopping,
-            closing,
+        self.spawn_acceptors(node, config, metrics).await
+    }
+
+    fn spawn_acceptors(
+        self,
+        node: Node,
+        config: Arc<Config>,
+        metrics: Arc<Metrics>,
+    ) -> BoxFuture<'static, Result<Serving, Error>> {
+        Box::pin(async move {
+            let (clients_address, admin_address) = (self.clients(), self.admin());
+            let stopping = CancellationToken::new();
+            let closing = CancellationToken::new();
+            let span = tracing::error_span!("node", node = node.number());
+            self.certificate.iter().for_each(|certificate| node.watch_certificate(Arc::clone(certificate)));
+            let edge = Arc::new(Edge::new(node, Arc::clone(&config), Arc::clone(&metrics), stopping.clone()));
+            let receiving = Receiving::new(
+                usize::try_from(config.log.byte_budget.as_u64()).unwrap_or(usize::MAX),
+                config.listen.header_timeout,
+                Arc::clone(&metrics),
+            );
+            let [clients_limits, admin_limits] = files::fit(&config.listen);
+            let served =
+                |router, port, protocol| counted(guarded(router, port, protocol, &edge), protocol, &metrics);
+            let clients = Acceptor {
+                listener: self.clients.0,
+                routers: Routers {
+                    http: served(crate::http::router(&edge), Port::Clients, Protocol::Http),
+                    grpc: Some(served(crate::grpc::router(&edge).await?, Port::Clients, Protocol::Grpc)),
+                    receiving: receiving.clone(),
+                    unwritten: Unwritten::default(),
+                },
+                port: Port::Clients,
+                metrics: Arc::clone(&metrics),
+                terms: Terms {
+                    limits: clients_limits,
+                    certificate: self.certificate.clone(),
+                    has_tokens: config.access.tokens == Some(Tokens::Require),
+                },
+                stop: stopping.clone(),
+                span: span.clone(),
+            };
+            let admin = Acceptor {
+                listener: self.admin.0,
+                routers: Routers {
+                    http: served(crate::admin::router(&edge), Port::Admin, Protocol::Http),
+                    grpc: None,
+                    receiving,
+                    unwritten: Unwritten::default(),
+                },
+                port: Port::Admin,
+                metrics: Arc::clone(&metrics),
+                terms: Terms { limits: admin_limits, certificate: self.certificate, has_tokens: false },
+                stop: closing.clone(),
+                span,
+            };
+            Ok(Serving {
+                clients_address,
+                admin_address,
+                clients: tokio::spawn(clients.run()),
+                admin: tokio::spawn(admin.run()),
+                upkeep: tokio::spawn(upkeep(metrics)),
+                stopping,
+                closing,
+            })
         })
     }
 }

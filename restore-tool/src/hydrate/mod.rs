@@ -23,6 +23,7 @@ use duramen_text::when;
 use duramen_types::{ArchiveId, BranchName, ClusterId, HybridTime, NodeId};
 use duramen_wal::datadir::{self, DataDir, FORMAT_VERSION, NodeDescription, RestoreDescription};
 use duramen_wal::{Disk, RealDisk};
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use crate::continuation::name;
@@ -390,19 +391,21 @@ async fn check_same(store: &Store, found: &Branch, parent: &Branch, details: &De
 }
 
 /// Goes through all steps after the first; each finds what an earlier run did.
-async fn finish(
-    store: &Store,
-    dir: &DataDir,
+fn finish<'a>(
+    store: &'a Store,
+    dir: &'a DataDir,
     mut details: Details,
     resumed: bool,
-    options: &HydrateOptions,
-) -> Result<HydrateReport> {
-    let Downloaded { node, fetched, note } = download(store, dir, &mut details, resumed, options).await?;
-    dir.bind(&node)?;
-    duramen_failpoint::reached(Point::HydrateBound);
-    dir.activate(store.clock().now())?;
-    duramen_failpoint::reached(Point::HydrateActivated);
-    Ok(HydrateReport { resumed, note, ..report(details, fetched) })
+    options: &'a HydrateOptions,
+) -> BoxFuture<'a, Result<HydrateReport>> {
+    Box::pin(async move {
+        let Downloaded { node, fetched, note } = download(store, dir, &mut details, resumed, options).await?;
+        dir.bind(&node)?;
+        duramen_failpoint::reached(Point::HydrateBound);
+        dir.activate(store.clock().now())?;
+        duramen_failpoint::reached(Point::HydrateActivated);
+        Ok(HydrateReport { resumed, note, ..report(details, fetched) })
+    })
 }
 
 /// A restore that lacks only `node.json` and the activation marker.
@@ -414,38 +417,40 @@ pub(crate) struct Downloaded {
 }
 
 /// Steps 2 to 4.
-pub(crate) async fn download(
-    store: &Store,
-    dir: &DataDir,
-    details: &mut Details,
+pub(crate) fn download<'a>(
+    store: &'a Store,
+    dir: &'a DataDir,
+    details: &'a mut Details,
     resumed: bool,
-    options: &HydrateOptions,
-) -> Result<Downloaded> {
-    let identity = identity(store, dir, details).await?;
-    if resumed {
-        ensure_branch(store, details, options).await?;
-    }
-    let view = BranchView::open(store, &details.branch).await?;
-    // The branch's own cut is kept for good, unless it is a copy.
-    let parent = view.line().find(|branch| branch.name == details.parent && !details.looked);
-    let floor = expiry::look(store, parent.unwrap_or(view.branch()), &details.plan).await?;
-    if !std::mem::replace(&mut details.looked, true) {
-        note(dir, store, details, "nothing is downloaded yet".to_owned())?;
-    }
-    let fetched = fetch::fetch(&view, dir, details, options).await?;
-    fetch::outline(&view, dir, options).await?;
-    note(dir, store, details, "everything is downloaded and verified".to_owned())?;
-    let node = NodeDescription {
-        format_version: FORMAT_VERSION,
-        node: details.node,
-        cluster: details.cluster,
-        archive: Some(details.archive),
-        branch: Some(details.branch.to_string()),
-        shards: identity.shards,
-        created: details.started,
-        cut: view.branch().cut.as_ref().map(|cut| cut.time),
-    };
-    Ok(Downloaded { node, fetched, note: expiry::note_on_copy(floor.as_ref(), view.branch()) })
+    options: &'a HydrateOptions,
+) -> BoxFuture<'a, Result<Downloaded>> {
+    Box::pin(async move {
+        let identity = identity(store, dir, details).await?;
+        if resumed {
+            ensure_branch(store, details, options).await?;
+        }
+        let view = BranchView::open(store, &details.branch).await?;
+        // The branch's own cut is kept for good, unless it is a copy.
+        let parent = view.line().find(|branch| branch.name == details.parent && !details.looked);
+        let floor = expiry::look(store, parent.unwrap_or(view.branch()), &details.plan).await?;
+        if !std::mem::replace(&mut details.looked, true) {
+            note(dir, store, details, "nothing is downloaded yet".to_owned())?;
+        }
+        let fetched = fetch::fetch(&view, dir, details, options).await?;
+        fetch::outline(&view, dir, options).await?;
+        note(dir, store, details, "everything is downloaded and verified".to_owned())?;
+        let node = NodeDescription {
+            format_version: FORMAT_VERSION,
+            node: details.node,
+            cluster: details.cluster,
+            archive: Some(details.archive),
+            branch: Some(details.branch.to_string()),
+            shards: identity.shards,
+            created: details.started,
+            cut: view.branch().cut.as_ref().map(|cut| cut.time),
+        };
+        Ok(Downloaded { node, fetched, note: expiry::note_on_copy(floor.as_ref(), view.branch()) })
+    })
 }
 
 /// Of a restore that ran through at the first attempt.

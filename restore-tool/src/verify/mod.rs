@@ -26,15 +26,15 @@ use duramen_archive::{
 };
 use duramen_failpoint::Point;
 use duramen_types::{BranchName, Index, ShardId};
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use serde::Serialize;
 use uuid::Uuid;
 
-use newest::Newest;
-
 use crate::object::named;
 use crate::{Error, MAX_PARALLELISM, Observer, Result, Step, expiry};
+use newest::Newest;
 
 /// How an archive is verified.
 #[derive(Debug, Clone)]
@@ -201,32 +201,38 @@ fn plain(error: &duramen_archive::Error) -> String {
 /// does one that finds nothing; only that one makes a clean verdict. After four that differ the findings are what all of them have in
 /// common, and if there is no such thing the outcome is [`Error::Inconclusive`].
 pub async fn verify(store: &Store, branch: &BranchName, options: &VerifyOptions) -> Result<VerifyReport> {
-    let verify = Box::pin(settle(store, branch, options));
+    let verify = settle(store, branch, options);
     if options.record { expiry::reading(store, branch, "being verified", verify).await } else { verify.await }
 }
 
-async fn settle(store: &Store, branch: &BranchName, options: &VerifyOptions) -> Result<VerifyReport> {
-    let start = store.clock().monotonic();
-    let mut looks = Vec::new();
-    loop {
-        let (context, shards, since) = look(store, branch, options).await?;
-        let found = context.found.lock().clone();
-        if found.is_empty() || looks.contains(&found) {
+fn settle<'a>(
+    store: &'a Store,
+    branch: &'a BranchName,
+    options: &'a VerifyOptions,
+) -> BoxFuture<'a, Result<VerifyReport>> {
+    Box::pin(async move {
+        let start = store.clock().monotonic();
+        let mut looks = Vec::new();
+        loop {
+            let (context, shards, since) = look(store, branch, options).await?;
+            let found = context.found.lock().clone();
+            if found.is_empty() || looks.contains(&found) {
+                return report(&context, shards, since, start).await;
+            }
+            looks.push(found);
+            if looks.len() < MOST_LOOKS {
+                continue;
+            }
+            let in_all = |key: &String| looks.iter().all(|look| look.iter().any(|(found, _)| found == key));
+            context.found.lock().retain(|(key, _)| in_all(key));
+            if context.found.lock().is_empty() {
+                let found: BTreeSet<_> = looks.into_iter().flatten().map(|(key, _)| key).collect();
+                let (url, branch) = (Arc::clone(store.url()), branch.clone());
+                return Err(Error::Inconclusive { url, branch, found: found.into_iter().collect() });
+            }
             return report(&context, shards, since, start).await;
         }
-        looks.push(found);
-        if looks.len() < MOST_LOOKS {
-            continue;
-        }
-        let in_all = |key: &String| looks.iter().all(|look| look.iter().any(|(found, _)| found == key));
-        context.found.lock().retain(|(key, _)| in_all(key));
-        if context.found.lock().is_empty() {
-            let found: BTreeSet<_> = looks.into_iter().flatten().map(|(key, _)| key).collect();
-            let (url, branch) = (Arc::clone(store.url()), branch.clone());
-            return Err(Error::Inconclusive { url, branch, found: found.into_iter().collect() });
-        }
-        return report(&context, shards, since, start).await;
-    }
+    })
 }
 
 /// Looks at everything once; gives what was found, and the verdict that it went on from.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use serde::Serialize;
 use uuid::Uuid;
 
@@ -53,24 +54,26 @@ impl CheckReport {
 const REMOVE: &str = "remove it";
 const CONTENT: &[u8] = b"duramen writes, reads and removes this object to check the store; it may be deleted";
 
-pub(super) async fn check(store: &Store) -> CheckReport {
-    let id = || Uuid::from_bytes(store.inner.random.bytes16());
-    let key = ObjectKey::Check { id: id() };
-    let content = Bytes::from([CONTENT, format!(" ({})\n", id()).as_bytes()].concat());
-    let mut run = Run { store, probes: Vec::new(), failed: false };
-    run.probe("create an object", store.create(&key, content.clone())).await;
-    let is_there = !run.failed;
-    let other = Bytes::from_static(b"another writer's object");
-    run.probe("refuse to create it a second time (If-None-Match: *)", refuses(store, &key, other)).await;
-    run.probe("read it", same(store.get(&key, 4096), &content)).await;
-    run.probe("read a range of it", same(store.get_range(&key, 8..14), &content.slice(8..14))).await;
-    run.probe("list it", listed(store, &key)).await;
-    if is_there {
-        run.may_delete(&key).await;
-    } else {
-        run.skip(REMOVE);
-    }
-    CheckReport { url: store.url().to_string(), probes: run.probes }
+pub(super) fn check(store: &Store) -> BoxFuture<'_, CheckReport> {
+    Box::pin(async move {
+        let id = || Uuid::from_bytes(store.inner.random.bytes16());
+        let key = ObjectKey::Check { id: id() };
+        let content = Bytes::from([CONTENT, format!(" ({})\n", id()).as_bytes()].concat());
+        let mut run = Run { store, probes: Vec::new(), failed: false };
+        run.probe("create an object", store.create(&key, content.clone())).await;
+        let is_there = !run.failed;
+        let other = Bytes::from_static(b"another writer's object");
+        run.probe("refuse to create it a second time (If-None-Match: *)", refuses(store, &key, other)).await;
+        run.probe("read it", same(store.get(&key, 4096), &content)).await;
+        run.probe("read a range of it", same(store.get_range(&key, 8..14), &content.slice(8..14))).await;
+        run.probe("list it", listed(store, &key)).await;
+        if is_there {
+            run.may_delete(&key).await;
+        } else {
+            run.skip(REMOVE);
+        }
+        CheckReport { url: store.url().to_string(), probes: run.probes }
+    })
 }
 
 struct Run<'a> {

@@ -9,6 +9,7 @@ use aws_config::{BehaviorVersion, Region, SdkConfig};
 use aws_credential_types::provider::ProvideCredentials;
 use aws_types::service_config::ServiceConfigKey;
 use duramen_types::Clock;
+use futures::future::BoxFuture;
 use object_store::aws::{AmazonS3Builder, Checksum as S3Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -32,46 +33,48 @@ pub(super) struct Reached {
 }
 
 /// The store that a location names.
-pub(super) async fn open(location: &Location, clock: &Arc<dyn Clock>) -> Result<Reached> {
-    let prefix = match location.scheme {
-        // The directory itself is the root of the store.
-        Scheme::File => Path::default(),
-        _ => Path::from_url_path(location.url.path()).map_err(|error| refused(location, &error))?,
-    };
-    tls::provide();
-    let mut credentials = None;
-    let objects: Arc<dyn ObjectStore> = match location.scheme {
-        Scheme::Memory => Arc::new(InMemory::new()),
-        Scheme::File => {
-            let root = location.url.to_file_path().map_err(|()| Error::Config {
-                url: Arc::clone(&location.shown),
-                problems: vec!["it names no directory".to_owned()],
-            })?;
-            Arc::new(Directory::new(root))
-        }
-        Scheme::S3 => {
-            let (objects, chain) = s3(location, clock).await?;
-            credentials = chain;
-            objects
-        }
-        Scheme::Gcs => Arc::new(
-            GoogleCloudStorageBuilder::from_env()
-                .with_bucket_name(&location.bucket)
-                .with_client_options(client(location))
-                .with_retry(no_retries())
-                .build()
-                .map_err(|error| refused(location, &error))?,
-        ),
-        Scheme::Azure => Arc::new(
-            MicrosoftAzureBuilder::from_env()
-                .with_container_name(&location.bucket)
-                .with_client_options(client(location).with_allow_http(location.options.allow_http))
-                .with_retry(no_retries())
-                .build()
-                .map_err(|error| refused(location, &error))?,
-        ),
-    };
-    Ok(Reached { objects, prefix, credentials })
+pub(super) fn open<'a>(location: &'a Location, clock: &'a Arc<dyn Clock>) -> BoxFuture<'a, Result<Reached>> {
+    Box::pin(async move {
+        let prefix = match location.scheme {
+            // The directory itself is the root of the store.
+            Scheme::File => Path::default(),
+            _ => Path::from_url_path(location.url.path()).map_err(|error| refused(location, &error))?,
+        };
+        tls::provide();
+        let mut credentials = None;
+        let objects: Arc<dyn ObjectStore> = match location.scheme {
+            Scheme::Memory => Arc::new(InMemory::new()),
+            Scheme::File => {
+                let root = location.url.to_file_path().map_err(|()| Error::Config {
+                    url: Arc::clone(&location.shown),
+                    problems: vec!["it names no directory".to_owned()],
+                })?;
+                Arc::new(Directory::new(root))
+            }
+            Scheme::S3 => {
+                let (objects, chain) = s3(location, clock).await?;
+                credentials = chain;
+                objects
+            }
+            Scheme::Gcs => Arc::new(
+                GoogleCloudStorageBuilder::from_env()
+                    .with_bucket_name(&location.bucket)
+                    .with_client_options(client(location))
+                    .with_retry(no_retries())
+                    .build()
+                    .map_err(|error| refused(location, &error))?,
+            ),
+            Scheme::Azure => Arc::new(
+                MicrosoftAzureBuilder::from_env()
+                    .with_container_name(&location.bucket)
+                    .with_client_options(client(location).with_allow_http(location.options.allow_http))
+                    .with_retry(no_retries())
+                    .build()
+                    .map_err(|error| refused(location, &error))?,
+            ),
+        };
+        Ok(Reached { objects, prefix, credentials })
+    })
 }
 
 fn refused(location: &Location, error: &dyn std::error::Error) -> Error {

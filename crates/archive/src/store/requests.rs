@@ -185,36 +185,42 @@ const CREATIONS: usize = 3;
 /// How much of an object's end is read back; most objects are no longer.
 const READ_BACK: u64 = 4096;
 
-pub(super) async fn create(store: &Store, key: &ObjectKey, object: &PutPayload) -> Result<()> {
-    let at = store.at(Operation::Create, &key.to_string());
-    let path = store.path(&at, &at.key)?;
-    let size = size_of(object);
-    if size > MAX_PUT_BYTES {
-        return Err(Error::TooLarge { at, size, limit: MAX_PUT_BYTES });
-    }
-    for attempt in 0..CREATIONS {
-        match store.retry(at.operation, || create_once(store, &at, &path, object).boxed()).await {
-            // It is what the store made of ours, which it had just acknowledged.
-            Err(Error::Exists(at)) if attempt > 0 => return Err(Error::AlteredInStore(at)),
-            created => created?,
+pub(super) fn create<'a>(
+    store: &'a Store,
+    key: &'a ObjectKey,
+    object: &'a PutPayload,
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let at = store.at(Operation::Create, &key.to_string());
+        let path = store.path(&at, &at.key)?;
+        let size = size_of(object);
+        if size > MAX_PUT_BYTES {
+            return Err(Error::TooLarge { at, size, limit: MAX_PUT_BYTES });
         }
-        if matches!(key, ObjectKey::Segment { .. }) {
-            duramen_failpoint::reached(Point::UploadCreated);
-        }
-        let kept = is_kept(store, key, object).await.map_err(|error| {
-            // Of a read, it would say that nothing was changed.
-            let reason = format!("it was written, and can't be read back: {error}");
-            if error.is_retryable() {
-                Error::Unavailable { at: at.clone(), attempts: 1, reason }
-            } else {
-                error
+        for attempt in 0..CREATIONS {
+            match store.retry(at.operation, || create_once(store, &at, &path, object).boxed()).await {
+                // It is what the store made of ours, which it had just acknowledged.
+                Err(Error::Exists(at)) if attempt > 0 => return Err(Error::AlteredInStore(at)),
+                created => created?,
             }
-        })?;
-        if kept {
-            return Ok(());
+            if matches!(key, ObjectKey::Segment { .. }) {
+                duramen_failpoint::reached(Point::UploadCreated);
+            }
+            let kept = is_kept(store, key, object).await.map_err(|error| {
+                // Of a read, it would say that nothing was changed.
+                let reason = format!("it was written, and can't be read back: {error}");
+                if error.is_retryable() {
+                    Error::Unavailable { at: at.clone(), attempts: 1, reason }
+                } else {
+                    error
+                }
+            })?;
+            if kept {
+                return Ok(());
+            }
         }
-    }
-    Err(Error::AlteredInStore(at))
+        Err(Error::AlteredInStore(at))
+    })
 }
 
 /// Reads the object's size and its end back: an answer alone proves nothing.
@@ -301,26 +307,36 @@ fn holds(object: &PutPayload, position: u64, mut bytes: &[u8]) -> bool {
     bytes.is_empty()
 }
 
-pub(super) async fn get(store: &Store, key: &ObjectKey, limit: u64) -> Result<Bytes> {
-    let at = store.at(Operation::Read, &key.to_string());
-    let path = store.path(&at, &at.key)?;
-    let read = || async {
-        let request = async {
-            let found = store.objects().get_opts(&path, GetOptions::default()).await?;
-            let size = found.meta.size;
-            if size > limit { Ok((None, size)) } else { found.bytes().await.map(|bytes| (Some(bytes), size)) }
+pub(super) fn get<'a>(store: &'a Store, key: &'a ObjectKey, limit: u64) -> BoxFuture<'a, Result<Bytes>> {
+    Box::pin(async move {
+        let at = store.at(Operation::Read, &key.to_string());
+        let path = store.path(&at, &at.key)?;
+        let read = || async {
+            let request = async {
+                let found = store.objects().get_opts(&path, GetOptions::default()).await?;
+                let size = found.meta.size;
+                if size > limit {
+                    Ok((None, size))
+                } else {
+                    found.bytes().await.map(|bytes| (Some(bytes), size))
+                }
+            };
+            match store.once(&at, limit, request).await? {
+                (Some(bytes), size) if length(&bytes) == size => Ok(bytes),
+                (Some(bytes), expected) => Err(broke_off(&at, length(&bytes), expected)),
+                (None, size) => Err(Error::TooLarge { at: at.clone(), size, limit }),
+            }
         };
-        match store.once(&at, limit, request).await? {
-            (Some(bytes), size) if length(&bytes) == size => Ok(bytes),
-            (Some(bytes), expected) => Err(broke_off(&at, length(&bytes), expected)),
-            (None, size) => Err(Error::TooLarge { at: at.clone(), size, limit }),
-        }
-    };
-    store.retry(at.operation, || read().boxed()).await
+        store.retry(at.operation, || read().boxed()).await
+    })
 }
 
-pub(super) async fn get_range(store: &Store, key: &ObjectKey, range: Range<u64>) -> Result<Vec<Bytes>> {
-    ranged(store, key, range).await.map(|(pieces, _)| pieces)
+pub(super) fn get_range<'a>(
+    store: &'a Store,
+    key: &'a ObjectKey,
+    range: Range<u64>,
+) -> BoxFuture<'a, Result<Vec<Bytes>>> {
+    Box::pin(async move { ranged(store, key, range).await.map(|(pieces, _)| pieces) })
 }
 
 /// The error of an answer that is shorter than the object, by the answer's own word: what is wrong is the way here.
@@ -375,19 +391,26 @@ async fn ranged(store: &Store, key: &ObjectKey, range: Range<u64>) -> Result<(Ve
     }
 }
 
-pub(super) async fn head(store: &Store, key: &ObjectKey) -> Result<object_store::ObjectMeta> {
-    let at = store.at(Operation::Stat, &key.to_string());
-    let path = store.path(&at, &at.key)?;
-    store.retry(at.operation, || store.once(&at, 0, store.objects().head(&path)).boxed()).await
+pub(super) fn head<'a>(
+    store: &'a Store,
+    key: &'a ObjectKey,
+) -> BoxFuture<'a, Result<object_store::ObjectMeta>> {
+    Box::pin(async move {
+        let at = store.at(Operation::Stat, &key.to_string());
+        let path = store.path(&at, &at.key)?;
+        store.retry(at.operation, || store.once(&at, 0, store.objects().head(&path)).boxed()).await
+    })
 }
 
-pub(super) async fn delete(store: &Store, key: &ObjectKey) -> Result<()> {
-    let at = store.at(Operation::Delete, &key.to_string());
-    let path = store.path(&at, &at.key)?;
-    match store.retry(at.operation, || store.once(&at, 0, store.objects().delete(&path)).boxed()).await {
-        Err(Error::Missing(_)) => Ok(()),
-        other => other,
-    }
+pub(super) fn delete<'a>(store: &'a Store, key: &'a ObjectKey) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let at = store.at(Operation::Delete, &key.to_string());
+        let path = store.path(&at, &at.key)?;
+        match store.retry(at.operation, || store.once(&at, 0, store.objects().delete(&path)).boxed()).await {
+            Err(Error::Missing(_)) => Ok(()),
+            other => other,
+        }
+    })
 }
 
 pub(super) fn list(
@@ -447,10 +470,12 @@ fn below(store: &Store, location: &Path) -> String {
 }
 
 /// The paths of the folders directly below a folder.
-pub(super) async fn folders(store: &Store, folder: &str) -> Result<Vec<String>> {
-    let at = store.at(Operation::List, folder);
-    let prefix = store.path(&at, folder)?;
-    let list = || store.once(&at, 0, store.objects().list_with_delimiter(Some(&prefix))).boxed();
-    let found = store.retry(at.operation, list).await?;
-    Ok(found.common_prefixes.iter().map(|path| below(store, path)).collect())
+pub(super) fn folders<'a>(store: &'a Store, folder: &'a str) -> BoxFuture<'a, Result<Vec<String>>> {
+    Box::pin(async move {
+        let at = store.at(Operation::List, folder);
+        let prefix = store.path(&at, folder)?;
+        let list = || store.once(&at, 0, store.objects().list_with_delimiter(Some(&prefix))).boxed();
+        let found = store.retry(at.operation, list).await?;
+        Ok(found.common_prefixes.iter().map(|path| below(store, path)).collect())
+    })
 }

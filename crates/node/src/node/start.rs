@@ -13,7 +13,7 @@ use duramen_types::{
 };
 use duramen_wal::datadir::DataDir;
 use duramen_wal::{Fsync, WalOptions};
-use futures::future::try_join_all;
+use futures::future::{BoxFuture, try_join_all};
 use tokio::sync::{Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -99,205 +99,211 @@ impl Node {
         started.map_err(|error| error.explained(&*disk, config))
     }
 
-    async fn start_on(
+    fn start_on<'a>(
         environment: Environment,
         network: Arc<dyn Network>,
-        config: &Config,
-        status: &StartupStatus,
-    ) -> Result<Self, StartError> {
-        let blocking = environment.blocking();
-        let Environment { disk, clock, random, store, driver } = environment;
-        // Taken first: a second node there fails before it touches anything.
-        let mut port = None;
-        if config.is_for_cluster() {
-            port = Some(network.bind(config.peers_address()).await?);
-        }
-        let directory = match DataDir::open(Arc::clone(&disk), &config.node.data) {
-            // A member rejoins. For any other node, the error comes again when the directory is bound.
-            Err(error) if port.is_some() && error.node_corruption().is_some() => {
-                DataDir::open_unchecked(Arc::clone(&disk), &config.node.data)?
+        config: &'a Config,
+        status: &'a StartupStatus,
+    ) -> BoxFuture<'a, Result<Self, StartError>> {
+        Box::pin(async move {
+            let blocking = environment.blocking();
+            let Environment { disk, clock, random, store, driver } = environment;
+            // Taken first: a second node there fails before it touches anything.
+            let mut port = None;
+            if config.is_for_cluster() {
+                port = Some(network.bind(config.peers_address()).await?);
             }
-            opened => opened?,
-        };
-        if port.is_none() && directory.is_member()? {
-            if config.wal.fsync == config::Fsync::Interval {
-                let reason = "this data directory belongs to a cluster: set wal.fsync to \"always\"";
-                return Err(StartError::Other(reason.to_owned()));
-            }
-            port = Some(network.bind(config.peers_address()).await?);
-        }
-        let (hybrid, metrics) = (Arc::new(HybridClock::new(Arc::clone(&clock))), Arc::new(Metrics::new()));
-        let peer_port = port.as_ref().map(|port| PeerPort {
-            network,
-            address: config.listen.advertise_peers.clone().unwrap_or_else(|| port.address()),
-            process: u64::from_le_bytes(random.bytes16()[..8].try_into().expect("it has 16 bytes")),
-        });
-        let opener = Opener {
-            config,
-            directory: &directory,
-            clock: &hybrid,
-            random: &random,
-            store,
-            blocking,
-            metrics: &metrics,
-            status,
-            peer_port,
-        };
-        let Storage { description, binding, is_member, wal, voter_target, peers, archived_entries } =
-            opener.open().await?;
-        let advised = |error: StartError| if is_member { error.of_member() } else { error };
-        // A clock that was set back must not write before the cut. Its time may be later than its last entry.
-        if let Some(cut) = description.cut {
-            hybrid.recover(cut);
-        }
-        let access =
-            Access::open(config, &directory, &description, &random, &metrics).map_err(StartError::Other)?;
-        match driver {
-            None => wal.spawn_writer()?,
-            Some(drive) => drop(tokio::spawn(drive(wal.clone()))),
-        }
-        for folder in [directory.index(), directory.checkpoint()] {
-            disk.create_dir(&folder).map_err(|error| {
-                std::io::Error::new(error.kind(), format!("cannot create {}: {error}", folder.display()))
-            })?;
-        }
-        let room = Arc::new(Room::default());
-        let around = Surroundings {
-            node: description.node,
-            disk: Arc::clone(&disk),
-            wal: wal.clone(),
-            clock: Arc::clone(&hybrid),
-            checkpoints: directory.checkpoint(),
-            index: directory.index(),
-            pages: page_cache(INDEX_CACHE),
-            metrics: Arc::clone(&metrics),
-            checkpoint_bytes: config.wal.checkpoint_bytes.as_u64(),
-            blocking,
-            room: Arc::clone(&room),
-            peers: peers.as_ref().map(|(peers, _)| Arc::clone(peers)),
-            lease: config.cluster.lease,
-            window: peers.as_ref().map(|_| WindowScope {
-                cluster: description.cluster,
-                node: description.node,
-                bytes: config.cluster.window_bytes.as_u64(),
-                age: Duration::from_millis(
-                    u64::try_from(config.cluster.window_age.as_millis()).unwrap_or(u64::MAX),
-                ),
-            }),
-        };
-        let lead = async {
-            let entered = match &binding {
-                Some(binding) if !is_member => enter_history(binding, &around, &directory, config).await?,
-                _ => None,
-            };
-            let ids = (0..=description.shards).map(ShardId::new);
-            let shards = try_join_all(ids.map(async |id| {
-                let archive = archived_entries.clone();
-                if is_member {
-                    Shard::join_with(id, &around, archive).await
-                } else {
-                    Shard::start_with(id, &around, archive).await
+            let directory = match DataDir::open(Arc::clone(&disk), &config.node.data) {
+                // A member rejoins. For any other node, the error comes again when the directory is bound.
+                Err(error) if port.is_some() && error.node_corruption().is_some() => {
+                    DataDir::open_unchecked(Arc::clone(&disk), &config.node.data)?
                 }
-            }));
-            Ok::<_, StartError>((shards.await?, entered))
-        };
-        let (shards, entered) = tokio::select! {
-            shards = lead => shards.map_err(advised)?,
-            // A running node waits for space. One that can't even be elected had better say so.
-            full = blocked(&wal) => return Err(full.into()),
-        };
-        let shards: Vec<Arc<Shard>> = shards.into_iter().map(Arc::new).collect();
-        let membership = peers
-            .map(|(peers, memory)| Membership::new(peers, memory, voter_target, config, &around, &shards));
-        let damages = Damages::new(&directory);
-        let age = Age::new(Arc::clone(&clock), hybrid.latest());
-        let archive = binding.map(|binding| {
-            let settings = archive::Settings {
+                opened => opened?,
+            };
+            if port.is_none() && directory.is_member()? {
+                if config.wal.fsync == config::Fsync::Interval {
+                    let reason = "this data directory belongs to a cluster: set wal.fsync to \"always\"";
+                    return Err(StartError::Other(reason.to_owned()));
+                }
+                port = Some(network.bind(config.peers_address()).await?);
+            }
+            let (hybrid, metrics) =
+                (Arc::new(HybridClock::new(Arc::clone(&clock))), Arc::new(Metrics::new()));
+            let peer_port = port.as_ref().map(|port| PeerPort {
+                network,
+                address: config.listen.advertise_peers.clone().unwrap_or_else(|| port.address()),
+                process: u64::from_le_bytes(random.bytes16()[..8].try_into().expect("it has 16 bytes")),
+            });
+            let opener = Opener {
+                config,
+                directory: &directory,
+                clock: &hybrid,
+                random: &random,
+                store,
+                blocking,
+                metrics: &metrics,
+                status,
+                peer_port,
+            };
+            let Storage { description, binding, is_member, wal, voter_target, peers, archived_entries } =
+                opener.open().await?;
+            let advised = |error: StartError| if is_member { error.of_member() } else { error };
+            // A clock that was set back must not write before the cut. Its time may be later than its last entry.
+            if let Some(cut) = description.cut {
+                hybrid.recover(cut);
+            }
+            let access = Access::open(config, &directory, &description, &random, &metrics)
+                .map_err(StartError::Other)?;
+            match driver {
+                None => wal.spawn_writer()?,
+                Some(drive) => drop(tokio::spawn(drive(wal.clone()))),
+            }
+            for folder in [directory.index(), directory.checkpoint()] {
+                disk.create_dir(&folder).map_err(|error| {
+                    std::io::Error::new(error.kind(), format!("cannot create {}: {error}", folder.display()))
+                })?;
+            }
+            let room = Arc::new(Room::default());
+            let around = Surroundings {
                 node: description.node,
-                cluster: description.cluster,
-                id: binding.description.archive,
-                branch: binding.branch,
-                restored: archive::Folders::of(&directory),
-                away: binding.away,
-                note: directory.archived(),
                 disk: Arc::clone(&disk),
-                archive: config.archive.clone(),
-                local_retention: config.local_retention.clone(),
+                wal: wal.clone(),
+                clock: Arc::clone(&hybrid),
+                checkpoints: directory.checkpoint(),
+                index: directory.index(),
+                pages: page_cache(INDEX_CACHE),
+                metrics: Arc::clone(&metrics),
+                checkpoint_bytes: config.wal.checkpoint_bytes.as_u64(),
                 blocking,
                 room: Arc::clone(&room),
+                peers: peers.as_ref().map(|(peers, _)| Arc::clone(peers)),
+                lease: config.cluster.lease,
+                window: peers.as_ref().map(|_| WindowScope {
+                    cluster: description.cluster,
+                    node: description.node,
+                    bytes: config.cluster.window_bytes.as_u64(),
+                    age: Duration::from_millis(
+                        u64::try_from(config.cluster.window_age.as_millis()).unwrap_or(u64::MAX),
+                    ),
+                }),
             };
-            ArchiveTask::spawn(
-                binding.store,
-                entered,
+            let lead = async {
+                let entered = match &binding {
+                    Some(binding) if !is_member => {
+                        enter_history(binding, &around, &directory, config).await?
+                    }
+                    _ => None,
+                };
+                let ids = (0..=description.shards).map(ShardId::new);
+                let shards = try_join_all(ids.map(async |id| {
+                    let archive = archived_entries.clone();
+                    if is_member {
+                        Shard::join_with(id, &around, archive).await
+                    } else {
+                        Shard::start_with(id, &around, archive).await
+                    }
+                }));
+                Ok::<_, StartError>((shards.await?, entered))
+            };
+            let (shards, entered) = tokio::select! {
+                shards = lead => shards.map_err(advised)?,
+                // A running node waits for space. One that can't even be elected had better say so.
+                full = blocked(&wal) => return Err(full.into()),
+            };
+            let shards: Vec<Arc<Shard>> = shards.into_iter().map(Arc::new).collect();
+            let membership = peers.map(|(peers, memory)| {
+                Membership::new(peers, memory, voter_target, config, &around, &shards)
+            });
+            let damages = Damages::new(&directory);
+            let age = Age::new(Arc::clone(&clock), hybrid.latest());
+            let archive = binding.map(|binding| {
+                let settings = archive::Settings {
+                    node: description.node,
+                    cluster: description.cluster,
+                    id: binding.description.archive,
+                    branch: binding.branch,
+                    restored: archive::Folders::of(&directory),
+                    away: binding.away,
+                    note: directory.archived(),
+                    disk: Arc::clone(&disk),
+                    archive: config.archive.clone(),
+                    local_retention: config.local_retention.clone(),
+                    blocking,
+                    room: Arc::clone(&room),
+                };
+                ArchiveTask::spawn(
+                    binding.store,
+                    entered,
+                    settings,
+                    wal.clone(),
+                    shards.clone(),
+                    Arc::clone(&hybrid),
+                    Arc::clone(&metrics),
+                )
+            });
+            let byte_budget = usize::try_from(config.log.byte_budget.as_u64()).unwrap_or(usize::MAX);
+            let mut settings = settings(config, byte_budget);
+            // Only its directory says that it has a cluster: its configuration is a lone node's, where `local` is committed.
+            if is_member && !config.is_for_cluster() && settings.acknowledgement == Acknowledgement::Local {
+                settings.acknowledgement = Acknowledgement::Quorum;
+            }
+            let node = Self(Arc::new(Inner {
                 settings,
-                wal.clone(),
-                shards.clone(),
-                Arc::clone(&hybrid),
-                Arc::clone(&metrics),
-            )
-        });
-        let byte_budget = usize::try_from(config.log.byte_budget.as_u64()).unwrap_or(usize::MAX);
-        let mut settings = settings(config, byte_budget);
-        // Only its directory says that it has a cluster: its configuration is a lone node's, where `local` is committed.
-        if is_member && !config.is_for_cluster() && settings.acknowledgement == Acknowledgement::Local {
-            settings.acknowledgement = Acknowledgement::Quorum;
-        }
-        let node = Self(Arc::new(Inner {
-            settings,
-            description,
-            root: directory.root().to_owned(),
-            checkpoints: directory.checkpoint(),
-            directory: parking_lot::Mutex::new(Some(directory)),
-            disk,
-            wal,
-            room,
-            blocking,
-            clock: hybrid,
-            started: clock.monotonic(),
-            shards,
-            budget: Arc::new(Semaphore::new(byte_budget.min(Semaphore::MAX_PERMITS))),
-            places: [(); 2].map(|()| Places::new(config.listen.readers, config.listen.header_timeout)),
-            archive,
-            metrics,
-            damages,
-            probe: Probe::default(),
-            access,
-            membership,
-            closing: CancellationToken::new(),
-        }));
-        if node.shard(ShardId::META).is_leader() {
-            node.create_default_tenant().await?;
-        }
-        if let Some((port, membership)) = port.zip(node.0.membership.as_ref()) {
-            let door = Arc::new(members::Door(Arc::downgrade(&node.0)));
-            let answering = tokio::spawn(port.serve(door, node.0.closing.clone()));
-            *membership.door.lock() = Some(answering);
-            tokio::spawn(members::run(Arc::downgrade(&node.0)));
-            node.check_growth_with_peers(membership).await;
-            if !is_member && node.0.archive.is_none() {
-                tokio::time::sleep(members::GREETED_WITHIN).await;
+                description,
+                root: directory.root().to_owned(),
+                checkpoints: directory.checkpoint(),
+                directory: parking_lot::Mutex::new(Some(directory)),
+                disk,
+                wal,
+                room,
+                blocking,
+                clock: hybrid,
+                started: clock.monotonic(),
+                shards,
+                budget: Arc::new(Semaphore::new(byte_budget.min(Semaphore::MAX_PERMITS))),
+                places: [(); 2].map(|()| Places::new(config.listen.readers, config.listen.header_timeout)),
+                archive,
+                metrics,
+                damages,
+                probe: Probe::default(),
+                access,
+                membership,
+                closing: CancellationToken::new(),
+            }));
+            if node.shard(ShardId::META).is_leader() {
+                node.create_default_tenant().await?;
             }
-        }
-        // From now on a start finds out that the log is gone, as where its disk isn't mounted.
-        let noted = async move |node: Node| members::note_log(&node).await;
-        if is_member {
-            tokio::spawn(noted(node.clone()));
-        } else {
-            noted(node.clone()).await;
-        }
-        if let Some(archive) = &node.0.archive {
-            // A node that finds out later ends then, as far as the store lets it find out.
-            archive.attempted(FIRST_LOOK).await;
-            if let Some(reason) = archive.outdated() {
-                return Err(StartError::Other(reason));
+            if let Some((port, membership)) = port.zip(node.0.membership.as_ref()) {
+                let door = Arc::new(members::Door(Arc::downgrade(&node.0)));
+                let answering = tokio::spawn(port.serve(door, node.0.closing.clone()));
+                *membership.door.lock() = Some(answering);
+                tokio::spawn(members::run(Arc::downgrade(&node.0)));
+                node.check_growth_with_peers(membership).await;
+                if !is_member && node.0.archive.is_none() {
+                    tokio::time::sleep(members::GREETED_WITHIN).await;
+                }
             }
-        }
-        tokio::spawn(super::retention::run(Arc::downgrade(&node.0), age));
-        crate::access::start(&node);
-        let patterns = Patterns::parse(&config.telemetry.cursors).unwrap_or_default();
-        let cursors = ShownCursors::new(config.telemetry.cursor_series, patterns);
-        tokio::spawn(super::operator::keep_gauges(Arc::downgrade(&node.0), cursors));
-        Ok(node)
+            // From now on a start finds out that the log is gone, as where its disk isn't mounted.
+            let noted = async move |node: Node| members::note_log(&node).await;
+            if is_member {
+                tokio::spawn(noted(node.clone()));
+            } else {
+                noted(node.clone()).await;
+            }
+            if let Some(archive) = &node.0.archive {
+                // A node that finds out later ends then, as far as the store lets it find out.
+                archive.attempted(FIRST_LOOK).await;
+                if let Some(reason) = archive.outdated() {
+                    return Err(StartError::Other(reason));
+                }
+            }
+            tokio::spawn(super::retention::run(Arc::downgrade(&node.0), age));
+            crate::access::start(&node);
+            let patterns = Patterns::parse(&config.telemetry.cursors).unwrap_or_default();
+            let cursors = ShownCursors::new(config.telemetry.cursor_series, patterns);
+            tokio::spawn(super::operator::keep_gauges(Arc::downgrade(&node.0), cursors));
+            Ok(node)
+        })
     }
 
     /// Waits for a failure after which nothing can be acknowledged any more: an fsync that failed, a shard whose group
@@ -370,48 +376,54 @@ impl Node {
     /// What is not archived by then stays on the local disk and is archived after the next start. New operations fail
     /// from the moment of the call.
     pub async fn shutdown(&self, timeout: Duration) -> Result<(), StartError> {
-        self.finish_audit().await;
-        self.begin_to_stop().await;
-        if let Some(archive) = &self.0.archive {
-            archive.stop(timeout).await;
-        }
-        // Others go on without an election.
-        self.hand_over().await;
-        self.0.closing.cancel();
-        if let Some(membership) = &self.0.membership {
-            self.remember(membership).await;
-        }
-        let wal = self.wal().clone();
-        let stops = try_join_all(self.shards().iter().map(|shard| shard.stop()));
-        // A group does not stop before what it writes is written, for which there may never be space.
-        let full = async {
-            tokio::time::sleep(FAILURE_CHECK).await;
-            blocked(&wal).await
-        };
-        tokio::select! {
-            stopped = stops => drop(stopped?),
-            error = full => {
-                tracing::warn!(%error, "what was not acknowledged is given up; the next start has what was");
+        self.stop(timeout).await
+    }
+
+    fn stop(&self, timeout: Duration) -> BoxFuture<'_, Result<(), StartError>> {
+        Box::pin(async move {
+            self.finish_audit().await;
+            self.begin_to_stop().await;
+            if let Some(archive) = &self.0.archive {
+                archive.stop(timeout).await;
             }
-        }
-        // Another node whose question is cut off can't know what was done.
-        let answering = self.0.membership.as_ref().and_then(|membership| membership.door.lock().take());
-        if let Some(answering) = answering {
-            let _ = tokio::time::timeout(LAST_ANSWERS, answering).await;
-        }
-        let blocking = self.blocking();
-        let sealed = blocking
-            .run(move || wal.shutdown())
-            .await
-            .map_err(|error| StartError::Other(format!("sealing the log: {error}")))?;
-        match sealed {
-            Err(error) if error.is_disk_full() => {
-                tracing::warn!(%error, "the log could not be sealed; the next start reads its last segment");
+            // Others go on without an election.
+            self.hand_over().await;
+            self.0.closing.cancel();
+            if let Some(membership) = &self.0.membership {
+                self.remember(membership).await;
             }
-            sealed => sealed?,
-        }
-        self.0.directory.lock().take();
-        Ok(())
+            let wal = self.wal().clone();
+            let stops = try_join_all(self.shards().iter().map(|shard| shard.stop()));
+            // A group does not stop before what it writes is written, for which there may never be space.
+            let full = async {
+                tokio::time::sleep(FAILURE_CHECK).await;
+                blocked(&wal).await
+            };
+            tokio::select! {
+                stopped = stops => drop(stopped?),
+                error = full => {
+                    tracing::warn!(%error, "what was not acknowledged is given up; the next start has what was");
+                }
+            }
+            // Another node whose question is cut off can't know what was done.
+            let answering = self.0.membership.as_ref().and_then(|membership| membership.door.lock().take());
+            if let Some(answering) = answering {
+                let _ = tokio::time::timeout(LAST_ANSWERS, answering).await;
+            }
+            let blocking = self.blocking();
+            let sealed = blocking
+                .run(move || wal.shutdown())
+                .await
+                .map_err(|error| StartError::Other(format!("sealing the log: {error}")))?;
+            match sealed {
+                Err(error) if error.is_disk_full() => {
+                    tracing::warn!(%error, "the log could not be sealed; the next start reads its last segment");
+                }
+                sealed => sealed?,
+            }
+            self.0.directory.lock().take();
+            Ok(())
+        })
     }
 }
 

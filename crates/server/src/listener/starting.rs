@@ -12,6 +12,7 @@ use duramen_api::{Code, Error};
 use duramen_config::{Config, Tokens};
 use duramen_node::StartupStatus;
 use duramen_telemetry::{Metrics, Port};
+use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -28,31 +29,41 @@ const BODY_BUDGET: usize = 1 << 20;
 
 impl Listeners {
     /// Responds to probes with the reason in `status`, once there is one. It runs until it is dropped.
-    pub async fn report_startup(&self, config: &Config, status: &StartupStatus) -> io::Result<()> {
-        status.blocked().await;
-        tokio::time::sleep(GRACE_PERIOD).await;
-        let socket = socket2::SockRef::from(&self.admin.0).try_clone()?;
-        // No token can be checked yet, and strangers get no details.
-        let status = (config.access.tokens != Some(Tokens::Require)).then(|| status.clone());
-        let respond =
-            async move |uri: Uri| respond(uri.path(), status.as_ref().and_then(StartupStatus::reason));
-        let (metrics, [_, limits]) = (Arc::new(Metrics::new()), files::fit(&config.listen));
-        let acceptor = Acceptor {
-            listener: TcpListener::from_std(socket.into())?,
-            routers: Routers {
-                http: Router::new().fallback(respond),
-                grpc: None,
-                receiving: Receiving::new(BODY_BUDGET, config.listen.header_timeout, Arc::clone(&metrics)),
-                unwritten: Unwritten::default(),
-            },
-            port: Port::Admin,
-            metrics,
-            terms: Terms { limits, certificate: self.certificate.clone(), has_tokens: false },
-            stop: CancellationToken::new(),
-            span: tracing::Span::current(),
-        };
-        acceptor.run().await;
-        Ok(())
+    pub fn report_startup<'a>(
+        &'a self,
+        config: &'a Config,
+        status: &'a StartupStatus,
+    ) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            status.blocked().await;
+            tokio::time::sleep(GRACE_PERIOD).await;
+            let socket = socket2::SockRef::from(&self.admin.0).try_clone()?;
+            // No token can be checked yet, and strangers get no details.
+            let status = (config.access.tokens != Some(Tokens::Require)).then(|| status.clone());
+            let respond =
+                async move |uri: Uri| respond(uri.path(), status.as_ref().and_then(StartupStatus::reason));
+            let (metrics, [_, limits]) = (Arc::new(Metrics::new()), files::fit(&config.listen));
+            let acceptor = Acceptor {
+                listener: TcpListener::from_std(socket.into())?,
+                routers: Routers {
+                    http: Router::new().fallback(respond),
+                    grpc: None,
+                    receiving: Receiving::new(
+                        BODY_BUDGET,
+                        config.listen.header_timeout,
+                        Arc::clone(&metrics),
+                    ),
+                    unwritten: Unwritten::default(),
+                },
+                port: Port::Admin,
+                metrics,
+                terms: Terms { limits, certificate: self.certificate.clone(), has_tokens: false },
+                stop: CancellationToken::new(),
+                span: tracing::Span::current(),
+            };
+            acceptor.run().await;
+            Ok(())
+        })
     }
 }
 
