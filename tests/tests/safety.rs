@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use duramen_tests::{Deadline, NodeSettings, Process, Tool, agent, free_addresses, programs};
+use duramen_tests::{Deadline, NodeSettings, Process, Tool, agent, free_addresses, programs, released_programs};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
@@ -114,12 +114,27 @@ fn flipped_bit_in_last_frame_loses_no_quorum_write() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn accept_tail_loss_resumes_and_is_audited() -> Result<()> {
-    let mut cluster = acknowledged_by_two()?;
+/// The first node loses [`LAST`] together with its sync mark, as after a power cut.
+fn cut_wal_tail(cluster: &Cluster) -> Result<()> {
     let (file, bytes, at) = find_last(cluster.nodes[0].data())?;
     std::fs::write(&file, &bytes[..at])?;
-    std::fs::remove_file(cluster.nodes[0].data().join("wal/synced"))?;
+    Ok(std::fs::remove_file(cluster.nodes[0].data().join("wal/synced"))?)
+}
+
+/// Checks that `salvage --copy` recovers [`LAST`] from the directory of the second node.
+fn assert_copy_has_last(cluster: &Cluster) -> Result<()> {
+    let [archive, copy] = ["archive", "copy"].map(|name| cluster.nodes[1].data().with_file_name(name));
+    let salvage = Tool::restore(&format!("file://{}", archive.display()))?.line("salvage --copy --to");
+    salvage.args([&copy]).line("--from").args([cluster.nodes[1].data()]).succeed()?;
+    let exported = NodeSettings::in_directory(&copy).archive_in_directory(&archive).start()?;
+    ensure!(Tool::ctl(&exported)?.line("read orders").succeed()?.contains(LAST));
+    Ok(())
+}
+
+#[test]
+fn accept_tail_loss_resumes_and_is_audited() -> Result<()> {
+    let cluster = acknowledged_by_two()?;
+    cut_wal_tail(&cluster)?;
     let (mut suspect, stale) = (Unready::spawn(&cluster.settings[0])?, Unready::spawn(&cluster.settings[2])?);
     suspect.wait_until_unready("membership")?;
     stale.wait_until_unready("shards")?;
@@ -141,13 +156,24 @@ fn accept_tail_loss_resumes_and_is_audited() -> Result<()> {
     // The ignored node has the record, and must neither serve it nor give it up.
     let (status, said) = cluster.settings[1].clone().start_expecting_refusal()?;
     ensure!(status.code() == Some(1) && said.contains("salvage --copy"), "{said}");
-    let [archive, copy] = ["archive", "copy"].map(|name| cluster.nodes[1].data().with_file_name(name));
-    let salvage = Tool::restore(&format!("file://{}", archive.display()))?.line("salvage --copy --to");
-    salvage.args([&copy]).line("--from").args([cluster.nodes[1].data()]).succeed()?;
-    let exported = NodeSettings::in_directory(&copy).archive_in_directory(&archive).start()?;
-    ensure!(Tool::ctl(&exported)?.line("read orders").succeed()?.contains(LAST));
-    cluster.nodes.clear();
-    Ok(())
+    assert_copy_has_last(&cluster)
+}
+
+#[test]
+fn ignored_node_keeps_its_records_among_nodes_of_0_2_0() -> Result<()> {
+    let Some(release) = released_programs()? else { return Ok(()) };
+    let cluster = acknowledged_by_two()?;
+    cut_wal_tail(&cluster)?;
+    let old = |at: usize| cluster.settings[at].clone().program(&release.duramen);
+    let (mut suspect, _stale) = (Unready::spawn(&cluster.settings[0])?, Unready::spawn(&old(2))?);
+    Deadline::after_secs(60).wait(|| suspect.ctl("node accept-tail-loss")?.succeed())?;
+    suspect.ctl("health --degraded-ok --wait 60s")?.succeed()?;
+    // Only the node of 0.2.0 is left to pass the exclusion on.
+    suspect.process.kill_9()?;
+
+    let (status, output) = old(1).start_expecting_refusal()?;
+    ensure!(status.code() == Some(1), "{output}");
+    assert_copy_has_last(&cluster)
 }
 
 #[test]

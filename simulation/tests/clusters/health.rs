@@ -153,6 +153,9 @@ fn single_node_snapshot() -> Result<Game> {
     (cluster.machines[0].disk, cluster.spoiled) = (snapshot, Some(0));
     // The archive would show the rollback too.
     cluster.machines[0].store.set(Weather { down: true, ..Weather::clear() });
+    let change = first_change(cluster, 0, Duration::ZERO);
+    ensure!(!matches!(change, Ok(Ok(()))), "the snapshot acknowledged a change");
+    cluster.end(0, End::Killed);
     is_refused(cluster, 0, "salvage --copy")?;
     cluster.machines[0].store.set(Weather::clear());
     Ok(game)
