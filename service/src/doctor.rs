@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use duramen_node::archive::archived_ends;
+use duramen_node::archiving::archived_ends;
 use duramen_node::has_had_peers;
 use duramen_replication::index::check_file;
 use duramen_replication::shard::{Checkpoint, check_recoverable};

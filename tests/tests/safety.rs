@@ -7,7 +7,9 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use duramen_tests::{Deadline, NodeSettings, Process, Tool, agent, free_addresses, programs, released_programs};
+use duramen_tests::{
+    Deadline, NodeSettings, Process, Tool, agent, free_addresses, programs, released_programs,
+};
 use serde_json::Value;
 
 use crate::cluster::Cluster;

@@ -7,6 +7,7 @@ pub use duramen_config::tls;
 pub use duramen_replication::{index, peers, shard, time};
 
 use crate::Node;
+pub use crate::archiving as archive;
 
 impl CertificateOwner for Node {
     fn watch_certificate(&self, certificate: Arc<tls::Certificate>) {

@@ -102,14 +102,14 @@ async fn requests_of_a_follower_match_golden_files() {
     let directory = tempfile::tempdir().unwrap();
     let leader = Node::start(&config(directory.path(), "leader")).await.unwrap();
     let mut joining = config(directory.path(), "follower");
-    joining.cluster.join = Some(leader.peers().unwrap().address());
+    joining.cluster.join = Some(leader.0.cluster.peers().unwrap().address());
     let recorder = Arc::new(Recorder::default());
     let follower = Node::start_among(Environment::machine(), recorder.clone(), &joining).await.unwrap();
     let succeeded = |_: &Bytes, response: &Answer| response.is_ok();
 
     let (body, response) = recorder.record(Kind::Enrol, succeeded, async || ()).await;
     GOLDEN.assert_golden("peer-enrol.bin", &body);
-    assert_eq!(number(response), follower.description().node.get());
+    assert_eq!(number(response), follower.0.local.description.node.get());
 
     let tenant = TenantName::parse("acme").unwrap();
     let is_logged = |body: &Bytes, response: &Answer| {
@@ -159,7 +159,7 @@ async fn requests_of_a_follower_match_golden_files() {
 
     // The golden request names a node that doesn't exist. The follower's own number depends on timing.
     let golden = GOLDEN.assert_golden("peer-leave.bin", &4711_u64.to_le_bytes());
-    let (peers, to) = (follower.peers().unwrap(), leader.description().node.get());
+    let (peers, to) = (follower.0.cluster.peers().unwrap(), leader.0.local.description.node.get());
     let response = peers.ask(to, Kind::Leave, golden.into(), TIMEOUT).await;
     assert!(matches!(&response, Err(Failed::Refused(reason)) if reason.contains("4711")), "{response:?}");
     let own = follower.number();

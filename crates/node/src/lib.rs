@@ -1,24 +1,62 @@
 //! A node without its network interfaces: the operations that gRPC, HTTP and embedding programs call.
+//!
+//! [`Node`] is a facade over components that each own their state. A module only imports those in the rows below its own.
+//!
+//! | Modules | Job |
+//! | --- | --- |
+//! | `shutdown`, `startup`, `guard` | the node's life cycle, and authorisation of each request |
+//! | `node` | the facade |
+//! | `health`, `gauges`, `retention`, `cursors`, `reserved_streams`, `certificates` | jobs on top of the data path |
+//! | `append`, `read` | the data path |
+//! | `access_control` | authentication, quotas and the audit trail |
+//! | `catalog` | tenants, streams and producers |
+//! | `cluster` | membership, leadership, self-checks and peer requests |
+//! | `corruption`, `local`, `shard_map`, `archiving`, `tasks` | the resources that all components share |
 
 pub mod access;
-pub mod archive;
+mod access_control;
+mod append;
+pub mod archiving;
 pub mod call;
+mod catalog;
+mod certificates;
+mod cluster;
 mod compat;
+mod corruption;
+mod cursors;
+mod environment;
+mod errors;
+mod failure;
+mod gauges;
 #[cfg(test)]
 mod golden_requests;
+mod guard;
+mod health;
+mod local;
 mod node;
+mod read;
+mod reserved_streams;
+mod retention;
+mod shard_map;
 pub mod shell;
+mod shutdown;
+mod startup;
+mod tasks;
 
 #[doc(hidden)]
 pub use compat::*;
 #[doc(no_inline)]
 pub use duramen_api::{self as api, Encoder, NO_TIMESTAMP, status};
-pub use node::{
-    Environment, Extent, Failure, LogDriver, Node, PendingAppend, Position, ReadSession, StartError,
-    StartupStatus, has_had_peers,
-};
 #[doc(no_inline)]
 pub use {duramen_config as config, duramen_telemetry as telemetry};
+
+pub use self::append::PendingAppend;
+pub use self::cluster::{Position, has_had_peers};
+pub use self::environment::{Environment, LogDriver};
+pub use self::failure::Failure;
+pub use self::node::Node;
+pub use self::read::{Extent, ReadSession};
+pub use self::startup::{StartError, StartupStatus};
 
 #[cfg(test)]
 mod golden {

@@ -270,7 +270,8 @@ impl Shard {
     pub fn failure(&self) -> Option<String> {
         let metrics = self.raft.metrics();
         let running = &metrics.borrow_watched().running_state;
-        running.as_ref().err().map(ToString::to_string)
+        let sequencer = || self.jobs.is_closed().then(|| "its sequencer has panicked".to_owned());
+        running.as_ref().err().map(ToString::to_string).or_else(sequencer)
     }
 
     /// Makes sure that there is a checkpoint at or beyond `end`, which is applied.

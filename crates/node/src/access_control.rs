@@ -1,0 +1,167 @@
+//! Authentication, quotas and the audit trail. `docs/ACCESS.md` is the manual, and ADR 20 has the reasons.
+//!
+//! The [`table`] says who may do what. [`store`] has this node's copy, which [`sync`] keeps in step with the log. [`broadcast`] applies
+//! revocations on all nodes ahead of the log. Each operation is authorised one layer up, by its request's `Guard`.
+
+mod audit;
+mod authentication;
+mod broadcast;
+mod bucket;
+#[cfg(test)]
+mod golden;
+mod log;
+mod manage;
+mod quotas;
+mod restored;
+mod store;
+mod sync;
+mod table;
+mod trimmed;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_config::Config;
+use duramen_replication::peers::{Answer, shown};
+
+use self::audit::AuditTrail;
+pub(crate) use self::audit::Entry;
+pub(crate) use self::authentication::Admission;
+pub use self::authentication::{Caller, Entrance};
+use self::broadcast::Broadcast;
+pub(crate) use self::log::{ReservedLog, Tail, first_value};
+pub use self::manage::{LimitChange, NewToken};
+use self::quotas::Quotas;
+pub(crate) use self::quotas::{LOOK_AGAIN, Pace, Ticket};
+pub(crate) use self::store::{Invalid, TokenStore};
+use self::sync::TableSync;
+pub use self::table::Limit;
+use self::table::Restrictions;
+pub(crate) use self::table::{Right, Token};
+use crate::catalog::Catalog;
+use crate::cluster::Cluster;
+use crate::local::LocalNode;
+
+/// How often expired tokens are swept, and failed steps are retried.
+const PERIOD: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct Access {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    catalog: Arc<Catalog>,
+    pub(crate) log: Arc<dyn ReservedLog>,
+    pub(crate) store: Arc<TokenStore>,
+    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) trail: AuditTrail,
+    sync: TableSync,
+    broadcast: Broadcast,
+}
+
+impl Access {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        cluster: Arc<Cluster>,
+        catalog: Arc<Catalog>,
+        log: Arc<dyn ReservedLog>,
+        store: TokenStore,
+    ) -> Self {
+        let store = Arc::new(store);
+        let quotas = Arc::new(Quotas::new(local.clone(), catalog.clone(), store.clone(), log.clone()));
+        let to_sweep = quotas.clone();
+        Self {
+            trail: AuditTrail::new(local.clone(), store.clone(), log.clone()),
+            sync: TableSync::new(
+                store.clone(),
+                log.clone(),
+                local.description.cluster,
+                Box::new(move || to_sweep.sweep()),
+            ),
+            broadcast: Broadcast::new(local.clone(), cluster.peers().cloned(), store.clone(), quotas.clone()),
+            local,
+            cluster,
+            catalog,
+            log,
+            store,
+            quotas,
+        }
+    }
+
+    /// Runs the periodic jobs until the node shuts down. The log, the disk, the archive and the peers can each delay only one of them.
+    pub(crate) async fn run(self: Arc<Self>) {
+        futures::join!(
+            self.sync.follow(&self.local.closing),
+            self.trail.run(),
+            self.repeat(|| async {
+                self.quotas.sweep();
+                self.trail.sum_up_rejections();
+            }),
+            self.repeat(|| self.broadcast.save()),
+            self.repeat(|| async {
+                if self.store.known.read().stored.restrictions != Restrictions::default() {
+                    self.broadcast.tell_others().await;
+                }
+            }),
+            self.repeat(|| self.complete_table()),
+            self.repeat(|| self.look_at_parent()),
+        );
+    }
+
+    async fn repeat<F: Future>(&self, job: impl Fn() -> F) {
+        while !self.local.closing.is_cancelled() {
+            job().await;
+            tokio::time::sleep(PERIOD).await;
+        }
+    }
+
+    /// A problem that an operator has to fix.
+    pub(crate) fn problem(&self) -> Option<&'static str> {
+        self.store.known.read().trouble(self.store.config.load().access.tokens)
+    }
+
+    /// Handles a peer's `Restrict` request.
+    pub(crate) async fn receive_restrictions(self: Arc<Self>, body: Bytes) -> Answer {
+        self.broadcast.receive(&body).await
+    }
+
+    /// Reads the bootstrap token again, and takes the limits of `running`, which is `None` if the new configuration was rejected.
+    pub(crate) fn reload(&self, running: Option<&Config>) {
+        if let Some(config) = running {
+            self.store.config.store(Arc::new(config.clone()));
+        }
+        match self.store.files.first_token() {
+            Ok(hash) => self.store.known.write().set_own(hash),
+            Err(error) => tracing::error!(reason = error.to_string(), "the first token stays as it is"),
+        }
+        self.quotas.sweep();
+        self.trail.record(&Entry::of_node("reload", if running.is_some() { "ok" } else { "refused" }));
+    }
+
+    /// Brings into the log what it lacks, and takes out the first tokens of nodes that have left.
+    async fn complete_table(&self) {
+        let meta = self.local.shards.meta();
+        let (members, is_sure) = (meta.members().replicas, meta.is_leader());
+        let has_left = |node| is_sure && members.iter().all(|member| shown(*member) != node);
+        let is_complete = {
+            let known = self.store.known.read();
+            let (table, restrictions) = (&known.stored.table, &known.stored.restrictions);
+            table.restrictions == *restrictions
+                && known
+                    .own
+                    .as_ref()
+                    .is_none_or(|own| table.tokens.contains(own) || restrictions.revoked.contains(&own.hash))
+                && !table.tokens.iter().any(|token| token.node.is_some_and(has_left))
+        };
+        if is_complete || !members.contains(&self.local.description.node.get()) {
+            return;
+        }
+        let changed = self.sync.change_table(|table| {
+            table.tokens.retain(|token| !token.node.is_some_and(has_left));
+            Ok(())
+        });
+        if let Err(error) = changed.await {
+            tracing::debug!(%error, "the table of tokens can't be written yet");
+        }
+    }
+}

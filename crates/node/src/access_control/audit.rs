@@ -1,0 +1,236 @@
+//! The audit trail: a line in the log for each administrative act, and with tokens on a record in `duramen/audit~0`.
+//!
+//! No request waits for its record. Records wait in memory while the log takes none.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_api::{Result, StreamRef};
+use duramen_config::Tokens;
+use duramen_types::StreamConfig;
+use duramen_types::access::{AUDIT_STREAM, redacted};
+use parking_lot::Mutex;
+use serde::Serialize;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::PERIOD;
+use super::log::{ReservedLog, reserved};
+use super::store::TokenStore;
+use crate::local::LocalNode;
+
+/// Records that may wait, and that go into one batch.
+const WAITING: usize = 10_000;
+const BATCH: usize = 200;
+/// Refused logins are summed up this often, of so many hosts, of which the most frequent ones are named.
+const SUMMED: Duration = Duration::from_secs(60);
+const HOSTS: usize = 1000;
+const NAMED: usize = 10;
+/// So many refused acts of one token get a record each between two sums.
+const SINGLY: u64 = 20;
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Entry {
+    pub(crate) act: &'static str,
+    /// The token's name.
+    pub(crate) actor: Option<String>,
+    pub(crate) from: Option<String>,
+    pub(crate) request_id: Option<String>,
+    pub(crate) outcome: &'static str,
+    pub(crate) tenant: Option<String>,
+    pub(crate) stream: Option<String>,
+    pub(crate) cursor: Option<String>,
+    pub(crate) restore_point: Option<String>,
+    pub(crate) token: Option<String>,
+    pub(crate) to: Option<u64>,
+    pub(crate) count: Option<u64>,
+    pub(crate) detail: Option<String>,
+}
+
+impl Entry {
+    pub(crate) fn of(act: &'static str) -> Self {
+        Self { act, ..Self::default() }
+    }
+
+    pub(crate) fn on(act: &'static str, stream: &StreamRef) -> Self {
+        Self {
+            tenant: Some(stream.tenant.to_string()),
+            stream: Some(stream.name.to_string()),
+            ..Self::of(act)
+        }
+    }
+
+    /// What no request asked for.
+    pub(super) fn of_node(act: &'static str, outcome: &'static str) -> Self {
+        Self { outcome, ..Self::of(act) }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct AuditTrail {
+    local: Arc<LocalNode>,
+    store: Arc<TokenStore>,
+    log: Arc<dyn ReservedLog>,
+    waiting: Mutex<VecDeque<Bytes>>,
+    news: Notify,
+    writing: tokio::sync::Mutex<()>,
+    refused: Mutex<Refused>,
+    /// The node's uptime at the next sum, and the counts by token.
+    refused_acts: Mutex<(Duration, BTreeMap<Option<String>, u64>)>,
+}
+
+#[derive(Debug, Default)]
+struct Refused {
+    count: u64,
+    hosts: BTreeMap<IpAddr, u64>,
+    /// The node's uptime before which they are not summed up again.
+    due: Duration,
+}
+
+impl AuditTrail {
+    pub(super) fn new(local: Arc<LocalNode>, store: Arc<TokenStore>, log: Arc<dyn ReservedLog>) -> Self {
+        Self {
+            local,
+            store,
+            log,
+            waiting: Mutex::default(),
+            news: Notify::new(),
+            writing: tokio::sync::Mutex::default(),
+            refused: Mutex::default(),
+            refused_acts: Mutex::default(),
+        }
+    }
+
+    pub(super) fn count_rejected_login(&self, host: IpAddr) {
+        let mut refused = self.refused.lock();
+        refused.count += 1;
+        if refused.hosts.len() < HOSTS || refused.hosts.contains_key(&host) {
+            *refused.hosts.entry(host).or_default() += 1;
+        }
+    }
+
+    /// Appends records as they come, until the node shuts down.
+    pub(super) async fn run(&self) {
+        while !self.local.closing.is_cancelled() {
+            if let Err(error) = self.write().await {
+                self.local.metrics.access().audit_failed();
+                tracing::debug!(%error, "the audit trail can't be written yet");
+                tokio::time::sleep(PERIOD).await;
+            } else {
+                let _ = timeout(PERIOD, self.news.notified()).await;
+            }
+        }
+    }
+
+    pub(crate) fn record(&self, entry: &Entry) {
+        let Entry {
+            act,
+            actor,
+            from,
+            outcome,
+            tenant,
+            stream,
+            cursor,
+            restore_point,
+            token,
+            to,
+            count,
+            detail,
+            ..
+        } = entry;
+        // The span of the request has its id, and the stream with its tenant.
+        let tenant = tenant.as_ref().filter(|_| stream.is_none());
+        tracing::info!(target: "audit", act, actor, tenant, cursor, restore_point, token, to, count, detail, from, outcome, "audit");
+        if self.store.mode == Tokens::Off {
+            return;
+        }
+        let mut record = serde_json::json!(entry);
+        record["node"] = self.local.number().into();
+        record["time"] = duramen_replication::time::rfc3339(self.local.wall_time()).into();
+        record.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
+        let mut waiting = self.waiting.lock();
+        // A flood of refusals must not crowd out what was done.
+        if waiting.len() >= if *outcome == "ok" { WAITING } else { WAITING / 2 } {
+            return self.local.metrics.access().audit_failed();
+        }
+        waiting.push_back(redacted(&record.to_string()).into());
+        self.news.notify_one();
+    }
+
+    /// Audits a refused act, or only counts it if its token has had many.
+    pub(crate) fn record_rejected(&self, entry: &Entry) {
+        let count = *self
+            .refused_acts
+            .lock()
+            .1
+            .entry(entry.actor.clone())
+            .and_modify(|count| *count += 1)
+            .or_insert(1);
+        if count <= SINGLY {
+            self.record(entry);
+        }
+    }
+
+    fn sum_up_refused_acts(&self) {
+        let mut refused = self.refused_acts.lock();
+        if self.local.uptime() < refused.0 {
+            return;
+        }
+        let (_, acts) = std::mem::replace(&mut *refused, (self.local.uptime() + SUMMED, BTreeMap::new()));
+        drop(refused);
+        for (actor, count) in acts.into_iter().filter(|(_, count)| *count > SINGLY) {
+            self.record(&Entry { actor, count: Some(count - SINGLY), ..Entry::of_node("more", "refused") });
+        }
+    }
+
+    /// Sums up refused logins and acts, if that is due.
+    pub(super) fn sum_up_rejections(&self) {
+        self.sum_up_refused_acts();
+        let mut refused = self.refused.lock();
+        if refused.count == 0 || self.local.uptime() < refused.due {
+            return;
+        }
+        let Refused { count, hosts, .. } = std::mem::replace(
+            &mut *refused,
+            Refused { due: self.local.uptime() + SUMMED, ..Refused::default() },
+        );
+        drop(refused);
+        let mut hosts = Vec::from_iter(hosts);
+        hosts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        let hosts: Vec<_> =
+            hosts.iter().take(NAMED).map(|(host, count)| format!("{count} from {host}")).collect();
+        self.record(&Entry {
+            count: Some(count),
+            detail: Some(hosts.join(", ")),
+            ..Entry::of_node("login", "unauthenticated")
+        });
+    }
+
+    /// Appends the records that wait. After an unknown outcome they may be there twice.
+    async fn write(&self) -> Result<()> {
+        let _alone = self.writing.lock().await;
+        loop {
+            let records: Vec<_> = self.waiting.lock().iter().take(BATCH).cloned().collect();
+            if records.is_empty() {
+                return Ok(());
+            }
+            let mut config = StreamConfig::default();
+            config.retention.age_seconds = Some(self.store.config.load().access.audit_retention.as_secs());
+            self.log.append(&reserved(AUDIT_STREAM), config, &records, None).await?;
+            self.waiting.lock().drain(..records.len());
+        }
+    }
+
+    /// Before the node stops.
+    pub(crate) async fn finish(&self) {
+        self.refused.lock().due = Duration::ZERO;
+        self.refused_acts.lock().0 = Duration::ZERO;
+        self.sum_up_rejections();
+        if !matches!(timeout(PERIOD * 2, self.write()).await, Ok(Ok(()))) {
+            tracing::warn!("the last audit records could not be appended: only their lines remain");
+        }
+    }
+}

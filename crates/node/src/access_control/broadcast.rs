@@ -1,0 +1,113 @@
+//! Applies revocations and limits on every reachable node and on its disk, without waiting for the log or a majority.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_config::Tokens;
+use duramen_replication::peers::{Answer, Kind, Peers, shown};
+use duramen_types::access::TokenHash;
+use futures::future::join_all;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::quotas::Quotas;
+use super::store::TokenStore;
+use super::table::{Restrictions, encode};
+use crate::local::LocalNode;
+
+/// How long a restriction waits for the disk. It waits twice as long for another node.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A node's response when it has applied restrictions.
+#[derive(Debug, Clone, Copy, serde::Serialize, serde::Deserialize)]
+pub(super) struct Heard {
+    /// They would survive a power cut there.
+    pub(super) saved: bool,
+    /// No revocation applies to this one there.
+    pub(super) first_token: Option<TokenHash>,
+    pub(super) mode: Tokens,
+}
+
+/// Stores restrictions, and sends them to the peers.
+#[derive(Debug)]
+pub(super) struct Broadcast {
+    local: Arc<LocalNode>,
+    peers: Option<Arc<Peers>>,
+    store: Arc<TokenStore>,
+    quotas: Arc<Quotas>,
+    /// The version in `access.json`.
+    saved: Arc<Mutex<u64>>,
+    /// By replica: the process that was told, the version, and its response.
+    told: parking_lot::Mutex<BTreeMap<u64, (u64, u64, Heard)>>,
+}
+
+impl Broadcast {
+    pub(super) fn new(
+        local: Arc<LocalNode>,
+        peers: Option<Arc<Peers>>,
+        store: Arc<TokenStore>,
+        quotas: Arc<Quotas>,
+    ) -> Self {
+        Self { local, peers, store, quotas, saved: Arc::default(), told: parking_lot::Mutex::default() }
+    }
+
+    /// Makes the next [`tell_others`](Self::tell_others) ask every node.
+    pub(super) fn forget_responses(&self) {
+        self.told.lock().clear();
+    }
+
+    /// Writes `access.json` if it is behind.
+    pub(super) async fn save(&self) -> Heard {
+        let write = async {
+            let mut saved = Arc::clone(&self.saved).lock_owned().await;
+            let news = Some(self.store.known.read())
+                .filter(|known| known.version != *saved)
+                .map(|known| (known.version, known.stored.clone()));
+            let (Some((version, stored)), files) = (news, self.store.files.clone()) else { return true };
+            let written = self.local.blocking.run(move || files.save(&stored).map(|()| *saved = version));
+            matches!(written.await, Ok(Ok(())))
+        };
+        let saved = timeout(SAVE_TIMEOUT, write).await.unwrap_or_default();
+        Heard {
+            saved,
+            mode: self.store.mode,
+            first_token: self.store.known.read().own.as_ref().map(|own| own.hash),
+        }
+    }
+
+    /// Sends the restrictions to each other node that may lack some; gives the nodes, and their answers.
+    pub(super) async fn tell_others(&self) -> Vec<(u64, Option<Heard>)> {
+        let Some(peers) = &self.peers else { return Vec::new() };
+        let tell = async |replica| {
+            let (process, version) = (peers.greeting(replica)?.process, self.store.known.read().version);
+            let last = self.told.lock().get(&replica).copied();
+            if let Some((.., heard)) = last.filter(|last| (last.0, last.1) == (process, version)) {
+                return Some(heard);
+            }
+            let body = encode(&self.store.known.read().stored.restrictions).into();
+            let heard = serde_json::from_slice(
+                &peers.ask(replica, Kind::Restrict, body, SAVE_TIMEOUT * 2).await.ok()?,
+            )
+            .ok()?;
+            self.told.lock().insert(replica, (process, version, heard));
+            Some(heard)
+        };
+        let others = &self.local.shards.meta().members().replicas - &[peers.me.replica].into();
+        let answers = join_all(others.clone().into_iter().map(tell)).await;
+        others.into_iter().map(shown).zip(answers).collect()
+    }
+
+    /// Handles a peer's `Restrict` request.
+    pub(super) async fn receive(&self, body: &Bytes) -> Answer {
+        self.restrict(&serde_json::from_slice(body).map_err(|error| error.to_string())?);
+        Ok(encode(&self.save().await).into())
+    }
+
+    /// Applies restrictions on this node, to open calls too.
+    pub(super) fn restrict(&self, restrictions: &Restrictions) {
+        self.store.known.write().restrict(restrictions);
+        self.quotas.sweep();
+    }
+}

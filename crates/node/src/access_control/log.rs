@@ -1,0 +1,65 @@
+//! What access control needs from the log: reading and appending its own reserved streams.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_api::{Result, StreamRef};
+use duramen_types::access::RESERVED_TENANT;
+use duramen_types::batch::{Batch, normalise};
+use duramen_types::{HybridTime, Offset, StreamConfig, StreamName, TenantName};
+use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use crate::errors::corrupt;
+
+/// Implemented by the node's shards, and by a list in unit tests.
+pub(crate) trait ReservedLog: Debug + Send + Sync {
+    /// The tail in this node's replica; `None` without such a stream.
+    fn local_tail(&self, stream: &StreamRef) -> Option<Tail>;
+
+    /// The tail after a read barrier.
+    fn tail<'a>(&'a self, stream: &'a StreamRef) -> BoxFuture<'a, Result<Option<Tail>>>;
+
+    /// Notified when the stream changes in this node's replica.
+    fn changes_of(&self, stream: &StreamRef) -> Option<Arc<Notify>>;
+
+    /// The value of a record that is a batch by itself.
+    fn value_at<'a>(&'a self, stream: &'a StreamRef, offset: Offset) -> BoxFuture<'a, Result<Bytes>>;
+
+    /// Commits records, regardless of the byte budget. The stream is first created, or given this configuration.
+    fn append<'a>(
+        &'a self,
+        stream: &'a StreamRef,
+        config: StreamConfig,
+        values: &'a [Bytes],
+        match_offset: Option<Offset>,
+    ) -> BoxFuture<'a, Result<()>>;
+
+    fn trim<'a>(&'a self, stream: &'a StreamRef, to: Offset) -> BoxFuture<'a, Result<()>>;
+}
+
+/// Where a stream ends. The time tells two ends at one offset apart, as after a repair.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Tail {
+    pub(crate) next: Offset,
+    pub(crate) time: HybridTime,
+}
+
+pub(crate) fn reserved(name: &str) -> StreamRef {
+    let (tenant, name) = TenantName::parse(RESERVED_TENANT)
+        .ok()
+        .zip(StreamName::parse(name).ok())
+        .expect("reserved names keep the rules");
+    StreamRef { tenant, name }
+}
+
+/// The value of a batch's first record.
+pub(crate) fn first_value(stream: &StreamRef, batch: Bytes) -> Result<Bytes> {
+    let value = normalise(batch).and_then(|(_, batch)| {
+        let records = Batch::from_trusted(batch)?.records(Offset::ZERO)?;
+        Ok(records.iter().next().transpose()?.and_then(|record| record.to_record().value))
+    });
+    value.map(Option::unwrap_or_default).map_err(|error| corrupt(stream, &error))
+}

@@ -1,0 +1,238 @@
+//! Making and revoking tokens, and setting limits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use duramen_api::{Code, Error, Result};
+use duramen_replication::time::rfc3339;
+use duramen_types::access::{ACCESS_STREAM, Streams, TokenHash};
+use duramen_types::{HybridTime, TenantName, TokenName};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::Access;
+use super::log::reserved;
+use super::table::{Exception, Limit, Restrictions, Right, Token, encode};
+
+/// With a larger table no token is made. A revocation makes it smaller.
+const MAX_TABLE_BYTES: u64 = 8 << 20;
+/// How long the newest table is waited for, where an older one will do.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long an answer waits for the log, and then for the archive.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
+const REPEATED_WITHIN: Duration = Duration::from_secs(600);
+const CENTURY: u64 = 36_500 * 24 * 3600;
+
+/// A token to make. The caller keeps the secret, so a lost answer can be asked for again.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewToken {
+    name: TokenName,
+    hash: TokenHash,
+    allow: BTreeSet<Right>,
+    tenant: Option<TenantName>,
+    streams: Option<Streams>,
+    expires_in_seconds: Option<u64>,
+}
+
+impl NewToken {
+    pub(crate) fn at(self, now: HybridTime) -> Token {
+        let Self { name, hash, allow, tenant, streams, expires_in_seconds } = self;
+        let expires = expires_in_seconds.map(|seconds| now.after(Duration::from_secs(seconds.min(CENTURY))));
+        Token { name, hash, allow, tenant, streams, expires, node: None }
+    }
+}
+
+/// `"default"`, `"none"` or a number.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase", expecting = "a limit is a number, \"none\" or \"default\"")]
+pub enum LimitChange {
+    Default,
+    None,
+    #[serde(untagged)]
+    To(u64),
+}
+
+fn invalid<T>(message: impl Into<String>) -> Result<T> {
+    Err(Error::new(Code::InvalidArgument, message))
+}
+
+/// Whether `token` is a second request for `known`. Its expiry is a little later then.
+fn repeats(token: &Token, known: &Token, now: HybridTime) -> bool {
+    let expires_alike = match (known.expires, token.expires) {
+        (Some(first), Some(second)) => {
+            first > now && first.since(second).max(second.since(first)) < REPEATED_WITHIN
+        }
+        (first, second) => first == second,
+    };
+    expires_alike && *known == Token { expires: known.expires, ..token.clone() }
+}
+
+impl Access {
+    pub(crate) fn show_token(&self, token: &Token) -> Value {
+        let Token { name, allow, tenant, streams, expires, .. } = token;
+        let expired = expires.is_some_and(|time| time <= self.local.wall_time());
+        json!({ "name": name, "allow": allow, "tenant": tenant, "streams": streams, "expires": expires.map(rfc3339), "expired": expired })
+    }
+
+    pub(crate) async fn tokens(&self) -> Value {
+        let _ = timeout(REFRESH_TIMEOUT, self.sync.refresh()).await;
+        self.broadcast.forget_responses();
+        let table = self.store.known.read().effective();
+        let (nodes, mut tokens) = (self.nodes(&table.restrictions).await, table.tokens);
+        tokens.sort_by(|one, other| one.name.cmp(&other.name));
+        json!({ "mode": self.store.mode, "nodes": nodes, "tokens": Vec::from_iter(tokens.iter().map(|token| self.show_token(token))) })
+    }
+
+    pub(crate) async fn create_token(&self, token: Token) -> Result<Value> {
+        let name = &token.name;
+        if token.allow.is_empty() {
+            return invalid("a token needs a right: read, append, admin or observe");
+        }
+        if token.allow.contains(&Right::Observe) && (token.tenant.is_some() || token.streams.is_some()) {
+            return invalid(
+                "`observe` shows all tenants: make a token of its own for it, without a tenant or streams",
+            );
+        }
+        if name.as_str().strip_prefix("admin-").is_some_and(|rest| rest.parse::<u64>().is_ok()) {
+            return invalid(format!("{name} is the name for a node's first token: choose another"));
+        }
+        if let Some(tenant) = &token.tenant {
+            self.catalog.check_tenant(tenant).await?;
+        }
+        let largest = MAX_TABLE_BYTES.min(self.store.config.load().wal.segment_size.as_u64() / 4);
+        self.sync
+            .change_table(|table| {
+                match table.named(name) {
+                    Some(known) if repeats(&token, known, self.local.wall_time()) => return Ok(()),
+                    Some(_) => {
+                        return invalid(format!(
+                            "token {name} exists already, and can't be changed: make another, then revoke \
+                         this one"
+                        ));
+                    }
+                    None => {}
+                }
+                if table.restrictions.revoked.contains(&token.hash)
+                    || table.tokens.iter().any(|known| known.hash == token.hash)
+                {
+                    return invalid("this secret was used before: make a new one");
+                }
+                table.tokens.push(token.clone());
+                if encode(table).len() as u64 > largest {
+                    return Err(Error::new(
+                        Code::LimitReached,
+                        "the table of tokens is full: revoke those that nobody uses",
+                    ));
+                }
+                Ok(())
+            })
+            .await?;
+        self.archive_table().await;
+        Ok(self.show_token(self.store.known.read().stored.table.named(name).unwrap_or(&token)))
+    }
+
+    pub(crate) async fn revoke_token(&self, name: &TokenName) -> Result<Value> {
+        let known = &self.store.known;
+        let _ = timeout(REFRESH_TIMEOUT, self.sync.refresh()).await;
+        let find = || {
+            Some(known.read()).and_then(|known| {
+                known
+                    .own
+                    .as_deref()
+                    .filter(|own| own.name == *name)
+                    .or(known.stored.table.named(name))
+                    .map(|token| token.hash)
+            })
+        };
+        if find().is_none() {
+            self.sync.refresh().await?;
+        }
+        let mut found = find();
+        if found.is_none() && self.store.known.read().may_wait() {
+            found = self.parents_table().await?.and_then(|table| table.named(name).map(|token| token.hash));
+        }
+        let Some(hash) = found else {
+            return invalid(format!(
+                "there is no token {name}, or it is revoked already: see `duramenctl token list`"
+            ));
+        };
+        if known.read().own.as_ref().is_some_and(|own| own.hash == hash) {
+            return invalid(format!(
+                "{name} is this node's first token: replace or remove its file, then reload the node (SIGHUP)"
+            ));
+        }
+        Ok(self.spread(Restrictions { revoked: [hash].into(), ..Restrictions::default() }).await)
+    }
+
+    pub(crate) fn show_limits(&self, tenant: &TenantName) -> Value {
+        json!({ "tenant": tenant, "limits": BTreeMap::from(Limit::ALL.map(|limit| (limit, self.quotas.limit(tenant, limit)))) })
+    }
+
+    pub(crate) async fn limit_tenant(
+        &self,
+        tenant: &TenantName,
+        changes: BTreeMap<Limit, LimitChange>,
+    ) -> Result<Value> {
+        self.catalog.check_tenant(tenant).await?;
+        let (mut limits, now) = (BTreeMap::new(), self.local.latest_time().max(self.local.wall_time()));
+        for (limit, change) in changes {
+            let value = match (limit, change) {
+                (_, LimitChange::Default) => None,
+                (_, LimitChange::None) => Some(u64::MAX),
+                (Limit::AppendRate | Limit::ReadRate | Limit::OperationRate, LimitChange::To(0)) => {
+                    return invalid("a rate can't be 0: to shut a tenant out, limit its calls to 0");
+                }
+                (Limit::AppendRate, LimitChange::To(rate)) => {
+                    self.store.config.load().check_append_rate(ByteSize(rate)).or_else(invalid)?;
+                    Some(rate)
+                }
+                (_, LimitChange::To(most)) => Some(most),
+            };
+            let last = self.store.known.read().stored.restrictions.exception(tenant, limit);
+            limits
+                .insert(limit, Exception { time: last.map_or(now, |last| now.max(last.time.next())), value });
+        }
+        let mut answer = self
+            .spread(Restrictions { limits: [(tenant.clone(), limits)].into(), ..Restrictions::default() })
+            .await;
+        answer["limits"] = self.show_limits(tenant)["limits"].take();
+        Ok(answer)
+    }
+
+    /// Applies restrictions wherever that is possible now, and says where. The rest follows by itself.
+    async fn spread(&self, restrictions: Restrictions) -> Value {
+        self.broadcast.restrict(&restrictions);
+        let nodes = self.nodes(&restrictions).await;
+        let committed =
+            matches!(timeout(COMMIT_TIMEOUT, self.sync.change_table(|_| Ok(()))).await, Ok(Ok(())));
+        let archived = committed && self.archive_table().await;
+        json!({ "nodes": nodes, "committed": committed, "archived": self.local.has_archive().then_some(archived) })
+    }
+
+    /// How far `restrictions` are in force on each node.
+    async fn nodes(&self, restrictions: &Restrictions) -> Vec<Value> {
+        let (here, mut nodes) = futures::join!(self.broadcast.save(), self.broadcast.tell_others());
+        nodes.insert(0, (self.local.number(), Some(here)));
+        Vec::from_iter(nodes.into_iter().map(|(node, heard)| {
+            let state = match heard {
+                None => "unreachable",
+                Some(heard) if heard.first_token.is_some_and(|own| restrictions.revoked.contains(&own)) => {
+                    "first_token"
+                }
+                Some(heard) if heard.saved => "saved",
+                Some(_) => "in_memory",
+            };
+            json!({ "node": node, "state": state, "mode": heard.map(|heard| heard.mode) })
+        }))
+    }
+
+    /// Whether a restore after the loss of everything would find the table as it is now.
+    async fn archive_table(&self) -> bool {
+        let shard = self.local.shards.of_stream(&reserved(ACCESS_STREAM));
+        let archived = self.cluster.wait_until_archived(shard, shard.view.progress().user_end);
+        self.local.has_archive() && timeout(COMMIT_TIMEOUT, archived).await.is_ok()
+    }
+}

@@ -1,0 +1,304 @@
+//! Quotas: the rates, streams and open calls of each tenant on this node.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::{Code, Error, More, Result, StreamRef};
+use duramen_types::access::TokenHash;
+use duramen_types::{HybridTime, TenantName};
+use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
+
+use super::bucket::Bucket;
+use super::log::ReservedLog;
+use super::store::TokenStore;
+use super::table::{Limit, Token};
+use crate::call::Call;
+use crate::catalog::Catalog;
+use crate::local::LocalNode;
+
+/// What a client is told to wait for a call to end.
+const CALL_WAIT: Duration = Duration::from_secs(5);
+/// A call that is slowed looks this often whether its limit has changed.
+pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(250);
+/// A token that was shown within this time is in use.
+const IN_USE: Duration = Duration::from_secs(7 * 24 * 3600);
+
+#[derive(Debug)]
+pub(crate) struct Quotas {
+    local: Arc<LocalNode>,
+    catalog: Arc<Catalog>,
+    store: Arc<TokenStore>,
+    log: Arc<dyn ReservedLog>,
+    calls: Mutex<Calls>,
+    tenants: Mutex<HashMap<TenantName, Arc<Tenant>>>,
+    /// When each token that expires was last shown.
+    used: Mutex<HashMap<TokenHash, HybridTime>>,
+}
+
+/// The open calls of the port for clients.
+#[derive(Debug, Default)]
+struct Calls {
+    next: u64,
+    open: BTreeMap<u64, Open>,
+    by_tenant: HashMap<TenantName, u64>,
+}
+
+#[derive(Debug)]
+struct Open {
+    call: Option<Arc<Call>>,
+    /// The call ends with it.
+    token: Option<TokenHash>,
+    tenant: Option<TenantName>,
+}
+
+#[derive(Debug, Default)]
+struct Tenant {
+    /// For each rate: of all calls, and of those that are refused and not slowed. These go first; else one session would shut them out.
+    buckets: Mutex<BTreeMap<Limit, [Bucket; 2]>>,
+    creating: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// Counts as an open call until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Ticket(Arc<Quotas>, u64);
+
+impl Ticket {
+    /// Counts the call as the tenant's, unless it is one's already.
+    pub(crate) fn assign(&self, tenant: &TenantName) -> Result<()> {
+        let most = self.0.limit(tenant, Limit::Calls);
+        let calls = &mut *self.0.calls.lock();
+        let Some(open) = calls.open.get_mut(&self.1).filter(|open| open.tenant.is_none()) else {
+            return Ok(());
+        };
+        let count = calls.by_tenant.entry(tenant.clone()).or_default();
+        if let Some(most) = most.filter(|most| *count >= *most) {
+            return Err(self.0.over(tenant, Limit::Calls, most, Some(CALL_WAIT)));
+        }
+        *count += 1;
+        open.tenant = Some(tenant.clone());
+        Ok(())
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        let mut calls = self.0.calls.lock();
+        if let Some(tenant) = calls.open.remove(&self.1).and_then(|open| open.tenant) {
+            calls.by_tenant.entry(tenant).and_modify(|count| *count -= 1);
+        }
+    }
+}
+
+/// Holds one call to a rate of its tenant.
+#[derive(Debug, Clone)]
+pub(crate) struct Pace {
+    quotas: Arc<Quotas>,
+    pub(crate) name: TenantName,
+    tenant: Arc<Tenant>,
+    limit: Limit,
+    mark: f64,
+    /// What the call may still take before it waits again.
+    turn: u64,
+}
+
+impl Pace {
+    /// `None` without a limit.
+    fn with<T>(&self, work: impl FnOnce(&mut [Bucket; 2], u64) -> T) -> Option<T> {
+        let rate = self.quotas.limit(&self.name, self.limit)?;
+        let mut buckets = self.tenant.buckets.lock();
+        let buckets = buckets.entry(self.limit).or_default();
+        buckets.iter_mut().for_each(|bucket| _ = bucket.fill(rate, self.quotas.local.uptime()));
+        Some(work(buckets, rate))
+    }
+
+    pub(crate) fn charge(&mut self, amount: u64) {
+        self.mark = self.with(|[all, _], _| all.charge(amount)).unwrap_or_default();
+        self.turn = self.turn.saturating_sub(amount);
+    }
+
+    /// Charges a call that is refused rather than slowed.
+    pub(crate) fn take(&self, amount: u64) -> Result<()> {
+        let refused = self.with(|[all, single], rate| {
+            let wait = single.wait(None, rate);
+            if wait.is_none() {
+                all.charge(amount);
+                single.charge(amount);
+            }
+            wait.map(|wait| self.quotas.over(&self.name, self.limit, rate, Some(wait)))
+        });
+        refused.flatten().map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn refund(&self, amount: u64) {
+        self.with(|buckets, _| buckets.iter_mut().for_each(|bucket| bucket.refund(amount)));
+    }
+
+    fn left(&self) -> Option<Duration> {
+        self.with(|[all, _], rate| all.wait(Some(self.mark), rate))?
+    }
+
+    /// Whether a read has to wait now. It gives up what it has read ahead for that, so it gets a turn between two waits.
+    pub(crate) fn is_due(&self) -> bool {
+        self.turn == 0 && self.left().is_some()
+    }
+
+    /// Waits until all that the call has taken is paid. Cancel-safe.
+    pub(crate) async fn wait(&mut self) {
+        if self.left().is_none() {
+            return;
+        }
+        self.quotas.local.metrics.access().limited(self.name.as_str(), self.limit.name());
+        while let Some(left) = self.left() {
+            tokio::time::sleep(left.min(LOOK_AGAIN)).await;
+        }
+        self.turn = self.with(|_, rate| (rate / 4).min(1 << 20)).unwrap_or_default();
+    }
+}
+
+impl Quotas {
+    pub(super) fn new(
+        local: Arc<LocalNode>,
+        catalog: Arc<Catalog>,
+        store: Arc<TokenStore>,
+        log: Arc<dyn ReservedLog>,
+    ) -> Self {
+        Self {
+            local,
+            catalog,
+            store,
+            log,
+            calls: Mutex::default(),
+            tenants: Mutex::default(),
+            used: Mutex::default(),
+        }
+    }
+
+    pub(super) fn limit(&self, tenant: &TenantName, limit: Limit) -> Option<u64> {
+        let exception = self.store.known.read().stored.restrictions.exception(tenant, limit);
+        let default = || {
+            let limits = &self.store.config.load().limits;
+            match limit {
+                Limit::AppendRate => limits.append_rate.map(|rate| rate.as_u64()),
+                Limit::ReadRate => limits.read_rate.map(|rate| rate.as_u64()),
+                Limit::OperationRate => limits.operation_rate,
+                Limit::Streams => limits.streams,
+                Limit::Calls => limits.calls,
+            }
+        };
+        exception.and_then(|exception| exception.value).or_else(default).filter(|most| *most < u64::MAX)
+    }
+
+    fn tenant(&self, name: &TenantName) -> Arc<Tenant> {
+        Arc::clone(self.tenants.lock().entry(name.clone()).or_default())
+    }
+
+    /// A new call takes its place behind what the tenant owes.
+    pub(crate) fn pace(self: &Arc<Self>, name: &TenantName, limit: Limit) -> Pace {
+        let mut pace = Pace {
+            quotas: Arc::clone(self),
+            name: name.clone(),
+            tenant: self.tenant(name),
+            limit,
+            mark: 0.0,
+            turn: 0,
+        };
+        pace.charge(0);
+        pace
+    }
+
+    /// Refuses a stream that would be one too many. Keep the result until the stream is created.
+    pub(crate) async fn room_for(&self, stream: &StreamRef) -> Result<Option<OwnedMutexGuard<()>>> {
+        let most =
+            self.limit(&stream.tenant, Limit::Streams).filter(|_| self.log.local_tail(stream).is_none());
+        let Some(most) = most else { return Ok(None) };
+        let alone = Arc::clone(&self.tenant(&stream.tenant).creating).lock_owned().await;
+        if self.catalog.count_streams(&stream.tenant) >= most && self.log.tail(stream).await?.is_none() {
+            return Err(self.over(&stream.tenant, Limit::Streams, most, None));
+        }
+        Ok(Some(alone))
+    }
+
+    fn over(&self, tenant: &TenantName, limit: Limit, most: u64, wait: Option<Duration>) -> Error {
+        self.local.metrics.access().limited(tenant.as_str(), limit.name());
+        let unit = match limit {
+            Limit::AppendRate => "bytes appended a second",
+            Limit::ReadRate => "bytes read a second",
+            Limit::OperationRate => "operations a second",
+            Limit::Streams => "streams",
+            Limit::Calls => "open calls",
+        };
+        let retry_after = wait.map(|wait| Duration::from_millis((wait.as_secs_f64() * 1e3).ceil() as u64));
+        let (code, advice) = match retry_after {
+            Some(wait) => (Code::RateLimited, format!("try again in {wait:?}")),
+            None => (Code::LimitReached, "delete one".to_owned()),
+        };
+        let message = format!(
+            "tenant {tenant} is at its limit of {most} {unit}: {advice}, or have it raised (`duramenctl tenant limit`)"
+        );
+        Error::new(code, message).with_more(More { limit: Some(most), retry_after, ..More::default() })
+    }
+
+    pub(super) fn open_call(self: &Arc<Self>, token: Option<TokenHash>) -> Result<Ticket> {
+        let most = self.store.config.load().listen.calls;
+        let mut calls = self.calls.lock();
+        if calls.open.len() >= most {
+            let message =
+                format!("the node has {most} open calls (listen.calls): try again in {CALL_WAIT:?}");
+            return Err(Error::new(Code::RateLimited, message)
+                .with_more(More { retry_after: Some(CALL_WAIT), ..More::default() }));
+        }
+        calls.next += 1;
+        let number = calls.next;
+        calls.open.insert(number, Open { call: Call::current(), token, tenant: None });
+        Ok(Ticket(Arc::clone(self), number))
+    }
+
+    pub(super) fn note_use(&self, token: &Token) {
+        if token.expires.is_some() {
+            self.used.lock().insert(token.hash, self.local.wall_time());
+        }
+    }
+
+    /// Ends the calls whose token is not valid any more, and a tenant's newest ones beyond its limit. Forgets what is not in use.
+    pub(super) fn sweep(&self) {
+        let now = self.local.wall_time();
+        let mut calls = self.calls.lock();
+        let (mut valid, mut left) = (HashMap::new(), HashMap::new());
+        for open in calls.open.values() {
+            let is_valid = open.token.is_none_or(|hash| {
+                *valid.entry(hash).or_insert_with(|| self.store.known.read().find(&hash, now).is_ok())
+            });
+            let fits = |tenant| {
+                let left = left
+                    .entry(tenant)
+                    .or_insert_with(|| self.limit(tenant, Limit::Calls).unwrap_or(u64::MAX));
+                left.checked_sub(1).map(|less| *left = less).is_some()
+            };
+            if !(is_valid && open.tenant.as_ref().is_none_or(fits)) {
+                open.call.iter().for_each(|call| call.end());
+            }
+        }
+        calls.by_tenant.retain(|_, count| *count > 0);
+        drop(calls);
+        self.tenants
+            .lock()
+            .retain(|name, tenant| Arc::strong_count(tenant) > 1 || self.catalog.has_tenant(name));
+
+        let mut expiring = Vec::new();
+        self.used.lock().retain(|hash, last| {
+            let token = self
+                .store
+                .known
+                .read()
+                .find(hash, HybridTime::ZERO)
+                .ok()
+                .filter(|_| now.since(*last) < IN_USE);
+            expiring.extend(token.as_ref().and_then(|token| Some((token.expires?, token.name.to_string()))));
+            token.is_some()
+        });
+        let next = expiring.into_iter().min().map(|(time, name)| (name, time.since(now).as_secs_f64()));
+        self.local.metrics.access().next_token_expires(next);
+    }
+}

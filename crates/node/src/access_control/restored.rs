@@ -1,0 +1,162 @@
+//! Tokens after a restore. They come from the end of the parent's history, whatever instant was restored: else yesterday's restore would
+//! revive what was revoked today.
+//!
+//! After a salvage, the old cluster's newest tokens are in this cluster's own log, which continues the survivors' logs.
+
+use duramen_api::{Code, Error, Result};
+use duramen_archive::{Branch, BranchView, History, HistoryError};
+use duramen_config::Tokens;
+use duramen_types::access::ACCESS_STREAM;
+use duramen_types::{BranchName, HybridTime, Offset, shard_of};
+
+use super::Access;
+use super::audit::Entry;
+use super::log::{first_value, reserved};
+use super::table::{Restrictions, Table};
+use super::trimmed::TrimmedReader;
+use crate::archiving::archive_error;
+
+/// After the archive could not be read. Each look takes many requests.
+const PAUSE: std::time::Duration = std::time::Duration::from_secs(10);
+
+impl Access {
+    /// Takes over the parent's tokens and limits.
+    pub(crate) async fn accept_restored(&self) -> Result<()> {
+        let parents = self.parents_table().await?.ok_or_else(|| {
+            Error::new(Code::InvalidArgument, "this cluster was not restored: there is nothing to accept")
+        })?;
+        self.sync
+            .change_table(|table| {
+                table.inherit(&parents);
+                table.accepted = true;
+                Ok(())
+            })
+            .await
+    }
+
+    /// Finds out, once, which tokens have to wait; or accepts them, if the configuration says so.
+    pub(super) async fn look_at_parent(&self) {
+        let (known, accepts) = (&self.store.known, self.store.config.load().access.accept_restored);
+        let is_settled = || {
+            let known = known.read();
+            known.stored.table.accepted || known.of_parent.is_some()
+        };
+        if (self.store.mode == Tokens::Off && !accepts)
+            || is_settled()
+            || self.sync.refresh().await.is_err()
+            || is_settled()
+        {
+            return;
+        }
+        let look = async {
+            let table = self.parents_table().await?;
+            if accepts && table.is_some() {
+                self.accept_restored().await?;
+                self.trail.record(&Entry::of_node("accept_restored", "ok"));
+            } else if table.as_ref().is_some_and(|table| !table.tokens.is_empty()) {
+                tracing::warn!("clients of the restored history wait for `duramenctl token accept-restored`");
+            }
+            known.write().of_parent =
+                Some(table.iter().flat_map(|table| &table.tokens).map(|token| token.hash).collect());
+            Ok::<_, Error>(())
+        };
+        if let Err(error) = look.await {
+            tracing::warn!(%error, "the tokens of the restored history can't be read or accepted yet");
+        }
+        if !is_settled() {
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// The tokens and limits of the clusters that this one was restored or salvaged from; `None` if there are none.
+    pub(super) async fn parents_table(&self) -> Result<Option<Table>> {
+        let mut table = Table::empty(self.local.description.cluster);
+        let is_restored = self.local.description.cut.is_some();
+        if !self.local.has_archive() && is_restored {
+            self.inherit_salvaged(&mut table, HybridTime::ZERO).await?;
+            return Ok(Some(table));
+        }
+        let (view, history) = self.local.archive()?.history().await?;
+        let ancestors: Vec<BranchName> =
+            view.branch().ancestry.iter().rev().map(|ancestor| ancestor.branch.clone()).collect();
+        let branch_start = view.branch().cut.as_ref().map_or(HybridTime::ZERO, |cut| cut.time);
+        let has_salvaged = is_restored && self.inherit_salvaged(&mut table, branch_start).await?;
+        if ancestors.is_empty() {
+            return Ok(has_salvaged.then_some(table));
+        }
+        let mut others = Branch::list(view.store()).await.map_err(|error| archive_error(&error.into()))?;
+        // A parent that was restored itself may not have taken its own parent's tokens yet.
+        for branch in ancestors {
+            others.retain(|other| *other != branch);
+            if let Some(found) = newest(&history, &branch).await? {
+                table.inherit(&found);
+                if found.accepted {
+                    break;
+                }
+            }
+        }
+        // An earlier restore of the same parent may have revoked some. What drills did does not count.
+        others.retain(|other| !Branch::is_copy(other));
+        for branch in others {
+            match newest(&history, &branch).await {
+                Err(error) if error.code == Code::Corruption => {
+                    tracing::warn!(%branch, %error, "its revocations can't be read")
+                }
+                found => {
+                    let revoked = found?.map(|found| found.restrictions.revoked).unwrap_or_default();
+                    table.restrict(&Restrictions { revoked, ..Restrictions::default() });
+                }
+            }
+        }
+        Ok(Some(table))
+    }
+
+    /// Adds the last table of each other cluster that wrote to this log after `branch_start`. Returns whether there was one.
+    async fn inherit_salvaged(&self, table: &mut Table, branch_start: HybridTime) -> Result<bool> {
+        let mut records = TrimmedReader::open(&self.local, &*self.log, reserved(ACCESS_STREAM)).await?;
+        let mut newer_cluster = table.cluster;
+        loop {
+            let record = match records.previous().await {
+                // An old table may have expired from the archive. Revocations are safe, because `salvage` copies them separately.
+                Err(error) if error.code == Code::Corruption => {
+                    tracing::warn!(%error, "an older table of tokens can't be read, and is skipped");
+                    None
+                }
+                record => record?,
+            };
+            let Some((_, value)) = record.filter(|(time, _)| *time > branch_start) else { break };
+            let found = Table::decode(&value)?;
+            if found.cluster != newer_cluster {
+                table.inherit(&found);
+                newer_cluster = found.cluster;
+                if found.accepted {
+                    break;
+                }
+            }
+        }
+        Ok(newer_cluster != table.cluster)
+    }
+}
+
+/// The last table that was written on the branch itself.
+async fn newest(history: &History, branch: &BranchName) -> Result<Option<Table>> {
+    let stream = reserved(ACCESS_STREAM);
+    let find = async {
+        let view = BranchView::open(history.store(), branch).await?;
+        let shard = shard_of(&stream.tenant, &stream.name, view.identity().shards);
+        let rows = view.shard(shard).await?;
+        let state = history.state_at(&rows, rows.tip().end).await?;
+        let id = state.stream_id(&stream.tenant, &stream.name);
+        let Some((id, next)) = id.and_then(|id| Some((id, state.stream(id)?.next))) else { return Ok(None) };
+        let last = history.stream(&rows, id, Offset::new(next.get().saturating_sub(1))..next).next().await?;
+        Ok::<_, HistoryError>(
+            last.filter(|last| view.branch().start(shard).is_some_and(|start| start.end <= last.index)),
+        )
+    };
+    let found = match find.await {
+        // A copy that has lapsed.
+        Err(error) if matches!(history.has_expired(&error).await, Ok(true)) => None,
+        found => found.map_err(|error| archive_error(&error))?,
+    };
+    found.map(|found| Table::decode(&first_value(&stream, found.batch)?)).transpose()
+}

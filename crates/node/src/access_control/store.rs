@@ -1,0 +1,270 @@
+//! This node's copy of the tokens and limits, and the two files that keep it.
+
+use std::collections::{BTreeSet, HashMap};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use duramen_archive::Random;
+use duramen_config::{Config, Tokens};
+use duramen_types::HybridTime;
+use duramen_types::access::{Secret, TokenHash};
+use duramen_wal::datadir::{ACCESS, ADMIN_TOKEN, DataDir, NodeDescription};
+use duramen_wal::{Disk, durable};
+use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
+
+use super::log::Tail;
+use super::table::{Restrictions, Table, Token, encode};
+
+const LARGEST: u64 = 64 << 20;
+
+/// `access.json`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Stored {
+    /// The node has required tokens, and was not told to stop that.
+    required: bool,
+    /// Of the stream, when `table` was its last record.
+    pub(super) tail: Tail,
+    pub(super) table: Table,
+    /// Those of the table, and those that are still to get into it.
+    pub(super) restrictions: Restrictions,
+}
+
+/// Why a request is nobody's.
+#[derive(Debug, Clone)]
+pub(crate) enum Invalid {
+    NoTls,
+    Missing,
+    Malformed,
+    Unknown,
+    Revoked,
+    Expired(Arc<Token>),
+    /// It is, or may be, a token of the history that this cluster was restored from.
+    Restored,
+}
+
+/// The state that all parts of access control read. It is opened before the shards start.
+#[derive(Debug)]
+pub(crate) struct TokenStore {
+    pub(crate) mode: Tokens,
+    /// The running configuration, which a reload replaces.
+    pub(crate) config: ArcSwap<Config>,
+    pub(super) files: Files,
+    pub(super) known: RwLock<Known>,
+}
+
+impl TokenStore {
+    /// Reads the directory's files, and creates the bootstrap token if one is needed. After an error the node must not start.
+    pub(crate) fn open(
+        config: &Config,
+        directory: &DataDir,
+        node: &NodeDescription,
+        random: &Random,
+    ) -> Result<Self, StoreError> {
+        let files = Files::new(config, directory, random);
+        let mut known = files.load(config.access.tokens, node)?;
+        known.set_own(files.first_token()?);
+        Ok(Self {
+            mode: config.access.tokens.unwrap_or_default(),
+            config: ArcSwap::from_pointee(config.clone()),
+            files,
+            known: RwLock::new(known),
+        })
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StoreError {
+    #[error(
+        "{path} can't be read: {cause}. Remove it, and the node takes the tokens from the log; then repeat any \
+         `duramenctl token revoke` that had not reached the log"
+    )]
+    Read { path: PathBuf, cause: io::Error },
+    #[error("{path} can't be written: {cause}")]
+    Write { path: PathBuf, cause: io::Error },
+    #[error(
+        "this node has required tokens ({path}), and access.tokens is not set now: set it to \"require\", or to \"off\" to let \
+         everybody in"
+    )]
+    ModeNotSet { path: PathBuf },
+    #[error(
+        "the first token, {path}: {cause}. The node's user must be able to read one there; `echo duramen_$(openssl rand -hex 32)` \
+         makes one"
+    )]
+    BootstrapToken { path: PathBuf, cause: io::Error },
+}
+
+#[derive(Debug)]
+pub(super) struct Known {
+    node: u64,
+    pub(super) stored: Stored,
+    /// Rises with each change of `stored`.
+    pub(super) version: u64,
+    /// The first token, which this node always accepts.
+    pub(super) own: Option<Arc<Token>>,
+    by_hash: HashMap<TokenHash, Arc<Token>>,
+    /// The node has had the newest table at some time since its start.
+    pub(super) has_caught_up: bool,
+    /// The tokens that `accept-restored` would bring; `None` until the archive has said.
+    pub(super) of_parent: Option<BTreeSet<TokenHash>>,
+}
+
+impl Known {
+    pub(super) fn find(&self, hash: &TokenHash, now: HybridTime) -> Result<Arc<Token>, Invalid> {
+        if let Some(own) = self.own.as_ref().filter(|own| own.hash == *hash) {
+            return Ok(Arc::clone(own));
+        }
+        let is_of_parent = || self.of_parent.as_ref().is_none_or(|hashes| hashes.contains(hash));
+        match self.by_hash.get(hash).cloned() {
+            _ if self.stored.restrictions.revoked.contains(hash) => Err(Invalid::Revoked),
+            Some(token) if token.expires.is_some_and(|time| time <= now) => Err(Invalid::Expired(token)),
+            Some(token) => Ok(token),
+            None if !self.stored.table.accepted && is_of_parent() => Err(Invalid::Restored),
+            None => Err(Invalid::Unknown),
+        }
+    }
+
+    /// Whether tokens of a restored history may be waiting for `accept-restored`.
+    pub(super) fn may_wait(&self) -> bool {
+        !self.stored.table.accepted && self.of_parent.as_ref().is_none_or(|hashes| !hashes.is_empty())
+    }
+
+    /// What an operator has to mend on a node with this `access.tokens`.
+    pub(super) fn trouble(&self, mode: Option<Tokens>) -> Option<&'static str> {
+        let of_others = |token: &Token| token.node.is_some_and(|node| node != self.node);
+        if self.own.as_ref().is_some_and(|own| self.stored.restrictions.revoked.contains(&own.hash)) {
+            Some(
+                "this node's first token was revoked, and still opens it: replace its file, then reload the node",
+            )
+        } else if mode.is_none() && self.stored.table.tokens.iter().any(of_others) {
+            Some("other nodes use tokens, and this one lets everybody in: set access.tokens")
+        } else if mode == Some(Tokens::Require) && self.of_parent.is_some() && self.may_wait() {
+            Some("clients of the restored history wait for `duramenctl token accept-restored`")
+        } else {
+            None
+        }
+    }
+
+    /// The one that it replaces is revoked.
+    pub(super) fn set_own(&mut self, hash: Option<TokenHash>) {
+        let Some(new) = hash.map(|hash| Arc::new(Token::first(self.node, hash))) else { return };
+        let old = self.own.as_deref().or(self.stored.table.named(&new.name)).map(|old| old.hash);
+        let revoked = old.into_iter().filter(|old| *old != new.hash).collect();
+        self.restrict(&Restrictions { revoked, ..Restrictions::default() });
+        self.own = Some(new);
+    }
+
+    pub(super) fn restrict(&mut self, restrictions: &Restrictions) {
+        let before = self.stored.restrictions.clone();
+        self.stored.restrictions.merge(restrictions);
+        self.version += u64::from(before != self.stored.restrictions);
+    }
+
+    pub(super) fn adopt(&mut self, tail: Tail, table: Table) {
+        self.stored.restrictions.merge(&table.restrictions);
+        self.by_hash = by_hash(&table);
+        (self.stored.tail, self.stored.table) = (tail, table);
+        self.version += 1;
+    }
+
+    /// The table as it is to become.
+    pub(super) fn effective(&self) -> Table {
+        let mut table = self.stored.table.clone();
+        if let Some(own) = self.own.as_deref().filter(|own| !table.tokens.contains(own)) {
+            table.tokens.retain(|token| token.name != own.name);
+            table.tokens.push(own.clone());
+        }
+        table.restrict(&self.stored.restrictions);
+        table
+    }
+}
+
+fn by_hash(table: &Table) -> HashMap<TokenHash, Arc<Token>> {
+    table.tokens.iter().map(|token| (token.hash, Arc::new(token.clone()))).collect()
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Files {
+    disk: Arc<dyn Disk>,
+    random: Random,
+    stored: PathBuf,
+    /// `None` with tokens off.
+    first_token: Option<PathBuf>,
+    /// The operator brings it.
+    is_brought: bool,
+}
+
+impl Files {
+    fn new(config: &Config, directory: &DataDir, random: &Random) -> Self {
+        let brought = config.access.admin_token_file.clone();
+        let is_on = config.access.tokens.unwrap_or_default() != Tokens::Off;
+        Self {
+            disk: Arc::clone(directory.disk()),
+            random: random.clone(),
+            stored: directory.root().join(ACCESS),
+            is_brought: brought.is_some(),
+            first_token: is_on.then(|| brought.unwrap_or_else(|| directory.root().join(ADMIN_TOKEN))),
+        }
+    }
+
+    /// Refuses a directory that has required tokens, if the configuration says nothing of them.
+    fn load(&self, mode: Option<Tokens>, node: &NodeDescription) -> Result<Known, StoreError> {
+        let path = || self.stored.clone();
+        let new = |required| Stored {
+            required,
+            tail: Tail::default(),
+            table: Table::empty(node.cluster),
+            restrictions: Restrictions::default(),
+        };
+        let read = durable::read_file(&*self.disk, &self.stored, LARGEST);
+        let mut stored = match read.and_then(|bytes| Ok(serde_json::from_slice::<Stored>(&bytes)?)) {
+            Ok(stored) if stored.table.cluster == node.cluster => stored,
+            Ok(stored) => new(stored.required),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => new(false),
+            Err(cause) => return Err(StoreError::Read { path: path(), cause }),
+        };
+        let required = match mode {
+            None if stored.required => return Err(StoreError::ModeNotSet { path: path() }),
+            Some(Tokens::Accept) => stored.required,
+            _ => mode == Some(Tokens::Require),
+        };
+        if std::mem::replace(&mut stored.required, required) != required {
+            self.save(&stored).map_err(|cause| StoreError::Write { path: path(), cause })?;
+        }
+        Ok(Known {
+            node: duramen_replication::peers::shown(node.node.get()),
+            by_hash: by_hash(&stored.table),
+            stored,
+            version: 0,
+            own: None,
+            has_caught_up: false,
+            of_parent: node.cut.is_none().then(BTreeSet::new),
+        })
+    }
+
+    /// A power cut leaves the old file or the new one.
+    pub(super) fn save(&self, stored: &Stored) -> io::Result<()> {
+        durable::write_file(&*self.disk, &self.stored, &encode(stored))
+    }
+
+    /// Reads the first token, or makes one.
+    pub(super) fn first_token(&self) -> Result<Option<TokenHash>, StoreError> {
+        let Some(file) = &self.first_token else { return Ok(None) };
+        let secret = match durable::read_file(&*self.disk, file, LARGEST) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !self.is_brought => {
+                let halves = [self.random.bytes16(), self.random.bytes16()];
+                let secret = Secret::from_random(std::array::from_fn(|at| halves[at / 16][at % 16]));
+                tracing::info!(file = %file.display(), "making the first token");
+                durable::write_private(&*self.disk, file, format!("{}\n", secret.expose()).as_bytes())
+                    .map(|()| secret)
+            }
+            read => read
+                .and_then(|bytes| Secret::parse(&String::from_utf8_lossy(&bytes)).map_err(io::Error::other)),
+        };
+        secret
+            .map(|secret| Some(secret.hash()))
+            .map_err(|cause| StoreError::BootstrapToken { path: file.clone(), cause })
+    }
+}

@@ -1,0 +1,197 @@
+//! The table of tokens and limits, as JSON in the last record of `duramen/access~0`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use duramen_api::{Code, Error, Result, StreamRef};
+use duramen_types::access::{Streams, TokenHash};
+use duramen_types::{ClusterId, HybridTime, TenantName, TokenName};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Right {
+    Read,
+    Append,
+    Admin,
+    Observe,
+}
+
+/// Unknown members are refused: a later release may narrow a token by one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Token {
+    pub(crate) name: TokenName,
+    pub(super) hash: TokenHash,
+    pub(crate) allow: BTreeSet<Right>,
+    /// `None`: all of them, here and below.
+    pub(crate) tenant: Option<TenantName>,
+    pub(crate) streams: Option<Streams>,
+    pub(crate) expires: Option<HybridTime>,
+    /// The node whose first token this is.
+    pub(super) node: Option<u64>,
+}
+
+impl Token {
+    pub(super) fn first(node: u64, hash: TokenHash) -> Self {
+        let name = TokenName::parse(&format!("admin-{node}")).expect("it keeps the rule of names");
+        Self {
+            name,
+            hash,
+            allow: [Right::Admin].into(),
+            tenant: None,
+            streams: None,
+            expires: None,
+            node: Some(node),
+        }
+    }
+
+    /// Such a token can make any other, so it has all rights.
+    pub(crate) fn is_full_admin(&self) -> bool {
+        self.allow.contains(&Right::Admin) && self.tenant.is_none() && self.streams.is_none()
+    }
+
+    pub(crate) fn has_any(&self, rights: &[Right]) -> bool {
+        self.is_full_admin() || rights.iter().any(|right| self.allow.contains(right))
+    }
+
+    pub(crate) fn has_tenant(&self, tenant: &TenantName) -> bool {
+        self.tenant.as_ref().is_none_or(|own| own == tenant)
+    }
+
+    pub(crate) fn has_stream(&self, stream: &StreamRef) -> bool {
+        self.has_tenant(&stream.tenant) && self.streams.as_ref().is_none_or(|own| own.contains(&stream.name))
+    }
+}
+
+/// What a tenant can be limited in; the settings of `[limits]`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Limit {
+    AppendRate,
+    ReadRate,
+    OperationRate,
+    Streams,
+    Calls,
+}
+
+impl Limit {
+    pub(super) const ALL: [Self; 5] =
+        [Self::AppendRate, Self::ReadRate, Self::OperationRate, Self::Streams, Self::Calls];
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::AppendRate => "append_rate",
+            Self::ReadRate => "read_rate",
+            Self::OperationRate => "operation_rate",
+            Self::Streams => "streams",
+            Self::Calls => "calls",
+        }
+    }
+}
+
+/// One limit of one tenant. Of two, the later counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Exception {
+    pub(super) time: HybridTime,
+    /// `None`: the default again. `u64::MAX`: no limit.
+    pub(super) value: Option<u64>,
+}
+
+/// What takes effect without the log. Copies merge to the same result in any order.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Restrictions {
+    pub(super) revoked: BTreeSet<TokenHash>,
+    pub(super) limits: BTreeMap<TenantName, BTreeMap<Limit, Exception>>,
+}
+
+impl Restrictions {
+    pub(super) fn merge(&mut self, other: &Self) {
+        self.revoked.extend(&other.revoked);
+        for (tenant, limits) in &other.limits {
+            for (limit, theirs) in limits {
+                let ours = self.limits.entry(tenant.clone()).or_default().entry(*limit).or_insert(*theirs);
+                *ours = *theirs.max(ours);
+            }
+        }
+    }
+
+    pub(super) fn exception(&self, tenant: &TenantName, limit: Limit) -> Option<Exception> {
+        self.limits.get(tenant)?.get(&limit).copied()
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Table {
+    /// The table opens this cluster only, and none that is restored from its history.
+    pub(super) cluster: ClusterId,
+    /// It has taken over the tokens of the branch's parent.
+    pub(super) accepted: bool,
+    pub(super) tokens: Vec<Token>,
+    pub(super) restrictions: Restrictions,
+}
+
+impl Table {
+    pub(super) fn empty(cluster: ClusterId) -> Self {
+        Self { cluster, accepted: false, tokens: Vec::new(), restrictions: Restrictions::default() }
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self> {
+        serde_json::from_slice(bytes).map_err(|error| {
+            Error::new(Code::Unavailable, format!("the table of tokens needs a newer release: {error}"))
+        })
+    }
+
+    pub(super) fn named(&self, name: &TokenName) -> Option<&Token> {
+        self.tokens.iter().find(|token| token.name == *name)
+    }
+
+    pub(super) fn restrict(&mut self, restrictions: &Restrictions) {
+        self.restrictions.merge(restrictions);
+        self.tokens.retain(|token| !self.restrictions.revoked.contains(&token.hash));
+    }
+
+    /// Adds an older table, except the first tokens of its nodes. A name that is taken gets a number, so that nobody is locked out.
+    pub(super) fn inherit(&mut self, older: &Self) {
+        let hashes: BTreeSet<_> = self.tokens.iter().map(|token| token.hash).collect();
+        let mut names: BTreeSet<_> = self.tokens.iter().map(|token| token.name.clone()).collect();
+        for token in older.tokens.iter().filter(|token| token.node.is_none() && !hashes.contains(&token.hash))
+        {
+            let numbered = (2_u32..)
+                .flat_map(|number| TokenName::parse(&format!("{:.50}.{number}", token.name.as_str())));
+            let name =
+                std::iter::once(token.name.clone()).chain(numbered).find(|name| names.insert(name.clone()));
+            self.tokens.extend(name.map(|name| Token { name, ..token.clone() }));
+        }
+        self.restrict(&older.restrictions);
+    }
+}
+
+pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("names, numbers and texts are JSON")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STORED: &str = include_str!("../../tests/access-table.json");
+
+    #[test]
+    fn a_stored_table_is_read_and_written_unchanged() {
+        assert_eq!(encode(&Table::decode(STORED.as_bytes()).unwrap()), STORED.trim().as_bytes());
+    }
+
+    #[test]
+    fn restrictions_merge_in_any_order() {
+        let with = |limit: &str| {
+            Table::decode(STORED.replace(r#""time":5,"value":3"#, limit).as_bytes()).unwrap().restrictions
+        };
+        let (earlier, later) = (with(r#""time":5,"value":3"#), with(r#""time":6,"value":null"#));
+        for (mut one, other) in [(earlier.clone(), &later), (later.clone(), &earlier)] {
+            one.merge(other);
+            assert_eq!(one, later);
+        }
+    }
+}

@@ -1,0 +1,417 @@
+//! Appends: admission on the way in, the acknowledgement on the way out.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_api::{
+    AppendPayload, AppendRequest, Appended, Code, Encoder, Error, More, NO_TIMESTAMP, Result, StreamRef,
+    invalid_batch,
+};
+use duramen_replication::shard::{Job, NotProposed, Outcome, Shard, Waiting};
+use duramen_state::{BatchOutcome, Stream};
+use duramen_telemetry::{number, traced};
+use duramen_types::batch::{self, Batch, Limits};
+use duramen_types::{
+    Acknowledgement, AppendItem, BatchHeader, Offset, Producer, ProducerId, StreamConfig, StreamId,
+    TimestampPolicy,
+};
+use duramen_wal::{Keep, Reservation};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, oneshot};
+use tracing::{Instrument as _, Span, field};
+
+use crate::catalog::{Catalog, producer_id};
+use crate::cluster::Cluster;
+use crate::errors::{not_proposed, rejected, unknown_stream, users_only};
+use crate::local::LocalNode;
+
+/// What a batch takes in the log beside its bytes, at most: an entry with its header and its fencing token.
+const HEADER_BYTES: usize = 4 << 10;
+
+/// Where an append goes: the shard, the stream, and how that is configured.
+type ForAppend = (Arc<Shard>, StreamId, StreamConfig);
+
+/// An append on its way: it keeps its place in the stream's order from now on.
+#[derive(Debug)]
+pub struct PendingAppend {
+    appends: Arc<Appends>,
+    shard: Arc<Shard>,
+    stream: StreamRef,
+    outcome: oneshot::Receiver<std::result::Result<Outcome, NotProposed>>,
+    records: u32,
+    bytes: u64,
+    admitted: Duration,
+    acknowledgement: Acknowledgement,
+    timeout: Duration,
+    /// The stream was created for it.
+    created: bool,
+    span: Span,
+}
+
+impl PendingAppend {
+    /// Waits for the acknowledgement level that was asked for.
+    ///
+    /// Fails with [`Code::UnknownOutcome`] when the time is up or leadership was lost: the append may then be
+    /// carried out all the same. Dropping the future does not take the append back.
+    pub async fn acknowledged(self) -> Result<Appended> {
+        let Self {
+            appends,
+            shard,
+            stream,
+            outcome,
+            records,
+            bytes,
+            admitted,
+            acknowledgement,
+            timeout,
+            created,
+            span,
+        } = self;
+        let mut committed = None;
+        let wait = async {
+            let outcome = outcome
+                .instrument(traced!("commit"))
+                .await
+                .map_err(|_| {
+                    unknown(&stream, "the shard's leadership ended before the append was committed")
+                })?
+                .map_err(|reason| match not_proposed(&stream, &reason) {
+                    // The node stops just now.
+                    error if created => Error::new(
+                        Code::UnknownOutcome,
+                        format!("{}; the stream was created, and nothing was appended to it", error.message),
+                    ),
+                    error => error,
+                })?;
+            let appended = appended(&stream, &outcome, records)?;
+            if acknowledgement == Acknowledgement::Archived {
+                committed = Some(appended.first..appended.next);
+                appends
+                    .cluster
+                    .wait_until_archived(&shard, outcome.id.index.next())
+                    .instrument(traced!("archived"))
+                    .await;
+            }
+            Span::current()
+                .record("index", number(outcome.id.index.get()))
+                .record("offset", number(appended.first.get()));
+            Ok(appended)
+        };
+        let done = tokio::time::timeout(timeout, wait).instrument(span).await;
+        match done {
+            Ok(result) => {
+                if result.is_ok() {
+                    let took = appends.local.clock.wall().monotonic().saturating_sub(admitted);
+                    let records = u64::from(records);
+                    appends.local.metrics.append_acknowledged(
+                        acknowledgement,
+                        records,
+                        bytes,
+                        took.as_secs_f64(),
+                    );
+                }
+                result
+            }
+            Err(_) => Err(match committed {
+                Some(offsets) => not_archived(&stream, offsets, &format!("within {timeout:?}")),
+                None => unknown(&stream, &format!("it was not committed within {timeout:?}")),
+            }),
+        }
+    }
+}
+
+/// Admits appends, within the byte budget.
+#[derive(Debug)]
+pub(crate) struct Appends {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    catalog: Arc<Catalog>,
+    budget: Arc<Semaphore>,
+}
+
+impl Appends {
+    pub(crate) fn new(local: Arc<LocalNode>, cluster: Arc<Cluster>, catalog: Arc<Catalog>) -> Self {
+        let budget = Arc::new(Semaphore::new(local.settings.byte_budget.min(Semaphore::MAX_PERMITS)));
+        Self { local, cluster, catalog, budget }
+    }
+
+    /// The bytes of the budget that appends in flight take.
+    pub(crate) fn budget_used(&self) -> usize {
+        self.local.settings.byte_budget.saturating_sub(self.budget.available_permits())
+    }
+
+    pub(crate) async fn append(
+        self: &Arc<Self>,
+        request: AppendRequest,
+        wait: bool,
+    ) -> Result<PendingAppend> {
+        self.cluster.merge_client_time(request.seen).await?;
+        let admitted = self.local.clock.wall().monotonic();
+        users_only(&request.stream)?;
+        self.cluster.check_replicated(self.local.shards.of_stream(&request.stream))?;
+        // Nothing is waited for before the batch has its room: what it is made of may take far more.
+        let batch = self.encode(&request.stream, request.payload, request.producer)?;
+        let budget = self.take_budget(batch.bytes().len(), wait).await?;
+        let ((shard, id, config), place) = match self.stream_for_append(&request.stream).await? {
+            Some(found) => (found, None),
+            None => {
+                let header = BatchHeader {
+                    match_offset: request.match_offset,
+                    fencing_token: request.fencing_token.clone(),
+                    ..BatchHeader::of(StreamId::new(0), &batch)
+                };
+                let (created, place) =
+                    self.create_for_append(&request.stream, &header, request.acknowledgement).await?;
+                (created, Some(place))
+            }
+        };
+        let acknowledgement =
+            request.acknowledgement.or(config.acknowledgement).unwrap_or(self.local.settings.acknowledgement);
+        self.check_acknowledgement(&request.stream, acknowledgement)?;
+        let batch = self.stamp(batch, config.timestamps.unwrap_or(self.local.settings.timestamps));
+        if let Some(producer) = batch.producer() {
+            self.check_producer(&request.stream, producer.id).await?;
+        }
+        let header = BatchHeader {
+            match_offset: request.match_offset,
+            fencing_token: request.fencing_token,
+            ..BatchHeader::of(id, &batch)
+        };
+        let (records, bytes) = (header.records, u64::from(header.bytes));
+        let span = traced!(
+            "append",
+            tenant = %request.stream.tenant,
+            stream = %request.stream.name,
+            shard = i64::from(shard.id.get()),
+            records = i64::from(records),
+            bytes = number(bytes),
+            index = field::Empty,
+            offset = field::Empty
+        );
+        let (sender, outcome) = oneshot::channel();
+        let item = AppendItem { header, batch: batch.into_bytes() };
+        let created = place.is_some();
+        let is_local = acknowledgement == Acknowledgement::Local && item.header.is_plain();
+        shard.submit(Job::Append(
+            item,
+            Waiting { budget: Some(budget), place, is_local, ..Waiting::for_outcome(sender) },
+        ));
+        Ok(PendingAppend {
+            appends: Arc::clone(self),
+            shard,
+            stream: request.stream,
+            outcome,
+            records,
+            bytes,
+            admitted,
+            acknowledgement,
+            timeout: self.local.settings.append_timeout,
+            created,
+            span,
+        })
+    }
+
+    /// Rejects an id that can't have been issued. If it were issued later, its owner's first batch would count as a duplicate.
+    async fn check_producer(&self, stream: &StreamRef, id: ProducerId) -> Result<()> {
+        let meta = self.local.shards.meta();
+        let is_known = || producer_id::is_accepted(id, meta.view.progress().end);
+        if is_known() {
+            return Ok(());
+        }
+        // Another node may have given it out just now.
+        self.cluster.read_barrier(meta).await?;
+        if is_known() {
+            return Ok(());
+        }
+        Err(Error::new(
+            Code::InvalidArgument,
+            format!(
+                "append to {stream}: producer {id} was never allocated: ask the node for an id \
+                 (AllocateProducer, POST /v1/producers), and use that. If the cluster was restored to a time \
+                 before it got this one, what it appended is gone"
+            ),
+        ))
+    }
+
+    fn check_acknowledgement(&self, stream: &StreamRef, level: Acknowledgement) -> Result<()> {
+        if level != Acknowledgement::Archived || self.local.has_archive() {
+            return Ok(());
+        }
+        let message =
+            format!("stream {stream}: acknowledgement `archived` needs an archive: set archive.url");
+        Err(Error::new(Code::InvalidArgument, message))
+    }
+
+    /// The stream's place and configuration, if it exists.
+    async fn stream_for_append(&self, stream: &StreamRef) -> Result<Option<ForAppend>> {
+        let shard = self.local.shards.of_stream(stream);
+        let find = || {
+            let state = shard.view.state.read();
+            let id = state.stream_id(&stream.tenant, &stream.name)?;
+            Some((Arc::clone(shard), id, state.stream(id)?.config.clone()))
+        };
+        if let Some(found) = find() {
+            return Ok(Some(found));
+        }
+        // Another node may have created it just now.
+        self.cluster.read_barrier(shard).await?;
+        Ok(find())
+    }
+
+    /// Creates the stream for an append, where that is allowed; gives the batch's place on the disk too.
+    ///
+    /// An append that is refused has no effect, so whatever can refuse this one is looked at before.
+    async fn create_for_append(
+        &self,
+        stream: &StreamRef,
+        first: &BatchHeader,
+        level: Option<Acknowledgement>,
+    ) -> Result<(ForAppend, Reservation)> {
+        self.catalog.check_tenant(&stream.tenant).await?;
+        if !self.local.settings.auto_create_streams {
+            return Err(unknown_stream(stream));
+        }
+        self.check_acknowledgement(stream, level.unwrap_or(self.local.settings.acknowledgement))?;
+        if let Some(producer) = first.producer {
+            self.check_producer(stream, producer.id).await?;
+        }
+        Stream::check_first(&stream.tenant, &stream.name, first).map_err(|rejection| {
+            let mut error = rejected(stream, &rejection);
+            error.message = format!("stream {stream} does not exist, and is not created: {rejection}");
+            error
+        })?;
+        let size = usize::try_from(first.bytes).unwrap_or(usize::MAX).saturating_add(HEADER_BYTES);
+        let place = self.local.room.reserve(&self.local.wal, size, Keep::All).await;
+        let place = place.map_err(|error| not_proposed(stream, &NotProposed::Log(Arc::new(error))))?;
+        loop {
+            match self.catalog.create_stream(stream, StreamConfig::default()).await {
+                Ok(_) => {}
+                // Somebody else created it just now.
+                Err(error) if error.code == Code::StreamExists => {}
+                Err(error) => return Err(error),
+            }
+            // Unless somebody deleted it again.
+            if let Some(found) = self.stream_for_append(stream).await? {
+                return Ok((found, place));
+            }
+        }
+    }
+
+    pub(crate) fn encoder(&self, stream: StreamRef) -> Encoder {
+        Encoder::new(stream, self.local.settings.limits, self.local.now_millis())
+    }
+
+    /// Makes a valid, normalised batch of what the client sent.
+    fn encode(
+        &self,
+        stream: &StreamRef,
+        payload: AppendPayload,
+        producer: Option<Producer>,
+    ) -> Result<Batch> {
+        match payload {
+            AppendPayload::Encoded(bytes) => batch::normalise(bytes)
+                .and_then(|(_, bytes)| validate(bytes, &self.local.settings.limits))
+                .map_err(|error| invalid_batch(stream, &error)),
+            AppendPayload::Records(records) => {
+                let mut encoder = self.encoder(stream.clone());
+                records.into_iter().try_for_each(|record| encoder.push(record))?;
+                encoder.finish(producer)
+            }
+            AppendPayload::Encoder(encoder) => encoder.finish(producer),
+        }
+    }
+
+    fn stamp(&self, batch: Batch, timestamps: TimestampPolicy) -> Batch {
+        let unstamped = batch.max_timestamp() == NO_TIMESTAMP && batch.base_timestamp() == NO_TIMESTAMP;
+        match timestamps {
+            TimestampPolicy::ClientPreferred if !unstamped => batch,
+            TimestampPolicy::ClientPreferred | TimestampPolicy::Arrival => {
+                batch.stamp_arrival(self.local.now_millis())
+            }
+        }
+    }
+
+    async fn take_budget(&self, bytes: usize, wait: bool) -> Result<OwnedSemaphorePermit> {
+        if wait {
+            return Ok(Arc::clone(&self.budget)
+                .acquire_many_owned(self.permits(bytes))
+                .await
+                .expect("the budget's semaphore is never closed"));
+        }
+        self.try_budget(bytes)
+    }
+
+    /// What so many bytes take of the budget: one batch larger than the whole budget takes all of it.
+    fn permits(&self, bytes: usize) -> u32 {
+        u32::try_from(bytes.min(self.local.settings.byte_budget)).unwrap_or(u32::MAX)
+    }
+
+    fn try_budget(&self, bytes: usize) -> Result<OwnedSemaphorePermit> {
+        Arc::clone(&self.budget).try_acquire_many_owned(self.permits(bytes)).map_err(|error| match error {
+            TryAcquireError::NoPermits | TryAcquireError::Closed => Error::new(
+                Code::ResourceExhausted,
+                format!(
+                    "appends that are received or in flight take all of log.byte_budget, {} bytes: try \
+                     again, or use a session, which waits",
+                    self.local.settings.byte_budget
+                ),
+            ),
+        })
+    }
+}
+
+/// Accepts a batch that is sound and within the limits. One that is too large for a single record is that record's fault: fewer
+/// records at once would not help.
+fn validate(bytes: Bytes, limits: &Limits) -> std::result::Result<Batch, batch::Error> {
+    let size = bytes.len();
+    if size > limits.max_batch_bytes
+        && Batch::from_trusted(bytes.clone()).is_ok_and(|batch| batch.count() == 1)
+    {
+        return Err(batch::Error::RecordTooLarge { index: 0, size, limit: limits.max_record_bytes });
+    }
+    batch::validate(bytes, limits)
+}
+
+fn unknown(stream: &StreamRef, what: &str) -> Error {
+    Error::new(
+        Code::UnknownOutcome,
+        format!(
+            "append to {stream}: {what}; it may or may not have been appended. Read the tail, or retry as an \
+             idempotent producer, before you send it again"
+        ),
+    )
+}
+
+/// The append is committed and readable at these offsets; only the archive doesn't have it yet.
+fn not_archived(stream: &StreamRef, offsets: Range<Offset>, when: &str) -> Error {
+    let message = format!(
+        "append to {stream}: it is appended at offset {}, and was not archived {when}; the node goes on \
+         trying. Don't send it again, unless by the same idempotent producer, which then waits on. `duramenctl \
+         archive status` says what the archive waits for",
+        offsets.start
+    );
+    Error::new(Code::UnknownOutcome, message).with_more(More { appended: Some(offsets), ..More::default() })
+}
+
+pub(crate) fn appended(stream: &StreamRef, outcome: &Outcome, records: u32) -> Result<Appended> {
+    let ack = |first: Offset, time| Appended {
+        first,
+        next: first.plus(u64::from(records)),
+        time,
+        term: outcome.id.term,
+        provisional: outcome.is_provisional,
+        duplicate: false,
+    };
+    match outcome.applied.batches.get(outcome.item) {
+        Some(BatchOutcome::Appended { base }) => Ok(ack(*base, outcome.applied.time)),
+        Some(BatchOutcome::Duplicate { base, time }) => Ok(Appended { duplicate: true, ..ack(*base, *time) }),
+        Some(BatchOutcome::Rejected(rejection)) => Err(rejected(stream, rejection)),
+        Some(BatchOutcome::Rescued { .. }) | None => {
+            Err(Error::new(Code::Internal, format!("append to {stream}: its entry carries no such batch")))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,116 @@
+use std::path::PathBuf;
+
+use duramen_config::Config;
+use duramen_types::batch::Record;
+use duramen_types::{StreamName, TenantName};
+use duramen_wal::sim::SimDisk;
+
+use super::*;
+use crate::{Environment, Node};
+
+async fn node_with(disk: &SimDisk, change: impl FnOnce(&mut Config)) -> Node {
+    let mut config = Config::default();
+    config.node.data = PathBuf::from("/data");
+    config.cluster.shards = Some(1);
+    config.wal.segment_size = bytesize::ByteSize::mib(1);
+    config.wal.reserve = bytesize::ByteSize::mib(1);
+    change(&mut config);
+    let environment = Environment { disk: Arc::new(disk.clone()), ..Environment::machine() };
+    Node::start_in(environment, &config).await.unwrap()
+}
+
+fn stream(name: &str) -> StreamRef {
+    StreamRef { tenant: TenantName::parse("default").unwrap(), name: StreamName::parse(name).unwrap() }
+}
+
+fn one_record(name: &str) -> AppendRequest {
+    sized(name, 5)
+}
+
+fn sized(name: &str, bytes: usize) -> AppendRequest {
+    let record = Record { value: Some(vec![7; bytes].into()), ..Record::default() };
+    AppendRequest::new(stream(name), AppendPayload::Records(vec![record]))
+}
+
+async fn appended(node: &Node, request: AppendRequest) -> Result<Appended> {
+    node.append_and_wait(request).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_append_creates_no_stream_and_brings_none_back() {
+    let node = node_with(&SimDisk::new(1), |_| {}).await;
+    let id = node.allocate_producer().await.unwrap();
+    let producer = |sequence| Some(Producer { id, epoch: 0, sequence });
+    let never = ProducerId::new(u64::MAX);
+    appended(&node, one_record("orders")).await.unwrap();
+    node.delete_stream(&stream("orders")).await.unwrap();
+    let refused = [
+        (AppendRequest { match_offset: Some(Offset::new(3)), ..one_record("orders") }, Code::OffsetMismatch),
+        (AppendRequest { producer: producer(9), ..one_record("orders") }, Code::UnknownProducer),
+        (
+            AppendRequest {
+                producer: Some(Producer { id: never, epoch: 0, sequence: 0 }),
+                ..one_record("orders")
+            },
+            Code::InvalidArgument,
+        ),
+        (
+            AppendRequest { acknowledgement: Some(Acknowledgement::Archived), ..one_record("orders") },
+            Code::InvalidArgument,
+        ),
+        (sized("orders", 9 << 20), Code::RecordTooLarge),
+    ];
+    for (request, code) in refused {
+        let error = appended(&node, request).await.unwrap_err();
+        assert_eq!(error.code, code, "{error}");
+        assert!(!error.code.may_have_had_effect());
+        let found = node.describe_stream(&stream("orders")).await;
+        assert_eq!(found.unwrap_err().code, Code::UnknownStream, "refused with {error}");
+    }
+    // What a program is told stays: the tail of a stream that is not there is 0.
+    let request = AppendRequest { match_offset: Some(Offset::new(3)), ..one_record("orders") };
+    let error = appended(&node, request).await.unwrap_err();
+    assert_eq!(error.tail, Some(Offset::ZERO));
+    assert!(error.message.contains("default/orders does not exist"), "{error}");
+
+    let first =
+        AppendRequest { match_offset: Some(Offset::ZERO), producer: producer(0), ..one_record("orders") };
+    assert_eq!(appended(&node, first).await.unwrap().first, Offset::ZERO);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_append_that_finds_no_space_creates_no_stream() {
+    let disk = SimDisk::new(1);
+    let node = node_with(&disk, |config| {
+        config.log.record_limit = bytesize::ByteSize::mib(10);
+        config.log.batch_limit = bytesize::ByteSize::mib(10);
+    })
+    .await;
+    disk.set_capacity(disk.used() + (5 << 20));
+    let error = appended(&node, sized("large", 7 << 20)).await.unwrap_err();
+    assert_eq!(error.code, Code::DiskFull, "{error}");
+    appended(&node, one_record("small")).await.expect("there is space for a small one");
+    assert_eq!(node.describe_stream(&stream("large")).await.unwrap_err().code, Code::UnknownStream);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_append_that_only_the_archive_lacks_names_its_offsets() {
+    let directory = tempfile::tempdir().unwrap();
+    let archive = directory.path().join("archive");
+    let node = node_with(&SimDisk::new(1), |config| {
+        config.archive.url = Some(format!("file://{}", archive.display()));
+        config.log.append_timeout = Duration::from_secs(2);
+    })
+    .await;
+    appended(&node, one_record("s")).await.unwrap();
+    // A file where the store's directory was.
+    std::fs::remove_dir_all(&archive).unwrap();
+    std::os::unix::fs::symlink("/dev/null", &archive).unwrap();
+    let request = AppendRequest { acknowledgement: Some(Acknowledgement::Archived), ..one_record("s") };
+    let error = appended(&node, request).await.unwrap_err();
+    assert_eq!(
+        (error.code, error.more().appended),
+        (Code::UnknownOutcome, Some(Offset::new(1)..Offset::new(2)))
+    );
+    assert!(error.message.contains("it is appended at offset 1, and was not archived within 2s"), "{error}");
+}

@@ -1,0 +1,338 @@
+//! The node's side of its archive: it archives its shards in the background, and reads what is no longer local.
+
+mod cold;
+mod cuts;
+mod floor;
+mod lag;
+mod log_throttle;
+mod open;
+mod remembered;
+mod restored;
+mod retention;
+mod rounds;
+mod schedule;
+mod status;
+#[cfg(test)]
+mod tests;
+mod trouble;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use duramen_api::{Code, Error, Result};
+use duramen_archive::{Blocking, BranchView, History, Store};
+use duramen_config as config;
+use duramen_replication::shard::{Room, Shard};
+use duramen_replication::time::HybridClock;
+use duramen_state::ShardState;
+use duramen_telemetry::Metrics;
+use duramen_tiering::ShardArchiver;
+use duramen_types::{ArchiveId, BranchName, ClusterId, Index, NodeId, ShardId};
+use duramen_wal::{Disk, Wal};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OnceCell};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use cold::STORE_TIMEOUT;
+
+pub use remembered::archived_ends;
+
+pub use cold::ColdReader;
+pub(crate) use cold::archive_error;
+pub use open::{ClaimError, Entered, SHARDS_AT_ONCE, claim, open_history, store_options};
+pub use restored::{Folders, open_restored};
+
+/// How long an operation waits for an archive that is being opened.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a stop waits for the tasks to end.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a check of the store may take; a store that answers needs a second or two.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a flush waits for the store.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Whose archive it is, and how it is kept.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    pub node: NodeId,
+    pub cluster: ClusterId,
+    /// The archive that the data directory belongs to.
+    pub id: Option<ArchiveId>,
+    pub branch: BranchName,
+    /// Where a restore put archived segments, to be read instead of the store's.
+    pub restored: Folders,
+    /// Why the archive could not be used when the node started, if it could not.
+    pub away: Option<String>,
+    pub archive: config::Archive,
+    pub local_retention: config::LocalRetention,
+    /// Where the node notes up to where it is archived.
+    pub note: PathBuf,
+    /// The disk that the note is on.
+    pub disk: Arc<dyn Disk>,
+    /// Where segments are built and checked.
+    pub blocking: Blocking,
+    /// Who needs room on the disk says so here.
+    pub room: Arc<Room>,
+}
+
+/// An opened archive.
+#[derive(Debug)]
+struct Opened {
+    view: BranchView,
+    history: History,
+    /// By shard. One that is at work is locked.
+    archivers: Vec<tokio::sync::Mutex<Held>>,
+    /// How shards are archived.
+    recipe: duramen_tiering::Settings,
+    /// By shard: the state at the end of its archived history, for readers, who must not wait for the archiver.
+    boundaries: Vec<ArcSwapOption<ShardState>>,
+}
+
+/// The archiver of a shard, while this node leads that.
+#[derive(Debug, Default)]
+struct Held {
+    archiver: Option<ShardArchiver>,
+    /// The term in which it was opened: after another one, somebody else may have archived.
+    term: u64,
+}
+
+impl Opened {
+    /// Notes up to where a shard is archived.
+    fn reached(&self, shard: &Shard, boundary: &Arc<ShardState>) {
+        if let Some(held) = self.boundaries.get(usize::from(shard.id.get())) {
+            held.store(Some(Arc::clone(boundary)));
+        }
+        // Behind the state: who is told of the end finds the state at it.
+        shard.archived.send_replace(boundary.end());
+    }
+}
+
+/// What a shard still has to archive.
+#[derive(Debug, Default)]
+struct Pending {
+    requests: cuts::Requests,
+    /// As it was last counted; `None` before the first time.
+    backlog: Mutex<Option<lag::Backlog>>,
+}
+
+/// What the tasks of one archive share. What only one of them changes is private to its module.
+#[derive(Debug)]
+struct Shared {
+    store: Store,
+    settings: Settings,
+    wal: Wal,
+    shards: Vec<Arc<Shard>>,
+    clock: Arc<HybridClock>,
+    metrics: Arc<Metrics>,
+    /// Wakes the rounds: some shard has something to archive.
+    activity: Notify,
+    /// Cancelled when the tasks are to end.
+    stopping: CancellationToken,
+    opening: open::Opening,
+    /// By shard.
+    pending: Vec<Pending>,
+    rival: cuts::Rival,
+    closing: rounds::Closing,
+    purging: retention::Purging,
+    schedule: schedule::Schedule,
+    troubles: trouble::Troubles,
+    remembered: remembered::Remembered,
+    /// What a restore put into the data directory.
+    restored: OnceCell<Option<restored::Readable>>,
+}
+
+/// The running archive of a node.
+#[derive(Debug)]
+pub struct ArchiveTask {
+    shared: Arc<Shared>,
+    task: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl ArchiveTask {
+    /// Starts archiving; the archive is opened in the background, again and again until that succeeds. `entered` is what the start
+    /// has just read of it.
+    pub fn spawn(
+        store: Store,
+        entered: Option<Entered>,
+        settings: Settings,
+        wal: Wal,
+        shards: Vec<Arc<Shard>>,
+        clock: Arc<HybridClock>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        let shared = Arc::new(Shared {
+            store,
+            activity: Notify::new(),
+            stopping: CancellationToken::new(),
+            opening: open::Opening::new(),
+            pending: shards.iter().map(|_| Pending::default()).collect(),
+            rival: cuts::Rival::default(),
+            closing: rounds::Closing::default(),
+            purging: retention::Purging::default(),
+            schedule: schedule::Schedule::new(&settings.archive.snapshot_schedule),
+            troubles: trouble::Troubles::new(Arc::clone(&clock)),
+            remembered: remembered::Remembered::load(
+                Arc::clone(&settings.disk),
+                settings.note.clone(),
+                settings.id,
+                settings.branch.clone(),
+            ),
+            restored: OnceCell::new(),
+            settings,
+            wal,
+            shards,
+            clock,
+            metrics,
+        });
+        if let Some(why) = &shared.settings.away {
+            shared.troubles.set(trouble::Part::Opening, why.clone());
+        }
+        let task = tokio::spawn(rounds::run(Arc::clone(&shared), entered));
+        Self { shared, task: Mutex::new(Some(task)) }
+    }
+
+    /// Waits until the archive was looked at once, whatever came of it, for at most `limit`.
+    pub async fn attempted(&self, limit: Duration) {
+        let _ = tokio::time::timeout(limit, self.shared.opening.attempted()).await;
+    }
+
+    /// Why the node must not go on: its archive holds what this log does not.
+    pub fn outdated(&self) -> Option<String> {
+        self.shared.opening.outdated()
+    }
+
+    /// Whether archiving has ended without [`stop`](Self::stop), which only a panic causes.
+    pub(crate) fn has_stopped_early(&self) -> bool {
+        self.task.lock().as_ref().is_some_and(JoinHandle::is_finished) && !self.shared.stopping.is_cancelled()
+    }
+
+    /// The archive's address, without secrets.
+    pub fn url(&self) -> String {
+        self.shared.store.url().to_string()
+    }
+
+    /// Takes snapshots on another schedule from now on; it must be one.
+    pub fn reschedule_snapshots(&self, schedule: &str) {
+        self.shared.schedule.change(schedule);
+    }
+
+    /// Asks for a cut of `shard` as soon as possible.
+    pub fn request_cut(&self, shard: ShardId) {
+        if let Some(pending) = self.shared.pending.get(usize::from(shard.get())) {
+            pending.requests.request();
+        }
+    }
+
+    /// Has archived segments given back if the log has little room left on its disk.
+    pub fn look_at_room(&self) {
+        if self.shared.wal.shortage() > 0 {
+            self.shared.settings.room.request();
+        }
+    }
+
+    /// Archives everything committed before the call, and closes every shard through it.
+    pub async fn flush(&self) -> Result<()> {
+        self.opened().await?;
+        if self.shared.led().next().is_none() {
+            return Ok(());
+        }
+        match tokio::time::timeout(FLUSH_TIMEOUT, self.shared.round(Duration::MAX, rounds::Tried::All)).await
+        {
+            Ok(true) => Ok(()),
+            _ => {
+                let why = self.shared.troubles.sentence().unwrap_or_else(|| "it timed out".to_owned());
+                let message =
+                    format!("the archive at {} could not be flushed: {why}; it goes on trying", self.url());
+                Err(Error::new(Code::Unavailable, message))
+            }
+        }
+    }
+
+    /// Archives what is committed, as far as `timeout` allows, and ends the tasks.
+    pub async fn stop(&self, timeout: Duration) {
+        // What is left over is told.
+        let _ = tokio::time::timeout(timeout, self.shared.final_round(timeout)).await;
+        self.shared.tell_of_rest();
+        self.shared.remember().await;
+        self.shared.stopping.cancel();
+        let task = self.task.lock().take();
+        if let Some(task) = task {
+            // It ends by itself; a store that never answers must not hold the shutdown up.
+            let abort = task.abort_handle();
+            if tokio::time::timeout(STOP_TIMEOUT, task).await.is_err() {
+                abort.abort();
+            }
+        }
+    }
+
+    /// Proves what the store can do.
+    pub async fn check(&self) -> Result<serde_json::Value> {
+        // Each probe is bounded by its retries; a store that never answers would take all of them.
+        let report = tokio::time::timeout(CHECK_TIMEOUT, self.shared.store.check()).await.map_err(|_| {
+            let message = format!(
+                "the check of {} was not over within {CHECK_TIMEOUT:?}: the store does not answer",
+                self.url()
+            );
+            Error::new(Code::Unavailable, message)
+        })?;
+        serde_json::to_value(report).map_err(|error| Error::new(Code::Internal, error.to_string()))
+    }
+
+    /// Writes a snapshot of every shard at its archived end.
+    pub async fn snapshot(&self) -> Result<serde_json::Value> {
+        let opened = self.opened().await?;
+        let mut written = Vec::new();
+        for (shard, held) in self.shared.shards.iter().zip(&opened.archivers) {
+            // One that is at work while the store is down waits for it.
+            let Ok(mut held) = tokio::time::timeout(STORE_TIMEOUT, held.lock()).await else {
+                return Err(self.no_answer());
+            };
+            let archiver =
+                self.bounded(async { Ok(self.shared.led_archiver(&opened, shard, &mut held).await) }).await?;
+            let Some(archiver) = archiver.map_err(|_| self.not_open())? else { continue };
+            let shard = archiver.shard();
+            if self.shared.has_rival() {
+                let why = self.shared.troubles.sentence().unwrap_or_default();
+                return Err(Error::new(Code::Unavailable, why));
+            }
+            match self.bounded(async { Ok(archiver.snapshot().await) }).await? {
+                Ok(Some(snapshot)) => written.push(serde_json::json!({
+                    "shard": shard, "index": snapshot.index, "bytes": snapshot.bytes,
+                })),
+                Ok(None) => {}
+                Err(error) => return Err(Error::new(Code::Unavailable, error.to_string())),
+            }
+        }
+        // What else is due on the schedule.
+        let _ = tokio::time::timeout(STORE_TIMEOUT, self.shared.look_around()).await;
+        Ok(serde_json::json!({ "snapshots": written }))
+    }
+
+    /// The opened archive; waits for a moment where the node has only just started.
+    async fn opened(&self) -> Result<Arc<Opened>> {
+        let mut opened = self.shared.opening.subscribe();
+        let opened = tokio::time::timeout(OPEN_TIMEOUT, opened.wait_for(Option::is_some)).await;
+        if let Ok(Ok(opened)) = opened
+            && let Some(opened) = opened.as_ref()
+        {
+            return Ok(Arc::clone(opened));
+        }
+        Err(self.not_open())
+    }
+
+    fn not_open(&self) -> Error {
+        let why = self.shared.troubles.sentence().unwrap_or_else(|| "it is being opened".to_owned());
+        Error::new(Code::Unavailable, format!("the archive at {} is not open: {why}", self.url()))
+    }
+}
+
+/// The shard's archived end as its watchers know it.
+fn archived(shard: &Shard) -> Index {
+    *shard.archived.borrow()
+}

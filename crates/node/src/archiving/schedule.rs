@@ -1,0 +1,174 @@
+//! What happens on `archive.snapshot_schedule`: snapshots of shards that changed, and a look at verdicts and the floor.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_archive::Verdict;
+use duramen_config::Cron;
+use duramen_types::HybridTime;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::rounds::propagate_panic;
+use super::trouble::Part;
+use super::{Opened, Shared};
+
+/// How long the schedule sleeps at most: the machine's clock may be set meanwhile.
+const LOOK_AGAIN: Duration = Duration::from_secs(10);
+
+/// How soon snapshots that failed are taken again: the next time on the schedule may be far away.
+const RETRY: Duration = Duration::from_secs(60);
+
+/// The schedule, and what came of it.
+#[derive(Debug)]
+pub(super) struct Schedule {
+    /// `archive.snapshot_schedule`, which may change while the node runs.
+    cron: watch::Sender<String>,
+    pub(super) outcome: Mutex<Outcome>,
+    /// The verdicts that were read, by id.
+    verdicts: tokio::sync::Mutex<BTreeMap<uuid::Uuid, Verdict>>,
+}
+
+impl Schedule {
+    pub(super) fn new(cron: &str) -> Self {
+        Self {
+            cron: watch::Sender::new(cron.to_owned()),
+            outcome: Mutex::default(),
+            verdicts: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Goes by another schedule from now on; it must be one.
+    pub(super) fn change(&self, cron: &str) {
+        self.cron.send_if_modified(|running| {
+            let other = running != cron;
+            cron.clone_into(running);
+            other
+        });
+    }
+
+    pub(super) fn outcome(&self) -> Outcome {
+        self.outcome.lock().clone()
+    }
+}
+
+/// What the runs so far came to.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Outcome {
+    /// When a run last left every changed shard with a snapshot; before the first, when the archive was opened.
+    pub(super) snapshots: Option<HybridTime>,
+    /// When the branch was last verified in full, by whoever did it.
+    pub(super) verified: Option<HybridTime>,
+    /// The objects that were found altered or missing, and not found right since by a verification as deep.
+    pub(super) findings: u64,
+    pub(super) expiry: Option<super::floor::Expiry>,
+    pub(super) looked_at_floor: Option<HybridTime>,
+}
+
+/// Works on the schedule until the tasks are to end.
+pub(super) async fn run(shared: Arc<Shared>, opened: Arc<Opened>) {
+    let clock = Arc::clone(shared.clock.wall());
+    shared.schedule.outcome.lock().snapshots = Some(clock.now());
+    shared.look_around().await;
+    let mut schedule = shared.schedule.cron.subscribe();
+    let running = Arc::new(tokio::sync::Mutex::new(()));
+    let mut runs = JoinSet::new();
+    let mut last = clock.now();
+    loop {
+        let Some(cron) = Cron::parse(&schedule.borrow_and_update()) else {
+            tracing::error!(
+                "snapshots can't be scheduled: archive.snapshot_schedule is not a cron expression"
+            );
+            shared.troubles.set(Part::Schedule, "it is not a cron expression".to_owned());
+            return;
+        };
+        let now = clock.now();
+        // A clock that was set back is followed.
+        last = last.min(now);
+        let next = cron.next_after(last);
+        if next.is_some_and(|next| next <= now) {
+            last = now;
+            // A task of its own, which a change of the schedule does not end.
+            runs.spawn(run_once(Arc::clone(&shared), Arc::clone(&opened), Arc::clone(&running)));
+            continue;
+        }
+        let wait = next.map_or(LOOK_AGAIN, |next| next.since(now).min(LOOK_AGAIN));
+        tokio::select! {
+            changed = schedule.changed() => match changed {
+                Ok(()) => last = clock.now(),
+                Err(_) => return,
+            },
+            () = shared.stopping.cancelled() => return,
+            () = propagate_panic(&mut runs) => return,
+            () = tokio::time::sleep(wait) => {}
+        }
+    }
+}
+
+/// Does nothing while the run before still works: one at a time is enough.
+async fn run_once(shared: Arc<Shared>, opened: Arc<Opened>, running: Arc<tokio::sync::Mutex<()>>) {
+    let Ok(_one_at_a_time) = running.try_lock() else { return };
+    let taken = async {
+        while !shared.take_snapshots(&opened).await {
+            tokio::time::sleep(RETRY).await;
+        }
+    };
+    tokio::select! {
+        () = taken => shared.look_around().await,
+        () = shared.stopping.cancelled() => {}
+    }
+}
+
+impl Shared {
+    /// Writes a snapshot of each shard that changed; false where one failed that can succeed later.
+    async fn take_snapshots(&self, opened: &Opened) -> bool {
+        if self.has_rival() {
+            return true;
+        }
+        let mut complete = true;
+        for (shard, held) in self.shards.iter().zip(&opened.archivers) {
+            let mut held = held.lock().await;
+            let archiver = self.led_archiver(opened, shard, &mut held).await;
+            complete &= archiver.is_ok();
+            let Ok(Some(archiver)) = archiver else { continue };
+            let changed = archiver.last_snapshot().is_none_or(|last| last < archiver.boundary().user_end());
+            if !changed {
+                continue;
+            }
+            let part = Part::Snapshots(archiver.shard());
+            match archiver.snapshot().await {
+                Ok(_) => self.troubles.succeeded(part),
+                Err(error) => {
+                    self.metrics.upload_failed();
+                    self.troubles.failed(part, error.to_string());
+                    complete = false;
+                }
+            }
+        }
+        if complete {
+            self.schedule.outcome.lock().snapshots = Some(self.clock.wall().now());
+        }
+        complete
+    }
+
+    /// Reads what other programs have written to the archive.
+    pub(super) async fn look_around(&self) {
+        self.look_at_floor(Duration::ZERO).await;
+        self.look_at_verification().await;
+    }
+
+    /// Reads what the branch's verifications come to; one listing, and the verdicts that are new since the last full one.
+    pub(super) async fn look_at_verification(&self) {
+        let mut known = self.schedule.verdicts.lock().await;
+        match Verdict::standing(&self.store, &self.settings.branch, &mut known).await {
+            Ok(standing) => {
+                let mut outcome = self.schedule.outcome.lock();
+                outcome.verified = standing.full;
+                outcome.findings = u64::try_from(standing.findings.len()).unwrap_or(u64::MAX);
+            }
+            Err(error) => tracing::warn!(%error, "the last verification can't be looked up"),
+        }
+    }
+}

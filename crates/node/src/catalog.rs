@@ -1,0 +1,331 @@
+//! Tenants, streams, fencing tokens, producers and restore points.
+//!
+//! The `Node` methods of the same names document the operations.
+
+pub(crate) mod producer_id;
+
+use std::sync::Arc;
+
+use duramen_api::{
+    Code, Error, RestorePointInfo, Result, StreamConfigPatch, StreamInfo, StreamPage, StreamRef, TenantInfo,
+};
+use duramen_archive::Random;
+use duramen_replication::shard::{Job, Outcome, Shard, Waiting};
+use duramen_state::{ControlResult, Stream};
+use duramen_types::{
+    ControlOp, FencingToken, HybridTime, Offset, ProducerId, RestorePointName, ShardId, StreamConfig,
+    StreamId, StreamName, TenantName,
+};
+use duramen_wal::Keep;
+use futures::future::try_join_all;
+use tokio::sync::oneshot;
+
+use self::producer_id::Allocation;
+use crate::cluster::Cluster;
+use crate::errors::{not_proposed, rejected, rejected_what, unknown_stream, users_only};
+use crate::local::LocalNode;
+
+/// How often a configuration change is tried again when another one came between.
+const CONFIGURE_ATTEMPTS: usize = 8;
+
+/// Reads and changes the metadata in the shards.
+#[derive(Debug)]
+pub(crate) struct Catalog {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+}
+
+impl Catalog {
+    pub(crate) const fn new(local: Arc<LocalNode>, cluster: Arc<Cluster>) -> Self {
+        Self { local, cluster }
+    }
+
+    pub(crate) async fn create_tenant(&self, tenant: TenantName) -> Result<TenantInfo> {
+        let outcome = self.meta(ControlOp::CreateTenant { tenant: tenant.clone() }, tenant.as_str()).await?;
+        Ok(TenantInfo { tenant, created: outcome.0.applied.time })
+    }
+
+    pub(crate) async fn tenants(&self) -> Result<Vec<TenantInfo>> {
+        self.cluster.read_barrier(self.local.shards.meta()).await?;
+        let state = self.local.shards.meta().view.state.read();
+        Ok(state.tenants().map(|(tenant, created)| TenantInfo { tenant: tenant.clone(), created }).collect())
+    }
+
+    /// As this node's replica has it.
+    pub(crate) fn has_tenant(&self, tenant: &TenantName) -> bool {
+        self.local.shards.meta().view.state.read().has_tenant(tenant)
+    }
+
+    /// Fails with [`Code::UnknownTenant`] unless the tenant exists.
+    pub(crate) async fn check_tenant(&self, tenant: &TenantName) -> Result<()> {
+        let meta = self.local.shards.meta();
+        let is_there = || self.has_tenant(tenant);
+        if is_there() {
+            return Ok(());
+        }
+        // Another node may have created it just now.
+        self.cluster.read_barrier(meta).await?;
+        if is_there() {
+            return Ok(());
+        }
+        Err(Error::new(Code::UnknownTenant, format!("tenant {tenant} does not exist: create it first")))
+    }
+
+    pub(crate) async fn create_stream(&self, stream: &StreamRef, config: StreamConfig) -> Result<StreamInfo> {
+        users_only(stream)?;
+        self.check_tenant(&stream.tenant).await?;
+        let op = ControlOp::CreateStream { tenant: stream.tenant.clone(), name: stream.name.clone(), config };
+        self.control(self.local.shards.of_stream(stream), op, stream).await?;
+        self.describe_stream(stream).await
+    }
+
+    pub(crate) async fn describe_stream(&self, stream: &StreamRef) -> Result<StreamInfo> {
+        let shard = self.local.shards.of_stream(stream);
+        self.cluster.read_barrier(shard).await?;
+        let found = {
+            let state = shard.view.state.read();
+            let id = state.stream_id(&stream.tenant, &stream.name);
+            id.and_then(|id| state.stream(id).map(|found| self.info(shard.id, id, found)))
+        };
+        match found {
+            Some(info) => Ok(info),
+            None => {
+                self.check_tenant(&stream.tenant).await?;
+                Err(unknown_stream(stream))
+            }
+        }
+    }
+
+    pub(crate) async fn list_streams(
+        &self,
+        tenant: &TenantName,
+        prefix: &str,
+        after: Option<&StreamName>,
+        limit: usize,
+    ) -> Result<StreamPage> {
+        self.check_tenant(tenant).await?;
+        try_join_all(self.local.shards.data().iter().map(|shard| self.cluster.read_barrier(shard))).await?;
+        let mut streams = Vec::new();
+        for shard in self.local.shards.data() {
+            let state = shard.view.state.read();
+            // One more than asked for tells whether there is a further page.
+            let found = state.list(tenant, prefix, after).take(limit.saturating_add(1));
+            streams.extend(found.map(|(id, stream)| self.info(shard.id, id, stream)));
+        }
+        Ok(page(streams, limit))
+    }
+
+    pub(crate) async fn configure_stream(
+        &self,
+        stream: &StreamRef,
+        patch: StreamConfigPatch,
+    ) -> Result<StreamInfo> {
+        for attempt in 1.. {
+            let (shard, id, expected) = self.locate(stream, |found| found.config.clone()).await?;
+            let config = patched(&expected, &patch);
+            let op = ControlOp::ConfigureStream { stream: id, expected, config };
+            match self.control(&shard, op, stream).await {
+                Ok(_) => break,
+                Err(error) if error.code == Code::ConfigChanged && attempt < CONFIGURE_ATTEMPTS => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.describe_stream(stream).await
+    }
+
+    pub(crate) async fn trim_stream(&self, stream: &StreamRef, to: Offset) -> Result<(Offset, HybridTime)> {
+        let (shard, id, ()) = self.locate(stream, |_| ()).await?;
+        match self.control(&shard, ControlOp::TrimStream { stream: id, to }, stream).await? {
+            (outcome, ControlResult::Trimmed(first)) => Ok((first, outcome.applied.time)),
+            (_, other) => Err(Error::new(Code::Internal, format!("stream {stream}: a trim gave {other:?}"))),
+        }
+    }
+
+    pub(crate) async fn delete_stream(&self, stream: &StreamRef) -> Result<HybridTime> {
+        let (shard, id, ()) = self.locate(stream, |_| ()).await?;
+        let (outcome, _) = self.control(&shard, ControlOp::DeleteStream { stream: id }, stream).await?;
+        Ok(outcome.applied.time)
+    }
+
+    pub(crate) async fn set_fencing_token(
+        &self,
+        stream: &StreamRef,
+        expected: Option<FencingToken>,
+        token: Option<FencingToken>,
+    ) -> Result<HybridTime> {
+        let (shard, id, ()) = self.locate(stream, |_| ()).await?;
+        let op = ControlOp::SetFencingToken { stream: id, expected, token };
+        Ok(self.control(&shard, op, stream).await?.0.applied.time)
+    }
+
+    pub(crate) async fn allocate_producer(&self) -> Result<ProducerId> {
+        let (outcome, result) = self.meta(ControlOp::AllocateProducer, "producer").await?;
+        let ControlResult::Producer(index_id) = result else {
+            return Err(Error::new(Code::Internal, format!("allocating a producer gave {result:?}")));
+        };
+        let members = self.local.shards.meta().members().replicas;
+        let versions =
+            members.into_iter().map(|member| Some(self.cluster.peers()?.greeting(member)?.version.clone()));
+        let allocation = Allocation { index_id, time: outcome.applied.time };
+        Ok(allocation.id(self.local.wall_time(), versions, || Random::from_system().u64()))
+    }
+
+    pub(crate) async fn create_restore_point(&self, name: RestorePointName) -> Result<RestorePointInfo> {
+        // Each shard's log gets an entry first; the point is the latest of their times.
+        let ticks = self.local.shards.all().iter().map(|shard| self.tick(shard));
+        let time = try_join_all(ticks).await?.into_iter().max().unwrap_or_default();
+        self.meta(ControlOp::CreateRestorePoint { name: name.clone(), time }, name.as_str()).await?;
+        Ok(self.restore_point(name, time))
+    }
+
+    fn restore_point(&self, name: RestorePointName, time: duramen_types::HybridTime) -> RestorePointInfo {
+        RestorePointInfo {
+            name,
+            time,
+            kept_until: self.local.archive.as_ref().and_then(|archive| archive.kept_until(time)),
+        }
+    }
+
+    pub(crate) async fn restore_points(&self) -> Result<Vec<RestorePointInfo>> {
+        self.cluster.read_barrier(self.local.shards.meta()).await?;
+        let state = self.local.shards.meta().view.state.read();
+        Ok(state.restore_points().map(|(name, time)| self.restore_point(name.clone(), time)).collect())
+    }
+
+    pub(crate) async fn tick(&self, shard: &Shard) -> Result<HybridTime> {
+        let (sender, outcome) = oneshot::channel();
+        shard.submit(Job::Tick(Keep::Quarter, Waiting::for_outcome(sender)));
+        let what = format!("shard {}", shard.id);
+        Ok(self.outcome(&what, outcome).await?.applied.time)
+    }
+
+    async fn meta(&self, op: ControlOp, what: &str) -> Result<(Outcome, ControlResult)> {
+        let shard = self.local.shards.meta();
+        self.cluster.check_replicated(shard)?;
+        let (sender, outcome) = oneshot::channel();
+        let name = op.name();
+        shard.submit(Job::Control(op, Waiting::for_outcome(sender)));
+        let outcome = self.outcome(what, outcome).await?;
+        match &outcome.applied.control {
+            Some(Ok(result)) => Ok((outcome.clone(), result.clone())),
+            Some(Err(rejection)) => Err(rejected_what(what, rejection)),
+            None => Err(Error::new(Code::Internal, format!("{name} gave no result"))),
+        }
+    }
+
+    pub(crate) async fn control(
+        &self,
+        shard: &Shard,
+        op: ControlOp,
+        stream: &StreamRef,
+    ) -> Result<(Outcome, ControlResult)> {
+        self.cluster.check_replicated(shard)?;
+        let (sender, outcome) = oneshot::channel();
+        let name = op.name();
+        shard.submit(Job::Control(op, Waiting::for_outcome(sender)));
+        let outcome = self.outcome(&stream.to_string(), outcome).await?;
+        match &outcome.applied.control {
+            Some(Ok(result)) => Ok((outcome.clone(), result.clone())),
+            Some(Err(rejection)) => Err(rejected(stream, rejection)),
+            None => Err(Error::new(Code::Internal, format!("stream {stream}: {name} gave no result"))),
+        }
+    }
+
+    pub(crate) async fn outcome(
+        &self,
+        what: &str,
+        outcome: oneshot::Receiver<std::result::Result<Outcome, duramen_replication::shard::NotProposed>>,
+    ) -> Result<Outcome> {
+        let unknown = |why: &str| {
+            Error::new(
+                Code::UnknownOutcome,
+                format!("{what}: {why}; the change may or may not have been made: look before you repeat it"),
+            )
+        };
+        match tokio::time::timeout(self.local.settings.append_timeout, outcome).await {
+            Err(_) => Err(unknown("no answer from the log in time")),
+            Ok(Err(_)) => Err(unknown("the shard's leadership ended")),
+            Ok(Ok(Err(reason))) => Err(not_proposed(what, &reason)),
+            Ok(Ok(Ok(outcome))) => Ok(outcome),
+        }
+    }
+
+    /// The stream's shard and id, and what `look` sees of it.
+    pub(crate) async fn locate<T>(
+        &self,
+        stream: &StreamRef,
+        look: impl FnOnce(&Stream) -> T,
+    ) -> Result<(Arc<Shard>, StreamId, T)> {
+        let shard = self.local.shards.of_stream(stream);
+        self.cluster.read_barrier(shard).await?;
+        let found = {
+            let state = shard.view.state.read();
+            let id = state.stream_id(&stream.tenant, &stream.name);
+            id.and_then(|id| state.stream(id).map(|found| (id, look(found))))
+        };
+        match found {
+            Some((id, seen)) => Ok((Arc::clone(shard), id, seen)),
+            None => {
+                self.check_tenant(&stream.tenant).await?;
+                Err(unknown_stream(stream))
+            }
+        }
+    }
+
+    /// The number of the tenant's streams in this node's replicas.
+    pub(crate) fn count_streams(&self, tenant: &TenantName) -> u64 {
+        self.local.shards.all().iter().map(|shard| shard.view.state.read().count_streams(tenant) as u64).sum()
+    }
+
+    pub(crate) fn info(&self, shard: ShardId, id: StreamId, stream: &Stream) -> StreamInfo {
+        let settings = &self.local.settings;
+        StreamInfo {
+            stream: StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() },
+            id,
+            shard,
+            config: stream.config.clone(),
+            acknowledgement: stream.config.acknowledgement.unwrap_or(settings.acknowledgement),
+            compression: stream.config.compression.unwrap_or(settings.compression),
+            timestamps: stream.config.timestamps.unwrap_or(settings.timestamps),
+            created: stream.created,
+            last_append: stream.last_append,
+            first: stream.trimmed,
+            next: stream.next,
+            appended_bytes: stream.appended_bytes,
+            fenced: stream.fencing_token.is_some(),
+            cursors: stream.cursors.len(),
+        }
+    }
+}
+
+/// The first `limit` of some streams by name, of which there is one more if there is a further page.
+pub(crate) fn page(mut streams: Vec<StreamInfo>, limit: usize) -> StreamPage {
+    streams.sort_unstable_by(|a, b| a.stream.name.cmp(&b.stream.name));
+    let more = streams.len() > limit;
+    streams.truncate(limit);
+    let next = if more { streams.last().map(|info| info.stream.name.clone()) } else { None };
+    StreamPage { streams, next }
+}
+
+fn patched(config: &StreamConfig, patch: &StreamConfigPatch) -> StreamConfig {
+    let mut config = config.clone();
+    if let Some(acknowledgement) = patch.acknowledgement {
+        config.acknowledgement = acknowledgement;
+    }
+    if let Some(age) = patch.retention_age_seconds {
+        config.retention.age_seconds = age;
+    }
+    if let Some(bytes) = patch.retention_bytes {
+        config.retention.bytes = bytes;
+    }
+    if let Some(compression) = patch.compression {
+        config.compression = compression;
+    }
+    if let Some(timestamps) = patch.timestamps {
+        config.timestamps = timestamps;
+    }
+    if let Some(rescue) = patch.rescue {
+        config.rescue = rescue;
+    }
+    config
+}

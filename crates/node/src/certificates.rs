@@ -1,0 +1,34 @@
+//! Reloads certificates when their files change, and reports their expiry.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_config::tls::Certificate;
+use tokio::sync::watch;
+
+use crate::local::LocalNode;
+
+/// How often the files are read.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Reads the files regularly and at each change of `reloads`, until the node shuts down.
+pub(crate) async fn watch(
+    certificate: Arc<Certificate>,
+    local: Arc<LocalNode>,
+    mut reloads: watch::Receiver<()>,
+) {
+    let (mut logged, mut failures) = (None, 0);
+    while !local.closing.is_cancelled() {
+        let renewing = Arc::clone(&certificate);
+        let error = local.blocking.run(move || renewing.renew().err()).await.ok().flatten();
+        if let Some(reason) = error.as_ref().filter(|_| error != logged) {
+            tracing::error!(reason, "the old certificate stays in use");
+        }
+        failures += u32::from(error.is_some());
+        logged = error;
+        for port in certificate.ports() {
+            local.metrics.access().certificate(port, certificate.seconds_left(), failures);
+        }
+        let _ = tokio::time::timeout(RELOAD_INTERVAL, reloads.changed()).await;
+    }
+}

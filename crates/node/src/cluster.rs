@@ -1,0 +1,226 @@
+//! This node as a part of its cluster. A single node is a cluster of one, without peers.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | [`roster`] | who belongs to the cluster, and `peers.json` |
+//! | [`exchange`] | the regular exchange of status with every peer |
+//! | [`self_check`] | whether this node may take part, and whether it should lead |
+//! | [`membership`], [`removal`] | adding, promoting and removing replicas |
+//! | [`leadership`] | handing shards over |
+//! | [`tail_recovery`] | recovery from a cut WAL tail |
+//! | [`windows`] | the rescue of provisionally acknowledged records |
+//! | [`rpc`] | the requests of peers |
+
+mod archive_requests;
+mod bootstrap;
+mod exchange;
+mod findings;
+mod leadership;
+mod member;
+mod membership;
+mod reachability;
+mod removal;
+mod roster;
+mod rpc;
+mod self_check;
+mod status;
+mod tail_recovery;
+mod windows;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::status::AcceptedTailLoss;
+use duramen_api::{Code, Error, More, Result};
+use duramen_config::Config;
+use duramen_replication::peers::{Peers, shown};
+use duramen_replication::shard::Shard;
+use duramen_types::HybridTime;
+
+pub(crate) use self::bootstrap::{VoterTarget, join_addresses};
+pub(crate) use self::exchange::removal_message;
+use self::member::Member;
+pub use self::roster::has_had_peers;
+pub(crate) use self::roster::{StoredRoster, known_peers, store_fence, stored_identity};
+pub(crate) use self::rpc::RpcHandler;
+pub use self::status::Position;
+use self::tail_recovery::OverrideError;
+use crate::corruption::Corruption;
+use crate::errors::not_proposed;
+use crate::local::LocalNode;
+
+/// The pause between two runs of a member's periodic jobs, such as the status exchange.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// That pause just after a start, and until a new cluster is complete.
+const STARTUP_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a peer may take to respond with its status.
+pub(crate) const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
+/// A cluster that expects a node at an address has contacted it after this time.
+pub(crate) const GREETED_WITHIN: Duration = INTERVAL.saturating_add(GREETING_TIMEOUT);
+
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    local: Arc<LocalNode>,
+    corruption: Arc<Corruption>,
+    /// `None` for a single node without a peer port.
+    member: Option<Member>,
+}
+
+impl Cluster {
+    /// `peers` is `None` for a single node without a peer port.
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        corruption: Arc<Corruption>,
+        peers: Option<(Arc<Peers>, StoredRoster)>,
+        voter_target: VoterTarget,
+        config: &Config,
+    ) -> Self {
+        let member = peers
+            .map(|(peers, stored)| Member::new(&local, &corruption, peers, stored, voter_target, config));
+        Self { local, corruption, member }
+    }
+
+    /// Runs a member's heartbeats and periodic jobs. It never returns on a member.
+    pub(crate) async fn run(self: Arc<Self>) {
+        if let Some(member) = &self.member {
+            member.run(|| self.rescue_windows(member)).await;
+        }
+    }
+
+    pub(crate) fn peers(&self) -> Option<&Arc<Peers>> {
+        self.member.as_ref().map(|member| &member.peers)
+    }
+
+    /// The node that leads the shard with a majority, as far as this node can tell.
+    pub(crate) fn leader_of(&self, shard: &Shard) -> Option<u64> {
+        self.member.as_ref().map_or_else(|| shard.leader(), |member| member.roster.leader_of(shard))
+    }
+
+    /// Why this node should lead no shard, and what to do about it.
+    pub(crate) fn ineligibility(&self) -> Option<String> {
+        self.member.as_ref()?.self_check.ineligibility()
+    }
+
+    /// Whether this node's clock is too far from those of a majority.
+    pub(crate) fn has_wrong_clock(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| member.self_check.clock_error().is_some())
+    }
+
+    /// Describes two clocks that differ while no third one can tell which is right.
+    pub(crate) fn clock_disagreement(&self) -> Option<String> {
+        self.member.as_ref()?.self_check.clock_disagreement()
+    }
+
+    pub(crate) fn observe_time(&self, seen: HybridTime) -> Result<()> {
+        self.local.clock.observe(seen).map_err(|ahead| {
+            let message = format!(
+                "the time that the request has seen is {ahead:?} ahead of this node: check the clocks of \
+                 the client and of this machine"
+            );
+            Error::new(Code::FutureTime, message).with_more(More { ahead: Some(ahead), ..More::default() })
+        })
+    }
+
+    pub(crate) async fn merge_client_time(&self, seen: HybridTime) -> Result<()> {
+        if self.observe_time(seen).is_ok() {
+            return Ok(());
+        }
+        if let Some(member) = &self.member {
+            Box::pin(member.exchange.refresh_time()).await;
+        }
+        self.observe_time(seen)
+    }
+
+    /// Rejects what the shard can't promise: its cluster is still bootstrapping, or its replicas disagree.
+    pub(crate) fn check_replicated(&self, shard: &Shard) -> Result<()> {
+        let Some(member) = &self.member else { return Ok(()) };
+        member.self_check.check_agreed(shard)?;
+        member.self_check.check_takes_part(shard)?;
+        let voters = shard.voters();
+        if voters >= member.roster.voter_target.required(0) {
+            return Ok(());
+        }
+        // The leader decides: a single node that is growing waits for nobody.
+        let leader = || shard.leader().and_then(|leader| member.peers.greeting(leader));
+        let needed = member.roster.required_voters();
+        if voters >= needed || leader().is_some_and(|leader| voters as u64 >= leader.majority) {
+            return Ok(());
+        }
+        Err(Error::new(
+            Code::Unavailable,
+            format!(
+                "{voters} of the cluster's {} nodes are ready, and it takes appends from {needed} on. \
+                 Start the others. If they were removed, take them out of cluster.join and restart this node",
+                member.roster.expected.len()
+            ),
+        ))
+    }
+
+    /// Waits until this node shows everything of the shard that was committed before.
+    pub(crate) async fn read_barrier(&self, shard: &Shard) -> Result<()> {
+        if let Some(member) = &self.member {
+            member.self_check.check_takes_part(shard)?;
+        }
+        shard.settle().await.map_err(|reason| not_proposed(format_args!("shard {}", shard.id), &reason))
+    }
+
+    pub(crate) async fn accept_tail_loss(&self) -> Result<AcceptedTailLoss> {
+        let accepted = match &self.member {
+            Some(member) if self.local.wal.is_suspect() => {
+                let archived = match &self.local.archive {
+                    Some(archive) => archive.last_entries().await?,
+                    None => BTreeMap::new(),
+                };
+                let announce = async {
+                    member.roster.save().await;
+                    member.exchange.run_once().await;
+                };
+                member.tail.accept_loss(&archived, announce).await
+            }
+            _ => Err(OverrideError::NotSuspect),
+        };
+        let ignored = accepted.map_err(|error| match error {
+            OverrideError::NotSuspect | OverrideError::ArchiveIsAhead(_) => {
+                Error::new(Code::InvalidArgument, error.to_string())
+            }
+            OverrideError::NoMajority(_) => Error::new(Code::Unavailable, error.to_string()),
+        })?;
+        let ignored_nodes: Vec<u64> = ignored.into_iter().map(shown).collect();
+        tracing::warn!(
+            ?ignored_nodes,
+            "an operator accepted the loss of the WAL tail: keep the disks of the ignored nodes"
+        );
+        Ok(AcceptedTailLoss::new(self.local.number(), ignored_nodes))
+    }
+
+    /// Before a former single node serves alone: learns from its peers whether its directory is a snapshot from before they joined.
+    pub(crate) async fn check_growth_with_peers(&self) {
+        if let Some(member) = &self.member
+            && member.roster.voter_target.is_growing()
+        {
+            member.exchange.run_once().await;
+        }
+    }
+
+    /// Writes `peers.json` if it is outdated.
+    pub(crate) async fn save_roster(&self) {
+        if let Some(member) = &self.member {
+            member.roster.save().await;
+        }
+    }
+
+    /// The first step of a shutdown: peers hand this node no more shards, and it acknowledges nothing provisionally.
+    pub(crate) async fn begin_to_stop(&self) {
+        if let Some(member) = &self.member {
+            member.leadership.begin_to_stop().await;
+        }
+    }
+
+    /// Hands all shards to other nodes, so that they continue without an election.
+    pub(crate) async fn hand_over(&self) {
+        if let Some(member) = &self.member {
+            member.leadership.hand_over().await;
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Archive operations, which run on the leader of each shard.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_api::{Code, Error, Result};
+use duramen_replication::peers::Kind;
+use duramen_replication::shard::Shard;
+use duramen_types::Index;
+use futures::future::try_join_all;
+use serde_json::Value;
+
+use super::{Cluster, GREETING_TIMEOUT, Member};
+
+/// How long another node may take to archive the shards that it leads.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(70);
+
+impl Cluster {
+    /// Waits until everything of `shard` before `end` is in the archive, and requests an upload.
+    pub(crate) async fn wait_until_archived(&self, shard: &Shard, end: Index) {
+        let mut archived = shard.archived.subscribe();
+        if *archived.borrow_and_update() < end {
+            self.request_cut(shard);
+        }
+        // The shard holds the sender.
+        let _ = archived.wait_for(|archived| *archived >= end).await;
+    }
+
+    fn request_cut(&self, shard: &Shard) {
+        if shard.has_others() && !shard.is_leader() {
+            self.request_cut_elsewhere(shard);
+        } else if let Some(archive) = &self.local.archive {
+            archive.request_cut(shard.id);
+        }
+    }
+
+    /// Has the leader of a shard archive it soon.
+    fn request_cut_elsewhere(&self, shard: &Shard) {
+        let Some((member, leader)) = self.member.as_ref().zip(shard.leader()) else { return };
+        let (peers, shard) =
+            (Arc::clone(&member.peers), Bytes::copy_from_slice(&shard.id.get().to_le_bytes()));
+        tokio::spawn(async move {
+            // The leader archives by itself too, only later.
+            let _ = peers.ask(leader, Kind::Flush, shard, GREETING_TIMEOUT).await;
+        });
+    }
+
+    /// Has every shard's leader do some work on the archive: this node by `here`, the others by a request. Gives what they answered.
+    async fn on_all_leaders<T>(
+        &self,
+        kind: Kind,
+        here: impl Future<Output = Result<T>>,
+    ) -> Result<(T, Vec<Bytes>)> {
+        let Some(Member { peers, .. }) = &self.member else { return Ok((here.await?, Vec::new())) };
+        let leaders = || async {
+            try_join_all(self.local.shards.all().iter().map(|shard| self.read_barrier(shard))).await?;
+            Ok::<Vec<_>, Error>(
+                self.local.shards.all().iter().map(|shard| (shard.leader(), shard.term())).collect(),
+            )
+        };
+        let before = leaders().await?;
+        let others: BTreeSet<u64> = before
+            .iter()
+            .filter_map(|(leader, _)| leader.filter(|leader| *leader != peers.me.replica))
+            .collect();
+        let done = here.await?;
+        let answers = try_join_all(
+            others.into_iter().map(|leader| peers.ask(leader, kind, Bytes::new(), FLUSH_TIMEOUT)),
+        )
+        .await;
+        let answers = answers
+            .map_err(|error| Error::new(Code::Unavailable, format!("another shard's leader: {error}")))?;
+        if leaders().await? != before {
+            return Err(Error::new(Code::Unavailable, "a shard's leader changed meanwhile: try again"));
+        }
+        Ok((done, answers))
+    }
+
+    /// Archives and closes all shards, wherever they are led.
+    pub(crate) async fn flush_everywhere(&self) -> Result<()> {
+        self.on_all_leaders(Kind::Flush, self.local.archive()?.flush()).await?;
+        if let Some(member) = &self.member {
+            // The answers say how far the others have closed.
+            member.exchange.run_once().await;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn snapshot(&self) -> Result<Value> {
+        let (here, answers) = self.on_all_leaders(Kind::Snapshot, self.local.archive()?.snapshot()).await?;
+        let all = answers.iter().filter_map(|answer| serde_json::from_slice(answer).ok()).chain([here]);
+        let mut taken: Vec<Value> =
+            all.flat_map(|one: Value| one["snapshots"].as_array().cloned().unwrap_or_default()).collect();
+        taken.sort_by_key(|snapshot| snapshot["shard"].as_u64());
+        Ok(serde_json::json!({ "snapshots": taken }))
+    }
+}

@@ -1,0 +1,240 @@
+//! The status exchange: about once a second, a node sends its status (a [`Greeting`]) to every peer, and receives theirs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_replication::peers::{AWAY_AFTER, Answer, Failed, Greeting, Peers, shown};
+use duramen_replication::time::PeerClocks;
+use futures::future::join_all;
+use parking_lot::Mutex;
+
+use super::GREETING_TIMEOUT;
+use super::roster::Roster;
+use super::self_check::SelfCheck;
+use crate::corruption::Corruption;
+use crate::local::LocalNode;
+
+/// A node that has no replica and is silent for so long is greeted no more.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
+
+/// What the leader of shard 0 answers a node that is in its list no more. Nodes compare this text, so it must never change.
+pub(crate) fn removal_message(replica: u64) -> String {
+    format!(
+        "node {} was taken off the cluster: stop it. Move its files aside and start it in an empty directory with \
+         cluster.join (--join): it joins as a new node (runbook, \"Cluster node replaced\")",
+        shown(replica)
+    )
+}
+
+/// Begins a greeting's `unfit` field if that only reports corruption which the archive covers, and the sender may still lead.
+///
+/// Release 0.2.0 doesn't know the prefix, and just hands the sender no shards.
+const COVERED_CORRUPTION: &str = "corruption covered by the archive: ";
+
+/// Why the sender of `greeting` should lead nothing.
+pub(super) fn ineligibility(greeting: &Greeting) -> Option<&str> {
+    greeting.unfit.as_deref().filter(|reason| !reason.starts_with(COVERED_CORRUPTION))
+}
+
+/// The corruption that the sender of `greeting` has, and that costs it nothing.
+pub(super) fn covered_corruption(greeting: &Greeting) -> Option<&str> {
+    greeting.unfit.as_deref()?.strip_prefix(COVERED_CORRUPTION)
+}
+
+/// The shortest time between two exchanges that clients cause.
+const TIME_REFRESH_PAUSE: Duration = Duration::from_millis(50);
+
+#[derive(Debug)]
+pub(super) struct StatusExchange {
+    local: Arc<LocalNode>,
+    peers: Arc<Peers>,
+    roster: Arc<Roster>,
+    self_check: Arc<SelfCheck>,
+    corruption: Arc<Corruption>,
+    /// `node.zone`, or empty.
+    pub(super) zone: String,
+    /// Why the last request was rejected, by address.
+    rejections: Mutex<BTreeMap<String, String>>,
+    clocks: Mutex<PeerClocks>,
+    /// The uptime at which the last exchange on behalf of a client's time began; held during that exchange.
+    time_refreshed: tokio::sync::Mutex<Duration>,
+}
+
+impl StatusExchange {
+    pub(super) fn new(
+        local: Arc<LocalNode>,
+        peers: Arc<Peers>,
+        roster: Arc<Roster>,
+        self_check: Arc<SelfCheck>,
+        corruption: Arc<Corruption>,
+        zone: String,
+    ) -> Self {
+        Self {
+            local,
+            peers,
+            roster,
+            self_check,
+            corruption,
+            zone,
+            rejections: Mutex::default(),
+            clocks: Mutex::default(),
+            time_refreshed: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Learns the peers' latest hybrid times. Concurrent callers share one exchange.
+    pub(super) async fn refresh_time(&self) {
+        let asked = self.local.uptime();
+        let mut refreshed = self.time_refreshed.lock().await;
+        if *refreshed <= asked {
+            tokio::time::sleep((*refreshed + TIME_REFRESH_PAUSE).saturating_sub(asked)).await;
+            *refreshed = self.local.uptime();
+            self.run_once().await;
+        }
+    }
+
+    fn greeting(&self) -> Greeting {
+        let (me, description) = (&self.peers.me, &self.local.description);
+        let reaches = self.self_check.responded();
+        Greeting {
+            cluster: Some(me.cluster),
+            replica: me.replica,
+            address: self.peers.address(),
+            process: me.process,
+            uptime: self.local.uptime(),
+            wall: self.local.wall_time(),
+            shards: description.shards,
+            archive: description.archive,
+            branch: description.branch.clone().unwrap_or_default(),
+            cut: description.cut,
+            version: duramen_telemetry::VERSION.to_owned(),
+            zone: self.zone.clone(),
+            is_new: !self.roster.has_joined(),
+            available: self.local.available(),
+            unfit: self
+                .self_check
+                .ineligibility()
+                .or_else(|| Some(format!("{COVERED_CORRUPTION}{}", self.corruption.describe()?))),
+            lease: self.roster.lease,
+            majority: self.roster.required_voters() as u64,
+            closed: self.local.archive.iter().flat_map(|archive| archive.closed()).collect(),
+            reports: self.local.shards.all().iter().map(|shard| shard.report()).collect(),
+            known: self.roster.known(),
+            reaches,
+        }
+    }
+
+    /// Exchanges the status with every peer, and waits for their responses.
+    pub(super) async fn run_once(&self) {
+        let (peers, holders) = (&self.peers, self.local.shards.replica_holders());
+        let mut addresses: BTreeSet<String> = self.roster.expected.iter().cloned().collect();
+        for (replica, peer) in peers.all() {
+            if !holders.contains(&replica) && peers.is_silent(replica, FORGOTTEN_AFTER) {
+                peers.forget(replica);
+            }
+            addresses.insert(peer.address);
+        }
+        addresses.retain(|address| !address.is_empty() && *address != peers.address());
+        let greeting = self.greeting().encode();
+        let responses = Mutex::new(BTreeMap::new());
+        let rejections = addresses.into_iter().map(async |address| {
+            let (sent, sent_at) = (self.local.wall_time(), self.local.uptime());
+            let rejection = match peers.greet(&address, greeting.clone(), GREETING_TIMEOUT).await {
+                Ok(other) if other.replica == peers.me.replica => {
+                    self.self_check.check_original(&other, &address).err()
+                }
+                Ok(other) => {
+                    self.self_check.record_clock(other.replica, sent..self.local.wall_time(), other.wall);
+                    responses.lock().insert(other.replica, other.reaches.clone());
+                    let round_trip = self.local.uptime().saturating_sub(sent_at);
+                    self.meet(other, Some((&address, round_trip))).err()
+                }
+                Err(Failed::Refused(reason)) => Some(reason),
+                Err(error) => {
+                    tracing::debug!(%address, %error, "no greeting is answered there");
+                    None
+                }
+            };
+            Some((address, rejection?))
+        });
+        let rejections = join_all(rejections).await;
+        self.self_check.record_responses(&responses.into_inner());
+        self.update_clock_bounds();
+        let (removal, meta) = (removal_message(peers.me.replica), self.local.shards.meta());
+        // A deposed leader doesn't know the members that joined after its time, so only the current one is believed.
+        let (leader, known) = (self.roster.leader_of(meta), peers.all());
+        let is_believed = |address: &String| {
+            leader.is_none_or(|leader| known.get(&leader).is_some_and(|peer| peer.address == *address))
+        };
+        let is_removed =
+            rejections.iter().flatten().any(|(address, reason)| *reason == removal && is_believed(address));
+        self.self_check.set_removed(is_removed);
+        // Just after a start, the others may still take this node for the process before it.
+        if self.local.uptime() < AWAY_AFTER {
+            return;
+        }
+        let mut logged = self.rejections.lock();
+        for (address, reason) in
+            rejections.iter().flatten().filter(|(address, reason)| logged.get(address) != Some(reason))
+        {
+            tracing::error!(%address, reason, "this node and another one refuse each other");
+        }
+        *logged = rejections.into_iter().flatten().collect();
+    }
+
+    fn update_clock_bounds(&self) {
+        let (clock, voters) = (&self.local.clock, self.local.shards.meta().members().voters);
+        let mut clocks = self.clocks.lock();
+        clocks.drop_silent_outliers(clock.cluster_time(), clock.wall().monotonic());
+        clock.set_bounds(clocks.bounds(self.peers.me.replica, &voters, clock.local_clocks()));
+    }
+
+    /// Responds to a peer's status with this node's.
+    pub(super) fn respond(&self, other: Greeting) -> Answer {
+        if other.cluster.is_some() && other.replica != self.peers.me.replica {
+            let (meta, replica) = (self.local.shards.meta(), other.replica);
+            let was_removed =
+                !other.is_new && meta.is_leader() && !meta.members().replicas.contains(&replica);
+            self.meet(other, None)?;
+            if was_removed {
+                return Err(removal_message(replica));
+            }
+        }
+        Ok(self.greeting().encode())
+    }
+
+    /// Takes the greeting of another node of this cluster, which came from it or was its response from an address after a round trip.
+    fn meet(&self, other: Greeting, response: Option<(&str, Duration)>) -> Result<(), String> {
+        let (at, round_trip) = response.unzip();
+        if let Some((ours, theirs)) =
+            self.local.description.archive.zip(other.archive).filter(|(ours, theirs)| ours != theirs)
+        {
+            let (me, it) = (self.local.number(), shown(other.replica));
+            return Err(format!(
+                "node {me} writes archive {ours}, node {it} {theirs}: give all nodes the same archive.url"
+            ));
+        }
+        // Such a node would route streams to the wrong shards. A corrupt member that waits outside Raft reports no shards.
+        if ![0, self.local.description.shards].contains(&other.shards) {
+            return Err(format!(
+                "node {} has {} shards, and node {} has {}: the node.json of one of them is corrupt. Move that file out of its data \
+                 directory and restart the node, so that it rejoins",
+                self.local.number(),
+                self.local.description.shards,
+                shown(other.replica),
+                other.shards
+            ));
+        }
+        self.self_check.check_up_to_date(&other)?;
+        // Before the first vote is exchanged with the peer: no leader stamps without the clocks of its majority.
+        let now = self.local.clock.wall().monotonic();
+        self.clocks.lock().record(other.replica, other.process, other.wall, round_trip, now);
+        self.update_clock_bounds();
+        let other = Arc::new(other);
+        self.peers.met(Arc::clone(&other), at)?;
+        self.local.archive.iter().for_each(|archive| archive.hear_closed(&other.closed));
+        self.self_check.compare_histories(&other);
+        Ok(())
+    }
+}

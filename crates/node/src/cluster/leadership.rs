@@ -1,0 +1,142 @@
+//! Moves leadership away from a node that is ineligible or stopping, and spreads it evenly over the others.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use duramen_replication::peers::{Greeting, Peers};
+use duramen_replication::shard::Shard;
+use futures::future::join_all;
+
+use super::GREETED_WITHIN;
+use super::exchange::{StatusExchange, ineligibility};
+use super::self_check::SelfCheck;
+use crate::local::LocalNode;
+
+/// A node that has run for less gets no shards to even things out: it may be crashing again and again.
+const STEADY_AFTER: Duration = Duration::from_secs(3);
+
+/// How many data shards each node leads.
+type Loads = BTreeMap<u64, usize>;
+
+/// Gives one more shard to the node with the fewest, if it has fewer than `limit`.
+fn take_one(loads: &mut Loads, limit: usize) -> Option<u64> {
+    let (node, load) = loads.iter_mut().filter(|(_, load)| **load < limit).min_by_key(|(_, load)| **load)?;
+    *load += 1;
+    Some(*node)
+}
+
+/// Hands over the shards that this node should not lead.
+#[derive(Debug)]
+pub(super) struct Leadership {
+    local: Arc<LocalNode>,
+    peers: Arc<Peers>,
+    self_check: Arc<SelfCheck>,
+    exchange: Arc<StatusExchange>,
+    /// `cluster.spread_leaders`.
+    spreads: bool,
+    was_ineligible: AtomicBool,
+}
+
+impl Leadership {
+    pub(super) fn new(
+        local: Arc<LocalNode>,
+        peers: Arc<Peers>,
+        self_check: Arc<SelfCheck>,
+        exchange: Arc<StatusExchange>,
+        spreads: bool,
+    ) -> Self {
+        Self { local, peers, self_check, exchange, spreads, was_ineligible: AtomicBool::new(false) }
+    }
+
+    fn load(&self, node: u64) -> usize {
+        self.local.shards.data().iter().filter(|shard| shard.leader() == Some(node)).count()
+    }
+
+    /// The other voters that are fit, could win an election, and have been up for so long.
+    fn candidates(&self, uptime: Duration) -> Loads {
+        let (peers, voters) = (&self.peers, self.local.shards.meta().members().voters);
+        let is_able = |said: Arc<Greeting>| {
+            // Just after its start it has greeted nobody yet.
+            let is_heard = said.uptime < STEADY_AFTER || said.reaches.len() >= voters.len() / 2;
+            ineligibility(&said).is_none() && said.uptime >= uptime && is_heard
+        };
+        let able = voters.iter().filter(|voter| {
+            !peers.is_silent(**voter, GREETED_WITHIN) && peers.greeting(**voter).is_some_and(is_able)
+        });
+        able.map(|voter| (*voter, self.load(*voter))).collect()
+    }
+
+    /// Whether no shard is about to be handed over to even things out.
+    pub(super) fn is_spread(&self) -> bool {
+        if !self.spreads {
+            return true;
+        }
+        let own = self.self_check.ineligibility().is_none().then(|| self.load(self.peers.me.replica));
+        let loads: Vec<usize> = self.candidates(Duration::ZERO).into_values().chain(own).collect();
+        loads.iter().all(|one| loads.iter().all(|other| *one <= other + 1))
+    }
+
+    /// The shards to hand over, each with its next leader. Only the node with the most gives any, or two would pick the same one.
+    fn surplus(&self) -> Vec<(&Shard, u64)> {
+        let me = self.peers.me.replica;
+        let (mut own, mut others) = (self.load(me), self.candidates(STEADY_AFTER));
+        if !self.spreads || others.iter().any(|(node, load)| (*load, *node) > (own, me)) {
+            return Vec::new();
+        }
+        let share = self.local.shards.data().len() / (others.len() + 1);
+        let moves = self.local.shards.data().iter().filter(|shard| shard.is_leader()).map_while(|shard| {
+            own = own.checked_sub(1).filter(|left| *left >= share)?;
+            Some((&**shard, take_one(&mut others, own)?))
+        });
+        moves.collect()
+    }
+
+    pub(super) async fn rebalance(&self) {
+        if self.self_check.is_stopping() {
+            return;
+        }
+        let problem = self.self_check.ineligibility();
+        let was_ineligible = self.was_ineligible.swap(problem.is_some(), Ordering::Relaxed);
+        if let Some(reason) = problem {
+            if !was_ineligible {
+                tracing::warn!(reason, "this node leaves the leading of shards to others");
+            }
+            let fit = self.candidates(Duration::ZERO);
+            join_all(
+                self.local.shards.all().iter().map(|shard| shard.step_back(|node| fit.contains_key(&node))),
+            )
+            .await;
+            // For a shard that this node can neither archive nor replicate, even an ineligible voter is the better leader.
+            let corrupt = self
+                .local
+                .shards
+                .all()
+                .iter()
+                .filter(|shard| self.self_check.unarchived_corruption(shard).is_some());
+            join_all(corrupt.map(|shard| shard.step_back(|_| true))).await;
+        } else if !self.surplus().is_empty() {
+            // One of them may have been told to stop since its last greeting.
+            self.exchange.run_once().await;
+            let moves = self.surplus().into_iter();
+            join_all(moves.map(|(shard, next)| shard.step_back(move |node| node == next))).await;
+        }
+    }
+
+    /// From now on the others hand this node no shards, and it answers nothing ahead. What it archives last says so.
+    pub(super) async fn begin_to_stop(&self) {
+        self.self_check.set_stopping();
+        join_all(self.local.shards.all().iter().map(|shard| shard.close_window_for_good())).await;
+    }
+
+    /// Gives all shards away, for good.
+    pub(super) async fn hand_over(&self) {
+        let mut others = self.candidates(Duration::ZERO);
+        // Shard 0 last, since it doesn't count.
+        join_all(self.local.shards.all().iter().rev().map(|shard| {
+            shard.hand_over(shard.is_leader().then(|| take_one(&mut others, usize::MAX)).flatten())
+        }))
+        .await;
+    }
+}

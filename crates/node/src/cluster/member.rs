@@ -1,0 +1,131 @@
+//! The components of a node that has peers, and the loop that drives them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use duramen_config::Config;
+use duramen_replication::peers::Peers;
+use duramen_replication::shard::BEATS;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::bootstrap::VoterTarget;
+use super::exchange::StatusExchange;
+use super::leadership::Leadership;
+use super::membership::Membership;
+use super::roster::{Roster, StoredRoster};
+use super::self_check::SelfCheck;
+use super::tail_recovery::TailRecovery;
+use super::{INTERVAL, STARTUP_INTERVAL};
+use crate::corruption::Corruption;
+use crate::local::LocalNode;
+
+#[derive(Debug)]
+pub(super) struct Member {
+    local: Arc<LocalNode>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) roster: Arc<Roster>,
+    pub(super) tail: Arc<TailRecovery>,
+    pub(super) self_check: Arc<SelfCheck>,
+    pub(super) exchange: Arc<StatusExchange>,
+    pub(super) leadership: Leadership,
+    membership: Membership,
+    /// The warnings about provisional windows that were logged and still apply.
+    pub(super) window_warnings: Mutex<BTreeSet<String>>,
+    /// Wakes the periodic jobs when the disk begins to stall, which can't wait for their next run.
+    stalls: Notify,
+}
+
+impl Member {
+    pub(super) fn new(
+        local: &Arc<LocalNode>,
+        corruption: &Arc<Corruption>,
+        peers: Arc<Peers>,
+        stored: StoredRoster,
+        voter_target: VoterTarget,
+        config: &Config,
+    ) -> Self {
+        let (local, lease, zone) =
+            (local.clone(), config.cluster.lease, config.node.zone.clone().unwrap_or_default());
+        let roster = Arc::new(Roster::new(local.clone(), peers.clone(), stored, voter_target, config));
+        let tail = Arc::new(TailRecovery::new(
+            peers.clone(),
+            local.wal.clone(),
+            local.shards.all().to_vec(),
+            local.blocking,
+            lease,
+        ));
+        let self_check = Arc::new(SelfCheck::new(local.clone(), peers.clone(), tail.clone()));
+        let exchange = Arc::new(StatusExchange::new(
+            local.clone(),
+            peers.clone(),
+            roster.clone(),
+            self_check.clone(),
+            corruption.clone(),
+            zone,
+        ));
+        Self {
+            leadership: Leadership::new(
+                local.clone(),
+                peers.clone(),
+                self_check.clone(),
+                exchange.clone(),
+                config.cluster.spread_leaders,
+            ),
+            membership: Membership::new(local.clone(), peers.clone(), roster.clone(), self_check.clone()),
+            local,
+            peers,
+            roster,
+            tail,
+            self_check,
+            exchange,
+            window_warnings: Mutex::default(),
+            stalls: Notify::new(),
+        }
+    }
+
+    /// Sends heartbeats until it is dropped, and runs the periodic jobs until the node shuts down.
+    pub(super) async fn run<F: Future>(&self, rescue_windows: impl Fn() -> F) {
+        // Separate loops, because a membership change waits for a majority and a file for the disk, and neither may delay the others.
+        futures::join!(
+            self.send_heartbeats(),
+            self.local.closing.run_until_cancelled(self.tail.run()),
+            self.repeat(|| self.exchange.run_once()),
+            self.repeat(|| self.update_sync_mark()),
+            self.repeat(|| self.roster.save()),
+            self.repeat(|| self.leadership.rebalance()),
+            self.repeat(rescue_windows),
+            self.repeat(|| self.membership.reconcile()),
+        );
+    }
+
+    async fn send_heartbeats(&self) {
+        let shards = self.local.shards.all();
+        loop {
+            for shard in shards {
+                shard.beat().await;
+            }
+            if shards.iter().any(|shard| shard.is_stalled())
+                && self.self_check.record_stall().is_none_or(|before| before + INTERVAL < self.local.uptime())
+            {
+                self.stalls.notify_waiters();
+            }
+            tokio::time::sleep(self.roster.lease / BEATS).await;
+        }
+    }
+
+    async fn update_sync_mark(&self) {
+        self.tail.update_sync_mark(&self.self_check.responded(), self.local.uptime()).await;
+    }
+
+    async fn repeat<F: Future>(&self, job: impl Fn() -> F) {
+        while !self.local.closing.is_cancelled() {
+            job().await;
+            let is_complete =
+                self.local.shards.all().iter().all(|shard| shard.voters() >= self.roster.expected.len());
+            let pause =
+                if is_complete && self.local.uptime() > INTERVAL { INTERVAL } else { STARTUP_INTERVAL };
+            let _ = tokio::time::timeout(pause, self.stalls.notified()).await;
+        }
+    }
+}

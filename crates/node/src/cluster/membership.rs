@@ -1,0 +1,188 @@
+//! Membership changes. Shard 0's list of replicas is authoritative, and the leader of each other shard follows it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_replication::peers::{AWAY_AFTER, Peer, Peers, shown};
+use duramen_replication::shard::{Members, Shard};
+use duramen_types::ShardId;
+use futures::future::join_all;
+
+use super::roster::Roster;
+use super::self_check::SelfCheck;
+use crate::local::LocalNode;
+
+/// The place of a node that is away for so long is given to a new one at its address.
+const REPLACED_AFTER: Duration = Duration::from_secs(15);
+
+/// Adds, promotes and replaces the replicas of the shards that this node leads.
+#[derive(Debug)]
+pub(super) struct Membership {
+    local: Arc<LocalNode>,
+    peers: Arc<Peers>,
+    roster: Arc<Roster>,
+    self_check: Arc<SelfCheck>,
+}
+
+impl Membership {
+    pub(super) const fn new(
+        local: Arc<LocalNode>,
+        peers: Arc<Peers>,
+        roster: Arc<Roster>,
+        self_check: Arc<SelfCheck>,
+    ) -> Self {
+        Self { local, peers, roster, self_check }
+    }
+
+    /// Brings the replicas of each shard that is led here in line: of shard 0 with who is there, of the others with shard 0.
+    pub(super) async fn reconcile(&self) {
+        let meta = self.local.shards.meta();
+        self.update_single_node_flag().await;
+        if meta.is_leader()
+            && let Some(target) = self.wanted(&meta.members(), &meta.near())
+            && let Err(error) = self.change(meta, &target).await
+        {
+            tracing::warn!(shard = %meta.id, %error, "its replicas can't be changed now; it is tried again");
+        }
+        // A node that lags in shard 0 would undo the latest change.
+        let is_due = self
+            .local
+            .shards
+            .data()
+            .iter()
+            .any(|shard| shard.is_leader() && shard.members() != meta.members());
+        if !is_due || meta.settle().await.is_err() {
+            return;
+        }
+        let target = meta.members();
+        if target.is_changing || target.replicas != meta.committed_replicas() {
+            return;
+        }
+        let led = self.local.shards.data().iter().filter(|shard| shard.is_leader());
+        join_all(led.map(async |shard| {
+            if shard.members() != target
+                && let Err(error) = self.change(shard, &target).await
+            {
+                tracing::debug!(shard = %shard.id, %error, "its replicas can't be changed now");
+            }
+        }))
+        .await;
+    }
+
+    /// Gives the last node of a shrunk cluster the right to accept appends alone while it grows again. Ends that right once a node
+    /// has other voters, or turns out to be a wiped member.
+    async fn update_single_node_flag(&self) {
+        let target = &self.roster.voter_target;
+        let settled_voters = |members: Members| if members.is_changing { 0 } else { members.voters.len() };
+        let voters = || self.local.shards.all().iter().map(|shard| settled_voters(shard.members()));
+        let is_single = self.self_check.check_not_missed().is_ok()
+            && if target.is_growing() {
+                !target.is_reached_with(voters().min().unwrap_or_default())
+            } else {
+                voters().all(|count| count == 1)
+                    && self.local.shards.meta().is_leader()
+                    && self.roster.required_voters() == 1
+            };
+        if is_single == target.is_growing() {
+            return;
+        }
+        let Some(directory) = self.local.directory.lock().clone() else { return };
+        match self.local.blocking.run(move || directory.set_single_node_flag(is_single)).await {
+            Ok(Ok(())) => target.set_growing(is_single),
+            failed => tracing::debug!(?failed, "the single-node flag can't be changed; retrying"),
+        }
+    }
+
+    /// The replicas that shard 0 should have, where they are others than now.
+    ///
+    /// New nodes learn the log first. Of those that have it, as many become voters in one change as leave an odd number, or a majority
+    /// of those that are to be and no more than all of them: two voters are worse than one, and four than three.
+    fn wanted(&self, now: &Members, near: &BTreeSet<u64>) -> Option<Members> {
+        let mut target = Members { is_changing: false, ..now.clone() };
+        if now.is_changing {
+            // The leader before began it.
+            return Some(target);
+        }
+        let peers = self.peers.all();
+        let is_new = |peer: &Peer| peer.greeting.as_ref().is_some_and(|greeting| greeting.is_new);
+        let is_here = |peer: &Peer| self.peers.is_near(peer, AWAY_AFTER);
+        target
+            .replicas
+            .extend(peers.iter().filter(|(_, peer)| is_here(peer) && is_new(peer)).map(|(id, _)| *id));
+        let ready: BTreeSet<u64> = now
+            .replicas
+            .difference(&now.voters)
+            .filter(|replica| near.contains(replica) && peers.get(replica).is_some_and(|peer| !is_new(peer)))
+            .copied()
+            .collect();
+        let (mut voters, mut replaced, mut further) = (now.voters.clone(), BTreeSet::new(), Vec::new());
+        let address = |replica: &u64| peers.get(replica).map(|peer| &peer.address);
+        for replica in ready {
+            // A new node at the address of another takes its place, once that is away for long.
+            let before = || {
+                now.replicas.iter().filter(|other| **other != replica && address(other) == address(&replica))
+            };
+            if before().all(|other| self.peers.is_silent(*other, REPLACED_AFTER)) {
+                replaced.extend(before().copied());
+                if before().any(|other| now.voters.contains(other)) {
+                    voters.insert(replica);
+                } else {
+                    further.push(replica);
+                }
+            }
+        }
+        let mut voters = &voters - &replaced;
+        let is_sound = |count: usize| self.roster.voter_target.allows(now.voters.len(), count);
+        if let Some(more) = (0..=further.len()).rfind(|more| is_sound(voters.len() + more)) {
+            voters.extend(&further[..more]);
+            (target.voters, target.replicas) = (voters, &target.replicas - &replaced);
+        }
+        (target != *now).then_some(target)
+    }
+
+    /// One step towards `target`.
+    async fn change(&self, shard: &Shard, target: &Members) -> std::io::Result<()> {
+        let now = shard.members();
+        let gone: BTreeSet<u64> = now.replicas.difference(&target.replicas).copied().collect();
+        let learners: BTreeSet<u64> = gone.difference(&now.voters).copied().collect();
+        if !learners.is_empty() && !now.is_changing {
+            shard.drop_learners(learners).await?;
+        }
+        for replica in target.replicas.difference(&now.replicas) {
+            self.become_member().await?;
+            tracing::info!(shard = %shard.id, node = shown(*replica), "a new replica learns the log");
+            // Shard 0 is small, and its log tells the new node of the others.
+            if shard.id != ShardId::META
+                && let Err(error) = shard.refer(*replica).await
+            {
+                tracing::warn!(shard = %shard.id, %error, "the new replica can't begin with the archive, and gets the log");
+            }
+            shard.add(*replica).await?;
+        }
+        let near = shard.near();
+        let is_ready = |voter: &u64| now.voters.contains(voter) || near.contains(voter);
+        if (now.voters != target.voters || now.is_changing) && target.voters.iter().all(is_ready) {
+            let voters: Vec<_> = target.voters.iter().map(|voter| shown(*voter)).collect();
+            tracing::info!(shard = %shard.id, ?voters, of = self.roster.expected.len(), "its voters change");
+            shard.vote_by(target.voters.clone()).await?;
+        }
+        Ok(())
+    }
+
+    /// Before the first other replica is added: from now on a start takes the replicas from the checkpoints and the log, and never takes
+    /// this node for the only one.
+    async fn become_member(&self) -> std::io::Result<()> {
+        if self.local.directory.lock().as_ref().is_none_or(|directory| directory.is_member().unwrap_or(true))
+        {
+            return Ok(());
+        }
+        for shard in self.local.shards.all() {
+            shard.checkpoint_beyond(shard.view.progress().end).await?;
+        }
+        match self.local.directory.lock().as_ref() {
+            Some(directory) => directory.become_member().map_err(std::io::Error::other),
+            None => Ok(()),
+        }
+    }
+}

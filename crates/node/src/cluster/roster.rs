@@ -1,0 +1,250 @@
+//! The cluster's nodes as this node knows them, and `peers.json`, which keeps that across a restart.
+//!
+//! Without the file, a node learns it again from its peers.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use duramen_config::Config;
+use duramen_replication::peers::{AWAY_AFTER, Known, Me, Peers};
+use duramen_replication::shard::Shard;
+use duramen_types::ClusterId;
+use duramen_wal::datadir::DataDir;
+use duramen_wal::durable;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+
+use super::bootstrap::{VoterTarget, join_addresses};
+use crate::local::LocalNode;
+
+/// How often the file is written while nothing changes except how far the others are.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_FILE_BYTES: u64 = 1 << 20;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct File {
+    cluster: ClusterId,
+    replica: u64,
+    /// The node has been in a committed list of replicas: if it is in none now, it was taken off.
+    joined: bool,
+    barred: Option<String>,
+    /// The other members, followed by removed ones that `cluster.join` may still name. The latter have no positions.
+    peers: Vec<Known>,
+}
+
+impl File {
+    fn read(directory: &DataDir) -> Option<Self> {
+        serde_json::from_slice(
+            &durable::read_file(&**directory.disk(), &directory.peers(), MAX_FILE_BYTES).ok()?,
+        )
+        .ok()
+    }
+
+    /// The stored file if it belongs to `me`, and otherwise an empty one.
+    fn of(directory: &DataDir, me: &Me) -> Self {
+        let (cluster, replica) = (me.cluster, me.replica);
+        let stored = Self::read(directory).filter(|file| (file.cluster, file.replica) == (cluster, replica));
+        stored.unwrap_or(Self { cluster, replica, joined: false, barred: None, peers: Vec::new() })
+    }
+
+    /// A power cut leaves the old file or the new one.
+    fn write(&self, directory: &DataDir) -> io::Result<()> {
+        let bytes = serde_json::to_vec(self).expect("numbers and texts are JSON");
+        durable::write_file(&**directory.disk(), &directory.peers(), &bytes)
+    }
+
+    fn without_positions(&self) -> Self {
+        let mut file = self.clone();
+        // An exclusion is stored as a position, and must not wait.
+        file.peers.iter_mut().for_each(|known| known.kept.truncate(usize::from(known.is_excluded())));
+        file
+    }
+}
+
+/// The cluster and the replica number that `peers.json` names, if the node had peers.
+pub(crate) fn stored_identity(directory: &DataDir) -> Option<(ClusterId, u64)> {
+    File::read(directory).filter(|file| !file.peers.is_empty()).map(|file| (file.cluster, file.replica))
+}
+
+/// Whether the directory remembers other nodes. That shows a cluster member even if its `node.json` is corrupt.
+pub fn has_had_peers(directory: &DataDir) -> bool {
+    stored_identity(directory).is_some()
+}
+
+pub(crate) fn known_peers(directory: &DataDir, me: &Me) -> Vec<Known> {
+    File::of(directory, me).peers
+}
+
+/// Makes every release refuse to start this member again; durable when it returns.
+pub(crate) fn store_fence(directory: &DataDir, me: &Me, reason: String) -> io::Result<()> {
+    File { barred: Some(reason), ..File::of(directory, me) }.write(directory)
+}
+
+/// The state of `peers.json`. It is loaded before the shards start.
+#[derive(Debug)]
+pub(crate) struct StoredRoster {
+    joined: AtomicBool,
+    /// The addresses of the nodes that were members at some time, until the cluster has as many as `cluster.join` names.
+    former_members: parking_lot::Mutex<BTreeMap<u64, String>>,
+    /// The file, and the node's uptime when it was written.
+    written: Mutex<Option<(File, Duration)>>,
+}
+
+impl StoredRoster {
+    /// Tells `peers` what the file says; the error is why the directory was barred.
+    pub(crate) fn load(directory: &DataDir, peers: &Peers) -> Result<Self, String> {
+        let file = File::of(directory, &peers.me);
+        if let Some(reason) = file.barred {
+            return Err(reason);
+        }
+        file.peers.iter().for_each(|known| peers.heard_of(known));
+        // The file must exist before the first checkpoint does, or a founder would look like a former single node after a crash. A
+        // disk that can't take it takes no checkpoint either.
+        let is_stored = File::read(directory).as_ref() == Some(&file) || file.write(directory).is_ok();
+        Ok(Self {
+            joined: AtomicBool::new(file.joined),
+            former_members: parking_lot::Mutex::new(
+                file.peers.iter().map(|known| (known.replica, known.address.clone())).collect(),
+            ),
+            written: Mutex::new(is_stored.then_some((file, Duration::ZERO))),
+        })
+    }
+
+    /// The nodes that were removed and not replaced at their address. `current` has the other members, and `is_complete` says that
+    /// the cluster has as many as `cluster.join` names.
+    pub(super) fn departed(
+        &self,
+        current: &BTreeMap<u64, String>,
+        is_complete: bool,
+    ) -> BTreeMap<u64, String> {
+        let mut former = self.former_members.lock();
+        former.retain(|_, address| !is_complete && !current.values().any(|other| other == address));
+        former.retain(|node, _| !current.contains_key(node));
+        let departed = former.clone();
+        former.extend(current.clone());
+        departed
+    }
+}
+
+/// Who belongs to the cluster.
+#[derive(Debug)]
+pub(super) struct Roster {
+    local: Arc<LocalNode>,
+    peers: Arc<Peers>,
+    /// The addresses in `cluster.join`.
+    pub(super) expected: Vec<String>,
+    /// `cluster.lease`.
+    pub(super) lease: Duration,
+    pub(super) voter_target: VoterTarget,
+    stored: StoredRoster,
+}
+
+impl Roster {
+    pub(super) fn new(
+        local: Arc<LocalNode>,
+        peers: Arc<Peers>,
+        stored: StoredRoster,
+        voter_target: VoterTarget,
+        config: &Config,
+    ) -> Self {
+        Self {
+            local,
+            peers,
+            expected: join_addresses(config),
+            lease: config.cluster.lease,
+            voter_target,
+            stored,
+        }
+    }
+
+    /// The voters without which this node accepts no appends.
+    pub(super) fn required_voters(&self) -> usize {
+        self.voter_target.required(self.departed().len())
+    }
+
+    /// The addresses and log positions of the nodes that have a replica.
+    pub(super) fn known(&self) -> Vec<Known> {
+        for shard in self.local.shards.all() {
+            for (replica, end) in shard.acknowledged() {
+                self.peers.acknowledged(replica, shard.id, end);
+            }
+        }
+        let holders = self.local.shards.replica_holders();
+        let peers = self.peers.all().into_iter().filter(|(replica, _)| holders.contains(replica));
+        peers.map(|(replica, peer)| Known { replica, address: peer.address, kept: peer.kept }).collect()
+    }
+
+    /// The node that leads the shard with a majority, as far as this one hears.
+    ///
+    /// Where a majority is lost, the shard's group still names the leader that it had last.
+    pub(super) fn leader_of(&self, shard: &Shard) -> Option<u64> {
+        let leader = shard.leader()?;
+        // Among more than three voters, a follower may hear from a leader that has no majority. Just after its start, a leader
+        // has greeted nobody yet.
+        let lacks_majority = self.peers.greeting(leader).is_some_and(|said| {
+            let voters = shard.members().voters;
+            let reached = voters.iter().filter(|voter| **voter == leader || said.reaches.contains(voter));
+            said.uptime >= AWAY_AFTER && reached.count() <= voters.len() / 2 && voters.len() > 3
+        });
+        let leads = shard.has_recent_contact() && !lacks_majority;
+        leads.then_some(leader)
+    }
+
+    pub(super) fn has_joined(&self) -> bool {
+        let is_in = self.local.shards.meta().committed_replicas().contains(&self.peers.me.replica);
+        self.stored.joined.fetch_or(is_in, Ordering::Relaxed) || is_in
+    }
+
+    /// See [`StoredRoster::departed`].
+    pub(super) fn departed(&self) -> BTreeMap<u64, String> {
+        let (members, peers) = (self.local.shards.meta().members().replicas, self.peers.all());
+        let others = peers.into_iter().filter(|(node, _)| members.contains(node));
+        let current = others.map(|(node, peer)| (node, peer.address)).collect();
+        self.stored.departed(&current, members.len() >= self.expected.len())
+    }
+
+    /// Writes the file if that is due; a power cut leaves the old one or the new one.
+    pub(super) async fn save(&self) {
+        let mut written = self.stored.written.lock().await;
+        let Some(directory) = self.local.directory.lock().clone() else { return };
+        let (mut peers, mut departed) = (self.known(), self.departed());
+        departed.retain(|node, _| peers.iter().all(|known| known.replica != *node));
+        peers.extend(departed.into_iter().map(|(replica, address)| Known {
+            replica,
+            address,
+            kept: Vec::new(),
+        }));
+        let file = File {
+            cluster: self.peers.me.cluster,
+            replica: self.peers.me.replica,
+            joined: self.has_joined(),
+            barred: self.peers.barred.get().cloned(),
+            peers,
+        };
+        let is_due = written.as_ref().is_none_or(|(before, at)| {
+            let is_time = self.local.uptime() >= *at + SAVE_INTERVAL || self.local.closing.is_cancelled();
+            (is_time && *before != file) || before.without_positions() != file.without_positions()
+        });
+        if !is_due {
+            return;
+        }
+        let (copy, node) = (file.clone(), self.local.description.node);
+        let loss = self.peers.fenced().filter(|fence| fence.allows_rejoin()).map(ToString::to_string);
+        let write = move || {
+            // First, because a crash that left only the fence would make the node wait for an operator.
+            loss.map_or(Ok(()), |reason| directory.require_rejoin(node, &reason))
+                .map_err(io::Error::other)?;
+            copy.write(&directory)
+        };
+        match self.local.blocking.run(write).await {
+            Ok(Ok(())) => *written = Some((file, self.local.uptime())),
+            failed => tracing::debug!(?failed, "peers.json can't be written; it is tried again"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod golden;

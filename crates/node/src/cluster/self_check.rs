@@ -1,0 +1,270 @@
+//! Whether this node may take part in its cluster, and whether it should lead, judged by the status of its peers.
+//!
+//! A node only ever judges itself. It compares with its current state, so a delayed status accuses nobody wrongly. The rules
+//! themselves are pure functions in [`rules`].
+
+mod rules;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::{self as api, Code, Error};
+use duramen_replication::peers::{AWAY_AFTER, Fence, Greeting, Known, Peers, REPLACE_ADVICE, shown};
+use duramen_replication::shard::{Shard, describe_corruption};
+use duramen_types::{ClusterId, HybridTime};
+use parking_lot::Mutex;
+
+use self::rules::{Histories, MAX_CLOCK_LEAD};
+use super::reachability::Reach;
+use super::tail_recovery::TailRecovery;
+use crate::local::LocalNode;
+
+#[derive(Debug)]
+pub(super) struct SelfCheck {
+    local: Arc<LocalNode>,
+    peers: Arc<Peers>,
+    tail: Arc<TailRecovery>,
+    reach: Mutex<Reach>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// By node: see [`rules::clock_lead`].
+    clocks: BTreeMap<u64, f64>,
+    histories: Histories,
+    /// Another cluster that expects one of its nodes at this node's address, and the uptime until which that counts.
+    missed: Option<(ClusterId, Duration)>,
+    /// The uptime when an entry had last waited too long for the disk.
+    stalled: Option<Duration>,
+    /// In the last status exchange, the leader of shard 0 said that this node was removed.
+    is_removed: bool,
+    is_stopping: bool,
+}
+
+impl SelfCheck {
+    pub(super) fn new(local: Arc<LocalNode>, peers: Arc<Peers>, tail: Arc<TailRecovery>) -> Self {
+        Self { local, peers, tail, reach: Mutex::default(), state: Mutex::default() }
+    }
+
+    /// Records that another cluster has addressed this node as one of its own.
+    ///
+    /// If that happens right after the start, the node was wiped, which stays true when those peers go down.
+    pub(super) fn record_missed(&self, by: ClusterId) {
+        let uptime = self.local.uptime();
+        let until = if uptime < AWAY_AFTER { Duration::MAX } else { uptime + AWAY_AFTER };
+        let missed = &mut self.state.lock().missed;
+        *missed = Some((by, missed.map_or(until, |(_, before)| before.max(until))));
+    }
+
+    /// Records the wall clock that a peer read at some moment `during` a request.
+    pub(super) fn record_clock(&self, node: u64, during: Range<HybridTime>, theirs: HybridTime) {
+        self.state.lock().clocks.insert(node, rules::clock_lead(during, theirs));
+    }
+
+    /// Records a status exchange. `responses` has each node that responded, with the nodes that it reaches.
+    pub(super) fn record_responses(&self, responses: &BTreeMap<u64, Vec<u64>>) {
+        let others = &self.local.shards.meta().members().voters - &[self.peers.me.replica].into();
+        self.reach.lock().after_round(responses, &others, self.local.uptime());
+    }
+
+    /// The nodes that responded in the last status exchange.
+    pub(super) fn responded(&self) -> Vec<u64> {
+        self.reach.lock().answered.clone()
+    }
+
+    /// Records that the disk stalls now. Returns the uptime of the previous stall.
+    pub(super) fn record_stall(&self) -> Option<Duration> {
+        self.state.lock().stalled.replace(self.local.uptime())
+    }
+
+    pub(super) fn set_removed(&self, is_removed: bool) {
+        self.state.lock().is_removed = is_removed;
+    }
+
+    pub(super) fn set_stopping(&self) {
+        self.state.lock().is_stopping = true;
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.state.lock().is_stopping
+    }
+
+    /// Rejects writes to a shard while a voter has another history, and no majority confirms this node's.
+    pub(super) fn check_agreed(&self, shard: &Shard) -> api::Result<()> {
+        let Some(other) = self.state.lock().histories.disputed_by(shard.id) else { return Ok(()) };
+        let what = format!("node {} has another history of shard {} than this one", shown(other), shard.id);
+        Err(Error::new(
+            Code::Unavailable,
+            format!("{what}: start the nodes that are away, so that a majority decides"),
+        ))
+    }
+
+    /// Rejects requests to a replica that receives no entries, or whose history is not the cluster's.
+    pub(super) fn check_takes_part(&self, shard: &Shard) -> api::Result<()> {
+        let unavailable = |reason: String| Error::new(Code::Unavailable, reason);
+        if let Some(reason) = self.peers.barred.get() {
+            return Err(unavailable(reason.clone()));
+        }
+        self.check_not_missed().map_err(unavailable)?;
+        if self.state.lock().is_removed {
+            return Err(unavailable(format!(
+                "node {} was removed from the cluster: use another node",
+                self.local.number()
+            )));
+        }
+        match shard.tail_guard.is_suspect().then(|| self.tail.trouble()).flatten() {
+            Some(trouble) => Err(unavailable(format!("node {}: {trouble}", self.local.number()))),
+            None => Ok(()),
+        }
+    }
+
+    /// Fences this node if it lacks entries that it once had: its vote could elect a leader that lacks them too.
+    pub(super) fn check_up_to_date(&self, other: &Greeting) -> Result<(), String> {
+        let of_me = other.known.iter().filter(|known| known.replica == self.peers.me.replica);
+        if of_me.clone().any(Known::is_excluded) {
+            return Err(self.peers.fence(Fence::Excluded));
+        }
+        // A node that was ignored then knows of the lost entries when it returns. Leaving the cluster would not bring them back.
+        if self.tail.has_accepted_loss() {
+            return Ok(());
+        }
+        for (shard, kept) in of_me.flat_map(|known| self.local.shards.paired_with(&known.kept)) {
+            let end = self.local.wal.log_state(shard.id).end.max(shard.view.progress().end).get();
+            let leads_alone =
+                || self.local.shards.all().iter().any(|shard| shard.voters() == 1 && shard.is_leader());
+            if let Some(fence) = rules::rollback(shard.id, end, *kept, other.replica, leads_alone) {
+                return Err(self.peers.fence(fence));
+            }
+        }
+        Ok(())
+    }
+
+    /// A node with this one's number has responded: of a directory and its copy, the one that started later is fenced.
+    pub(super) fn check_original(&self, twin: &Greeting, at: &str) -> Result<(), String> {
+        if twin.process == self.peers.me.process {
+            return Ok(());
+        }
+        let fence = Fence::CopiedDirectory { address: at.to_owned() };
+        Err(if twin.uptime > self.local.uptime() {
+            self.peers.fence(fence)
+        } else {
+            format!(
+                "the node at {at} has the same number, so its data directory is a copy of this one: stop it"
+            )
+        })
+    }
+
+    /// Rejects a second log where a cluster's node was: a wiped founder starts one, if it has no archive to stop it.
+    pub(super) fn check_not_missed(&self) -> Result<(), String> {
+        let missed = self.state.lock().missed.filter(|(_, until)| self.local.uptime() < *until);
+        match missed.filter(|_| !self.local.has_archive() && self.local.shards.meta().voters() == 1) {
+            Some((cluster, _)) => Err(format!(
+                "cluster {cluster} expects one of its nodes at this node's address. {REPLACE_ADVICE}"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Fences this node if a majority has another history of a shard.
+    pub(super) fn compare_histories(&self, other: &Greeting) {
+        for (shard, report) in self.local.shards.paired_with(&other.reports) {
+            let (agrees, voters) = (shard.agrees(report), shard.members().voters);
+            if let Some(fence) = self.state.lock().histories.record(shard.id, other.replica, agrees, &voters)
+            {
+                self.peers.fence(fence);
+            }
+        }
+    }
+
+    /// Seconds by which this node's clock is ahead of those of a majority, or behind if negative, where that is too far.
+    pub(super) fn clock_error(&self) -> Option<f64> {
+        let voters = self.local.shards.meta().members().voters;
+        let clocks = self.state.lock().clocks.clone();
+        // A voter that is away counts as agreeing, as this node does.
+        let lead =
+            |voter: &u64| clocks.get(voter).copied().filter(|_| !self.peers.is_silent(*voter, AWAY_AFTER));
+        rules::clock_error(voters.iter().map(|voter| lead(voter).unwrap_or_default()).collect())
+    }
+
+    /// Describes a voter's clock that differs from this node's, while another voter is unreachable and can't tell which is right.
+    pub(super) fn clock_disagreement(&self) -> Option<String> {
+        let mut others = self.local.shards.meta().members().voters;
+        others.remove(&self.peers.me.replica);
+        let (silent, responding): (Vec<u64>, Vec<u64>) =
+            others.iter().partition(|voter| self.peers.is_silent(**voter, AWAY_AFTER));
+        let state = self.state.lock();
+        let mut leads = responding.iter().filter_map(|voter| Some((voter, *state.clocks.get(voter)?)));
+        let (other, lead) =
+            leads.find(|(_, lead)| !silent.is_empty() && lead.abs() > 2.0 * MAX_CLOCK_LEAD)?;
+        let (ahead, behind) = if lead > 0.0 {
+            (self.local.number(), shown(*other))
+        } else {
+            (shown(*other), self.local.number())
+        };
+        Some(format!(
+            "the clock of node {ahead} is {:.1} s ahead of that of node {behind}, and another node is unreachable. Records may get \
+             wrong times: check the time synchronisation of both nodes",
+            lead.abs()
+        ))
+    }
+
+    /// What is wrong with an entry of the shard that this node can't read, and that the archive doesn't have either.
+    pub(super) fn unarchived_corruption(&self, shard: &Shard) -> Option<String> {
+        let entry = self.local.wal.unreadable(shard.id)?;
+        (entry.id.index >= *shard.archived.borrow()).then(|| describe_corruption(&entry.error))
+    }
+
+    /// Why this node should leave the leading to others, and what to do about it.
+    pub(super) fn ineligibility(&self) -> Option<String> {
+        if self.state.lock().is_removed {
+            return Some("it was taken off the cluster: stop it".to_owned());
+        }
+        if let Some(trouble) = self.tail.trouble() {
+            return Some(trouble);
+        }
+        if let Some(corruption) =
+            self.local.shards.all().iter().find_map(|shard| self.unarchived_corruption(shard))
+        {
+            let remedy = if self.local.has_archive() {
+                "It leads again once another node has archived the entry"
+            } else {
+                "There is no archive: replace the node (runbook, \"Cluster node replaced\")"
+            };
+            return Some(format!("its WAL is corrupt: {corruption}. {remedy}"));
+        }
+        if let Err(reason) = self.check_not_missed() {
+            return Some(reason);
+        }
+        if let Some(lead) = self.clock_error() {
+            let side = if lead > 0.0 { "ahead of" } else { "behind" };
+            return Some(format!(
+                "its clock is {:.1} s {side} the others: check its time synchronisation",
+                lead.abs()
+            ));
+        }
+        if let Some(node) = self.reach.lock().broken_link(self.local.uptime()) {
+            return Some(format!(
+                "it doesn't reach node {node}, and others do: check the network between the two"
+            ));
+        }
+        if self.local.archive.as_ref().is_some_and(crate::archiving::ArchiveTask::fails_to_open) {
+            return Some("it can't open the archive: see `duramenctl archive status` there".to_owned());
+        }
+        // The first takes a fresh look at the disk.
+        let is_full = self.local.wal.shortage() > 0
+            && self.local.wal.check_space().is_err_and(|error| error.is_disk_full());
+        let state = self.state.lock();
+        let reasons = [
+            (is_full, "its disk is full: free some space"),
+            (
+                state.stalled.is_some_and(|at| self.local.uptime() < at + AWAY_AFTER),
+                "its disk stalls: check the volume",
+            ),
+            (state.is_stopping, "it is stopping"),
+        ];
+        reasons.into_iter().find(|(holds, _)| *holds).map(|(_, reason)| reason.to_owned())
+    }
+}

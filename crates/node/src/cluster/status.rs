@@ -1,0 +1,278 @@
+//! The cluster's status page, and the metrics about peers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::status::{
+    ClusterReport, ClusterStatus, Condition, GroupStatus, MemberStatus, ReplicaStatus,
+};
+use duramen_replication::peers::{AWAY_AFTER, Peer, shown};
+use duramen_replication::shard::Shard;
+use duramen_telemetry::{ClusterUse, PeerUse};
+use duramen_types::{ChainValue, Entry, EntryId, Index, ShardId};
+
+use super::exchange::{covered_corruption, ineligibility};
+use super::findings::{self, Facts};
+use super::{Cluster, GREETED_WITHIN, Member};
+
+/// How far a replica is, and in which history: whoever has applied an entry has the same history before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Position {
+    pub shard: ShardId,
+    pub term: u64,
+    pub leads: bool,
+    pub applied: Option<EntryId>,
+    pub chain: ChainValue,
+    /// The end of what it knows to be archived.
+    pub archived: Index,
+    /// Its log: where it begins, and the end of what is synced.
+    pub first: Index,
+    pub synced: Index,
+}
+
+/// A node that was silent for so long is down.
+const DOWN_AFTER: Duration = Duration::from_secs(15);
+
+impl Cluster {
+    pub(crate) fn positions(&self) -> Vec<Position> {
+        let position = |shard: &Arc<Shard>| {
+            let log = self.local.wal.log_state(shard.id);
+            let state = shard.view.state.read();
+            Position {
+                first: log.first,
+                synced: log.flushed,
+                shard: shard.id,
+                term: shard.term(),
+                leads: shard.is_leader(),
+                applied: state.applied(),
+                chain: state.chain(),
+                archived: *shard.archived.borrow(),
+            }
+        };
+        self.local.shards.all().iter().map(position).collect()
+    }
+
+    pub(crate) fn status(&self) -> ClusterStatus {
+        self.report().status
+    }
+
+    pub(crate) fn report(&self) -> ClusterReport {
+        let status = self.status_without_health();
+        let members = self.local.shards.meta().members();
+        let mut facts = Facts {
+            is_changing: members.is_changing
+                || self.local.shards.all().iter().any(|shard| shard.members() != members),
+            clock_jump: self.local.clock.jump(),
+            clock_disagreement: self.clock_disagreement(),
+            covered_corruption: self
+                .corruption
+                .describe()
+                .map(|what| (self.local.number(), what))
+                .into_iter()
+                .collect(),
+            ..Facts::default()
+        };
+        if let Some(member) = &self.member {
+            (facts.expected, facts.departed) = (member.roster.expected.len(), member.roster.departed().len());
+            facts.rejection = self.append_rejection(member).map(|reason| (self.local.number(), reason));
+            let greetings = members.replicas.iter().filter_map(|node| member.peers.greeting(*node));
+            let corruption = greetings
+                .filter_map(|said| Some((shown(said.replica), covered_corruption(&said)?.to_owned())));
+            facts.covered_corruption.extend(corruption);
+        }
+        let (problems, warnings) = (findings::problems(&status, &facts), findings::warnings(&status, &facts));
+        ClusterReport::new(status, problems, warnings)
+    }
+
+    /// Why this node rejects appends to some shard, other than for lack of a leader.
+    fn append_rejection(&self, member: &Member) -> Option<String> {
+        if let Some(error) =
+            self.local.shards.all().iter().find_map(|shard| self.check_replicated(shard).err())
+        {
+            return Some(error.message);
+        }
+        let is_member = |shard: &Arc<Shard>| shard.members().replicas.contains(&member.peers.me.replica);
+        (!self.local.shards.all().iter().all(is_member))
+            .then(|| "it is not a member of every shard: it is still joining, or was removed".to_owned())
+    }
+
+    /// The health check `membership`: whether this node can accept appends, and with how many copies. `None` for a single node.
+    pub(crate) fn membership_condition(&self) -> Option<(Condition, String)> {
+        self.member.as_ref().map(|member| self.condition_of(member))
+    }
+
+    fn condition_of(&self, member: &Member) -> (Condition, String) {
+        if let Some(reason) = self.append_rejection(member) {
+            return (Condition::Unhealthy, reason);
+        }
+        let voters = self.local.shards.all().iter().map(|shard| shard.voters()).min().unwrap_or_default();
+        if voters > 1 {
+            return (Condition::Ok, format!("every shard has at least {voters} voters"));
+        }
+        let expects_others =
+            member.roster.expected.len() > 1 || self.local.shards.meta().members().replicas.len() > 1;
+        let detail = "only one node votes, so `quorum` is one disk until two more nodes have joined";
+        (if expects_others { Condition::Degraded } else { Condition::Ok }, detail.to_owned())
+    }
+
+    fn status_without_health(&self) -> ClusterStatus {
+        let me = self.local.description.node.get();
+        let peers = self.member.as_ref().map(|member| member.peers.all()).unwrap_or_default();
+        let shards: Vec<GroupStatus> =
+            self.local.shards.all().iter().map(|shard| self.group(shard, me, &peers)).collect();
+        let members = self.local.shards.meta().members();
+        let now = self.local.clock.wall().monotonic();
+        let responded = self.member.as_ref().map(|member| member.self_check.responded());
+        let nodes = members.replicas.iter().map(|replica| {
+            // A node that has missed the last greeting is unreachable as soon as its own greeting is overdue too.
+            let has_responded = responded.as_ref().is_some_and(|responded| responded.contains(replica));
+            let away_after = if has_responded { AWAY_AFTER } else { GREETED_WITHIN };
+            let peer = peers.get(replica);
+            let silent = match peer {
+                _ if *replica == me => Some(Duration::ZERO),
+                Some(peer) => peer.heard.map(|heard| now.saturating_sub(heard)),
+                None => None,
+            };
+            let address = match (&self.member, peer) {
+                (_, Some(peer)) => peer.address.clone(),
+                (Some(member), None) if *replica == me => member.peers.address(),
+                _ => String::new(),
+            };
+            let of_it =
+                shards.iter().flat_map(|shard| &shard.replicas).filter(|one| one.node == shown(*replica));
+            let (version, available_bytes, trouble) = match peer.and_then(|peer| peer.greeting.as_ref()) {
+                Some(said) => {
+                    (Some(said.version.clone()), Some(said.available), ineligibility(said).map(str::to_owned))
+                }
+                None if *replica == me => (
+                    Some(duramen_telemetry::VERSION.to_owned()),
+                    Some(self.local.available()),
+                    self.ineligibility(),
+                ),
+                None => (None, None, None),
+            };
+            let own = self.member.as_ref().filter(|_| *replica == me).map(|own| &own.exchange.zone);
+            let zone = own.or_else(|| Some(&peer?.greeting.as_ref()?.zone)).filter(|zone| !zone.is_empty());
+            MemberStatus {
+                zone: zone.cloned(),
+                node: shown(*replica),
+                address,
+                state: match silent {
+                    Some(silent) if silent < away_after => "up",
+                    Some(silent) if silent < DOWN_AFTER => "away",
+                    _ => "down",
+                },
+                silent_seconds: silent.map(|silent| silent.as_secs_f64()),
+                voter: members.voters.contains(replica),
+                version,
+                available_bytes,
+                trouble,
+                sent_bytes: peer.map_or(0, |peer| peer.sent),
+                leads: shards.iter().filter(|shard| shard.leader == Some(shown(*replica))).count(),
+                behind: of_it.map(|one| one.behind).sum(),
+            }
+        });
+        let nodes: Vec<MemberStatus> = nodes.collect();
+        ClusterStatus {
+            cluster: self.local.description.cluster.to_string(),
+            healthy: false,
+            spreading: self.member.as_ref().is_some_and(|member| !member.leadership.is_spread()),
+            possibly_lost: self.possibly_lost(),
+            nodes,
+            shards,
+        }
+    }
+
+    fn group(&self, shard: &Shard, me: u64, peers: &BTreeMap<u64, Peer>) -> GroupStatus {
+        let members = shard.members();
+        let acknowledged: BTreeMap<u64, u64> = shard.acknowledged().into_iter().collect();
+        let ends = |replica: &u64| {
+            if *replica == me {
+                let log = self.local.wal.log_state(shard.id);
+                return (log.end.get(), log.flushed.get());
+            }
+            let greeting = peers.get(replica).and_then(|peer| peer.greeting.as_ref());
+            let report = greeting.and_then(|greeting| greeting.reports.get(usize::from(shard.id.get())));
+            // A leader knows better than a greeting, which is up to a second old.
+            let least = acknowledged.get(replica).copied().unwrap_or_default();
+            report.map_or((least, least), |report| (report.received.max(least), report.synced.max(least)))
+        };
+        let ends: Vec<(u64, u64)> = members.replicas.iter().map(ends).collect();
+        let end = ends.iter().map(|(_, synced)| *synced).max().unwrap_or_default();
+        let replicas = members.replicas.iter().zip(ends).map(|(replica, (received, synced))| {
+            let (behind_bytes, behind_seconds) = self.lag(shard, synced, end).unwrap_or_default();
+            ReplicaStatus {
+                node: shown(*replica),
+                voter: members.voters.contains(replica),
+                received,
+                synced,
+                behind: end - synced,
+                behind_bytes,
+                behind_seconds,
+            }
+        });
+        GroupStatus {
+            shard: shard.id.get(),
+            term: shard.term(),
+            leader: self.leader_of(shard).map(shown),
+            replicas: replicas.collect(),
+        }
+    }
+
+    /// Bytes of these entries and the age of the first, of those that the log here has.
+    fn lag(&self, shard: &Shard, from: u64, end: u64) -> Option<(u64, f64)> {
+        let range = Index::new(from).max(self.local.wal.log_state(shard.id).first)..Index::new(end);
+        if range.is_empty() {
+            return None;
+        }
+        // A term begins with an entry that has no time.
+        let time = |index| {
+            let (_, payload) =
+                self.local.wal.entries(shard.id, Index::new(index)..range.end, 0).ok()?.pop()?;
+            Entry::decode(payload).ok().filter(|entry| entry.body().is_timed()).map(|entry| entry.head().time)
+        };
+        let oldest = (range.start.get()..end).take(8).find_map(time);
+        let age = oldest.map_or(0.0, |oldest| self.local.clock.cluster_time().since(oldest).as_secs_f64());
+        Some((self.local.wal.payload_bytes(shard.id, range).ok()?, age))
+    }
+
+    /// What the metrics say of the other nodes; nothing of a lone one.
+    pub(crate) fn metrics(&self) -> Option<ClusterUse> {
+        let member = self.member.as_ref()?;
+        let status = self.status();
+        // A replica that has not answered this leader yet lacks everything for the group, and a greeting is a second old: less is true.
+        let mut behind: BTreeMap<u64, u64> = BTreeMap::new();
+        for (shard, group) in
+            self.local.shards.all().iter().zip(&status.shards).filter(|(shard, _)| shard.is_leader())
+        {
+            for (replica, lacks) in shard.behind() {
+                let greeted = group.replicas.iter().find(|one| one.node == shown(replica));
+                *behind.entry(shown(replica)).or_default() +=
+                    greeted.map_or(lacks, |one| one.behind.min(lacks));
+            }
+        }
+        let others = status.nodes.iter().filter(|node| node.node != self.local.number());
+        let peers = others.map(|node| {
+            let silent_seconds = node.silent_seconds.unwrap_or_else(|| self.local.uptime().as_secs_f64());
+            (node.node, PeerUse { silent_seconds, behind: behind.get(&node.node).copied() })
+        });
+        let terms = || status.shards.iter().map(|shard| shard.term);
+        let count = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
+        Some(ClusterUse {
+            leaderless: status.shards.iter().map(|shard| (shard.shard, shard.leader.is_none())).collect(),
+            terms: if terms().any(|term| term == 0) { 0 } else { terms().sum() },
+            possibly_lost: count(status.possibly_lost.len()),
+            peers: peers.collect(),
+            expected: count(member.roster.expected.len()),
+            voters: self
+                .local
+                .shards
+                .all()
+                .iter()
+                .map(|shard| count(shard.voters()))
+                .min()
+                .unwrap_or_default(),
+        })
+    }
+}

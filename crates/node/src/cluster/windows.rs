@@ -1,0 +1,104 @@
+//! The outcome of provisional acknowledgements after their leader failed: possibly lost, rescued, or given up.
+
+use std::collections::BTreeSet;
+
+use duramen_api::status::{RescuedStream, WindowFate, WindowStatus};
+use duramen_api::{Code, Error, Result};
+use duramen_replication::peers::shown;
+use duramen_state::{Window, WindowState};
+use duramen_types::{ShardId, Term, WindowOp};
+use futures::future::{join_all, try_join_all};
+
+use super::{Cluster, Member};
+
+impl Cluster {
+    pub(super) async fn rescue_windows(&self, member: &Member) {
+        let failures = self.local.shards.all().iter().map(async |shard| {
+            shard.close_unused_window().await;
+            let error = shard.rescue().await.err()?;
+            Some(format!("shard {}: the rescue of displaced records is tried again: {error}", shard.id))
+        });
+        let mut news: BTreeSet<String> = join_all(failures).await.into_iter().flatten().collect();
+        for WindowStatus { shard, term, node, time, most_bytes, .. } in self.possibly_lost() {
+            let what = format!("what node {node} answered provisionally in term {term} after time {time}");
+            news.insert(format!(
+                "shard {shard}: possibly lost until that node is back: {what}, at most {most_bytes} bytes"
+            ));
+        }
+        let mut logged = member.window_warnings.lock();
+        news.difference(&logged).for_each(|line| tracing::warn!("{line}"));
+        *logged = news;
+    }
+
+    pub(crate) async fn rescued(&self) -> Result<Vec<WindowStatus>> {
+        try_join_all(self.local.shards.all().iter().map(|shard| self.read_barrier(shard))).await?;
+        Ok(self.windows(|_| true))
+    }
+
+    /// As far as the replicas here know.
+    pub(super) fn possibly_lost(&self) -> Vec<WindowStatus> {
+        self.windows(|fate| fate == WindowFate::PossiblyLost)
+    }
+
+    fn windows(&self, is_wanted: impl Fn(WindowFate) -> bool) -> Vec<WindowStatus> {
+        let mut all = Vec::new();
+        for shard in self.local.shards.all() {
+            for (term, window) in shard.view.state.read().windows() {
+                let fate = match window.state {
+                    WindowState::Settled => WindowFate::Rescued,
+                    WindowState::Open if window.scope.cluster == self.local.description.cluster => {
+                        WindowFate::PossiblyLost
+                    }
+                    // No node comes back from before a restore.
+                    WindowState::Open | WindowState::GivenUp => WindowFate::GivenUp,
+                };
+                all.extend(is_wanted(fate).then(|| status(shard.id, *term, window, fate)).flatten());
+            }
+        }
+        all.sort_by_key(|window| window.time);
+        all
+    }
+
+    pub(crate) async fn give_up_on(&self, node: u64) -> Result<Vec<WindowStatus>> {
+        let mut windows = self.rescued().await?;
+        windows.retain(|window| window.node == node && window.fate != WindowFate::Rescued);
+        if windows.is_empty() {
+            let reason = format!("nothing of node {node} is possibly lost: see `duramenctl rescued`");
+            return Err(Error::new(Code::InvalidArgument, reason));
+        }
+        for window in windows.iter().filter(|window| window.fate == WindowFate::PossiblyLost) {
+            let shard = self
+                .local
+                .shards
+                .get(ShardId::new(window.shard))
+                .expect("the window was found in a local replica");
+            let done = shard.conclude_window(WindowOp::GiveUp(Term::new(window.term))).await;
+            done.map_err(|error| {
+                Error::new(Code::UnknownOutcome, format!("shard {}: {error}; run this again", shard.id))
+            })?;
+        }
+        // The change is committed and applied here. A further read barrier could only fail and hide that.
+        Ok(self.windows(|_| true))
+    }
+}
+
+/// `None` while its term lasts.
+fn status(shard: ShardId, term: Term, window: &Window, fate: WindowFate) -> Option<WindowStatus> {
+    let streams = window.rescued.values().map(|rescued| RescuedStream {
+        tenant: rescued.tenant.to_string(),
+        stream: rescued.name.to_string(),
+        first_offset: rescued.first.get(),
+        records: rescued.records,
+    });
+    Some(WindowStatus {
+        shard: shard.get(),
+        term: term.get(),
+        node: shown(window.scope.node.get()),
+        fate,
+        time: window.ended?.as_micros(),
+        most_bytes: window.scope.bytes,
+        most_seconds: window.scope.age.as_secs_f64(),
+        streams: streams.collect(),
+        records_of_deleted_streams: window.refused,
+    })
+}

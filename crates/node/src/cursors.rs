@@ -1,0 +1,202 @@
+//! Cursors, which are named consumer positions, and their lag.
+//!
+//! The `Node` methods of the same names document the operations.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::{Code, CursorInfo, Error, Result, StreamRef};
+use duramen_replication::time::rfc3339;
+use duramen_state::Cursor;
+use duramen_types::{ControlOp, CursorName, HybridTime, Offset};
+use futures::{StreamExt as _, TryStreamExt as _};
+use tokio::time::Instant;
+
+use crate::catalog::Catalog;
+use crate::local::LocalNode;
+use crate::read::{Reads, Recalled};
+
+/// How long a look at a cursor waits for the archive to say how old the record is that its reader is at.
+const LAG_TIMEOUT: Duration = Duration::from_secs(2);
+/// And how long the answer to a commit does.
+const COMMIT_LAG_TIMEOUT: Duration = Duration::from_millis(100);
+/// Of how many cursors the lag is looked up at once.
+const LAG_CONCURRENCY: usize = 64;
+
+/// Commits and reads cursors.
+#[derive(Debug)]
+pub(crate) struct Cursors {
+    local: Arc<LocalNode>,
+    catalog: Arc<Catalog>,
+    reads: Arc<Reads>,
+}
+
+impl Cursors {
+    pub(crate) const fn new(local: Arc<LocalNode>, catalog: Arc<Catalog>, reads: Arc<Reads>) -> Self {
+        Self { local, catalog, reads }
+    }
+
+    pub(crate) async fn commit_cursor(
+        &self,
+        stream: &StreamRef,
+        cursor: &CursorName,
+        offset: Offset,
+    ) -> Result<CursorInfo> {
+        let (shard, id, ()) = self.catalog.locate(stream, |_| ()).await?;
+        let op = ControlOp::CommitCursor { stream: id, cursor: cursor.clone(), offset };
+        let committed = self.catalog.control(&shard, op, stream).await?.0.applied.time;
+        // It is committed: whatever else the answer says, it must not say that it isn't.
+        self.cursor_info(
+            stream,
+            cursor.clone(),
+            Cursor { offset, committed },
+            Instant::now() + COMMIT_LAG_TIMEOUT,
+        )
+        .await
+    }
+
+    pub(crate) async fn cursor(&self, stream: &StreamRef, cursor: &CursorName) -> Result<CursorInfo> {
+        let (_, _, found) = self.catalog.locate(stream, |found| found.cursors.get(cursor).copied()).await?;
+        match found {
+            Some(position) => {
+                self.cursor_info(stream, cursor.clone(), position, Instant::now() + LAG_TIMEOUT).await
+            }
+            None => Err(Error::new(
+                Code::UnknownCursor,
+                format!("stream {stream} has no cursor {:?}: commit it first", cursor.as_str()),
+            )),
+        }
+    }
+
+    pub(crate) async fn cursors(&self, stream: &StreamRef) -> Result<Vec<CursorInfo>> {
+        self.cursors_after(stream, "", usize::MAX).await
+    }
+
+    pub(crate) async fn cursors_after(
+        &self,
+        stream: &StreamRef,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<CursorInfo>> {
+        let (_, _, cursors) = self
+            .catalog
+            .locate(stream, |found| {
+                let rest = found.cursors.iter().filter(|(cursor, _)| cursor.as_str() > after);
+                rest.take(limit).map(|(cursor, position)| (cursor.clone(), *position)).collect::<Vec<_>>()
+            })
+            .await?;
+        // One for all of them: an archive that is away holds the list up once.
+        let deadline = Instant::now() + LAG_TIMEOUT;
+        let infos = cursors
+            .into_iter()
+            .map(|(cursor, position)| self.cursor_info(stream, cursor, position, deadline));
+        futures::stream::iter(infos).buffered(LAG_CONCURRENCY).try_collect().await
+    }
+
+    pub(crate) async fn delete_cursor(&self, stream: &StreamRef, cursor: &CursorName) -> Result<HybridTime> {
+        let (shard, id, ()) = self.catalog.locate(stream, |_| ()).await?;
+        let op = ControlOp::DeleteCursor { stream: id, cursor: cursor.clone() };
+        let deleted = self.catalog.control(&shard, op, stream).await.map_err(|mut error| {
+            if error.code == Code::UnknownCursor {
+                let name = cursor.as_str();
+                error.message = format!(
+                    "stream {stream} has no cursor {name:?}: look for the right name in the list of its \
+                     cursors"
+                );
+            }
+            error
+        })?;
+        Ok(deleted.0.applied.time)
+    }
+
+    /// A cursor with its lag. Where the archive has the record and can't be read before `deadline`, the lag is what it is at
+    /// most: the stream's age.
+    async fn cursor_info(
+        &self,
+        stream: &StreamRef,
+        cursor: CursorName,
+        position: Cursor,
+        deadline: Instant,
+    ) -> Result<CursorInfo> {
+        let (_, _, found) =
+            self.catalog.locate(stream, |found| (found.trimmed, found.next, found.created)).await?;
+        let next = self.reads.time_of(stream, position.offset.max(found.0));
+        Ok(with_lag((cursor, position), found, self.local.clock.wall().now(), next, deadline).await)
+    }
+
+    pub(crate) async fn cursor_as_of(
+        &self,
+        stream: &StreamRef,
+        cursor: &CursorName,
+        time: HybridTime,
+    ) -> Result<CursorInfo> {
+        let recalled = self.reads.as_of.recall(stream, time).await?;
+        let position = recalled.stream().cursors.get(cursor).copied().ok_or_else(|| {
+            let (name, at) = (cursor.as_str(), rfc3339(time));
+            let message =
+                format!("stream {stream} had no cursor {name:?} at {at}: choose another instant or name");
+            Error::new(Code::UnknownCursor, message)
+        })?;
+        let deadline = Instant::now() + LAG_TIMEOUT;
+        Ok(self.recalled_cursor(stream, &recalled, cursor.clone(), position, deadline).await)
+    }
+
+    pub(crate) async fn cursors_as_of(
+        &self,
+        stream: &StreamRef,
+        after: &str,
+        limit: usize,
+        time: HybridTime,
+    ) -> Result<Vec<CursorInfo>> {
+        let recalled = self.reads.as_of.recall(stream, time).await?;
+        let rest = recalled.stream().cursors.iter().filter(|(cursor, _)| cursor.as_str() > after);
+        let rest: Vec<_> = rest.take(limit).map(|(cursor, position)| (cursor.clone(), *position)).collect();
+        let deadline = Instant::now() + LAG_TIMEOUT;
+        let infos = rest
+            .into_iter()
+            .map(|(cursor, position)| self.recalled_cursor(stream, &recalled, cursor, position, deadline));
+        Ok(futures::stream::iter(infos).buffered(LAG_CONCURRENCY).collect().await)
+    }
+
+    async fn recalled_cursor(
+        &self,
+        name: &StreamRef,
+        recalled: &Recalled,
+        cursor: CursorName,
+        position: Cursor,
+        deadline: Instant,
+    ) -> CursorInfo {
+        let stream = recalled.stream();
+        let bounds = (stream.trimmed, stream.next, stream.created);
+        let next = self.reads.time_recalled(name, recalled, position.offset.max(stream.trimmed));
+        with_lag((cursor, position), bounds, recalled.time, next, deadline).await
+    }
+}
+
+/// A cursor with its lag at `now`, in a stream with this first readable offset, tail and time of creation. `next` gives the time of the
+/// record that its reader is at.
+async fn with_lag(
+    (cursor, position): (CursorName, Cursor),
+    (first, tail, created): (Offset, Offset, HybridTime),
+    now: HybridTime,
+    next: impl Future<Output = Result<Option<HybridTime>>>,
+    deadline: Instant,
+) -> CursorInfo {
+    let from = position.offset.max(first);
+    let lag = if from >= tail {
+        Duration::ZERO
+    } else {
+        match tokio::time::timeout_at(deadline, next).await {
+            Ok(Ok(Some(time))) => now.since(time),
+            Ok(Ok(None)) => Duration::ZERO,
+            Ok(Err(_)) | Err(_) => now.since(created),
+        }
+    };
+    CursorInfo {
+        cursor,
+        offset: position.offset,
+        committed: position.committed,
+        lag_records: tail.since(from),
+        lag,
+    }
+}

@@ -1,0 +1,189 @@
+//! Turns rejections and failures of the lower layers into the errors of the API.
+
+use duramen_api::{Code, Error, More, Result, StreamRef};
+use duramen_replication::shard::NotProposed;
+use duramen_state::Rejection;
+
+/// A rejection as the interfaces report it.
+pub fn rejected(stream: &StreamRef, rejection: &Rejection) -> Error {
+    let error = |code, what: String| Error::new(code, what);
+    match rejection {
+        Rejection::UnknownStream(_) => {
+            error(Code::UnknownStream, format!("stream {stream} does not exist: it was deleted meanwhile"))
+        }
+        Rejection::StreamExists(_) => error(
+            Code::StreamExists,
+            format!("stream {stream} exists already: use it, or choose another name"),
+        ),
+        Rejection::OffsetMismatch { expected, tail } => error(
+            Code::OffsetMismatch,
+            format!(
+                "stream {stream}: the append expected the tail at offset {expected}, it is at {tail}: read \
+                 what came between, then decide"
+            ),
+        )
+        .with_tail(*tail),
+        Rejection::Fenced { current } => error(
+            Code::Fenced,
+            match current {
+                Some(_) => {
+                    format!("stream {stream}: the fencing token is missing or another one is in force")
+                }
+                None => format!("stream {stream} has no fencing token, but one was expected"),
+            },
+        )
+        .with_more(More { fencing_token: current.clone(), ..More::default() }),
+        Rejection::ProducerFenced { found, current } => error(
+            Code::ProducerFenced,
+            format!(
+                "stream {stream}: producer epoch {found} is fenced, epoch {current} has taken over: stop"
+            ),
+        )
+        .with_more(More { producer_epoch: Some(*current), ..More::default() }),
+        Rejection::OutOfOrderSequence { found, expected } => {
+            let mut error = error(
+                Code::OutOfOrderSequence,
+                format!(
+                    "stream {stream}: producer sequence {found} is out of order, {expected} was expected"
+                ),
+            );
+            error.expected_sequence = Some(*expected);
+            error
+        }
+        Rejection::UnknownProducer(id) => error(
+            Code::UnknownProducer,
+            format!("stream {stream} does not know producer {id} (any more): begin anew with sequence 0"),
+        ),
+        Rejection::ConfigChanged(_) => error(
+            Code::ConfigChanged,
+            format!("stream {stream}: its configuration was changed meanwhile: look at it and try again"),
+        ),
+        Rejection::BeyondTail { offset, tail } => {
+            let what =
+                format!("stream {stream}: offset {offset} is beyond the tail {tail}: name at most that");
+            error(Code::OutOfRange, what).with_tail(*tail)
+        }
+        Rejection::UnknownCursor => error(
+            Code::UnknownCursor,
+            format!("stream {stream} has no such cursor: look for the right name in the list of its cursors"),
+        ),
+        Rejection::TenantExists => error(Code::TenantExists, "the tenant exists already".to_owned()),
+        Rejection::RestorePointExists(_) | Rejection::UnknownRestorePoint => {
+            let code = match rejection {
+                Rejection::UnknownRestorePoint => Code::UnknownRestorePoint,
+                _ => Code::RestorePointExists,
+            };
+            error(code, rejection.to_string())
+        }
+        Rejection::TooMany { limit, .. } => {
+            error(Code::LimitReached, format!("stream {stream}: {rejection}"))
+                .with_more(More { limit: u64::try_from(*limit).ok(), ..More::default() })
+        }
+        Rejection::WrongShard(_) => error(Code::Internal, format!("stream {stream}: {rejection}")),
+    }
+}
+
+/// Refuses what users may not do with the system's own streams: create them and append to them.
+pub fn users_only(stream: &StreamRef) -> Result<()> {
+    if !stream.name.is_system() {
+        return Ok(());
+    }
+    Err(Error::new(
+        Code::InvalidArgument,
+        format!(
+            "stream {stream}: a name with '~' belongs to the system, which creates the stream and appends \
+             to it; it can be read, trimmed and deleted, and have cursors. Choose a name without '~'"
+        ),
+    ))
+}
+
+/// A rejection of an operation on the meta shard.
+pub fn rejected_what(what: &str, rejection: &Rejection) -> Error {
+    let code = match rejection {
+        Rejection::TenantExists => Code::TenantExists,
+        Rejection::RestorePointExists(_) => Code::RestorePointExists,
+        Rejection::UnknownRestorePoint => Code::UnknownRestorePoint,
+        Rejection::TooMany { .. } => Code::LimitReached,
+        _ => Code::Internal,
+    };
+    let refused = match rejection {
+        Rejection::RestorePointExists(time) => {
+            let time = duramen_replication::time::rfc3339(*time);
+            Error::new(
+                code,
+                format!("restore point {what} exists already, it names {time}: choose another name"),
+            )
+        }
+        _ => Error::new(code, format!("{what}: {rejection}")),
+    };
+    match rejection {
+        Rejection::TooMany { limit, .. } => {
+            refused.with_more(More { limit: u64::try_from(*limit).ok(), ..More::default() })
+        }
+        Rejection::RestorePointExists(time) => {
+            refused.with_more(More { time: Some(*time), ..More::default() })
+        }
+        _ => refused,
+    }
+}
+
+/// The operation never reached the log.
+pub fn not_proposed(what: impl std::fmt::Display, reason: &NotProposed) -> Error {
+    let code = match reason {
+        NotProposed::NotLeader(_)
+        | NotProposed::NoLeader(_)
+        | NotProposed::Behind(_)
+        | NotProposed::ShuttingDown
+        | NotProposed::Refused(_) => Code::Unavailable,
+        NotProposed::Log(error) if matches!(**error, duramen_wal::Error::DiskFull { .. }) => Code::DiskFull,
+        NotProposed::Log(_) => Code::Unavailable,
+    };
+    Error::new(code, format!("{what}: {reason}"))
+}
+
+/// The log can't be read: what it says, with the disk's own words where it is the disk that fails.
+pub fn unread(error: &duramen_wal::Error) -> String {
+    match error {
+        duramen_wal::Error::Io { source, .. } => format!(
+            "{error}: {source}; check the disk. If it can't read this file any more, stop the node and run \
+             `duramen-restore repair --data DIR`"
+        ),
+        error => error.to_string(),
+    }
+}
+
+pub fn corrupt(what: impl std::fmt::Display, error: &dyn std::fmt::Display) -> Error {
+    Error::new(Code::Corruption, format!("{what}: {error}"))
+}
+
+/// Whether the error, or what caused it, is that the disk is full.
+pub fn is_full(error: &(dyn std::error::Error + 'static)) -> bool {
+    let mut next = Some(error);
+    while let Some(error) = next {
+        if let Some(wal) = error.downcast_ref::<duramen_wal::Error>()
+            && wal.is_disk_full()
+        {
+            return true;
+        }
+        if let Some(io) = error.downcast_ref::<std::io::Error>() {
+            if matches!(io.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded) {
+                return true;
+            }
+            // What an I/O error wraps is not among its sources.
+            if io.get_ref().is_some_and(|inner| is_full(inner)) {
+                return true;
+            }
+        }
+        next = error.source();
+    }
+    false
+}
+
+pub fn unknown_stream(stream: &StreamRef) -> Error {
+    Error::new(
+        Code::UnknownStream,
+        format!(
+            "stream {stream} does not exist: create it, or look for the right name in the list of streams"
+        ),
+    )
+}

@@ -1,0 +1,141 @@
+//! Sets the gauges every few seconds.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::StreamRef;
+use duramen_replication::shard::Shard;
+use duramen_telemetry::{CursorId, Look, ShownCursors, TenantUse};
+use duramen_types::StreamId;
+
+use crate::append::Appends;
+use crate::archiving::ArchiveTask;
+use crate::cluster::Cluster;
+use crate::local::LocalNode;
+
+/// How often the gauges are set.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Streams and cursors that are looked at before appends to their shard may go on.
+const STEP: usize = 2000;
+
+/// Samples the node for its metrics.
+#[derive(Debug)]
+pub(crate) struct Gauges {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    appends: Arc<Appends>,
+}
+
+impl Gauges {
+    pub(crate) const fn new(local: Arc<LocalNode>, cluster: Arc<Cluster>, appends: Arc<Appends>) -> Self {
+        Self { local, cluster, appends }
+    }
+
+    /// Keeps the gauges up to date. It never returns.
+    pub(crate) async fn run(self, mut cursors: ShownCursors) {
+        let now = Duration::from_micros(self.local.wall_time().as_micros());
+        self.local.metrics.observed().started(now.saturating_sub(self.local.uptime()).as_secs_f64());
+        loop {
+            if let Some(archive) = &self.local.archive {
+                archive.probe_in_time().await;
+                // Other processes fill the disk too, and then no append would ask for free space in time.
+                archive.look_at_room();
+            }
+            self.set_gauges();
+            self.observe_uses(&mut cursors).await;
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    fn set_gauges(&self) {
+        let metrics = &self.local.metrics;
+        let streams: usize =
+            self.local.shards.all().iter().map(|shard| shard.view.state.read().streams().len()).sum();
+        metrics.streams(u64::try_from(streams).unwrap_or(u64::MAX));
+        let used = self.appends.budget_used();
+        metrics.budget_used(u64::try_from(used).unwrap_or(u64::MAX));
+        let space = self.local.wal.space();
+        metrics.wal_size(u64::try_from(self.local.wal.segments().len()).unwrap_or(u64::MAX), space.used);
+        metrics.disk(space.available, space.full);
+        metrics.clock_skew(self.local.latest_time().since(self.local.clock.wall().now()).as_secs_f64());
+        if let Some(status) = self.local.archive.as_ref().map(ArchiveTask::status) {
+            metrics.archive_lag(status.lag_entries, status.lag_bytes, status.lag_seconds);
+        }
+        let observed = metrics.observed();
+        observed.process();
+        if let Some(bytes) = file_system_size(&self.local.log_directory()) {
+            observed.disk_size(bytes);
+        }
+        let log = self.local.wal.stats();
+        observed.wal_reads(log.cache_hits, log.file_reads);
+        if let Some(archive) = &self.local.archive {
+            archive.observe(observed);
+        }
+        if let Some(cluster) = self.cluster.metrics() {
+            observed.cluster(cluster);
+        }
+    }
+
+    /// Tells the metrics what each tenant has and which cursors are behind.
+    async fn observe_uses(&self, cursors: &mut ShownCursors) {
+        let mut tenants = BTreeMap::new();
+        let mut look = cursors.look();
+        for shard in self.local.shards.all() {
+            let mut next = Some(StreamId::ZERO);
+            while let Some(from) = next {
+                next = look_at_some(shard, from, &mut tenants, &mut look);
+                tokio::task::yield_now().await;
+            }
+        }
+        let found = look.found();
+        let observed = self.local.metrics.observed();
+        observed.tenants(&tenants);
+        let all = found.cursors;
+        cursors.update(found, |id| self.cursor_lag(id));
+        observed.cursors(all, cursors.shown());
+    }
+
+    /// `None` where the cursor is gone.
+    fn cursor_lag(&self, id: &CursorId) -> Option<u64> {
+        let stream = StreamRef { tenant: id.tenant.clone(), name: id.stream.clone() };
+        let state = self.local.shards.of_stream(&stream).view.state.read();
+        let found = state.stream(state.stream_id(&stream.tenant, &stream.name)?)?;
+        found.cursors.get(&id.cursor).map(|cursor| found.next.since(cursor.offset))
+    }
+}
+
+/// Looks at some streams from one on, and gives the one to go on with.
+fn look_at_some(
+    shard: &Shard,
+    from: StreamId,
+    tenants: &mut BTreeMap<String, TenantUse>,
+    look: &mut Look<'_>,
+) -> Option<StreamId> {
+    let state = shard.view.state.read();
+    let mut looked_at = 0;
+    for (id, stream) in state.streams_from(from) {
+        if looked_at >= STEP {
+            return Some(id);
+        }
+        looked_at += 1 + stream.cursors.len();
+        if !tenants.contains_key(stream.tenant.as_str()) {
+            tenants.insert(stream.tenant.to_string(), TenantUse::default());
+        }
+        let Some(tenant) = tenants.get_mut(stream.tenant.as_str()) else { continue };
+        tenant.streams += 1;
+        tenant.records += stream.next.since(stream.trimmed);
+        let cursors = stream.cursors.iter().map(|(name, cursor)| (name, stream.next.since(cursor.offset)));
+        tenant.cursor_lag = cursors.clone().map(|(_, lag)| lag).max().unwrap_or(0).max(tenant.cursor_lag);
+        look.see(&stream.tenant, &stream.name, cursors);
+    }
+    None
+}
+
+/// What the file system that holds `directory` offers to users, used or not; `None` where there is none, as on a
+/// simulated disk.
+fn file_system_size(directory: &std::path::Path) -> Option<u64> {
+    let stat = rustix::fs::statvfs(directory).ok()?;
+    let for_root_only = stat.f_bfree.saturating_sub(stat.f_bavail);
+    stat.f_blocks.saturating_sub(for_root_only).checked_mul(stat.f_frsize)
+}

@@ -1,0 +1,238 @@
+//! Authorisation: the node as one request may use it. Each operation checks its right, counts against quotas, and is audited.
+
+mod admin;
+mod catalog;
+mod records;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use duramen_types::TenantName;
+use duramen_types::access::is_reserved;
+
+use crate::access_control::{Admission, Caller, Entrance, Entry, Invalid, Limit, Right, Ticket, Token};
+use crate::node::Node;
+
+pub use self::records::Session;
+use duramen_api::{Code, Error, Result, StreamRef};
+use duramen_config::Tokens;
+
+/// A request that was let in. Its call counts as open until the last clone is dropped.
+#[derive(Debug, Clone)]
+pub struct Guard(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    node: Node,
+    caller: Caller,
+    token: std::result::Result<Arc<Token>, Invalid>,
+    ticket: Option<Ticket>,
+    /// It was counted as one that `require` would refuse.
+    is_counted: AtomicBool,
+}
+
+impl Inner {
+    fn would_refuse(&self, tenant: Option<&TenantName>) {
+        if self.node.access().store.mode != Tokens::Accept || self.caller.entrance == Entrance::Probe {
+            return;
+        }
+        let reason = match &self.token {
+            Ok(_) => "not_allowed",
+            Err(Invalid::NoTls) => "no_tls",
+            Err(Invalid::Missing) => "no_token",
+            Err(Invalid::Malformed | Invalid::Unknown | Invalid::Restored) => "unknown_token",
+            Err(Invalid::Revoked) => "revoked",
+            Err(Invalid::Expired(_)) => "expired",
+        };
+        self.is_counted.store(true, Ordering::Relaxed);
+        let (tenant, host) = (tenant.map_or("", TenantName::as_str), self.caller.from.ip().to_string());
+        self.node.metrics().access().would_refuse([reason, tenant, &host]);
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        // It asked for nothing that needs a right, as reflection does.
+        if self.token.is_err() && !*self.is_counted.get_mut() {
+            self.would_refuse(None);
+        }
+    }
+}
+
+/// An act under way. It is audited when it ends, and also when nobody waits for its end any more.
+struct Act<'a> {
+    node: &'a Node,
+    entry: Entry,
+    failure: Option<Code>,
+}
+
+impl Drop for Act<'_> {
+    fn drop(&mut self) {
+        self.entry.outcome = self.failure.map_or("ok", Code::as_str);
+        if self.failure.is_none_or(Code::may_have_had_effect) {
+            self.node.access().trail.record(&self.entry);
+        } else {
+            self.node.access().trail.record_rejected(&self.entry);
+        }
+    }
+}
+
+impl Node {
+    /// Admits or rejects a request. `authorization` is its header of that name.
+    pub async fn enter(&self, caller: Caller, authorization: Option<&[u8]>) -> Result<Guard> {
+        let Admission { token, ticket } = self.access().authenticate(&caller, authorization).await?;
+        Ok(Guard(Arc::new(Inner {
+            node: self.clone(),
+            caller,
+            token,
+            ticket,
+            is_counted: AtomicBool::new(false),
+        })))
+    }
+}
+
+impl Guard {
+    pub fn request_id(&self) -> &str {
+        &self.0.caller.request_id
+    }
+
+    /// The error as this caller may see it: some texts name paths and the archive's URL.
+    pub fn disclose(&self, mut error: Error) -> Error {
+        let what = match error.code {
+            _ if self.is(Token::is_full_admin) => return error,
+            Code::Unavailable => "the node can't serve this now: try again",
+            Code::DiskFull => "the node's disk is full: try again later",
+            Code::Corruption => "stored data is damaged: tell an operator",
+            Code::Internal => "the node has a defect: tell an operator",
+            _ => return error,
+        };
+        let id = self.request_id();
+        tracing::info!(
+            of_request = id,
+            code = error.code.as_str(),
+            reason = error.message,
+            "a client was not told why its request failed"
+        );
+        error.message = format!("{what}. The node's log has the reason, under request {id}");
+        error
+    }
+
+    fn node(&self) -> &Node {
+        &self.0.node
+    }
+
+    fn token(&self) -> Option<&Token> {
+        self.0.token.as_deref().ok()
+    }
+
+    /// The token, where it sets bounds.
+    fn enforced(&self) -> Option<&Token> {
+        self.token().filter(|_| self.node().access().store.mode == Tokens::Require)
+    }
+
+    /// Whether the caller is treated as having such a token.
+    fn is(&self, such: impl FnOnce(&Token) -> bool) -> bool {
+        self.node().access().store.mode != Tokens::Require || self.token().is_some_and(such)
+    }
+
+    /// Refuses all but such a token, without a look at whether the thing exists.
+    fn check(
+        &self,
+        tenant: Option<&TenantName>,
+        such: impl FnOnce(&Token) -> bool,
+        needed: impl FnOnce() -> String,
+    ) -> Result<()> {
+        if self.token().is_some_and(such) {
+            return Ok(());
+        }
+        self.0.would_refuse(tenant);
+        if self.node().access().store.mode != Tokens::Require {
+            return Ok(());
+        }
+        let name = self.token().map_or("", |token| token.name.as_str());
+        Err(Error::new(
+            Code::PermissionDenied,
+            format!("token {name} does not allow this: it takes {}", needed()),
+        ))
+    }
+
+    fn check_full_admin(&self) -> Result<()> {
+        self.check(None, Token::is_full_admin, || "the right `admin` without a tenant or streams".to_owned())
+    }
+
+    /// Any of these rights on the stream, which must not be a reserved one.
+    fn check_stream(&self, rights: &[Right], stream: &StreamRef) -> Result<()> {
+        if is_reserved(&stream.tenant, &stream.name) {
+            let message = format!(
+                "stream {stream} is reserved: full administrators may read it, and nobody may change it"
+            );
+            return Err(Error::new(Code::PermissionDenied, message));
+        }
+        let needed = || format!("{} on stream {stream}", named(rights));
+        self.check(Some(&stream.tenant), |token| token.has_any(rights) && token.has_stream(stream), needed)
+    }
+
+    /// For what only looks at a stream; `as_of` may write an entry all the same.
+    fn may_look<T>(&self, rights: &[Right], stream: &StreamRef, as_of: Option<T>) -> Result<()> {
+        if is_reserved(&stream.tenant, &stream.name) {
+            return self.check_full_admin();
+        }
+        self.check_stream(rights, stream)?;
+        if as_of.is_some() {
+            self.count_operation(Some(&stream.tenant))
+        } else {
+            self.count_call(&stream.tenant)
+        }
+    }
+
+    /// A full administrator gets at a tenant that is shut out.
+    fn count_call(&self, tenant: &TenantName) -> Result<()> {
+        let ticket = self.0.ticket.as_ref().filter(|_| !self.token().is_some_and(Token::is_full_admin));
+        ticket.map_or(Ok(()), |ticket| ticket.assign(tenant))
+    }
+
+    /// Counts what writes an entry and is no append. A token's own tenant pays, whichever one the request names.
+    fn count_operation(&self, named: Option<&TenantName>) -> Result<()> {
+        let tenant = self.enforced().and_then(|token| token.tenant.as_ref()).or(named);
+        let Some(tenant) = tenant.filter(|_| !self.token().is_some_and(Token::is_full_admin)) else {
+            return Ok(());
+        };
+        self.count_call(tenant)?;
+        self.node().access().quotas.pace(tenant, Limit::OperationRate).take(1)
+    }
+
+    /// Runs an administrative act if it is `allowed`, and audits it either way.
+    async fn act<T>(
+        &self,
+        entry: Entry,
+        tenant: Option<&TenantName>,
+        allowed: Result<()>,
+        run: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let allowed = self.count_operation(tenant.filter(|_| allowed.is_ok())).and(allowed);
+        let entry = Entry {
+            actor: self.token().map(|token| token.name.to_string()),
+            from: Some(self.0.caller.from.to_string()),
+            request_id: Some(self.request_id().to_owned()),
+            ..entry
+        };
+        // If the request is given up, it may still happen.
+        let mut act = Act { node: self.node(), entry, failure: Some(Code::UnknownOutcome) };
+        let result = match allowed {
+            Ok(()) => run.await,
+            Err(refusal) => Err(refusal),
+        };
+        act.failure = result.as_ref().err().map(|error| error.code);
+        result
+    }
+
+    /// An act of a full administrator.
+    async fn administer<T>(&self, entry: Entry, run: impl Future<Output = Result<T>>) -> Result<T> {
+        self.act(entry, None, self.check_full_admin(), run).await
+    }
+}
+
+fn named(rights: &[Right]) -> String {
+    let names: Vec<_> = rights.iter().map(|right| format!("`{right:?}`").to_lowercase()).collect();
+    format!("the right {}", names.join(" or "))
+}

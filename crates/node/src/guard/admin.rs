@@ -1,0 +1,160 @@
+//! The operations of the admin port.
+
+use std::collections::BTreeMap;
+
+use duramen_api::status::{
+    AcceptedTailLoss, ArchiveStatus, ClusterReport, ClusterStatus, Health, Status, WindowStatus,
+};
+use duramen_api::{Code, Error, Result};
+use duramen_types::{TenantName, TokenName};
+use serde_json::{Value, json};
+
+use super::{Entry, Guard, Limit, Right, named};
+use crate::access_control::{LimitChange, NewToken};
+
+impl Guard {
+    /// Whether the caller may see more of the node's health than its condition.
+    pub fn observes(&self) -> bool {
+        !self.0.caller.lacks_tls && self.is(|token| token.has_any(&[Right::Observe]))
+    }
+
+    fn observe(&self) -> Result<&crate::node::Node> {
+        self.check(None, |token| token.has_any(&[Right::Observe]), || named(&[Right::Observe]))?;
+        Ok(self.node())
+    }
+
+    pub async fn health(&self) -> Health {
+        let mut health = self.node().health().await;
+        health.checks.retain(|_| self.observes());
+        health
+    }
+
+    pub fn metrics(&self) -> Result<String> {
+        Ok(self.observe()?.metrics().render())
+    }
+
+    pub async fn status(&self) -> Result<Status> {
+        Ok(self.observe()?.status().await)
+    }
+
+    pub fn cluster(&self) -> Result<ClusterStatus> {
+        Ok(self.observe()?.cluster())
+    }
+
+    pub fn cluster_report(&self) -> Result<ClusterReport> {
+        Ok(self.observe()?.cluster_report())
+    }
+
+    pub async fn rescued(&self) -> Result<Vec<WindowStatus>> {
+        self.observe()?.rescued().await
+    }
+
+    pub async fn archive_status(&self) -> Result<ArchiveStatus> {
+        self.observe()?.archive_status().await
+    }
+
+    pub fn config(&self) -> Result<BTreeMap<&'static str, Option<String>>> {
+        self.check_full_admin()?;
+        Ok(self.node().access().store.config.load().values())
+    }
+
+    pub async fn remove_node(&self, number: u64) -> Result<ClusterStatus> {
+        self.administer(
+            Entry { to: Some(number), ..Entry::of("remove_node") },
+            self.node().remove_node(number),
+        )
+        .await
+    }
+
+    pub async fn accept_tail_loss(&self) -> Result<AcceptedTailLoss> {
+        let entry = Entry { to: Some(self.node().number()), ..Entry::of("accept_tail_loss") };
+        self.administer(entry, self.node().accept_tail_loss()).await
+    }
+
+    pub async fn give_up_on(&self, number: u64) -> Result<Vec<WindowStatus>> {
+        self.administer(
+            Entry { to: Some(number), ..Entry::of("give_up_on_node") },
+            self.node().give_up_on(number),
+        )
+        .await
+    }
+
+    pub async fn snapshot(&self) -> Result<Value> {
+        self.administer(Entry::of("snapshot"), self.node().snapshot()).await
+    }
+
+    pub async fn archive_flush(&self) -> Result<ArchiveStatus> {
+        self.administer(Entry::of("archive_flush"), self.node().archive_flush()).await
+    }
+
+    pub async fn archive_check(&self) -> Result<Value> {
+        self.administer(Entry::of("archive_check"), self.node().archive_check()).await
+    }
+
+    /// Runs what takes a profile of the process.
+    pub async fn profile(&self, take: impl Future<Output = Result<String>>) -> Result<String> {
+        self.administer(Entry::of("profile"), take).await
+    }
+
+    /// The caller's own token.
+    pub fn whoami(&self) -> Result<Value> {
+        let token = self
+            .token()
+            .ok_or_else(|| Error::new(Code::Unauthenticated, "the request has no valid token"))?;
+        Ok(self.node().access().show_token(token))
+    }
+
+    pub async fn tokens(&self) -> Result<Value> {
+        self.check_full_admin()?;
+        Ok(self.node().access().tokens().await)
+    }
+
+    /// The requests that `require` would have refused.
+    pub fn missing(&self) -> Result<Value> {
+        let node = self.observe()?;
+        let row = |(labels, count): (Vec<String>, f64)| json!({ "reason": labels[0], "tenant": labels[1], "host": labels[2], "count": count as u64 });
+        let rows: Vec<_> = node.metrics().access().would_be_refused().into_iter().map(row).collect();
+        Ok(json!({ "mode": node.access().store.mode, "missing": rows }))
+    }
+
+    pub async fn create_token(&self, new: NewToken) -> Result<Value> {
+        let token = new.at(self.node().wall_time());
+        let expires = token.expires.map(duramen_replication::time::rfc3339);
+        let detail = json!({ "allow": token.allow, "streams": token.streams, "expires": expires });
+        let entry = Entry {
+            token: Some(token.name.to_string()),
+            tenant: token.tenant.as_ref().map(ToString::to_string),
+            detail: Some(detail.to_string()),
+            ..Entry::of("create_token")
+        };
+        self.administer(entry, self.node().access().create_token(token)).await
+    }
+
+    pub async fn revoke_token(&self, name: &TokenName) -> Result<Value> {
+        let entry = Entry { token: Some(name.to_string()), ..Entry::of("revoke_token") };
+        self.administer(entry, self.node().access().revoke_token(name)).await
+    }
+
+    pub async fn accept_restored(&self) -> Result<Value> {
+        self.administer(Entry::of("accept_restored"), self.node().access().accept_restored()).await?;
+        Ok(self.node().access().tokens().await)
+    }
+
+    pub async fn limits(&self, tenant: &TenantName) -> Result<Value> {
+        self.observe()?.catalog().check_tenant(tenant).await?;
+        Ok(self.node().access().show_limits(tenant))
+    }
+
+    pub async fn limit_tenant(
+        &self,
+        tenant: &TenantName,
+        changes: BTreeMap<Limit, LimitChange>,
+    ) -> Result<Value> {
+        let entry = Entry {
+            tenant: Some(tenant.to_string()),
+            detail: Some(json!(changes).to_string()),
+            ..Entry::of("limit_tenant")
+        };
+        self.administer(entry, self.node().access().limit_tenant(tenant, changes)).await
+    }
+}

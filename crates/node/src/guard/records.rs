@@ -1,0 +1,125 @@
+//! Appends and reads.
+
+use duramen_api::{AppendRequest, Appended, Encoder, ReadRequest, Result, StreamRef};
+use duramen_types::{ProducerId, TenantName};
+
+use super::{Guard, Limit, Right, named};
+use crate::access_control::LOOK_AGAIN;
+use crate::access_control::Pace;
+use crate::append::PendingAppend;
+use crate::read::ReadSession;
+
+/// An append counts as at least this: a small one costs the node about as much.
+const LEAST_BYTES: u64 = 1 << 10;
+
+/// The appends of one session. They are slowed and never refused for a rate: a refusal among them would change their order.
+#[derive(Debug)]
+pub struct Session {
+    guard: Guard,
+    pace: Option<Pace>,
+}
+
+impl Guard {
+    pub fn encoder(&self, stream: StreamRef) -> Encoder {
+        self.node().encoder(stream)
+    }
+
+    /// Whether an append to the stream would be allowed: worth knowing before its records are received.
+    pub fn may_append(&self, stream: &StreamRef) -> Result<()> {
+        if self.enforced().is_some() {
+            self.check_stream(&[Right::Append], stream)?;
+        }
+        Ok(())
+    }
+
+    /// A single append, which is refused where it would have to wait.
+    pub async fn append(&self, request: AppendRequest) -> Result<Appended> {
+        self.check_stream(&[Right::Append], &request.stream)?;
+        self.count_call(&request.stream.tenant)?;
+        let (pace, bytes) =
+            (self.node().access().quotas.pace(&request.stream.tenant, Limit::AppendRate), cost(&request));
+        pace.take(bytes)?;
+        let room = self.node().access().quotas.room_for(&request.stream).await?;
+        let pending = self.node().admit_or_refuse(request).await?;
+        drop(room);
+        acknowledged(pending, pace, bytes).await
+    }
+
+    pub fn session(&self) -> Result<Session> {
+        self.check_appender()?;
+        let tenant = self.enforced().and_then(|token| token.tenant.as_ref());
+        Ok(Session {
+            guard: self.clone(),
+            pace: tenant.map(|tenant| self.node().access().quotas.pace(tenant, Limit::AppendRate)),
+        })
+    }
+
+    pub async fn allocate_producer(&self) -> Result<ProducerId> {
+        self.check_appender()?;
+        // The request names no tenant.
+        let tenant =
+            self.token().and_then(|token| token.tenant.clone()).or(TenantName::parse("default").ok());
+        let tenant = tenant.filter(|_| !self.token().is_some_and(|token| token.is_full_admin()));
+        tenant
+            .map(|tenant| self.node().access().quotas.pace(&tenant, Limit::OperationRate).take(1))
+            .transpose()?;
+        self.node().allocate_producer().await
+    }
+
+    pub async fn read(&self, request: ReadRequest) -> Result<ReadSession> {
+        self.may_look(&[Right::Read], &request.stream, request.as_of)?;
+        let pace = self.node().access().quotas.pace(&request.stream.tenant, Limit::ReadRate);
+        let mut session = self.node().read(request).await?;
+        session.pace = Some(pace);
+        Ok(session)
+    }
+
+    fn check_appender(&self) -> Result<()> {
+        self.check(None, |token| token.has_any(&[Right::Append]), || named(&[Right::Append]))
+    }
+}
+
+impl Session {
+    /// Waits until the next request may be read. Meanwhile the session holds nothing that other tenants need.
+    pub async fn ready(&mut self) {
+        if let Some(pace) = &mut self.pace {
+            pace.wait().await;
+        }
+    }
+
+    /// Gives an append its place in its stream's order; the result waits for the acknowledgement.
+    pub async fn admit(
+        &mut self,
+        request: AppendRequest,
+    ) -> Result<impl Future<Output = Result<Appended>> + use<>> {
+        let (node, tenant, bytes) = (self.guard.node(), &request.stream.tenant, cost(&request));
+        self.guard.check_stream(&[Right::Append], &request.stream)?;
+        let pace = match &mut self.pace {
+            Some(pace) if pace.name == *tenant => pace,
+            other => {
+                while self.guard.count_call(tenant).is_err() {
+                    tokio::time::sleep(LOOK_AGAIN).await;
+                }
+                let pace = other.insert(node.access().quotas.pace(tenant, Limit::AppendRate));
+                pace.wait().await;
+                pace
+            }
+        };
+        pace.charge(bytes);
+        let _room = node.access().quotas.room_for(&request.stream).await?;
+        Ok(acknowledged(node.admit(request).await?, pace.clone(), bytes))
+    }
+}
+
+fn cost(request: &AppendRequest) -> u64 {
+    (request.payload.bytes() as u64).max(LEAST_BYTES)
+}
+
+/// Half of a repetition is paid back: it is no fault of its producer, but the log stores it all the same.
+async fn acknowledged(pending: PendingAppend, pace: Pace, bytes: u64) -> Result<Appended> {
+    let appended = pending.acknowledged().await?;
+    if appended.duplicate {
+        pace.refund(bytes / 2);
+    }
+    Ok(appended)
+}

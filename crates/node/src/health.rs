@@ -1,0 +1,197 @@
+//! The health checks, and the status page.
+
+mod probe;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::status::{Check, Condition, DiskStatus, Health, ShardStatus, Status};
+use duramen_types::Index;
+
+use self::probe::Probe;
+use crate::access_control::Access;
+use crate::archiving::ArchiveTask;
+use crate::cluster::Cluster;
+use crate::corruption::Corruption;
+use crate::local::LocalNode;
+
+/// Archiving further behind than this many times the segment age makes a node degraded.
+const LAG_FACTOR: u32 = 5;
+
+/// Reports on the node to operators.
+#[derive(Debug)]
+pub(crate) struct Monitor {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    corruption: Arc<Corruption>,
+    access: Arc<Access>,
+    probe: Probe,
+}
+
+impl Monitor {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        cluster: Arc<Cluster>,
+        corruption: Arc<Corruption>,
+        access: Arc<Access>,
+    ) -> Self {
+        Self { local, cluster, corruption, access, probe: Probe::default() }
+    }
+
+    pub(crate) async fn health(&self) -> Health {
+        let mut checks = vec![
+            self.probe.check(&self.local).await,
+            self.check("disk_space", || match self.local.wal.check_space() {
+                Ok(()) => {
+                    let room = self.local.wal.space().headroom;
+                    let detail = format!(
+                        "{} bytes are free, and appends have room for {room}",
+                        self.local.available()
+                    );
+                    (Condition::Ok, detail)
+                }
+                Err(error) => (Condition::Degraded, error.to_string()),
+            }),
+            self.check("shards", || {
+                if let Some(failure) = self.local.shards.failure() {
+                    return (Condition::Unhealthy, failure.to_string());
+                }
+                let without =
+                    self.local.shards.all().iter().filter(|shard| self.cluster.leader_of(shard).is_none());
+                let followers: Vec<String> = without.map(|shard| shard.id.to_string()).collect();
+                let led = self.local.shards.all().iter().filter(|shard| shard.is_leader()).count();
+                if followers.is_empty() && led == self.local.shards.all().len() {
+                    (Condition::Ok, format!("all {led} shards are led here"))
+                } else if followers.is_empty() {
+                    (
+                        Condition::Ok,
+                        format!(
+                            "{led} of {} shards are led here, the others elsewhere",
+                            self.local.shards.all().len()
+                        ),
+                    )
+                } else if self.cluster.peers().is_some() {
+                    (
+                        Condition::Unhealthy,
+                        format!(
+                            "no leader for shard {}: a majority of the cluster's nodes has to be up",
+                            followers.join(", ")
+                        ),
+                    )
+                } else {
+                    (
+                        Condition::Unhealthy,
+                        format!("no leader for shard {}: restart the node", followers.join(", ")),
+                    )
+                }
+            }),
+            self.check("local_files", || self.corruption.condition()),
+        ];
+        if let Some(detail) = self.local.archive.as_ref().and_then(|archive| archive.trouble_with_expiry()) {
+            checks.push(self.check("expiry", || (Condition::Degraded, detail)));
+        }
+        if let Some(detail) = self.access.problem() {
+            checks.push(self.check("access", || (Condition::Degraded, detail.to_owned())));
+        }
+        let jump = || self.local.clock.jump().map(duramen_replication::time::describe_jump);
+        if let Some(detail) = self.cluster.clock_disagreement().or_else(jump) {
+            checks.push(self.check("clock", || (Condition::Degraded, detail)));
+        }
+        if let Some(condition) = self.cluster.membership_condition() {
+            checks.push(self.check("membership", || condition));
+            checks.push(self.check("cluster", || match self.cluster.ineligibility() {
+                Some(reason) => (Condition::Degraded, reason),
+                None => (Condition::Ok, "this node may lead shards".to_owned()),
+            }));
+        }
+        if let Some(archive) = &self.local.archive {
+            let start = self.local.clock.wall().monotonic();
+            archive.probe().await;
+            let (condition, detail) = self.archiving(&archive.status());
+            checks.push(timed(&self.local, "archive", start, condition, detail));
+        }
+        let condition = checks.iter().map(|check| check.condition).max().unwrap_or(Condition::Ok);
+        Health { condition, checks }
+    }
+
+    fn check(&self, name: &'static str, run: impl FnOnce() -> (Condition, String)) -> Check {
+        let start = self.local.clock.wall().monotonic();
+        let (condition, detail) = run();
+        timed(&self.local, name, start, condition, detail)
+    }
+
+    /// How archiving goes: trouble with it, or a lag, degrades a node and no more, as appends go on.
+    fn archiving(&self, status: &duramen_api::status::ArchiveStatus) -> (Condition, String) {
+        // Before the archive is open its end is not known, and much may count that is archived.
+        let open = status.shards.iter().all(|shard| shard.archived.is_some());
+        let late = open && status.lag_seconds > (self.local.settings.segment_age * LAG_FACTOR).as_secs_f64();
+        match status.troubles.as_slice() {
+            [] if late => (Condition::Degraded, format!("archiving is {:.1} s behind", status.lag_seconds)),
+            [] if !open => (Condition::Ok, format!("{} is being opened", status.url)),
+            [] => (Condition::Ok, format!("{} answers", status.url)),
+            [first, rest @ ..] => {
+                let more =
+                    if rest.is_empty() { String::new() } else { format!(" (and {} more)", rest.len()) };
+                let message = format!("{}: {}: {}{more}", status.url, first.part, first.message);
+                (Condition::Degraded, message)
+            }
+        }
+    }
+
+    pub(crate) async fn status(&self) -> Status {
+        let shards = self
+            .local
+            .shards
+            .all()
+            .iter()
+            .map(|shard| {
+                let progress = shard.view.progress();
+                let log = self.local.wal.log_state(shard.id);
+                ShardStatus {
+                    shard: shard.id.get(),
+                    term: shard.term(),
+                    leader: shard.is_leader(),
+                    streams: shard.view.state.read().streams().len(),
+                    flushed: log.flushed.get(),
+                    committed: progress.end.get(),
+                    applied: progress.end.get(),
+                    archived: shard.archived.borrow().get(),
+                    local_first: log.purged.map_or(Index::ZERO, |id| id.index.next()).get(),
+                    time: progress.time.as_micros(),
+                }
+            })
+            .collect();
+        let segments = self.local.wal.segments();
+        let description = &self.local.description;
+        Status {
+            version: duramen_telemetry::Build::current().version.to_owned(),
+            node: self.local.number(),
+            cluster: description.cluster.to_string(),
+            branch: description.branch.clone().unwrap_or_default(),
+            data: self.local.root.display().to_string(),
+            archive: self.local.archive.as_ref().map(ArchiveTask::url),
+            uptime_seconds: self.local.uptime().as_secs_f64(),
+            time: self.local.latest_time().as_micros(),
+            shards,
+            nodes: if self.cluster.peers().is_some() { self.cluster.status().nodes } else { Vec::new() },
+            disk: DiskStatus {
+                segments: segments.len(),
+                bytes: segments.iter().map(|segment| segment.bytes).sum(),
+                available_bytes: self.local.available(),
+                full: self.local.wal.check_space().is_err(),
+            },
+        }
+    }
+}
+
+/// A check that began at the monotonic time `start`, and ends now.
+fn timed(
+    local: &LocalNode,
+    name: &'static str,
+    start: Duration,
+    condition: Condition,
+    detail: String,
+) -> Check {
+    let took = local.clock.wall().monotonic().saturating_sub(start);
+    Check { name, condition, duration_seconds: took.as_secs_f64(), detail }
+}

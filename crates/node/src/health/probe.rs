@@ -1,0 +1,107 @@
+//! Whether the data directory takes a file, asked by many and found out seldom.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::status::{Check, Condition};
+use duramen_wal::{Disk, durable};
+use tokio::sync::Mutex;
+use tokio::task::JoinHandle;
+
+use super::timed;
+use crate::errors::is_full;
+use crate::local::LocalNode;
+
+/// How long an answer stands: each costs the log's disk two fsyncs.
+const AGE: Duration = Duration::from_secs(1);
+/// How long the disk has to answer.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The last look at the data directory.
+#[derive(Debug, Default)]
+pub(super) struct Probe(Mutex<Look>);
+
+#[derive(Debug, Default)]
+struct Look {
+    /// When it ended (monotonic), and what it found.
+    last: Option<(Duration, Check)>,
+    /// One that takes long; no other is begun beside it.
+    under_way: Option<JoinHandle<(Condition, String)>>,
+}
+
+impl Probe {
+    /// Writes a file to the data directory, unless that was done a moment ago: then everybody gets the same answer.
+    pub(super) async fn check(&self, local: &LocalNode) -> Check {
+        let clock = local.clock.wall();
+        let mut look = self.0.lock().await;
+        let start = clock.monotonic();
+        if let Some((at, check)) = &look.last
+            && start.saturating_sub(*at) < AGE
+        {
+            return check.clone();
+        }
+        let under_way = look.under_way.get_or_insert_with(|| {
+            let (disk, data, blocking) = (Arc::clone(&local.disk), local.root.clone(), local.blocking);
+            tokio::spawn(async move {
+                let written = blocking.run(move || write(&*disk, data)).await;
+                written.unwrap_or_else(|error| (Condition::Unhealthy, error.to_string()))
+            })
+        });
+        let (condition, detail) = match tokio::time::timeout(WRITE_TIMEOUT, under_way).await {
+            Ok(done) => {
+                look.under_way = None;
+                done.unwrap_or_else(|error| (Condition::Unhealthy, error.to_string()))
+            }
+            Err(_) => {
+                let data = local.root.display();
+                let detail = format!("{data} took no file within {WRITE_TIMEOUT:?}: look at the disk");
+                (Condition::Unhealthy, detail)
+            }
+        };
+        let check = timed(local, "data_directory", start, condition, detail);
+        look.last = Some((clock.monotonic(), check.clone()));
+        check
+    }
+}
+
+fn write(disk: &dyn Disk, data: PathBuf) -> (Condition, String) {
+    match durable::write_file(disk, &data.join("health.probe"), b"ok") {
+        Ok(()) => (Condition::Ok, format!("{} is writable", data.display())),
+        Err(error) if is_full(&error) => {
+            (Condition::Degraded, format!("{} has no space left ({error})", data.display()))
+        }
+        Err(error) => {
+            (Condition::Unhealthy, format!("{} is not writable ({error}): look at the disk", data.display()))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duramen_config::Config;
+    use duramen_wal::sim::SimDisk;
+
+    use super::*;
+    use crate::{Environment, Node};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn who_asks_for_the_health_again_and_again_costs_the_disk_little() {
+        let disk = SimDisk::new(1);
+        let mut config = Config::default();
+        config.node.data = PathBuf::from("/data");
+        config.cluster.shards = Some(1);
+        config.wal.segment_size = bytesize::ByteSize::mib(1);
+        let environment = Environment { disk: Arc::new(disk.clone()), ..Environment::machine() };
+        let node = Node::start_in(environment, &config).await.unwrap();
+        assert_eq!(node.health().await.condition, Condition::Ok);
+        let (before, start) = (disk.operations(), tokio::time::Instant::now());
+        for _ in 0..1000 {
+            node.health().await;
+        }
+        // Each file takes some operations, and the log may have a few of its own.
+        let seconds = 1 + start.elapsed().as_secs();
+        let operations = disk.operations() - before;
+        assert!(operations < 50 * seconds + 50, "{operations} operations in {seconds} seconds");
+    }
+}

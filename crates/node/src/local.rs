@@ -1,0 +1,104 @@
+//! The resources that all components of a node share: its identity, data directory, WAL, shards, archive and clock.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::{Code, Error, Result};
+use duramen_archive::Blocking;
+use duramen_replication::peers::shown;
+use duramen_replication::shard::Room;
+use duramen_replication::time::HybridClock;
+use duramen_telemetry::Metrics;
+use duramen_types::batch::Limits;
+use duramen_types::{Acknowledgement, Compression, HybridTime, TimestampPolicy};
+use duramen_wal::datadir::{DataDir, NodeDescription};
+use duramen_wal::{Disk, Wal};
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use crate::archiving::ArchiveTask;
+use crate::shard_map::ShardMap;
+
+/// The part of the configuration that requests use.
+#[derive(Debug, Clone)]
+pub(crate) struct Settings {
+    pub(crate) limits: Limits,
+    pub(crate) acknowledgement: Acknowledgement,
+    pub(crate) compression: Compression,
+    pub(crate) timestamps: TimestampPolicy,
+    pub(crate) auto_create_streams: bool,
+    pub(crate) append_timeout: Duration,
+    pub(crate) byte_budget: usize,
+    pub(crate) recovery_window: Duration,
+    pub(crate) segment_age: Duration,
+}
+
+/// Handles only. Behaviour and changing state belong to the component that needs them.
+#[derive(Debug)]
+pub(crate) struct LocalNode {
+    pub(crate) settings: Settings,
+    pub(crate) description: NodeDescription,
+    /// The path of the data directory.
+    pub(crate) root: PathBuf,
+    pub(crate) checkpoints: PathBuf,
+    /// Holds the directory's lock. A shutdown releases it, even while clones of the node exist.
+    pub(crate) directory: Mutex<Option<DataDir>>,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) wal: Wal,
+    pub(crate) room: Arc<Room>,
+    pub(crate) blocking: Blocking,
+    pub(crate) clock: Arc<HybridClock>,
+    /// The monotonic time of the node's start.
+    pub(crate) started: Duration,
+    pub(crate) shards: ShardMap,
+    pub(crate) archive: Option<ArchiveTask>,
+    pub(crate) metrics: Arc<Metrics>,
+    /// Cancelled during a shutdown, when the node stops responding to its peers.
+    pub(crate) closing: CancellationToken,
+}
+
+impl LocalNode {
+    /// The node's number in its cluster, as it is displayed.
+    pub(crate) const fn number(&self) -> u64 {
+        shown(self.description.node.get())
+    }
+
+    pub(crate) fn wall_time(&self) -> HybridTime {
+        self.clock.wall().now()
+    }
+
+    pub(crate) fn latest_time(&self) -> HybridTime {
+        self.clock.latest()
+    }
+
+    /// The cluster's time as a record timestamp, in milliseconds since 1970.
+    pub(crate) fn now_millis(&self) -> i64 {
+        i64::try_from(self.clock.cluster_time().as_micros() / 1000).unwrap_or(i64::MAX)
+    }
+
+    pub(crate) fn uptime(&self) -> Duration {
+        self.clock.wall().monotonic().saturating_sub(self.started)
+    }
+
+    /// The WAL's directory, which may be on a disk of its own.
+    pub(crate) fn log_directory(&self) -> PathBuf {
+        self.directory.lock().as_ref().map_or_else(|| self.root.clone(), DataDir::wal)
+    }
+
+    /// Free bytes on the WAL's disk.
+    pub(crate) fn available(&self) -> u64 {
+        self.disk.available(&self.log_directory()).unwrap_or(0)
+    }
+
+    pub(crate) const fn has_archive(&self) -> bool {
+        self.archive.is_some()
+    }
+
+    /// The archive, for a request that needs one.
+    pub(crate) fn archive(&self) -> Result<&ArchiveTask> {
+        self.archive.as_ref().ok_or_else(|| {
+            Error::new(Code::InvalidArgument, "this node has no archive: set archive.url and restart it")
+        })
+    }
+}

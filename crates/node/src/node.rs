@@ -1,0 +1,159 @@
+//! [`Node`], the facade over a node's components. Its methods only delegate.
+
+mod admin;
+mod catalog;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::{AppendRequest, Appended, Encoder, ReadRequest, Result, StreamRef};
+use duramen_config::Config;
+use duramen_config::tls::Certificate;
+use duramen_replication::time::HybridClock;
+use duramen_telemetry::Metrics;
+use duramen_types::{Acknowledgement, HybridTime};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::access_control::Access;
+use crate::append::{Appends, PendingAppend};
+use crate::catalog::Catalog;
+use crate::certificates;
+use crate::cluster::Cluster;
+use crate::cursors::Cursors;
+use crate::health::Monitor;
+use crate::local::LocalNode;
+use crate::read::{ReadSession, Reads};
+use crate::tasks::Tasks;
+
+/// A running node. Cheap to clone; all clones are the same node.
+#[derive(Debug, Clone)]
+pub struct Node(pub(crate) Arc<Components>);
+
+/// No component refers back to this, so dropping the last [`Node`] stops the background tasks.
+#[derive(Debug)]
+pub(crate) struct Components {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) appends: Arc<Appends>,
+    pub(crate) reads: Arc<Reads>,
+    pub(crate) cursors: Cursors,
+    pub(crate) access: Arc<Access>,
+    pub(crate) monitor: Monitor,
+    pub(crate) tasks: Tasks,
+    /// Changes at each configuration reload.
+    pub(crate) reloads: watch::Sender<()>,
+    /// Cancelled once the peer port has sent its last response; `None` without a peer port.
+    pub(crate) peer_port_closed: Option<CancellationToken>,
+}
+
+impl Drop for Components {
+    fn drop(&mut self) {
+        // The aborted tasks let go of `local` only later, and the directory may be opened again at once.
+        self.local.directory.lock().take();
+    }
+}
+
+impl Node {
+    pub(crate) fn access(&self) -> &Access {
+        &self.0.access
+    }
+
+    pub(crate) fn catalog(&self) -> &Catalog {
+        &self.0.catalog
+    }
+
+    /// The node's number in its cluster, as it is displayed.
+    pub fn number(&self) -> u64 {
+        self.0.local.number()
+    }
+
+    pub fn metrics(&self) -> &Arc<Metrics> {
+        &self.0.local.metrics
+    }
+
+    pub fn clock(&self) -> &HybridClock {
+        &self.0.local.clock
+    }
+
+    pub fn uptime(&self) -> Duration {
+        self.0.local.uptime()
+    }
+
+    /// The time of this machine's clock.
+    pub fn wall_time(&self) -> HybridTime {
+        self.0.local.wall_time()
+    }
+
+    /// The highest hybrid time that this node has stamped or seen: every response carries it.
+    pub fn latest_time(&self) -> HybridTime {
+        self.0.local.latest_time()
+    }
+
+    /// Merges a time that a client has seen; one too far ahead is refused.
+    pub fn observe_time(&self, seen: HybridTime) -> Result<()> {
+        self.0.cluster.observe_time(seen)
+    }
+
+    /// Like [`Node::observe_time`], but asks the peers before it rejects the time: the client may have it from one of them.
+    pub async fn merge_client_time(&self, seen: HybridTime) -> Result<()> {
+        self.0.cluster.merge_client_time(seen).await
+    }
+
+    /// The acknowledgement level of appends to streams that set none.
+    pub fn default_acknowledgement(&self) -> Acknowledgement {
+        self.0.local.settings.acknowledgement
+    }
+
+    /// Whether this node leads the stream's shard.
+    pub fn leads(&self, stream: &StreamRef) -> bool {
+        self.0.local.shards.of_stream(stream).is_leader()
+    }
+
+    /// Opens a read; nothing is fetched yet.
+    pub async fn read(&self, request: ReadRequest) -> Result<ReadSession> {
+        self.0.reads.read(request).await
+    }
+
+    /// Appends, and waits for the acknowledgement.
+    pub async fn append_and_wait(&self, request: AppendRequest) -> Result<Appended> {
+        self.admit(request).await?.acknowledged().await
+    }
+
+    /// [`Self::append`] that waits for the byte budget.
+    pub fn admit(&self, request: AppendRequest) -> impl Future<Output = Result<PendingAppend>> {
+        self.append(request, true)
+    }
+
+    /// [`Self::append`] that refuses where the byte budget is used up.
+    pub fn admit_or_refuse(&self, request: AppendRequest) -> impl Future<Output = Result<PendingAppend>> {
+        self.append(request, false)
+    }
+
+    /// Admits an append and gives it its place in the stream's order.
+    ///
+    /// Where the node's byte budget is used up it waits if `wait` is set (a session's backpressure), and else fails
+    /// with [`Code::ResourceExhausted`](duramen_api::Code::ResourceExhausted).
+    pub async fn append(&self, request: AppendRequest, wait: bool) -> Result<PendingAppend> {
+        self.0.appends.append(request, wait).await
+    }
+
+    /// What makes the batch of an append to `stream` out of its records.
+    pub fn encoder(&self, stream: StreamRef) -> Encoder {
+        self.0.appends.encoder(stream)
+    }
+
+    /// Reads the bootstrap token and the certificates again, and takes the limits of `running`, which is `None` if the new
+    /// configuration was rejected.
+    pub fn reload(&self, running: Option<&Config>) {
+        self.0.access.reload(running);
+        self.0.reloads.send_replace(());
+    }
+
+    /// Reads the certificate's files regularly and at each configuration reload, until the node stops.
+    pub fn watch_certificate(&self, certificate: Arc<Certificate>) {
+        let (local, reloads) = (Arc::clone(&self.0.local), self.0.reloads.subscribe());
+        self.0.tasks.spawn("certificate reload", certificates::watch(certificate, local, reloads));
+    }
+}

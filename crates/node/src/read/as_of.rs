@@ -1,0 +1,258 @@
+//! The state of shards and streams at a point in time: what a node that was restored to that time would have.
+
+use std::sync::Arc;
+
+use duramen_api::{Code, Error, More, Result, StreamInfo, StreamPage, StreamRef};
+use duramen_replication::shard::{Checkpoint, Shard};
+use duramen_replication::time::{JUMP_THRESHOLD, rfc3339};
+use duramen_state::{ShardState, Stream};
+use duramen_types::{Entry, HybridTime, Index, ShardId, StreamId, StreamName, TenantName};
+use futures::future::try_join_all;
+
+use crate::catalog::{Catalog, page};
+use crate::corruption::Corruption;
+use crate::local::LocalNode;
+
+/// Bytes of entries that a replay of the local log reads at once.
+const REPLAY_BYTES: u64 = 4 << 20;
+
+/// A stream in the state that its shard had.
+pub(crate) struct Recalled {
+    state: Arc<ShardState>,
+    pub(crate) id: StreamId,
+    pub(crate) time: HybridTime,
+}
+
+impl Recalled {
+    pub(crate) fn stream(&self) -> &Stream {
+        self.state.stream(self.id).expect("it was found by its name in this very state")
+    }
+}
+
+/// Replays the archive and the WAL up to a point in time.
+#[derive(Debug, Clone)]
+pub(crate) struct AsOf {
+    local: Arc<LocalNode>,
+    catalog: Arc<Catalog>,
+    corruption: Arc<Corruption>,
+}
+
+impl AsOf {
+    pub(super) const fn new(
+        local: Arc<LocalNode>,
+        catalog: Arc<Catalog>,
+        corruption: Arc<Corruption>,
+    ) -> Self {
+        Self { local, catalog, corruption }
+    }
+
+    /// The stream that had this name at `time`.
+    pub(crate) async fn recall(&self, name: &StreamRef, time: HybridTime) -> Result<Recalled> {
+        let state = self.state_as_of(self.local.shards.of_stream(name), time).await?;
+        let found = state.stream_id(&name.tenant, &name.name).filter(|id| state.stream(*id).is_some());
+        let id = found.ok_or_else(|| {
+            Error::new(
+                Code::UnknownStream,
+                format!(
+                    "stream {name} did not exist at {}: choose another instant, or look for the right name",
+                    rfc3339(time)
+                ),
+            )
+        })?;
+        Ok(Recalled { state, id, time })
+    }
+
+    pub(crate) async fn describe_stream_as_of(
+        &self,
+        stream: &StreamRef,
+        time: HybridTime,
+    ) -> Result<StreamInfo> {
+        let recalled = self.recall(stream, time).await?;
+        Ok(self.catalog.info(self.local.shards.of_stream(stream).id, recalled.id, recalled.stream()))
+    }
+
+    pub(crate) async fn list_streams_as_of(
+        &self,
+        tenant: &TenantName,
+        prefix: &str,
+        after: Option<&StreamName>,
+        limit: usize,
+        time: HybridTime,
+    ) -> Result<StreamPage> {
+        self.catalog.check_tenant(tenant).await?;
+        let shards = self.local.shards.data();
+        let states = try_join_all(shards.iter().map(|shard| self.state_as_of(shard, time))).await?;
+        let found = shards.iter().zip(&states).flat_map(|(shard, state)| {
+            // One more than asked for tells whether there is a further page.
+            let found = state.list(tenant, prefix, after).take(limit.saturating_add(1));
+            found.map(|(id, stream)| self.catalog.info(shard.id, id, stream))
+        });
+        Ok(page(found.collect(), limit))
+    }
+
+    /// The shard's state after every entry with a time of at most `time`.
+    ///
+    /// The instant must lie in the past and inside the recovery window. The shard's log first gets an entry later
+    /// than `time`, so that nothing can be added before it any more.
+    async fn state_as_of(&self, shard: &Arc<Shard>, time: HybridTime) -> Result<Arc<ShardState>> {
+        let now = self.local.clock.cluster_time();
+        if time > now {
+            return Err(Error::new(
+                Code::FutureTime,
+                format!(
+                    "{} lies in the future, it is {} here: choose an instant that has passed, and compare \
+                     the machines' clocks",
+                    rfc3339(time),
+                    rfc3339(now)
+                ),
+            )
+            .with_more(More { time: Some(now), ..More::default() }));
+        }
+        let begin = now.before(self.local.settings.recovery_window);
+        if time < begin {
+            return Err(Error::new(
+                Code::NotCovered,
+                format!(
+                    "{} lies before the recovery window, which begins at {} (archive.recovery_window): \
+                     choose a later instant",
+                    rfc3339(time),
+                    rfc3339(begin)
+                ),
+            )
+            .with_more(More { time: Some(begin), ..More::default() }));
+        }
+        while shard.view.progress().time <= time {
+            self.catalog.tick(shard).await.map_err(|error| match error.code {
+                // What may have happened is a tick, which is no change to whoever reads.
+                Code::UnknownOutcome => Error::new(
+                    Code::Unavailable,
+                    format!(
+                        "shard {}: the log did not get beyond {} in time, and what was written by then is \
+                         not known before: the disk is slow or stands still. Nothing was changed, read \
+                         again",
+                        shard.id,
+                        rfc3339(time)
+                    ),
+                ),
+                _ => error,
+            })?;
+        }
+        let state = self.state_at(shard, time).await?;
+        self.check_before_jump(time, state.time()).await?;
+        Ok(state)
+    }
+
+    /// Rejects a time inside a clock jump: records that were appended before it may carry later times, and would be missed.
+    ///
+    /// The jump began after the last entry of any shard that is not in the future. `known` is the time of one such entry.
+    async fn check_before_jump(&self, time: HybridTime, known: HybridTime) -> Result<()> {
+        let Some(ahead) = self.local.clock.jump() else { return Ok(()) };
+        let (horizon, mut before_jump) = (self.local.clock.cluster_time().after(JUMP_THRESHOLD), known);
+        for shard in self.local.shards.all() {
+            if before_jump >= time {
+                break;
+            }
+            let last = match shard.view.progress().time {
+                last if last <= horizon => last,
+                _ => self.state_at(shard, horizon).await?.time(),
+            };
+            before_jump = before_jump.max(last);
+        }
+        if before_jump >= time {
+            return Ok(());
+        }
+        let message = format!(
+            "{} lies inside a clock jump: the log's time is {} s ahead of the clock, so records appended before that time may \
+             be missing. The last time before the jump is {}: choose it or an earlier time, or a restore point",
+            rfc3339(time),
+            ahead.as_secs(),
+            rfc3339(before_jump)
+        );
+        Err(Error::new(Code::FutureTime, message)
+            .with_more(More { time: Some(before_jump), ..More::default() }))
+    }
+
+    /// The shard's state at `time`. Its log must have a later entry.
+    async fn state_at(&self, shard: &Arc<Shard>, time: HybridTime) -> Result<Arc<ShardState>> {
+        loop {
+            if let Some(state) = self.archived_state(shard, time).await? {
+                return Ok(state);
+            }
+            let base = match self.archive_boundary(shard.id).await? {
+                // A cut may have moved the boundary beyond `time` just now: then the archive has the answer.
+                Some(state) if state.time() > time => continue,
+                Some(state) => state,
+                None => Arc::new(self.local_base(shard, time)?),
+            };
+            let (this, from) = (self.clone(), Arc::clone(shard));
+            let replay = move || this.replay(&from, ShardState::clone(&base), time);
+            let replayed = self.local.blocking.run(replay).await;
+            let replayed = replayed
+                .map_err(|error| Error::new(Code::Internal, format!("replaying the log: {error}")))??;
+            if let Some(state) = replayed {
+                return Ok(state);
+            }
+        }
+    }
+
+    async fn archived_state(&self, shard: &Shard, time: HybridTime) -> Result<Option<Arc<ShardState>>> {
+        match &self.local.archive {
+            Some(archive) => archive.state_as_of(shard.id, time).await,
+            None => Ok(None),
+        }
+    }
+
+    async fn archive_boundary(&self, shard: ShardId) -> Result<Option<Arc<ShardState>>> {
+        match &self.local.archive {
+            Some(archive) => archive.boundary(shard).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Without an archive the whole log is local: replay from the checkpoint where that is early enough.
+    fn local_base(&self, shard: &Shard, time: HybridTime) -> Result<ShardState> {
+        let checkpoint = Checkpoint::load(&*self.local.disk, &self.local.checkpoints, shard.id)
+            .map_err(|error| Error::new(Code::Corruption, error.to_string()))?;
+        Ok(match checkpoint {
+            Some(checkpoint) if checkpoint.state.time() <= time => checkpoint.state,
+            _ => ShardState::new(shard.id),
+        })
+    }
+
+    /// `None` where the log was archived and purged beyond `state` meanwhile: there is a later one to begin with.
+    fn replay(
+        &self,
+        shard: &Shard,
+        mut state: ShardState,
+        time: HybridTime,
+    ) -> Result<Option<Arc<ShardState>>> {
+        let damaged = |index: Index, error: &dyn std::fmt::Display| {
+            self.corruption.unservable(
+                shard,
+                Error::new(Code::Corruption, format!("shard {}, index {index}: {error}", shard.id)),
+            )
+        };
+        loop {
+            let from = state.end();
+            let entries = self.local.wal.entries(shard.id, from..shard.view.progress().end, REPLAY_BYTES);
+            let entries = match entries {
+                Err(duramen_wal::Error::Purged { .. }) if *shard.archived.borrow() > from => return Ok(None),
+                entries => {
+                    entries.map_err(|error| damaged(from, &self.corruption.describe_read_error(&error)))?
+                }
+            };
+            if entries.is_empty() {
+                return Err(damaged(from, &"the log ends before the time asked for"));
+            }
+            for (id, payload) in entries {
+                let entry = Entry::decode(payload).map_err(|error| damaged(id.index, &error))?;
+                if entry.head().effective_time(state.time()) > time {
+                    return Ok(Some(Arc::new(state)));
+                }
+                state
+                    .apply(id, entry.head(), &entry.head_bytes())
+                    .map_err(|error| damaged(id.index, &error))?;
+            }
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! Opening a read: which stream is meant, and where in it the read begins.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use duramen_api::{Code, Error, ReadFrom, ReadRequest, Result, StreamRef};
+use duramen_config::Listen;
+use duramen_replication::shard::Shard;
+use duramen_telemetry::ReadSource;
+use duramen_types::batch::Batch;
+use duramen_types::{HybridTime, Offset, StreamId};
+
+use super::as_of::{AsOf, Recalled};
+use super::places::Places;
+use super::{Extent, ReadSession, Scope, below_trim, blocking};
+use crate::archiving::ColdReader;
+use crate::call::attended;
+use crate::catalog::Catalog;
+use crate::cluster::Cluster;
+use crate::corruption::Corruption;
+use crate::errors::corrupt;
+use crate::local::LocalNode;
+
+/// Opens reads, and holds what their sessions share.
+#[derive(Debug)]
+pub(crate) struct Reads {
+    pub(super) local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    catalog: Arc<Catalog>,
+    pub(super) corruption: Arc<Corruption>,
+    pub(crate) as_of: AsOf,
+    /// The permits for reads of the WAL, and for reads of the archive.
+    places: [Arc<Places>; 2],
+}
+
+impl Reads {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        cluster: Arc<Cluster>,
+        catalog: Arc<Catalog>,
+        corruption: Arc<Corruption>,
+        listen: &Listen,
+    ) -> Self {
+        let as_of = AsOf::new(Arc::clone(&local), Arc::clone(&catalog), Arc::clone(&corruption));
+        let places = [(); 2].map(|()| Places::new(listen.readers, listen.header_timeout));
+        Self { local, cluster, catalog, corruption, as_of, places }
+    }
+
+    pub(crate) async fn read(self: &Arc<Self>, request: ReadRequest) -> Result<ReadSession> {
+        self.cluster.merge_client_time(request.seen).await?;
+        self.local.metrics.read_begun();
+        let begun = self.local.clock.wall().monotonic();
+        let follow = request.follow;
+        let limits = (request.max_records.unwrap_or(u64::MAX), request.max_bytes.unwrap_or(u64::MAX));
+        let mut session = match request.as_of {
+            Some(_) if follow => {
+                return Err(Error::new(
+                    Code::InvalidArgument,
+                    "a read of the past can't follow: leave out `follow` or `as_of`",
+                ));
+            }
+            Some(time) => self.past(&request.stream, &request.from, time).await?,
+            None => self.live(&request.stream, &request.from).await?,
+        };
+        session.follow = follow;
+        session.is_for_client = true;
+        session.opening = Some(self.local.clock.wall().monotonic().saturating_sub(begun));
+        (session.records_left, session.bytes_left) = limits;
+        Ok(session)
+    }
+
+    pub(crate) async fn live(self: &Arc<Self>, name: &StreamRef, from: &ReadFrom) -> Result<ReadSession> {
+        let located = self.catalog.locate(name, |found| {
+            let cursor = match from {
+                ReadFrom::Cursor(cursor) => found.cursors.get(cursor).map(|cursor| cursor.offset),
+                _ => None,
+            };
+            (found.trimmed, found.next, cursor)
+        });
+        let located = located.await;
+        let (shard, stream, (first, tail, cursor)) = located.map_err(|error| match error.code {
+            Code::UnknownStream => Error::new(
+                Code::UnknownStream,
+                format!(
+                    "{}; what a deleted stream held can be read with `as_of` an instant before, inside the \
+                     recovery window",
+                    error.message
+                ),
+            ),
+            _ => error,
+        })?;
+        let scope = Scope::Live(shard.view.follow(stream));
+        let mut session = self.session(shard, name, stream, scope, first);
+        session.start(from, first, tail, cursor).await?;
+        Ok(session)
+    }
+
+    async fn past(
+        self: &Arc<Self>,
+        name: &StreamRef,
+        from: &ReadFrom,
+        time: HybridTime,
+    ) -> Result<ReadSession> {
+        let recalled = self.as_of.recall(name, time).await?;
+        let found = recalled.stream();
+        let (first, tail) = (found.trimmed, found.next);
+        let cursor = match from {
+            ReadFrom::Cursor(cursor) => found.cursors.get(cursor).map(|cursor| cursor.offset),
+            _ => None,
+        };
+        let mut session = self.session_of_past(name, &recalled, first);
+        session.start(from, first, tail, cursor).await?;
+        Ok(session)
+    }
+
+    fn session_of_past(self: &Arc<Self>, name: &StreamRef, recalled: &Recalled, next: Offset) -> ReadSession {
+        let shard = Arc::clone(self.local.shards.of_stream(name));
+        let found = recalled.stream();
+        let scope = Scope::Past { first: found.trimmed, tail: found.next };
+        self.session(shard, name, recalled.id, scope, next)
+    }
+
+    fn session(
+        self: &Arc<Self>,
+        shard: Arc<Shard>,
+        name: &StreamRef,
+        stream: StreamId,
+        scope: Scope,
+        next: Offset,
+    ) -> ReadSession {
+        ReadSession {
+            reads: Arc::clone(self),
+            extent: Extent { shard, name: name.clone(), stream, scope },
+            next,
+            follow: false,
+            records_left: u64::MAX,
+            bytes_left: u64::MAX,
+            served: false,
+            rows: VecDeque::new(),
+            entries: VecDeque::new(),
+            last_entry: None,
+            cold: None,
+            is_for_client: false,
+            opening: None,
+            place: None,
+            turn: 0,
+            pace: None,
+        }
+    }
+
+    /// The hybrid time of the append that holds `offset`; `None` if it was trimmed or deleted meanwhile.
+    pub(crate) async fn time_of(
+        self: &Arc<Self>,
+        name: &StreamRef,
+        offset: Offset,
+    ) -> Result<Option<HybridTime>> {
+        first_time(self.live(name, &ReadFrom::Offset(offset)).await?).await
+    }
+
+    /// The same of a stream as it was.
+    pub(crate) async fn time_recalled(
+        self: &Arc<Self>,
+        name: &StreamRef,
+        recalled: &Recalled,
+        offset: Offset,
+    ) -> Result<Option<HybridTime>> {
+        first_time(self.session_of_past(name, recalled, offset)).await
+    }
+
+    pub(super) fn places(&self, source: ReadSource) -> &Arc<Places> {
+        let [local, archive] = &self.places;
+        match source {
+            ReadSource::Local => local,
+            ReadSource::Archive => archive,
+        }
+    }
+
+    pub(super) async fn cold_reader(
+        &self,
+        shard: &Shard,
+        name: &StreamRef,
+        stream: StreamId,
+        from: Offset,
+        end: Offset,
+    ) -> Result<ColdReader> {
+        match &self.local.archive {
+            Some(archive) => archive.reader(shard.id, name, stream, from, end).await,
+            None => Err(Error::new(
+                Code::Corruption,
+                format!(
+                    "stream {name}: offset {from} is not in the local segments and there is no archive; run \
+                     `duramen doctor --data {}`",
+                    self.local.root.display()
+                ),
+            )),
+        }
+    }
+
+    async fn cold_timestamp(
+        &self,
+        shard: &Shard,
+        stream: StreamId,
+        from: Offset,
+        end: Offset,
+        timestamp: i64,
+    ) -> Result<Option<Offset>> {
+        match &self.local.archive {
+            Some(archive) => archive.find_timestamp(shard.id, stream, from, end, timestamp).await,
+            None => Ok(None),
+        }
+    }
+}
+
+async fn first_time(mut session: ReadSession) -> Result<Option<HybridTime>> {
+    match session.next().await {
+        Some(Ok(batch)) => Ok(Some(batch.time)),
+        Some(Err(error)) if matches!(error.code, Code::OutOfRange | Code::UnknownStream) => Ok(None),
+        Some(Err(error)) => Err(error),
+        None => Ok(None),
+    }
+}
+
+impl ReadSession {
+    /// Moves to where the read begins.
+    async fn start(
+        &mut self,
+        from: &ReadFrom,
+        first: Offset,
+        tail: Offset,
+        cursor: Option<Offset>,
+    ) -> Result<()> {
+        let offset = match from {
+            ReadFrom::Earliest => first,
+            ReadFrom::Tail => tail,
+            ReadFrom::Offset(offset) => *offset,
+            ReadFrom::Timestamp(timestamp) => self.at_timestamp(*timestamp, first, tail).await?,
+            ReadFrom::Cursor(name) => match cursor {
+                // A trim may have passed the cursor: its reader goes on with what is left.
+                Some(offset) => offset.max(first),
+                None => {
+                    return Err(Error::new(
+                        Code::UnknownCursor,
+                        format!(
+                            "stream {} has no cursor {:?}: commit it first",
+                            self.extent.name,
+                            name.as_str()
+                        ),
+                    ));
+                }
+            },
+        };
+        if offset < first {
+            return Err(below_trim(&self.extent.name, offset, first));
+        }
+        if offset > tail {
+            return Err(Error::new(
+                Code::OutOfRange,
+                format!(
+                    "stream {}: offset {offset} is beyond the tail {tail}: begin at most there, and follow \
+                     to wait for more",
+                    self.extent.name
+                ),
+            )
+            .with_tail(tail)
+            .with_first_readable(first));
+        }
+        self.next = offset;
+        Ok(())
+    }
+
+    /// The first offset whose record has a timestamp of at least `timestamp` (milliseconds); the tail if none has.
+    async fn at_timestamp(&mut self, timestamp: i64, first: Offset, tail: Offset) -> Result<Offset> {
+        let (view, stream) = (Arc::clone(&self.extent.shard.view), self.extent.stream);
+        let hit = blocking(self.reads.local.blocking, move || {
+            view.index.locate_timestamp(stream, first, timestamp)
+        })
+        .await?;
+        let hit = hit.map_err(|error| corrupt(&self.extent.name, &error))?;
+        let local = hit.first.map_or(tail, |row| row.base).max(first);
+        let mut candidate = hit.found.map(|row| row.base.max(first));
+        if local > first {
+            let Extent { shard, stream, .. } = &self.extent;
+            match self.reads.cold_timestamp(shard, *stream, first, local, timestamp).await? {
+                Some(cold) => candidate = Some(cold),
+                None if shard.has_gap() => return Err(self.not_indexed(first)),
+                None => {}
+            }
+        }
+        let Some(candidate) = candidate else { return Ok(tail) };
+        // The batch reaches the timestamp somewhere: find the record.
+        self.next = candidate;
+        while self.next < tail {
+            let found = attended(self.fetch(tail)).await?;
+            let batch = Batch::from_trusted(found.batch.clone())
+                .or_else(|_| {
+                    duramen_types::batch::normalise(found.batch.clone())
+                        .and_then(|(_, bytes)| Batch::from_trusted(bytes))
+                })
+                .map_err(|error| corrupt(&self.extent.name, &error))?;
+            let records = batch.records(found.base).map_err(|error| corrupt(&self.extent.name, &error))?;
+            for record in records.iter() {
+                let record = record.map_err(|error| corrupt(&self.extent.name, &error))?;
+                if record.offset >= found.from && record.timestamp >= timestamp {
+                    return Ok(record.offset.min(tail));
+                }
+            }
+            self.next = found.end;
+        }
+        Ok(tail)
+    }
+}

@@ -1,0 +1,163 @@
+//! Stream retention: proposes trims for what has become too old or too much.
+//!
+//! Retention is never computed while entries are applied: the leader looks at its hot index and proposes a `Trim`, which
+//! then is part of history like any other. Age goes by hybrid time, so old records appended today do not expire today, and by a
+//! clock that is not believed at once when it leaps ([`Age`]).
+//! The hot index reaches as far back as the local segments; what lies before them is looked for in the archive.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_api::{Result, StreamRef};
+use duramen_archive::BytesBefore;
+use duramen_replication::index::{Kept, Limit};
+use duramen_replication::shard::Shard;
+use duramen_replication::time::Age;
+use duramen_types::{ControlOp, HybridTime, Offset, RetentionPolicy, ShardId, StreamId};
+
+use crate::catalog::Catalog;
+use crate::cluster::Cluster;
+use crate::errors::corrupt;
+use crate::local::LocalNode;
+
+/// How often streams are looked at.
+const PERIOD: Duration = Duration::from_secs(10);
+
+/// For each stream whose limit in bytes lies in the archive: where it was found last, so that the next look goes on there.
+type Found = HashMap<StreamId, BytesBefore>;
+
+/// A stream with a limit, as the state had it at one moment.
+struct Limited {
+    id: StreamId,
+    name: StreamRef,
+    policy: RetentionPolicy,
+    trimmed: Offset,
+    next: Offset,
+    bytes: u64,
+}
+
+/// Trims the streams of the shards that this node leads.
+#[derive(Debug)]
+pub(crate) struct Retention {
+    local: Arc<LocalNode>,
+    cluster: Arc<Cluster>,
+    catalog: Arc<Catalog>,
+}
+
+impl Retention {
+    pub(crate) const fn new(local: Arc<LocalNode>, cluster: Arc<Cluster>, catalog: Arc<Catalog>) -> Self {
+        Self { local, cluster, catalog }
+    }
+
+    /// Checks all streams with a retention limit regularly. It never returns.
+    pub(crate) async fn run(self, mut age: Age) {
+        let mut found: HashMap<ShardId, Found> = HashMap::new();
+        loop {
+            tokio::time::sleep(PERIOD).await;
+            let now = age.now();
+            for shard in self.local.shards.data().iter().filter(|shard| shard.is_leader()) {
+                self.retain_streams(shard, now, found.entry(shard.id).or_default()).await;
+            }
+        }
+    }
+
+    async fn retain_streams(&self, shard: &Arc<Shard>, now: HybridTime, found: &mut Found) {
+        let limited: Vec<Limited> = {
+            let state = shard.view.state.read();
+            found.retain(|stream, _| state.stream(*stream).is_some());
+            let limited = state.streams().filter(|(_, stream)| {
+                stream.trimmed < stream.next && stream.config.retention != RetentionPolicy::default()
+            });
+            limited
+                .map(|(id, stream)| Limited {
+                    id,
+                    name: StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() },
+                    policy: stream.config.retention,
+                    trimmed: stream.trimmed,
+                    next: stream.next,
+                    bytes: stream.appended_bytes,
+                })
+                .collect()
+        };
+        for stream in limited {
+            if let Err(error) = self.retain_stream(shard, &stream, now, found).await {
+                tracing::warn!(
+                    shard = %shard.id, stream = %stream.name, %error,
+                    "retention could not be enforced; it is tried again"
+                );
+            }
+        }
+    }
+
+    async fn retain_stream(
+        &self,
+        shard: &Arc<Shard>,
+        stream: &Limited,
+        now: HybridTime,
+        found: &mut Found,
+    ) -> Result<()> {
+        let mut to = stream.trimmed;
+        let excess = stream.policy.bytes.map_or(0, |limit| stream.bytes.saturating_sub(limit));
+        if excess > 0 {
+            // A batch is kept from the first one that lies wholly within the newest `limit` bytes.
+            to = to.max(self.first_kept(shard, stream, Limit::Bytes(excess), found).await?);
+        }
+        if let Some(age) = stream.policy.age_seconds.filter(|_| !self.cluster.has_wrong_clock()) {
+            let cutoff = now.before(Duration::from_secs(age));
+            to = to.max(self.first_kept(shard, stream, Limit::Later(cutoff), found).await?);
+        }
+        if to > stream.trimmed {
+            tracing::debug!(shard = %shard.id, stream = %stream.name, %to, "retention trims");
+            self.catalog
+                .control(shard, ControlOp::TrimStream { stream: stream.id, to }, &stream.name)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// The first offset that the limit keeps; the trim point where all before is unknown, which trims nothing.
+    async fn first_kept(
+        &self,
+        shard: &Arc<Shard>,
+        stream: &Limited,
+        limit: Limit,
+        found: &mut Found,
+    ) -> Result<Offset> {
+        let Limited { id, trimmed, next, .. } = *stream;
+        let (view, name) = (Arc::clone(&shard.view), stream.name.clone());
+        let kept = self.local.blocking.run(move || view.index.first_kept(id, limit));
+        let kept = kept.await.map_err(|error| corrupt(&name, &error))?;
+        let first = match kept.map_err(|error| corrupt(&name, &error))? {
+            Kept::From(row) => return Ok(row.base),
+            // Age leaves nothing. A batch that alone exceeds the limit of bytes stays until the next one comes.
+            Kept::Nothing { last } => {
+                return Ok(match (limit, last) {
+                    (Limit::Bytes(_), Some(last)) => last.base,
+                    (Limit::Bytes(_) | Limit::Later(_), _) => next,
+                });
+            }
+            Kept::NotCovered { first } => first,
+        };
+        let local = first.map_or(next, |row| row.base);
+        // What is in neither of them is younger than what the archive has, and nobody knows how much it is.
+        let known = local > trimmed && !shard.has_gap();
+        let Some(archive) = self.local.archive.as_ref().filter(|_| known) else { return Ok(trimmed) };
+        match limit {
+            Limit::Later(time) => {
+                let kept = archive.first_later(shard.id, id, trimmed..local, time).await?;
+                Ok(kept.unwrap_or(local))
+            }
+            Limit::Bytes(bytes) => {
+                let behind =
+                    BytesBefore { offset: local, bytes: first.map_or(stream.bytes, |row| row.before) };
+                let known =
+                    found.get(&id).copied().filter(|known| known.bytes <= bytes && known.offset >= trimmed);
+                let kept = archive.first_within(shard.id, id, trimmed, known, behind, bytes).await?;
+                found.insert(id, kept);
+                // Only a batch that alone exceeds the limit could leave nothing.
+                Ok(if kept.offset < next { kept.offset } else { trimmed })
+            }
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Which shard a stream belongs to, which nodes replicate a shard, and which replicas are on this node.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use duramen_api::StreamRef;
+use duramen_replication::shard::Shard;
+use duramen_types::{ShardId, shard_of};
+
+use crate::failure::Failure;
+
+/// Today every node has a replica of every shard. [`meta`](Self::meta) and [`of_stream`](Self::of_stream) rely on that.
+#[derive(Debug)]
+pub(crate) struct ShardMap {
+    /// Indexed by shard id.
+    local: Vec<Arc<Shard>>,
+}
+
+impl ShardMap {
+    /// `local` has shard 0 and then all data shards, in the order of their ids.
+    pub(crate) const fn new(local: Vec<Arc<Shard>>) -> Self {
+        Self { local }
+    }
+
+    /// This node's replica of a shard, if it has one.
+    pub(crate) fn get(&self, id: ShardId) -> Option<&Arc<Shard>> {
+        self.local.get(usize::from(id.get()))
+    }
+
+    /// The replicas on this node, by shard id.
+    pub(crate) fn all(&self) -> &[Arc<Shard>] {
+        &self.local
+    }
+
+    /// The replicas on this node, except that of shard 0.
+    pub(crate) fn data(&self) -> &[Arc<Shard>] {
+        self.local.get(1..).unwrap_or(&[])
+    }
+
+    /// Shard 0, which holds the tenants, the restore points and the cluster's membership.
+    pub(crate) fn meta(&self) -> &Arc<Shard> {
+        self.get(ShardId::META).expect("every node has shard 0")
+    }
+
+    pub(crate) fn of_stream(&self, stream: &StreamRef) -> &Arc<Shard> {
+        let shards = u16::try_from(self.data().len()).expect("a cluster has at most 256 shards");
+        self.get(shard_of(&stream.tenant, &stream.name, shards)).expect("every node has every data shard")
+    }
+
+    /// Pairs each local replica with its item of a peer's list, which is indexed by shard id.
+    pub(crate) fn paired_with<'a, T>(
+        &'a self,
+        by_id: &'a [T],
+    ) -> impl Iterator<Item = (&'a Arc<Shard>, &'a T)> {
+        self.local.iter().filter_map(|shard| Some((shard, by_id.get(usize::from(shard.id.get()))?)))
+    }
+
+    /// The nodes that have a replica of any shard, or had one until a change that is not committed yet.
+    pub(crate) fn replica_holders(&self) -> BTreeSet<u64> {
+        self.local.iter().flat_map(|shard| &shard.members().replicas | &shard.committed_replicas()).collect()
+    }
+
+    /// The first local replica that has stopped permanently.
+    pub(crate) fn failure(&self) -> Option<Failure> {
+        self.local.iter().find_map(|shard| Some(Failure::Shard { shard: shard.id, reason: shard.failure()? }))
+    }
+}

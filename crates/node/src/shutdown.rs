@@ -1,0 +1,121 @@
+//! How a node ends: by a failure that it detects, or by a graceful shutdown.
+
+use std::time::Duration;
+
+use duramen_replication::shard::blocked;
+use futures::future::{BoxFuture, try_join_all};
+
+use crate::archiving::ArchiveTask;
+use crate::failure::Failure;
+use crate::node::Node;
+use crate::startup::StartError;
+use crate::tasks::TaskError;
+
+/// How often the node checks for a failure.
+const FAILURE_CHECK: Duration = Duration::from_millis(100);
+/// How long the last responses to peers may take during a shutdown.
+const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Node {
+    /// Waits for a failure after which nothing can be acknowledged any more: an fsync that failed, a shard whose group
+    /// has stopped, an archive or a cluster that is ahead of the log, or a background task that has panicked. The process must exit
+    /// then.
+    pub async fn failed(&self) -> Failure {
+        loop {
+            if let Some(error) = self.0.local.wal.failure() {
+                return Failure::Log(error);
+            }
+            if let Some(failure) = self.0.local.shards.failure() {
+                return failure;
+            }
+            if let Some(reason) = self.outdated() {
+                return Failure::Outdated(reason);
+            }
+            if let Some(reason) = self.0.cluster.peers().and_then(|peers| peers.barred.get()) {
+                self.0.cluster.save_roster().await;
+                return Failure::Outdated(reason.clone());
+            }
+            if let Some(error) = self.task_failure() {
+                return Failure::Outdated(error.to_string());
+            }
+            tokio::time::sleep(FAILURE_CHECK).await;
+        }
+    }
+
+    /// After [`Node::failed`]: whether the failure is corruption from which a cluster member recovers by itself when it starts again.
+    pub fn rejoins_after_restart(&self) -> bool {
+        let Some(directory) = self.0.local.directory.lock().clone() else { return false };
+        let has_corrupt_shard = self
+            .0
+            .local
+            .shards
+            .all()
+            .iter()
+            .any(|shard| shard.failure().is_some() && self.0.local.wal.unreadable(shard.id).is_some());
+        directory.rejoin_marker().is_ok_and(|marker| marker.is_some())
+            || (has_corrupt_shard && directory.is_member().unwrap_or(false))
+    }
+
+    fn task_failure(&self) -> Option<TaskError> {
+        let archive_stopped = self.0.local.archive.as_ref().is_some_and(ArchiveTask::has_stopped_early);
+        self.0
+            .tasks
+            .failure()
+            .or_else(|| archive_stopped.then_some(TaskError::Returned { name: "archiving" }))
+    }
+
+    fn outdated(&self) -> Option<String> {
+        self.0.local.archive.as_ref()?.outdated()
+    }
+
+    /// Stops the node: archives what is committed within `timeout`, saves checkpoints, seals the log.
+    ///
+    /// What is not archived by then stays on the local disk and is archived after the next start. New operations fail
+    /// from the moment of the call.
+    pub async fn shutdown(&self, timeout: Duration) -> Result<(), StartError> {
+        self.stop(timeout).await
+    }
+
+    fn stop(&self, timeout: Duration) -> BoxFuture<'_, Result<(), StartError>> {
+        Box::pin(async move {
+            self.0.access.trail.finish().await;
+            self.0.cluster.begin_to_stop().await;
+            if let Some(archive) = &self.0.local.archive {
+                archive.stop(timeout).await;
+            }
+            self.0.cluster.hand_over().await;
+            self.0.local.closing.cancel();
+            self.0.cluster.save_roster().await;
+            let wal = self.0.local.wal.clone();
+            let stops = try_join_all(self.0.local.shards.all().iter().map(|shard| shard.stop()));
+            // A group does not stop before what it writes is written, for which there may never be space.
+            let full = async {
+                tokio::time::sleep(FAILURE_CHECK).await;
+                blocked(&wal).await
+            };
+            tokio::select! {
+                stopped = stops => drop(stopped?),
+                error = full => {
+                    tracing::warn!(%error, "what was not acknowledged is given up; the next start has what was");
+                }
+            }
+            // Another node whose question is cut off can't know what was done.
+            if let Some(closed) = &self.0.peer_port_closed {
+                let _ = tokio::time::timeout(LAST_RESPONSES_TIMEOUT, closed.cancelled()).await;
+            }
+            let blocking = self.0.local.blocking;
+            let sealed = blocking
+                .run(move || wal.shutdown())
+                .await
+                .map_err(|error| StartError::Other(format!("sealing the log: {error}")))?;
+            match sealed {
+                Err(error) if error.is_disk_full() => {
+                    tracing::warn!(%error, "the log could not be sealed; the next start reads its last segment");
+                }
+                sealed => sealed?,
+            }
+            self.0.local.directory.lock().take();
+            Ok(())
+        })
+    }
+}

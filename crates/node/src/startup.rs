@@ -1,0 +1,422 @@
+//! Starts a node: opens its storage, recovers its shards, and hands them to [`wiring`].
+
+mod binding;
+mod error;
+mod joining;
+mod rejoin;
+mod status;
+mod storage;
+mod wiring;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_config::tls::Certificate;
+use duramen_config::{self as config, Config};
+use duramen_replication::index::page_cache;
+use duramen_replication::peers::{Network, Port, Tcp};
+use duramen_replication::shard::{ArchivedEntries, Room, Shard, Surroundings, blocked};
+use duramen_replication::time::{Age, HybridClock};
+use duramen_telemetry::Metrics;
+use duramen_types::batch::Limits;
+use duramen_types::{Acknowledgement, Compression, NodeId, ShardId, TimestampPolicy, WindowScope};
+use duramen_wal::datadir::DataDir;
+use duramen_wal::{Disk, Fsync, Wal, WalOptions};
+use futures::future::{BoxFuture, try_join_all};
+use tokio_util::sync::CancellationToken;
+
+use self::binding::enter_history;
+pub use self::error::StartError;
+pub use self::status::StartupStatus;
+use self::storage::{Opener, PeerPort, Storage};
+use crate::access_control::TokenStore;
+use crate::archiving::{self, ArchiveTask};
+use crate::environment::Environment;
+use crate::local::{LocalNode, Settings};
+use crate::node::Node;
+use crate::shard_map::ShardMap;
+use crate::tasks::Tasks;
+
+/// Memory for loaded index files of sealed ranges.
+const INDEX_CACHE: usize = 32 << 20;
+
+impl Node {
+    /// Recovers the node in its data directory, or makes a new one there, and leads all its shards.
+    ///
+    /// A node that is new to its archive needs the store to be reachable; one that has been there before starts
+    /// without it and archives once it is back.
+    pub async fn start(config: &Config) -> Result<Self, StartError> {
+        Self::start_in(Environment::machine(), config).await
+    }
+
+    /// Like [`Node::start`]. `status` says what the node waits for while it can't join its cluster, or while its files are corrupt.
+    pub async fn start_with_status(config: &Config, status: &StartupStatus) -> Result<Self, StartError> {
+        Self::start_over_tcp(Environment::machine(), config, status).await
+    }
+
+    /// Like [`Node::start`], on something else than this machine.
+    pub async fn start_in(environment: Environment, config: &Config) -> Result<Self, StartError> {
+        Self::start_over_tcp(environment, config, &StartupStatus::default()).await
+    }
+
+    async fn start_over_tcp(
+        environment: Environment,
+        config: &Config,
+        status: &StartupStatus,
+    ) -> Result<Self, StartError> {
+        let certificate = Certificate::of_peers(&config.peers).map_err(StartError::Other)?;
+        let node =
+            Self::start_explained(environment, Arc::new(Tcp::new(certificate.clone())), config, status)
+                .await?;
+        certificate.into_iter().for_each(|certificate| node.watch_certificate(certificate));
+        Ok(node)
+    }
+
+    /// Like [`Node::start_in`], with another way to the other nodes of its cluster.
+    pub async fn start_among(
+        environment: Environment,
+        network: Arc<dyn Network>,
+        config: &Config,
+    ) -> Result<Self, StartError> {
+        Self::start_explained(environment, network, config, &StartupStatus::default()).await
+    }
+
+    async fn start_explained(
+        environment: Environment,
+        network: Arc<dyn Network>,
+        config: &Config,
+        status: &StartupStatus,
+    ) -> Result<Self, StartError> {
+        let disk = Arc::clone(&environment.disk);
+        let started = start(environment, network, config, status).await;
+        started.map_err(|error| error.explained(&*disk, config))
+    }
+}
+
+/// Boxed, so that it is compiled in this crate and not in each caller's.
+fn start<'a>(
+    environment: Environment,
+    network: Arc<dyn Network>,
+    config: &'a Config,
+    status: &'a StartupStatus,
+) -> BoxFuture<'a, Result<Node, StartError>> {
+    Box::pin(async move {
+        let blocking = environment.blocking();
+        let Environment { disk, clock, random, store, driver } = environment;
+        let (directory, port) = open_directory(&disk, &*network, config).await?;
+        let (hybrid, metrics) = (Arc::new(HybridClock::new(Arc::clone(&clock))), Arc::new(Metrics::new()));
+        let peer_port = port.as_ref().map(|port| PeerPort {
+            network,
+            address: config.listen.advertise_peers.clone().unwrap_or_else(|| port.address()),
+            process: u64::from_le_bytes(random.bytes16()[..8].try_into().expect("it has 16 bytes")),
+        });
+        let opener = Opener {
+            config,
+            directory: &directory,
+            clock: &hybrid,
+            random: &random,
+            store,
+            blocking,
+            metrics: &metrics,
+            status,
+            peer_port,
+        };
+        let Storage { description, binding, is_member, wal, voter_target, peers, archived_entries } =
+            opener.open().await?;
+        let advised = |error: StartError| if is_member { error.of_member() } else { error };
+        // A clock that was set back must not write before the cut. Its time may be later than its last entry.
+        if let Some(cut) = description.cut {
+            hybrid.recover(cut);
+        }
+        let tokens = TokenStore::open(config, &directory, &description, &random)
+            .map_err(|error| StartError::Other(error.to_string()))?;
+        let closing = CancellationToken::new();
+        let tasks = Tasks::new(closing.clone());
+        match driver {
+            None => wal.spawn_writer()?,
+            // It returns when the WAL fails, which the WAL reports itself.
+            Some(drive) => tasks.spawn_finite("WAL driver", drive(wal.clone())),
+        }
+        for folder in [directory.index(), directory.checkpoint()] {
+            disk.create_dir(&folder).map_err(|error| {
+                std::io::Error::new(error.kind(), format!("cannot create {}: {error}", folder.display()))
+            })?;
+        }
+        let room = Arc::new(Room::default());
+        let around = Surroundings {
+            node: description.node,
+            disk: Arc::clone(&disk),
+            wal: wal.clone(),
+            clock: Arc::clone(&hybrid),
+            checkpoints: directory.checkpoint(),
+            index: directory.index(),
+            pages: page_cache(INDEX_CACHE),
+            metrics: Arc::clone(&metrics),
+            checkpoint_bytes: config.wal.checkpoint_bytes.as_u64(),
+            blocking,
+            room: Arc::clone(&room),
+            peers: peers.as_ref().map(|(peers, _)| Arc::clone(peers)),
+            lease: config.cluster.lease,
+            window: peers.as_ref().map(|_| WindowScope {
+                cluster: description.cluster,
+                node: description.node,
+                bytes: config.cluster.window_bytes.as_u64(),
+                age: Duration::from_millis(
+                    u64::try_from(config.cluster.window_age.as_millis()).unwrap_or(u64::MAX),
+                ),
+            }),
+        };
+        let entered = match &binding {
+            Some(binding) if !is_member => {
+                unless_full(&wal, enter_history(binding, &around, &directory, config)).await?
+            }
+            _ => None,
+        };
+        let shards =
+            unless_full(&wal, start_shards(&around, description.shards, is_member, archived_entries))
+                .await
+                .map_err(advised)?;
+        let age = Age::new(Arc::clone(&clock), hybrid.latest());
+        let archive = binding.map(|binding| {
+            let settings = archiving::Settings {
+                node: description.node,
+                cluster: description.cluster,
+                id: binding.description.archive,
+                branch: binding.branch,
+                restored: archiving::Folders::of(&directory),
+                away: binding.away,
+                note: directory.archived(),
+                disk: Arc::clone(&disk),
+                archive: config.archive.clone(),
+                local_retention: config.local_retention.clone(),
+                blocking,
+                room: Arc::clone(&room),
+            };
+            ArchiveTask::spawn(
+                binding.store,
+                entered,
+                settings,
+                wal.clone(),
+                shards.clone(),
+                Arc::clone(&hybrid),
+                Arc::clone(&metrics),
+            )
+        });
+        let local = LocalNode {
+            settings: settings(config, is_member),
+            description,
+            root: directory.root().to_owned(),
+            checkpoints: directory.checkpoint(),
+            directory: parking_lot::Mutex::new(Some(directory)),
+            disk,
+            wal,
+            room,
+            blocking,
+            clock: hybrid,
+            started: clock.monotonic(),
+            shards: ShardMap::new(shards),
+            archive,
+            metrics,
+            closing,
+        };
+        let node = wiring::assemble(local, peers, voter_target, tokens, tasks, config);
+        wiring::activate(&node, port, is_member, age, config).await?;
+        Ok(node)
+    })
+}
+
+/// Locks the data directory, and binds the peer port if the node has or may get peers.
+async fn open_directory(
+    disk: &Arc<dyn Disk>,
+    network: &dyn Network,
+    config: &Config,
+) -> Result<(DataDir, Option<Box<dyn Port>>), StartError> {
+    // Taken first: a second node there fails before it touches anything.
+    let mut port = None;
+    if config.is_for_cluster() {
+        port = Some(network.bind(config.peers_address()).await?);
+    }
+    let directory = match DataDir::open(Arc::clone(disk), &config.node.data) {
+        // A member rejoins. For any other node, the error comes again when the directory is bound.
+        Err(error) if port.is_some() && error.node_corruption().is_some() => {
+            DataDir::open_unchecked(Arc::clone(disk), &config.node.data)?
+        }
+        opened => opened?,
+    };
+    if port.is_none() && directory.is_member()? {
+        if config.wal.fsync == config::Fsync::Interval {
+            let reason = "this data directory belongs to a cluster: set wal.fsync to \"always\"";
+            return Err(StartError::Other(reason.to_owned()));
+        }
+        port = Some(network.bind(config.peers_address()).await?);
+    }
+    Ok((directory, port))
+}
+
+/// Starts shard 0 and all data shards. A single node leads them when this returns.
+async fn start_shards(
+    around: &Surroundings,
+    data_shards: u16,
+    is_member: bool,
+    archive: Option<Arc<ArchivedEntries>>,
+) -> Result<Vec<Arc<Shard>>, StartError> {
+    let shards = try_join_all((0..=data_shards).map(ShardId::new).map(async |id| {
+        if is_member {
+            Shard::join_with(id, around, archive.clone()).await
+        } else {
+            Shard::start_with(id, around, archive.clone()).await
+        }
+    }));
+    Ok(shards.await?.into_iter().map(Arc::new).collect())
+}
+
+/// Fails a startup step if the disk is full. A running node would wait for free space instead.
+async fn unless_full<T>(
+    wal: &Wal,
+    step: impl Future<Output = Result<T, StartError>>,
+) -> Result<T, StartError> {
+    tokio::select! {
+        result = step => result,
+        full = blocked(wal) => Err(full.into()),
+    }
+}
+
+fn settings(config: &Config, is_member: bool) -> Settings {
+    let bytes = |size: bytesize::ByteSize| usize::try_from(size.as_u64()).unwrap_or(usize::MAX);
+    Settings {
+        limits: Limits {
+            max_batch_bytes: bytes(config.log.batch_limit),
+            max_record_bytes: bytes(config.log.record_limit),
+            ..Limits::default()
+        },
+        acknowledgement: match config.log.default_acknowledgement {
+            // Only its directory says that it has a cluster. Its configuration is a single node's, where `local` means committed.
+            Acknowledgement::Local if is_member && !config.is_for_cluster() => Acknowledgement::Quorum,
+            level => level,
+        },
+        compression: Compression::Zstd,
+        timestamps: TimestampPolicy::ClientPreferred,
+        auto_create_streams: config.log.auto_create_streams,
+        append_timeout: config.log.append_timeout,
+        byte_budget: bytes(config.log.byte_budget),
+        recovery_window: config.archive.recovery_window,
+        segment_age: config.archive.segment_age,
+    }
+}
+
+fn wal_options(config: &config::Wal, node: NodeId, metrics: Arc<Metrics>) -> WalOptions {
+    // Files consist of blocks of 4 KiB.
+    let segment_bytes = config.segment_size.as_u64() / 4096 * 4096;
+    WalOptions {
+        segment_bytes,
+        max_frame_bytes: WalOptions::new(node).max_frame_bytes.min(segment_bytes / 2),
+        cache_bytes: config.cache.as_u64(),
+        reserve_bytes: config.reserve.as_u64(),
+        fsync: match config.fsync {
+            config::Fsync::Always => Fsync::Always,
+            config::Fsync::Interval => Fsync::Interval(config.fsync_interval),
+        },
+        spin: config.spin,
+        on_frame: Some(Arc::new(move |frame| {
+            if let Some(sync) = frame.sync {
+                metrics.wal_synced(sync.as_secs_f64(), frame.records, frame.bytes);
+            }
+        })),
+        ..WalOptions::new(node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use duramen_wal::sim::SimDisk;
+
+    use super::*;
+    use crate::failure::Failure;
+
+    async fn node() -> Node {
+        node_on(&SimDisk::new(1)).await
+    }
+
+    async fn node_on(disk: &SimDisk) -> Node {
+        let mut config = Config::default();
+        config.node.data = "/data".into();
+        config.cluster.shards = Some(1);
+        config.wal.segment_size = bytesize::ByteSize::mib(1);
+        let environment = Environment { disk: Arc::new(disk.clone()), ..Environment::machine() };
+        Node::start_in(environment, &config).await.unwrap()
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_purge_takes_what_it_was_told_and_nothing_of_what_follows() {
+        let node = node().await;
+        let meta = node.0.local.shards.meta();
+        for _ in 0..20 {
+            node.tick(meta).await.unwrap();
+        }
+        let through = duramen_types::Index::new(5);
+        let term = node.0.local.wal.term_of(ShardId::META, through).unwrap();
+        meta.purge(duramen_types::EntryId { index: through, term }).await.unwrap();
+        let purged = || node.0.local.wal.log_state(ShardId::META).purged.map(|id| id.index);
+        let wait = async {
+            while purged().is_none_or(|purged| purged < through) {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), wait).await.unwrap();
+        assert_eq!(purged(), Some(through), "what follows is not archived yet");
+        // Whatever the library does of its own accord when it takes a reference, it has done by then.
+        node.tick(meta).await.unwrap();
+        assert_eq!(purged(), Some(through));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_purge_whose_checkpoint_takes_long_to_fsync_holds_up_no_entry() {
+        let disk = SimDisk::new(1);
+        let node = node_on(&disk).await;
+        let meta = node.0.local.shards.meta();
+        // Behind the checkpoint of the start.
+        node.tick(meta).await.unwrap();
+        let last = meta.view.state.read().applied().unwrap();
+        disk.hold_syncs(Path::new("/data/checkpoint"));
+        let appending = async {
+            while disk.held_syncs() == 0 {
+                tokio::task::yield_now().await;
+            }
+            for _ in 0..20 {
+                node.tick(meta).await.unwrap();
+            }
+        };
+        let appended = async {
+            let appended = tokio::time::timeout(Duration::from_secs(60), appending).await;
+            disk.release_syncs();
+            appended.expect("entries are held up");
+        };
+        let (purged, ()) = tokio::join!(meta.purge(last), appended);
+        purged.unwrap();
+    }
+
+    #[test]
+    fn segment_files_hold_whole_blocks_whatever_size_is_configured() {
+        let wal = config::Wal { segment_size: "100MB".parse().unwrap(), ..Config::default().wal };
+        let options = wal_options(&wal, NodeId::new(1), Arc::new(Metrics::new()));
+        assert_eq!(options.segment_bytes, 99_999_744);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_shard_that_stops_ends_the_node() {
+        let node = node().await;
+        let quiet = tokio::time::timeout(Duration::from_millis(300), node.failed()).await;
+        assert!(quiet.is_err(), "a node that is well does not end");
+
+        let meta = node.0.local.shards.meta();
+        let last = meta.view.state.read().applied().unwrap();
+        // The library takes no refusal of its log. No user can bring one about; a bug could.
+        node.0.local.wal.shutdown().unwrap();
+        // The purge is asked for, and done later: only the group learns of the refusal.
+        let _ = meta.purge(last).await;
+        let failure = tokio::time::timeout(Duration::from_secs(60), node.failed()).await.unwrap();
+        assert!(matches!(failure, Failure::Shard { shard: ShardId::META, .. }), "{failure}");
+    }
+}

@@ -1,0 +1,284 @@
+//! Whose a data directory is, and which archive and branch it is bound to.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use duramen_archive::{Branch, BranchView, History, Identity, Owner, ProbeOutcome, Random, Store};
+use duramen_config::{self as config, Config};
+use duramen_failpoint::Point;
+use duramen_replication::shard::{Checkpoint, Surroundings, seed};
+use duramen_state::ShardState;
+use duramen_types::{BranchName, Clock, ClusterId, Index, NodeId, ShardId};
+use duramen_wal::datadir::{DataDir, FORMAT_VERSION, MEMBER_VERSION, NodeDescription};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::sync::oneshot;
+
+use super::StartError;
+use crate::archiving;
+
+/// The archive that a starting node is bound to.
+pub(super) struct Binding {
+    pub(super) store: Store,
+    pub(super) description: NodeDescription,
+    pub(super) branch: BranchName,
+    /// Why the archive can't be used for now, if it can't.
+    pub(super) away: Option<String>,
+}
+
+/// Makes sure whose the data directory is, and that its archive and branch are ours to write.
+pub(super) async fn bind(
+    config: &Config,
+    directory: &DataDir,
+    store: Option<Store>,
+    clock: &Arc<dyn Clock>,
+    random: &Random,
+) -> Result<(NodeDescription, Option<Binding>), StartError> {
+    let known = directory.node()?;
+    // The number of a member of a cluster is its own.
+    let member = known.as_ref().filter(|known| known.format_version == MEMBER_VERSION);
+    let node = member.map_or_else(|| NodeId::new(config.node.id), |member| member.node);
+    let fresh = || NodeDescription {
+        format_version: FORMAT_VERSION,
+        node,
+        cluster: ClusterId::from_random(random.bytes16()),
+        archive: None,
+        branch: None,
+        shards: config.cluster.shards.unwrap_or(config::DEFAULT_SHARDS),
+        created: clock.now(),
+        cut: None,
+    };
+    let mut wanted = known.clone().unwrap_or_else(fresh);
+    wanted.node = node;
+    wanted.shards = config.cluster.shards.unwrap_or(wanted.shards);
+    if known.as_ref().is_some_and(|known| known.shards != wanted.shards) {
+        // Refused before an archive is made with the wrong number.
+        directory.bind(&wanted)?;
+    }
+    let Some(url) = &config.archive.url else {
+        return match wanted.archive {
+            Some(archive) => Err(StartError::NeedsArchive { archive, url: directory.archive_url() }),
+            None => {
+                tracing::warn!(
+                    "no archive is configured: what is appended is on this machine's disk only. Set archive.url, \
+                     --archive or DURAMEN_ARCHIVE to keep a copy"
+                );
+                Ok((directory.bind(&wanted)?, None))
+            }
+        };
+    };
+    let store = match store {
+        Some(store) => store,
+        None => {
+            let options = archiving::store_options(&config.archive);
+            Store::open(url, &options, Arc::clone(clock), random.clone()).await?
+        }
+    };
+    let branch = branch_of(&wanted, &config.archive)?;
+    if let Some(archive) =
+        known.as_ref().filter(|known| known.branch.is_some()).and_then(|known| known.archive)
+    {
+        let description = directory.bind(&wanted)?;
+        let mut away = None;
+        match archiving::claim(&store, archive, &branch, description.cluster).await {
+            Ok(()) => note_url(directory, url),
+            // A log whose disk is fine is not down for a store that is away, or for a key, a permission or a clock that is wrong.
+            Err(error) if !error.is_proof() && has_claimed(directory)? => {
+                tracing::warn!(%error, "starting without the archive: appends are taken, and archived once it can be used");
+                away = Some(match error {
+                    archiving::ClaimError::Archive(error) => error.to_string(),
+                    error @ archiving::ClaimError::Foreign { .. } => error.to_string(),
+                });
+            }
+            Err(archiving::ClaimError::Archive(error @ duramen_archive::Error::UnknownBranch { .. })) => {
+                return Err(StartError::Other(format!(
+                    "{} names a branch that is not there: {error}. Restore the file from a copy, or rebuild the directory with \
+                     `duramen-restore hydrate`",
+                    directory.root().join("node.json").display()
+                )));
+            }
+            Err(error) => return Err(error.into()),
+        }
+        return Ok((description.clone(), Some(Binding { store, description, branch, away })));
+    }
+    tracing::info!(url = %store.url(), "a new node: looking whether the archive can be used");
+    let report = store.check().await;
+    for probe in report.probes {
+        if let ProbeOutcome::Failed(reason) = probe.outcome {
+            let message =
+                format!("the archive at {} can't be used: to {} failed: {reason}", store.url(), probe.name);
+            return Err(StartError::Other(message));
+        }
+    }
+    if known.is_none() && config.cluster.shards.is_none() {
+        match Identity::open(&store).await {
+            Ok(identity) => wanted.shards = identity.shards,
+            Err(duramen_archive::Error::NoArchive { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let identity = Identity::open_or_create(&store, wanted.shards).await?;
+    duramen_failpoint::reached(Point::ClaimCreated);
+    if branch == BranchName::default() {
+        Branch::open_or_create_root(&store, &branch, &format!("node {node}")).await?;
+    } else {
+        // Kept here, because a later start may have to do without the store.
+        let found = Branch::open(&store, &branch).await.map_err(|error| match error {
+            duramen_archive::Error::UnknownBranch { .. } => StartError::NoBranch(error),
+            error => error.into(),
+        })?;
+        wanted.cut = found.cut.map(|cut| cut.time);
+    }
+    wanted.archive = Some(identity.archive);
+    wanted.branch = Some(branch.to_string());
+    if Owner::read(&store, &branch).await?.is_some() {
+        // Refused before anything is written here: an empty directory stays free for what the refusal advises.
+        Owner::claim(&store, &branch, wanted.cluster).await?;
+    }
+    // Kept here durably before the branch is claimed: after a crash the same cluster comes again.
+    let description = directory.bind(&wanted)?;
+    duramen_failpoint::reached(Point::ClaimKept);
+    Owner::claim(&store, &branch, description.cluster).await?;
+    duramen_failpoint::reached(Point::ClaimOwned);
+    note_url(directory, url);
+    Ok((description.clone(), Some(Binding { store, description, branch, away: None })))
+}
+
+/// Keeps the archive's URL for the start that lacks it.
+fn note_url(directory: &DataDir, url: &str) {
+    if let Err(error) = directory.note_archive_url(&duramen_archive::without_secrets(url)) {
+        tracing::debug!(%error, "where the archive is can't be noted");
+    }
+}
+
+/// Whether the node has taken its branch for certain: it has logged something since, or a restore took the branch for it.
+///
+/// One that was stopped between writing down its branch and taking it may find it taken by another. What it logged without
+/// asking could never be archived.
+fn has_claimed(directory: &DataDir) -> Result<bool, StartError> {
+    Ok(directory.is_activated()?
+        || directory.is_member()?
+        || !directory.disk().list(&directory.wal())?.is_empty())
+}
+
+/// The branch that the directory is bound to, which the configuration need not name; the configuration's where it is
+/// bound to none.
+fn branch_of(description: &NodeDescription, configured: &config::Archive) -> Result<BranchName, StartError> {
+    let Some(bound) = &description.branch else { return Ok(configured.branch.clone().unwrap_or_default()) };
+    let bound = BranchName::parse(bound).map_err(|error| StartError::Other(format!("node.json: {error}")))?;
+    match &configured.branch {
+        Some(wanted) if *wanted != bound => Err(StartError::OtherBranch { bound, wanted: wanted.clone() }),
+        _ => Ok(bound),
+    }
+}
+
+/// Gives every shard whose log does not begin at its first entry the state that it begins with, from the archive: where
+/// the branch continues another one, and where a repair left no checkpoint. Returns what had to be read for it.
+///
+/// Safe to repeat after a crash: a shard counts as entered once its log says so, and its checkpoint was durable then.
+pub(super) async fn enter_history(
+    binding: &Binding,
+    around: &Surroundings,
+    directory: &DataDir,
+    config: &Config,
+) -> Result<Option<archiving::Entered>, StartError> {
+    let lacking: Vec<ShardId> = (0..=binding.description.shards)
+        .map(ShardId::new)
+        .filter(|shard| lacks_state(around, *shard))
+        .collect();
+    if lacking.is_empty() {
+        return Ok(None);
+    }
+    let folders = archiving::Folders::of(directory);
+    if binding.away.is_some()
+        && let Some(id) = binding.description.archive
+    {
+        let (branch, clock) = (&binding.branch, around.clock.wall());
+        let (config, store) = (&config.archive, &binding.store);
+        let restored =
+            archiving::open_restored(&folders, id, branch, config, clock, store, around.blocking).await;
+        if let Some(restored) = restored {
+            // The archive would say if the node had written more than its log has now; its own note says nearly that.
+            let archived = archiving::archived_ends(&directory.archived(), &binding.description);
+            let states = enter_all(lacking, &restored.view, &restored.history, &archived, around).await?;
+            return Ok(Some(archiving::Entered { view: None, states }));
+        }
+    }
+    let view = BranchView::open(&binding.store, &binding.branch).await?;
+    let history = archiving::open_history(&view, folders.hydrated, &config.archive, around.blocking);
+    let states = enter_all(lacking, &view, &history, &[], around).await?;
+    Ok(Some(archiving::Entered { view: Some(view), states }))
+}
+
+async fn enter_all(
+    lacking: Vec<ShardId>,
+    view: &BranchView,
+    history: &History,
+    archived: &[Index],
+    around: &Surroundings,
+) -> Result<BTreeMap<ShardId, ShardState>, StartError> {
+    let entering = stream::iter(lacking).map(|shard| {
+        let archived = archived.get(usize::from(shard.get())).copied().unwrap_or_default();
+        enter(shard, view, history, archived, around)
+    });
+    entering.buffer_unordered(archiving::SHARDS_AT_ONCE).try_collect().await
+}
+
+/// `archived` is an index up to which the shard is known to be archived.
+async fn enter(
+    shard: ShardId,
+    view: &BranchView,
+    history: &History,
+    archived: Index,
+    around: &Surroundings,
+) -> Result<(ShardId, ShardState), StartError> {
+    let shard_view = view.shard(shard).await?;
+    let start = view.log(shard).await?.start();
+    let archived = archived.max(shard_view.tip().end);
+    let log = around.wal.log_state(shard);
+    let end = match log.purged {
+        Some(purged) => purged.index.next(),
+        None if archived == start.end => start.end,
+        None => {
+            return Err(StartError::Other(format!(
+                "shard {shard}: the archive holds entries to index {archived} that this node wrote, and its local log holds \
+                 none: it was lost. Rebuild the node in an empty directory with `duramen-restore hydrate`"
+            )));
+        }
+    };
+    let state = match history.state_at(&shard_view, end).await {
+        // The local log reaches back beyond the floor. Any archived state within it will do.
+        Err(error) if log.purged.is_some() && history.has_expired(&error).await? => {
+            let state = history.state_at(&shard_view, shard_view.tip().end.min(log.end)).await?;
+            let is_own =
+                state.applied().is_some_and(|id| around.wal.term_of(shard, id.index) == Some(id.term));
+            is_own.then_some(state).ok_or(error)?
+        }
+        state => state?,
+    };
+    let records = seed(around, state.clone(), &log)?;
+    if records.is_empty() {
+        return Ok((shard, state));
+    }
+    let (done, written) = oneshot::channel();
+    around.wal.submit(
+        records,
+        Box::new(move |result| {
+            // Nobody waits any more when the start was given up.
+            let _ = done.send(result);
+        }),
+    );
+    written.await.map_err(|_| StartError::Other(format!("shard {shard}: the log stopped")))??;
+    Ok((shard, state))
+}
+
+/// Whether the shard's log begins later than what its checkpoint, if any, reaches.
+fn lacks_state(around: &Surroundings, shard: ShardId) -> bool {
+    let log = around.wal.log_state(shard);
+    let Some(purged) = log.purged else { return log.last.is_none() };
+    let checkpoint = Checkpoint::load(&*around.disk, &around.checkpoints, shard);
+    if let Err(error) = &checkpoint {
+        // As good as none: the archive has what it held.
+        tracing::warn!(%shard, %error, "the checkpoint is not used: the archive has what it held");
+    }
+    !matches!(checkpoint, Ok(Some(checkpoint)) if checkpoint.state.end() > purged.index)
+}

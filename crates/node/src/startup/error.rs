@@ -1,0 +1,143 @@
+//! Why a node can't start.
+
+use std::path::PathBuf;
+
+use duramen_config::Config;
+use duramen_replication::peers::REPLACE_ADVICE;
+use duramen_replication::shard::{describe_corruption, is_corruption};
+use duramen_types::BranchName;
+use duramen_wal::{Disk, datadir};
+
+use crate::archiving;
+use crate::errors::{is_full, unread};
+
+/// Why a node could not start; nothing that was there before is lost.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error(transparent)]
+    Directory(#[from] datadir::Error),
+    #[error(transparent)]
+    Log(#[from] duramen_wal::Error),
+    #[error("the archive: {0}")]
+    Archive(#[from] duramen_archive::Error),
+    #[error("the archive: {0}")]
+    History(#[from] duramen_archive::HistoryError),
+    #[error(transparent)]
+    Claim(#[from] archiving::ClaimError),
+    #[error(
+        "the data directory belongs to an archive, and its older records are only there: set archive.url \
+         (--archive, DURAMEN_ARCHIVE) to {}",
+        url.clone().unwrap_or_else(|| format!("that of archive {archive}"))
+    )]
+    NeedsArchive {
+        archive: duramen_types::ArchiveId,
+        /// Where it was when the node last used it.
+        url: Option<String>,
+    },
+    #[error(
+        "the data directory belongs to branch {bound}, the configuration names {wanted}: leave \
+         archive.branch out, or use an empty data directory"
+    )]
+    OtherBranch { bound: BranchName, wanted: BranchName },
+    #[error(
+        "{0}: create it with `duramen-restore branch`, or leave archive.branch (--branch) out to begin with \
+         the branch main"
+    )]
+    NoBranch(duramen_archive::Error),
+    #[error(
+        "the disk with {} is full, {available} bytes are free: {cause}. Nothing is lost: free some space \
+         and start again",
+        dir.display()
+    )]
+    DiskFull { dir: PathBuf, available: u64, cause: String },
+    #[error(
+        "the disk with {} has {available} bytes free, and wal.reserve keeps {reserve}: a new node can't \
+         begin there. Free space, choose a directory on another disk (--data), or set a smaller \
+         wal.reserve",
+        dir.display()
+    )]
+    NoRoom { dir: PathBuf, available: u64, reserve: u64 },
+    #[error("{0}")]
+    Io(#[from] std::io::Error),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl StartError {
+    /// What is wrong with the node's files, if the error is about their corruption. It leaves out the advice for a single node.
+    pub(super) fn corruption(&self) -> Option<String> {
+        match self {
+            Self::Log(error) if is_corruption(error) => Some(describe_corruption(error)),
+            // The first sentence says what is wrong, and the others what a single node does about it.
+            Self::Io(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                error.to_string().split(". ").next().map(str::to_owned)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the error may mean that `node.json` doesn't match the WAL, the settings or the archive.
+    pub(super) fn is_mismatch(&self) -> bool {
+        match self {
+            Self::Directory(error) => {
+                matches!(error, datadir::Error::Foreign { .. } | datadir::Error::Shards { .. })
+            }
+            Self::Log(error) => matches!(error, duramen_wal::Error::Foreign { .. }),
+            Self::Archive(error) => !error.is_retryable(),
+            Self::Claim(_) | Self::OtherBranch { .. } | Self::NoBranch(_) => true,
+            _ => false,
+        }
+    }
+
+    /// Adapts the error to a cluster member, whose corrupt directory is replaced and not repaired.
+    pub(super) fn of_member(self) -> Self {
+        match self.corruption() {
+            Some(corruption) => {
+                Self::Other(format!("{corruption}. This node belongs to a cluster. {REPLACE_ADVICE}"))
+            }
+            None => self,
+        }
+    }
+
+    /// Says what to do where the disk is full, however deep below that was found.
+    pub(super) fn explained(self, disk: &dyn Disk, config: &Config) -> Self {
+        let dir = config.node.data.as_path();
+        let full = match &self {
+            Self::Log(error) => error.is_disk_full(),
+            Self::Io(error) => is_full(error),
+            Self::Directory(error) => is_full(error),
+            _ => false,
+        };
+        if !full {
+            return match &self {
+                // Most often the directory was lost, and this is the node that the branch is waiting for.
+                Self::Archive(duramen_archive::Error::Owned { url, branch, owner, .. })
+                    if disk.open_read(&dir.join(datadir::NODE)).is_err() =>
+                {
+                    Self::Other(format!(
+                        "the archive: branch {branch} of {url} is written by cluster {owner}, and this data directory \
+                         is new. If other nodes of that cluster are left, name them with --join. For a copy beside \
+                         it, start on a branch of its own (`duramen-restore branch`). If no node is left, rebuild \
+                         the data directory: `duramen-restore hydrate --to {} --latest --archive {}`",
+                        crate::shell::quoted(&dir.display().to_string()),
+                        crate::shell::archive(config.archive.url.as_deref().unwrap_or_default())
+                    ))
+                }
+                Self::Log(error @ duramen_wal::Error::Io { action: "read", .. }) => {
+                    Self::Other(unread(error))
+                }
+                _ => self,
+            };
+        }
+        let mut cause = self.to_string();
+        let mut source = std::error::Error::source(&self);
+        while let Some(error) = source {
+            let text = error.to_string();
+            if !cause.contains(&text) {
+                cause = format!("{cause}: {text}");
+            }
+            source = error.source();
+        }
+        Self::DiskFull { dir: dir.to_owned(), available: disk.available(dir).unwrap_or(0), cause }
+    }
+}

@@ -1,0 +1,204 @@
+//! How a new directory comes to its cluster: it founds one, or it joins the one that is there.
+//!
+//! All machines start with the same command. Whoever creates the branch's `owner.json` founds; everybody else finds a node that belongs to
+//! the cluster by then, and is given a number. Without an archive nobody can tell two founders apart, so one node is started alone first.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_archive::{Error as ArchiveError, Identity, Owner, Random, Store};
+use duramen_config::Config;
+use duramen_replication::peers::{self, Failed, Greeting, Kind, Transport};
+use duramen_types::{Clock, NodeId};
+use duramen_wal::datadir::{DataDir, MEMBER_VERSION, NodeDescription};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+
+use super::{StartError, StartupStatus};
+use crate::archiving;
+use crate::cluster::join_addresses;
+
+const FIRST_PAUSE: Duration = Duration::from_millis(200);
+const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+/// How long a node may take to say who it is, and to give a number.
+const GREETED: Duration = Duration::from_secs(1);
+const ENROLLED: Duration = Duration::from_secs(5);
+/// How often it is said what is waited for.
+const SAY_AGAIN: Duration = Duration::from_secs(30);
+
+/// Makes a new directory one of a cluster's, if there is a cluster to join; returns where it is to found one.
+pub(super) async fn join(
+    config: &Config,
+    directory: &DataDir,
+    transport: &dyn Transport,
+    store: Option<&Store>,
+    clock: &Arc<dyn Clock>,
+    random: &Random,
+    status: &StartupStatus,
+) -> Result<(), StartError> {
+    let addresses = join_addresses(config);
+    if addresses.is_empty() || directory.node()?.is_some() {
+        return Ok(());
+    }
+    let store = match (store, &config.archive.url) {
+        (Some(store), _) => Some(store.clone()),
+        (None, Some(url)) => {
+            let options = archiving::store_options(&config.archive);
+            Some(Store::open(url, &options, Arc::clone(clock), random.clone()).await?)
+        }
+        (None, None) => None,
+    };
+    let (mut pause, mut said) = (FIRST_PAUSE, None);
+    loop {
+        let greeted =
+            addresses.iter().map(|address| greet(transport, address)).collect::<FuturesUnordered<_>>();
+        let first = greeted.filter_map(std::future::ready).boxed().next().await;
+        let is_answered = first.is_some();
+        if let Some((address, member)) = first {
+            let enrolled = match check(config, &address, &member, store.as_ref()).await {
+                Err(StartError::Archive(error)) if error.is_retryable() => Err(error.to_string()),
+                Err(error) => return Err(error),
+                Ok(()) => enrol(transport, &address).await,
+            };
+            match enrolled {
+                Ok(replica) => return Ok(write(directory, &member, replica, clock)?),
+                Err(reason) => tracing::warn!(%address, reason, "the cluster gives this node no number yet"),
+            }
+        }
+        let waits_for = match &store {
+            _ if is_answered => Some(
+                "the cluster answers, and gives this node no number. That takes a majority of its nodes: start \
+                 them. If they are gone, see the runbook, \"Cluster majority lost\""
+                    .to_owned(),
+            ),
+            None => Some(
+                "none of them responds as a member of a cluster. If the cluster exists, start its nodes. To bootstrap a new \
+                 cluster without an archive, start one node without cluster.join (--join) first"
+                    .to_owned(),
+            ),
+            Some(store) => match Owner::read(store, &config.archive.branch.clone().unwrap_or_default()).await
+            {
+                Ok(None) => return Ok(()),
+                Ok(Some(owner)) => Some(format!(
+                    "the archive's branch belongs to cluster {}, and none of its nodes answers \
+                     there: start them, or check cluster.join. If they are gone, see the runbook, \
+                     \"Cluster majority lost\"",
+                    owner.cluster
+                )),
+                Err(error) => Some(format!("the archive, which chooses the founder, can't be read: {error}")),
+            },
+        };
+        if let Some(reason) = &waits_for {
+            status.report(&format!("it is waiting to join a cluster at {}: {reason}", addresses.join(",")));
+        }
+        let now = clock.monotonic();
+        if let Some(reason) = waits_for.filter(|_| said.is_none_or(|at| now.saturating_sub(at) > SAY_AGAIN)) {
+            tracing::warn!(join = addresses.join(","), reason, "waiting for a cluster to join");
+            said = Some(now);
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(LONGEST_PAUSE);
+    }
+}
+
+/// Whether a directory that was to found a cluster may forget it: another one was faster, and nothing is written here yet.
+pub(super) fn is_beaten(error: &StartError, config: &Config, directory: &DataDir) -> bool {
+    let is_owned = matches!(
+        error,
+        StartError::Archive(ArchiveError::Owned { .. })
+            | StartError::Claim(archiving::ClaimError::Archive(ArchiveError::Owned { .. }))
+    );
+    let is_untouched = || directory.disk().list(&directory.wal()).is_ok_and(|files| files.is_empty());
+    is_owned && !join_addresses(config).is_empty() && is_untouched()
+}
+
+async fn greet(transport: &dyn Transport, address: &str) -> Option<(String, Greeting)> {
+    let greeting = match peers::who_is(transport, address, Kind::Greet, GREETED).await {
+        Ok(answer) => Greeting::decode(&answer).map_err(|error| error.to_string()),
+        Err(Failed::Refused(reason)) => Err(reason),
+        Err(Failed::Unsent(_) | Failed::Lost(_)) => return None,
+    };
+    let greeting =
+        greeting.inspect_err(|reason| tracing::warn!(address, reason, "that node can't be joined"));
+    Some((address.to_owned(), greeting.ok()?))
+}
+
+/// Whether this node's settings fit the cluster.
+async fn check(
+    config: &Config,
+    at: &str,
+    member: &Greeting,
+    store: Option<&Store>,
+) -> Result<(), StartError> {
+    let refuse = |reason: String| Err(StartError::Other(reason));
+    if let Some(shards) = config.cluster.shards.filter(|shards| *shards != member.shards) {
+        return refuse(format!(
+            "the cluster at {at} has {} shards, and cluster.shards is {shards} here: leave it out",
+            member.shards
+        ));
+    }
+    match (store, member.archive) {
+        (Some(store), Some(theirs)) => {
+            let other = match Identity::open(store).await {
+                Ok(ours) => (ours.archive != theirs).then(|| format!("archive {}", ours.archive)),
+                Err(ArchiveError::NoArchive { .. }) => Some("none".to_owned()),
+                Err(error) => return Err(error.into()),
+            };
+            if let Some(other) = other {
+                return refuse(format!(
+                    "the cluster at {at} writes archive {theirs}, and {} holds {other}: give all nodes the same archive.url",
+                    store.url()
+                ));
+            }
+        }
+        (None, Some(theirs)) => {
+            return refuse(format!(
+                "the cluster at {at} writes archive {theirs}: set archive.url (--archive) here too, as on its other nodes"
+            ));
+        }
+        (Some(_), None) => {
+            return refuse(format!(
+                "the cluster at {at} has no archive, and this node's archive.url is set: leave it out, or give it to all nodes"
+            ));
+        }
+        (None, None) => {}
+    }
+    let branch = config.archive.branch.as_ref().map(ToString::to_string);
+    if let Some(branch) = branch.filter(|branch| member.archive.is_some() && *branch != member.branch) {
+        return refuse(format!(
+            "the cluster at {at} writes branch {}, and archive.branch is {branch} here: leave it out",
+            member.branch
+        ));
+    }
+    Ok(())
+}
+
+async fn enrol(transport: &dyn Transport, address: &str) -> Result<u64, String> {
+    let answer = peers::who_is(transport, address, Kind::Enrol, ENROLLED).await;
+    let answer = answer.map_err(|error| error.to_string())?;
+    let number = <[u8; 8]>::try_from(&answer[..]).map_err(|_| "its answer is no number".to_owned())?;
+    Ok(u64::from_le_bytes(number))
+}
+
+/// Makes the directory the replica's, durably: from now on it is never another one.
+fn write(
+    directory: &DataDir,
+    member: &Greeting,
+    replica: u64,
+    clock: &Arc<dyn Clock>,
+) -> Result<(), duramen_wal::datadir::Error> {
+    let Some(cluster) = member.cluster else { return Ok(()) };
+    let description = NodeDescription {
+        format_version: MEMBER_VERSION,
+        node: NodeId::new(replica),
+        cluster,
+        archive: member.archive,
+        branch: member.archive.map(|_| member.branch.clone()),
+        shards: member.shards,
+        created: clock.now(),
+        cut: member.cut,
+    };
+    directory.bind(&description)?;
+    tracing::info!(%cluster, node = peers::shown(replica), "joining a cluster");
+    Ok(())
+}

@@ -1,0 +1,228 @@
+//! A member whose files are corrupt waits outside Raft until its cluster proves that it doesn't need them. Then it sets them aside.
+//!
+//! The proof is a tick that each shard commits without this node: a majority of the other voters then has every committed entry.
+//! Until then nothing in the directory changes, because it may hold the only copy of a record.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_config::Config;
+use duramen_replication::peers::{
+    Failed, Greeting, Me, Peers, REPLACE_ADVICE, SALVAGE_ADVICE, Transport, shown,
+};
+use duramen_replication::shard::commit_tick_at;
+use duramen_replication::time::HybridClock;
+use duramen_types::{NodeId, ShardId};
+use duramen_wal::datadir::{DataDir, LOST};
+use futures::future::join_all;
+
+use super::{StartError, StartupStatus};
+use crate::cluster::{GREETING_TIMEOUT, join_addresses, known_peers, removal_message, store_fence};
+
+const ROUND_PAUSE: Duration = Duration::from_millis(250);
+/// How long a leader may take to commit a tick, in addition to a lease.
+const TICK_TIMEOUT: Duration = Duration::from_secs(2);
+/// After this time the files are examined again: an operator may have mounted a volume, or the archive may be back.
+const RECHECK_AFTER: Duration = Duration::from_secs(30);
+
+/// Why a corrupt member has not rejoined yet.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+enum Obstacle {
+    #[error(
+        "It rejoins as a new member once the other nodes have committed without it: start them. {SALVAGE_ADVICE}"
+    )]
+    NoProof,
+    #[error(
+        "It can't rejoin, because `{LOST}` in its data directory has the files of an earlier corruption: check the disk, and move \
+         that folder elsewhere"
+    )]
+    LostFolderInUse,
+    #[error("It can't rejoin without cluster.join (--join): set it and restart the node")]
+    NoJoinList,
+    #[error(
+        "It needs {needed} free bytes to rejoin, and has {available}: free some space outside the data directory"
+    )]
+    NoSpace { needed: u64, available: u64 },
+    #[error("It was removed from the cluster, and doesn't rejoin: stop it")]
+    Removed,
+    #[error(
+        "It doesn't rejoin, because the node at {0} has the same number, so this directory is a copy: stop this node"
+    )]
+    Duplicate(String),
+}
+
+/// A member that is up, unready and out of Raft.
+pub(super) struct Quarantine<'a> {
+    config: &'a Config,
+    directory: &'a DataDir,
+    peers: Peers,
+    clock: Arc<HybridClock>,
+    /// What is wrong with the files.
+    corruption: String,
+    started: Duration,
+    /// The shards that have committed a tick without this node.
+    proven: BTreeSet<ShardId>,
+}
+
+/// What one round of greetings has shown.
+#[derive(Default)]
+struct Round {
+    /// The nodes that accept this one as their member, each with its number of data shards.
+    members: BTreeMap<u64, u16>,
+    objection: Option<Obstacle>,
+}
+
+impl<'a> Quarantine<'a> {
+    pub(super) fn new(
+        config: &'a Config,
+        directory: &'a DataDir,
+        me: Me,
+        transport: Arc<dyn Transport>,
+        clock: Arc<HybridClock>,
+        corruption: String,
+    ) -> Self {
+        let peers = Peers::new(me, transport, Arc::clone(&clock));
+        known_peers(directory, &peers.me).iter().for_each(|known| peers.heard_of(known));
+        let started = clock.wall().monotonic();
+        Self { config, directory, peers, clock, corruption, started, proven: BTreeSet::new() }
+    }
+
+    /// Returns once the files are set aside, or are due to be examined again. Fails if the node has no peer to rejoin.
+    pub(super) async fn run(mut self, status: &StartupStatus) -> Result<(), StartError> {
+        if self.addresses().is_empty() {
+            return Err(StartError::Other(format!(
+                "{}. This node belongs to a cluster, and knows no other node of it. If the cluster has a majority without \
+                 this node: {REPLACE_ADVICE}. {SALVAGE_ADVICE}",
+                self.corruption
+            )));
+        }
+        let mut obstacle = self.local_obstacle().unwrap_or(Obstacle::NoProof);
+        while self.uptime() < RECHECK_AFTER {
+            let trouble = format!("its data directory is corrupt: {}. {obstacle}", self.corruption);
+            if status.report(&trouble) {
+                tracing::error!(reason = trouble, "this node is out of its cluster, and keeps its files");
+            }
+            let round = self.greet(trouble).await;
+            obstacle = match round.objection.or_else(|| self.local_obstacle()) {
+                Some(obstacle) => obstacle,
+                None if self.prove(&round.members).await => return self.set_aside(),
+                None => Obstacle::NoProof,
+            };
+            tokio::time::sleep(ROUND_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    fn uptime(&self) -> Duration {
+        self.clock.wall().monotonic().saturating_sub(self.started)
+    }
+
+    fn addresses(&self) -> BTreeSet<String> {
+        let known = self.peers.all().into_values().map(|peer| peer.address);
+        let all = join_addresses(self.config).into_iter().chain(known);
+        all.filter(|address| !address.is_empty() && *address != self.peers.address()).collect()
+    }
+
+    fn available(&self) -> u64 {
+        self.directory.disk().available(&self.directory.wal()).unwrap_or(0)
+    }
+
+    fn local_obstacle(&self) -> Option<Obstacle> {
+        let (disk, wal) = (self.directory.disk(), self.directory.wal());
+        let mut needed = self.config.wal.reserve.as_u64() + 2 * self.config.wal.segment_size.as_u64();
+        if self.config.archive.url.is_none() {
+            // Without an archive, the new member receives the whole log.
+            let files = disk.list(&wal).unwrap_or_default();
+            needed +=
+                files.iter().filter_map(|name| disk.open_read(&wal.join(name)).ok()?.len().ok()).sum::<u64>();
+        }
+        let available = self.available();
+        if self.directory.has_lost_files() {
+            Some(Obstacle::LostFolderInUse)
+        } else if join_addresses(self.config).is_empty() {
+            Some(Obstacle::NoJoinList)
+        } else {
+            (available < needed).then_some(Obstacle::NoSpace { needed, available })
+        }
+    }
+
+    /// Greets the other nodes, so that their `cluster status` shows `trouble` and their leaders accept a tick from this node.
+    async fn greet(&self, trouble: String) -> Round {
+        let (peers, me) = (&self.peers, &self.peers.me);
+        let greeting = Greeting {
+            cluster: Some(me.cluster),
+            replica: me.replica,
+            address: peers.address(),
+            process: me.process,
+            uptime: self.uptime(),
+            wall: self.clock.wall().now(),
+            version: duramen_telemetry::VERSION.to_owned(),
+            zone: self.config.node.zone.clone().unwrap_or_default(),
+            available: self.available(),
+            unfit: Some(trouble),
+            lease: self.config.cluster.lease,
+            majority: join_addresses(self.config).len() as u64 / 2 + 1,
+            ..Greeting::default()
+        }
+        .encode();
+        let responses = self
+            .addresses()
+            .into_iter()
+            .map(async |address| (peers.greet(&address, greeting.clone(), GREETING_TIMEOUT).await, address));
+        let mut round = Round::default();
+        for (response, address) in join_all(responses).await {
+            match response {
+                Ok(other) if other.replica == me.replica => {
+                    round.objection = Some(Obstacle::Duplicate(address))
+                }
+                Ok(other) => {
+                    let (node, shards) = (other.replica, other.shards);
+                    round
+                        .members
+                        .extend(peers.met(Arc::new(other), Some(&address)).ok().map(|()| (node, shards)));
+                }
+                Err(Failed::Refused(reason)) if reason == removal_message(me.replica) => {
+                    round.objection = Some(Obstacle::Removed)
+                }
+                Err(error) => tracing::debug!(%address, %error, "the greeting failed"),
+            }
+        }
+        round
+    }
+
+    /// Whether every shard has committed a tick by now. Each member is asked, and only a shard's leader complies.
+    async fn prove(&mut self, members: &BTreeMap<u64, u16>) -> bool {
+        let Some(data_shards) = members.values().copied().max() else { return false };
+        let (peers, timeout) = (&self.peers, TICK_TIMEOUT + self.config.cluster.lease);
+        let all = || (0..=data_shards).map(ShardId::new);
+        let unproven = all().filter(|shard| !self.proven.contains(shard));
+        let requests = unproven.flat_map(|shard| members.keys().map(move |node| (shard, *node)));
+        let requests: Vec<_> = requests.collect();
+        let ticks = requests
+            .into_iter()
+            .map(async |(shard, node)| commit_tick_at(peers, node, shard, timeout).await.map(|_| shard));
+        let committed = join_all(ticks).await;
+        self.proven.extend(committed.into_iter().flatten());
+        all().all(|shard| self.proven.contains(&shard))
+    }
+
+    fn set_aside(&self) -> Result<(), StartError> {
+        let me = &self.peers.me;
+        let reason = format!(
+            "node {} can't stay in its cluster: {}. {REPLACE_ADVICE}",
+            shown(me.replica),
+            self.corruption
+        );
+        // Before anything moves: no release may start the old member on a part of its files.
+        self.directory.require_rejoin(NodeId::new(me.replica), &self.corruption)?;
+        store_fence(self.directory, me, reason)?;
+        self.directory.set_aside(NodeId::new(me.replica), &self.corruption)?;
+        tracing::warn!(
+            node = shown(me.replica),
+            folder = %self.directory.root().join(LOST).display(),
+            "the cluster has committed without this node: its files are set aside, and it joins as a new member"
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,152 @@
+//! Connects a node's components, and starts their background tasks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_config::{Config, Patterns};
+use duramen_replication::peers::{Peers, Port};
+use duramen_replication::shard::{Job, NotProposed, Waiting};
+use duramen_replication::time::Age;
+use duramen_telemetry::ShownCursors;
+use duramen_types::{ControlOp, Index, TenantName};
+use tokio::sync::{oneshot, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::StartError;
+use crate::access_control::{Access, TokenStore};
+use crate::append::Appends;
+use crate::catalog::Catalog;
+use crate::cluster::{Cluster, GREETED_WITHIN, RpcHandler, StoredRoster, VoterTarget};
+use crate::corruption::Corruption;
+use crate::cursors::Cursors;
+use crate::gauges::Gauges;
+use crate::health::Monitor;
+use crate::local::LocalNode;
+use crate::node::{Components, Node};
+use crate::read::Reads;
+use crate::reserved_streams::ReservedStreams;
+use crate::retention::Retention;
+use crate::tasks::Tasks;
+
+/// How long a start waits for the archive, to check that it is not ahead of the WAL.
+const ARCHIVE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Creates the components, each after those that it depends on.
+pub(super) fn assemble(
+    local: LocalNode,
+    peers: Option<(Arc<Peers>, StoredRoster)>,
+    voter_target: VoterTarget,
+    tokens: TokenStore,
+    tasks: Tasks,
+    config: &Config,
+) -> Node {
+    let (local, has_peers) = (Arc::new(local), peers.is_some());
+    let corruption = Arc::new(Corruption::new(local.clone(), has_peers));
+    let cluster = Arc::new(Cluster::new(local.clone(), corruption.clone(), peers, voter_target, config));
+    let catalog = Arc::new(Catalog::new(local.clone(), cluster.clone()));
+    let appends = Arc::new(Appends::new(local.clone(), cluster.clone(), catalog.clone()));
+    let reads = Arc::new(Reads::new(
+        local.clone(),
+        cluster.clone(),
+        catalog.clone(),
+        corruption.clone(),
+        &config.listen,
+    ));
+    let reserved =
+        Arc::new(ReservedStreams::new(local.clone(), cluster.clone(), catalog.clone(), reads.clone()));
+    let access = Arc::new(Access::new(local.clone(), cluster.clone(), catalog.clone(), reserved, tokens));
+    Node(Arc::new(Components {
+        cursors: Cursors::new(local.clone(), catalog.clone(), reads.clone()),
+        monitor: Monitor::new(local.clone(), cluster.clone(), corruption, access.clone()),
+        local,
+        cluster,
+        catalog,
+        appends,
+        reads,
+        access,
+        tasks,
+        reloads: watch::Sender::new(()),
+        peer_port_closed: has_peers.then(CancellationToken::new),
+    }))
+}
+
+/// Serves the peers, makes the last checks before the node may serve clients, and starts the periodic jobs.
+pub(super) async fn activate(
+    node: &Node,
+    port: Option<Box<dyn Port>>,
+    is_member: bool,
+    age: Age,
+    config: &Config,
+) -> Result<(), StartError> {
+    let Components { local, cluster, catalog, appends, access, tasks, peer_port_closed, .. } = &*node.0;
+    if local.shards.meta().is_leader() {
+        create_default_tenant(local).await?;
+    }
+    if let Some((port, closed)) = port.zip(peer_port_closed.clone()) {
+        let access = access.clone();
+        let handler = RpcHandler::new(
+            cluster.clone(),
+            Box::new(move |body| Box::pin(access.clone().receive_restrictions(body))),
+        );
+        let serving = port.serve(Arc::new(handler), local.closing.clone());
+        tasks.spawn("peer port", async move {
+            let _closed = closed.drop_guard();
+            serving.await;
+        });
+        tasks.spawn("cluster", cluster.clone().run());
+        cluster.check_growth_with_peers().await;
+        if !is_member && !local.has_archive() {
+            tokio::time::sleep(GREETED_WITHIN).await;
+        }
+    }
+    if is_member {
+        tasks.spawn_finite("first checkpoint", first_checkpoint(local.clone()));
+    } else {
+        first_checkpoint(local.clone()).await;
+    }
+    if let Some(archive) = &local.archive {
+        // If the store is too slow for this, the node exits when it finds out later.
+        archive.attempted(ARCHIVE_CHECK_TIMEOUT).await;
+        if let Some(reason) = archive.outdated() {
+            return Err(StartError::Other(reason));
+        }
+    }
+    tasks.spawn("stream retention", Retention::new(local.clone(), cluster.clone(), catalog.clone()).run(age));
+    tasks.spawn("access control", access.clone().run());
+    let patterns = Patterns::parse(&config.telemetry.cursors).unwrap_or_default();
+    let cursors = ShownCursors::new(config.telemetry.cursor_series, patterns);
+    tasks.spawn("gauges", Gauges::new(local.clone(), cluster.clone(), appends.clone()).run(cursors));
+    Ok(())
+}
+
+async fn create_default_tenant(local: &LocalNode) -> Result<(), StartError> {
+    let tenant = TenantName::parse("default").expect("the default tenant keeps the rule of names");
+    let meta = local.shards.meta();
+    if meta.view.state.read().has_tenant(&tenant) {
+        return Ok(());
+    }
+    let (sender, outcome) = oneshot::channel();
+    meta.submit(Job::Control(ControlOp::CreateTenant { tenant }, Waiting::for_outcome(sender)));
+    match outcome.await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(NotProposed::Log(error))) => Err(match &*error {
+            duramen_wal::Error::DiskFull { dir, available, reserve } => {
+                StartError::NoRoom { dir: dir.clone(), available: *available, reserve: *reserve }
+            }
+            error => StartError::Other(format!("creating tenant `default`: {error}")),
+        }),
+        Ok(Err(reason)) => Err(StartError::Other(format!("creating tenant `default`: {reason}"))),
+        Err(_) => Err(StartError::Other("creating tenant `default`: the meta shard stopped".to_owned())),
+    }
+}
+
+/// Writes a checkpoint once a new replica has its first entries. From then on a start notices a missing WAL, such as an unmounted disk.
+async fn first_checkpoint(local: Arc<LocalNode>) {
+    let meta = local.shards.meta();
+    let mut applied = meta.view.watch();
+    if applied.wait_for(|progress| progress.end > Index::ZERO).await.is_ok()
+        && let Err(error) = meta.checkpoint_beyond(Index::new(1)).await
+    {
+        tracing::warn!(%error, "no first checkpoint: if the log were lost now, the next start would not notice");
+    }
+}
