@@ -11,6 +11,7 @@ use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use duramen_config::tls::Certificate;
 use duramen_types::access::{redacted, redacted_archive};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::{JoinError, JoinSet};
 
 use crate::config::{self, Layers, Loaded, Problem, Problems, Source};
 use crate::demo::DemoArgs;
@@ -389,8 +390,9 @@ async fn run_node(
         );
     }
     service_manager::ready();
-    let watchdog = tokio::spawn(service_manager::watchdog(node.clone()));
-    let metrics = tokio::spawn({
+    let mut reporters = JoinSet::new();
+    reporters.spawn(service_manager::watchdog(node.clone()));
+    reporters.spawn({
         let (node, config) = (node.clone(), Arc::clone(&config));
         async move { cloudwatch::report(node, &config).await }
     });
@@ -407,6 +409,8 @@ async fn run_node(
         () = reloading => {}
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
+        error = serving.failed() => return Err(error).context("the task of a port has failed"),
+        error = first_panic(&mut reporters) => return Err(error).context("a background task has failed"),
         // Nothing more can be promised: recovery after a restart finds out what the disk holds.
         failure = node.failed() => {
             anyhow::ensure!(node.rejoins_after_restart(), "{failure}");
@@ -414,8 +418,7 @@ async fn run_node(
             return Ok(Ending::Restart);
         }
     }
-    watchdog.abort();
-    metrics.abort();
+    reporters.abort_all();
     service_manager::stopping();
     tracing::info!(timeout = ?config.shutdown.timeout, "stopping");
     let stop = async {
@@ -431,6 +434,17 @@ async fn run_node(
         stopped = stop => stopped,
         _ = terminate.recv() => anyhow::bail!("stopped by a second signal before everything was archived"),
         _ = interrupt.recv() => anyhow::bail!("stopped by a second signal before everything was archived"),
+    }
+}
+
+/// Waits until one of the tasks panics. A task that has nothing to do may return.
+async fn first_panic(tasks: &mut JoinSet<()>) -> JoinError {
+    loop {
+        match tasks.join_next().await {
+            Some(Err(error)) => return error,
+            Some(Ok(())) => {}
+            None => std::future::pending().await,
+        }
     }
 }
 

@@ -129,3 +129,17 @@ fn snapshot_taken(status: &str) -> Result<bool> {
     let shards = status["shards"].as_array().context("the status has shards")?;
     Ok(shards.iter().any(|shard| shard["snapshot"].is_number()))
 }
+
+#[test]
+fn panic_in_a_background_task_exits_the_node() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let settings = NodeSettings::in_directory(&directory.path().join("data"))
+        .archive_in_directory(&directory.path().join("archive"))
+        .set("archive.segment_age", "1s");
+    // The archiver's task reaches this point when it has built its first segment.
+    let (status, output) =
+        settings.clone().variable("FAILPOINTS", "cut.built=panic").start_expecting_refusal()?;
+    ensure!(status.code() == Some(1) && output.contains("`archiving`"), "{status}: {output}");
+    ensure!(settings.start()?.terminate()?.success());
+    Ok(())
+}

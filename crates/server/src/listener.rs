@@ -5,6 +5,7 @@ mod body;
 mod counted;
 mod crowd;
 mod files;
+mod http;
 mod sending;
 mod starting;
 
@@ -13,19 +14,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
-use axum::http::{HeaderMap, header};
 use duramen_config::tls::Certificate;
 use duramen_config::{Config, Listen, Tokens};
 use duramen_node::Node;
 use duramen_telemetry::{Metrics, Port, Protocol};
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 use tokio_util::sync::CancellationToken;
 
+use self::http::Routers;
 use crate::edge::{Edge, guarded};
-use accept::{Acceptor, Routers, Terms};
+use accept::Acceptor;
 use body::Receiving;
 pub(crate) use body::{Cut, PREFIX, Room};
 use counted::counted;
@@ -118,43 +118,35 @@ impl Listeners {
             let [clients_limits, admin_limits] = files::fit(&config.listen);
             let served =
                 |router, port, protocol| counted(guarded(router, port, protocol, &edge), protocol, &metrics);
-            let clients = Acceptor {
-                listener: self.clients.0,
-                routers: Routers {
-                    http: served(crate::http::router(&edge), Port::Clients, Protocol::Http),
-                    grpc: Some(served(crate::grpc::router(&edge).await?, Port::Clients, Protocol::Grpc)),
-                    receiving: receiving.clone(),
-                    unwritten: Unwritten::default(),
-                },
-                port: Port::Clients,
+            let acceptor = |listener, port, limits, stop: &CancellationToken| Acceptor {
+                listener,
+                port,
+                limits,
+                certificate: self.certificate.clone(),
                 metrics: Arc::clone(&metrics),
-                terms: Terms {
-                    limits: clients_limits,
-                    certificate: self.certificate.clone(),
-                    has_tokens: config.access.tokens == Some(Tokens::Require),
-                },
-                stop: stopping.clone(),
+                stop: stop.clone(),
                 span: span.clone(),
             };
-            let admin = Acceptor {
-                listener: self.admin.0,
-                routers: Routers {
-                    http: served(crate::admin::router(&edge), Port::Admin, Protocol::Http),
-                    grpc: None,
-                    receiving,
-                    unwritten: Unwritten::default(),
-                },
-                port: Port::Admin,
-                metrics: Arc::clone(&metrics),
-                terms: Terms { limits: admin_limits, certificate: self.certificate, has_tokens: false },
-                stop: closing.clone(),
-                span,
+            let client_routers = Routers {
+                http: served(crate::http::router(&edge), Port::Clients, Protocol::Http),
+                grpc: Some(served(crate::grpc::router(&edge).await?, Port::Clients, Protocol::Grpc)),
+                receiving: receiving.clone(),
+                unwritten: Unwritten::default(),
             };
+            let admin_routers = Routers {
+                http: served(crate::admin::router(&edge), Port::Admin, Protocol::Http),
+                grpc: None,
+                receiving,
+                unwritten: Unwritten::default(),
+            };
+            let clients = acceptor(self.clients.0, Port::Clients, clients_limits, &stopping);
+            let admin = acceptor(self.admin.0, Port::Admin, admin_limits, &closing);
+            let has_tokens = config.access.tokens == Some(Tokens::Require);
             Ok(Serving {
                 clients_address,
                 admin_address,
-                clients: tokio::spawn(clients.run()),
-                admin: tokio::spawn(admin.run()),
+                clients: tokio::spawn(http::serve(clients, client_routers, has_tokens)),
+                admin: tokio::spawn(http::serve(admin, admin_routers, false)),
                 upkeep: tokio::spawn(upkeep(metrics)),
                 stopping,
                 closing,
@@ -210,6 +202,16 @@ impl Serving {
         self.admin_address
     }
 
+    /// Waits until one of the tasks that serve the ports has panicked. The process must exit then. Don't call it after a drain.
+    pub async fn failed(&mut self) -> JoinError {
+        let ended = tokio::select! {
+            ended = &mut self.clients => ended,
+            ended = &mut self.admin => ended,
+            ended = &mut self.upkeep => ended,
+        };
+        ended.expect_err("the tasks return only after a drain")
+    }
+
     /// Stops taking clients, ends followed reads and sessions, and lets requests under way finish within `limit`;
     /// what then is left is cut off. Gives whether everything finished. Operators are served on, and told that the
     /// node is not ready.
@@ -240,21 +242,6 @@ impl Drop for Serving {
         self.clients.abort();
         self.admin.abort();
         self.upkeep.abort();
-    }
-}
-
-/// Whether a request is for gRPC rather than for HTTP/JSON.
-fn is_grpc(headers: &HeaderMap) -> bool {
-    headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
-}
-
-impl Routers {
-    /// The router for a request, and whether it is that of gRPC.
-    fn route(&self, headers: &HeaderMap) -> (Router, bool) {
-        match &self.grpc {
-            Some(grpc) if is_grpc(headers) => (grpc.clone(), true),
-            _ => (self.http.clone(), false),
-        }
     }
 }
 

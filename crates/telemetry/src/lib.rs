@@ -8,6 +8,7 @@ mod journal;
 mod json_lines;
 mod logs;
 mod metrics;
+mod moved_targets;
 mod names;
 mod observed;
 mod process;

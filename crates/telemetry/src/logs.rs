@@ -13,6 +13,7 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use super::journal::Lines;
 use super::json_lines::JsonLines;
+use super::moved_targets::with_moved_targets;
 use super::traces::Traces;
 
 /// Why logging could not be started.
@@ -49,7 +50,7 @@ impl LogLevel {
 
 fn filter(level: &str) -> Result<EnvFilter, Error> {
     // The libraries' own news at `info` would bury the node's; directives that name them win over this.
-    let directives = format!("h2=error,openraft=error,{LOG_DIRECTIVES},{level}");
+    let directives = format!("h2=error,openraft=error,{LOG_DIRECTIVES},{}", with_moved_targets(level));
     EnvFilter::builder().parse(&directives).map_err(|source| Error::Level { level: level.to_owned(), source })
 }
 

@@ -16,8 +16,9 @@ use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use super::accept::{Acceptor, Routers, Terms};
+use super::accept::Acceptor;
 use super::body::Receiving;
+use super::http::{self, Routers};
 use super::sending::Unwritten;
 use super::{Listeners, files};
 use crate::http::Failure;
@@ -43,25 +44,22 @@ impl Listeners {
             let respond =
                 async move |uri: Uri| respond(uri.path(), status.as_ref().and_then(StartupStatus::reason));
             let (metrics, [_, limits]) = (Arc::new(Metrics::new()), files::fit(&config.listen));
+            let routers = Routers {
+                http: Router::new().fallback(respond),
+                grpc: None,
+                receiving: Receiving::new(BODY_BUDGET, config.listen.header_timeout, Arc::clone(&metrics)),
+                unwritten: Unwritten::default(),
+            };
             let acceptor = Acceptor {
                 listener: TcpListener::from_std(socket.into())?,
-                routers: Routers {
-                    http: Router::new().fallback(respond),
-                    grpc: None,
-                    receiving: Receiving::new(
-                        BODY_BUDGET,
-                        config.listen.header_timeout,
-                        Arc::clone(&metrics),
-                    ),
-                    unwritten: Unwritten::default(),
-                },
                 port: Port::Admin,
+                limits,
+                certificate: self.certificate.clone(),
                 metrics,
-                terms: Terms { limits, certificate: self.certificate.clone(), has_tokens: false },
                 stop: CancellationToken::new(),
                 span: tracing::Span::current(),
             };
-            acceptor.run().await;
+            http::serve(acceptor, routers, false).await;
             Ok(())
         })
     }

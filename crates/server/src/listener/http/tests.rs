@@ -1,7 +1,10 @@
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use axum::routing::get;
+use duramen_telemetry::{Metrics, Port};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
@@ -21,21 +24,22 @@ async fn start(limits: Listen, http: Router) -> Running {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (metrics, stop) = (Arc::new(Metrics::new()), CancellationToken::new());
+    let routers = Routers {
+        http,
+        grpc: None,
+        receiving: Receiving::new(1 << 20, limits.header_timeout, Arc::clone(&metrics)),
+        unwritten: Unwritten::default(),
+    };
     let acceptor = Acceptor {
         listener,
-        routers: Routers {
-            http,
-            grpc: None,
-            receiving: Receiving::new(1 << 20, limits.header_timeout, Arc::clone(&metrics)),
-            unwritten: Unwritten::default(),
-        },
         port: Port::Clients,
         metrics: Arc::clone(&metrics),
-        terms: Terms { limits, certificate: None, has_tokens: false },
+        limits,
+        certificate: None,
         stop: stop.clone(),
         span: Span::none(),
     };
-    Running { address, metrics, stop, task: tokio::spawn(acceptor.run()) }
+    Running { address, metrics, stop, task: tokio::spawn(serve(acceptor, routers, false)) }
 }
 
 fn hello() -> Router {

@@ -1,0 +1,206 @@
+//! HTTP/1 and HTTP/2 on an accepted connection. HTTP/2 also carries gRPC.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::{HeaderMap, Request, Response, header};
+use duramen_config::Listen;
+use duramen_node::call::interruptible;
+use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::server::graceful::GracefulConnection;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use tokio_util::sync::CancellationToken;
+use tower::ServiceExt as _;
+use tracing::{Instrument as _, Span};
+
+use super::accept::{Accepted, Acceptor, ConnectionError, before_deadline};
+use super::body::{Received, Receiving};
+use super::crowd::Activity;
+use super::sending::{QUEUED, Sending, Unwritten};
+use crate::edge::Origin;
+
+/// What a client of HTTP/2 sends first.
+const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// Bytes that a client may send ahead on one HTTP/2 stream, and on all of a connection.
+const STREAM_WINDOW: u32 = 1 << 20;
+const CONNECTION_WINDOW: u32 = 4 << 20;
+/// With tokens required, strangers send nothing ahead and `limits.calls` bounds the others. Then 64 sessions that are slowed leave room for
+/// the other calls of their connection.
+const TRUSTED_WINDOW: u32 = 64 * STREAM_WINDOW + CONNECTION_WINDOW;
+/// The largest HTTP/2 frame that a client may send. A batch in frames of the usual 16 KiB is handled piece by piece; each
+/// connection may hold one frame that is not complete.
+const FRAME: u32 = 256 << 10;
+/// Calls at once on one HTTP/2 connection.
+const STREAMS: u32 = 1024;
+
+/// The handlers of a port's requests.
+#[derive(Clone)]
+pub(super) struct Routers {
+    pub(super) http: Router,
+    pub(super) grpc: Option<Router>,
+    pub(super) receiving: Receiving,
+    pub(super) unwritten: Unwritten,
+}
+
+/// Whether a request is for gRPC rather than for HTTP/JSON.
+fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+impl Routers {
+    /// The router for a request, and whether it is that of gRPC.
+    fn route(&self, headers: &HeaderMap) -> (Router, bool) {
+        match &self.grpc {
+            Some(grpc) if is_grpc(headers) => (grpc.clone(), true),
+            _ => (self.http.clone(), false),
+        }
+    }
+}
+
+/// Serves HTTP on a port until it is stopped. `has_tokens` says that its requests need a token.
+pub(super) async fn serve(acceptor: Acceptor, routers: Routers, has_tokens: bool) {
+    let http = Arc::new(Http { routers, limits: acceptor.limits.clone(), has_tokens });
+    acceptor.run(move |accepted| connection(Arc::clone(&http), accepted)).await;
+}
+
+struct Http {
+    routers: Routers,
+    limits: Listen,
+    has_tokens: bool,
+}
+
+/// What the requests of one connection share.
+#[derive(Clone)]
+struct Link {
+    routers: Routers,
+    origin: Origin,
+    activity: Arc<Activity>,
+}
+
+async fn connection(http: Arc<Http>, accepted: Accepted) -> Result<(), ConnectionError> {
+    let Accepted { mut stream, client, lacks_tls, activity, deadline, stop } = accepted;
+    let first = before_deadline(&stop, deadline, first_bytes(&mut stream)).await?;
+    let Some(first) = first.filter(|first| !first.is_empty()) else { return Ok(()) };
+    let routers = Routers { unwritten: http.routers.unwritten.of_connection(), ..http.routers.clone() };
+    let link = Link { routers, origin: Origin { client, lacks_tls }, activity };
+    let is_http2 = first == PREFACE;
+    let (read, write) = tokio::io::split(stream);
+    let io = TokioIo::new(tokio::io::join(io::Cursor::new(first).chain(read), write));
+    if is_http2 {
+        http2_connection(io, link, &http, &stop).await
+    } else {
+        http1_connection(io, link, &http.limits, &stop).await
+    }
+}
+
+/// Reads until it is clear whether the client speaks HTTP/2; nothing, if it closes first.
+async fn first_bytes(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(PREFACE.len());
+    while bytes.len() < PREFACE.len() && PREFACE.starts_with(&bytes) {
+        let missing = PREFACE.len().saturating_sub(bytes.len());
+        let read =
+            (&mut *stream).take(u64::try_from(missing).unwrap_or(u64::MAX)).read_buf(&mut bytes).await?;
+        if read == 0 {
+            return Ok(Vec::new());
+        }
+    }
+    Ok(bytes)
+}
+
+async fn answer(link: Link, request: Request<Incoming>) -> Result<Response<Sending<Body>>, Infallible> {
+    let Link { routers, origin, activity } = link;
+    let busy = activity.begin();
+    let (router, is_grpc) = routers.route(request.headers());
+    let (mut parts, body) = request.into_parts();
+    let body = Received::new(body, is_grpc, routers.receiving.clone());
+    parts.extensions.insert(body.room());
+    parts.extensions.insert(origin);
+    let response = router.oneshot(Request::from_parts(parts, Body::new(body))).await?;
+    Ok(response.map(|body| Sending::new(body, routers.unwritten).of(busy)))
+}
+
+async fn http1_connection<T>(
+    io: TokioIo<T>,
+    mut link: Link,
+    limits: &Listen,
+    stop: &CancellationToken,
+) -> Result<(), ConnectionError>
+where
+    T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let headers = usize::try_from(limits.header_limit.as_u64()).unwrap_or(usize::MAX);
+    // gRPC needs HTTP/2. Who asks for it here is a page in a browser, and only HTTP/JSON looks whose.
+    link.routers.grpc = None;
+    let client = link.origin.client;
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(limits.header_timeout)
+        .max_buf_size(headers)
+        .serve_connection(io, service_fn(move |request| answer(link.clone(), request)));
+    interruptible(client, drive(connection, stop))
+        .await
+        .map_err(|_| "the client takes nothing of its answer")??;
+    Ok(())
+}
+
+async fn http2_connection<T>(
+    io: TokioIo<T>,
+    link: Link,
+    http: &Http,
+    stop: &CancellationToken,
+) -> Result<(), ConnectionError>
+where
+    T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let (limits, client) = (&http.limits, link.origin.client);
+    let connection = http2::Builder::new(Calls { client, span: Span::current() })
+        .timer(TokioTimer::new())
+        .max_header_list_size(u32::try_from(limits.header_limit.as_u64()).unwrap_or(u32::MAX))
+        .max_concurrent_streams(STREAMS)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(if http.has_tokens { TRUSTED_WINDOW } else { CONNECTION_WINDOW })
+        .max_frame_size(FRAME)
+        .max_send_buf_size(QUEUED)
+        .keep_alive_interval(limits.keep_alive)
+        .keep_alive_timeout(limits.keep_alive)
+        .serve_connection(io, service_fn(move |request| answer(link.clone(), request)));
+    Ok(drive(connection, stop).await?)
+}
+
+/// Runs each of HTTP/2's calls by itself, and in the span of their connection, so that their log lines name the node.
+#[derive(Debug, Clone)]
+struct Calls {
+    client: SocketAddr,
+    span: Span,
+}
+
+impl<F> hyper::rt::Executor<F> for Calls
+where
+    F: Future + Send + 'static,
+    F::Output: Send + 'static,
+{
+    fn execute(&self, call: F) {
+        // One that is interrupted is reset: the client learns it.
+        tokio::spawn(interruptible(self.client, call).instrument(self.span.clone()));
+    }
+}
+
+/// Runs a connection; once stopped it finishes the requests that it is at and takes no more.
+async fn drive<C: GracefulConnection>(connection: C, stop: &CancellationToken) -> Result<(), C::Error> {
+    let mut connection = std::pin::pin!(connection);
+    tokio::select! {
+        result = connection.as_mut() => return result,
+        () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
+    }
+    connection.await
+}
+
+#[cfg(test)]
+mod tests;

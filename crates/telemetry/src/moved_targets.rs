@@ -1,0 +1,67 @@
+//! Keeps the log directives of release 0.2.0 working for modules that have moved since. A log line's target is its module path.
+
+/// Each old module path with the path that has its code now. Submodules keep their names, or follow their parent.
+const MOVED: [(&str, &str); 17] = [
+    ("duramen::admin", "duramen_server::admin"),
+    ("duramen::edge", "duramen_server::edge"),
+    ("duramen::grpc", "duramen_server::grpc"),
+    ("duramen::http", "duramen_server::http"),
+    ("duramen::server", "duramen_server::listener"),
+    ("duramen_archiver", "duramen_tiering"),
+    ("duramen_node::access", "duramen_node::access_control"),
+    ("duramen_node::access", "duramen_node::guard"),
+    ("duramen_node::archive", "duramen_node::archiving"),
+    ("duramen_node::index", "duramen_replication::index"),
+    ("duramen_node::node", "duramen_node"),
+    ("duramen_node::node::members", "duramen_node::cluster"),
+    ("duramen_node::peers", "duramen_replication::peers"),
+    ("duramen_node::shard", "duramen_replication::shard"),
+    ("duramen_node::telemetry", "duramen_telemetry"),
+    ("duramen_node::time", "duramen_replication::time"),
+    ("duramen_node::tls", "duramen_config::tls"),
+];
+
+/// `directives`, preceded by their equivalents for the moved modules. A directive that names a new path therefore wins.
+pub(crate) fn with_moved_targets(directives: &str) -> String {
+    let mut all: Vec<String> = Vec::new();
+    for (target, level) in directives.split(',').filter_map(|directive| directive.trim().split_once('=')) {
+        for (old, new) in MOVED {
+            // Targets match by prefix.
+            match target.strip_prefix(old) {
+                Some(submodule) => all.push(format!("{new}{submodule}={level}")),
+                None if old.starts_with(target) && !new.starts_with(target) => {
+                    all.push(format!("{new}={level}"))
+                }
+                None => {}
+            }
+        }
+    }
+    all.push(directives.to_owned());
+    all.join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
+    use super::*;
+
+    #[test]
+    fn old_directives_select_the_moved_modules() {
+        let cases = [
+            ("info,duramen_node=debug", "duramen_replication::shard::sequencer", true),
+            ("info,duramen_node=debug", "duramen_server::http", false),
+            ("duramen_node::peers::tcp=debug", "duramen_replication::peers::tcp", true),
+            ("duramen_node::peers::tcp=debug", "duramen_replication::peers::heartbeats", false),
+            ("duramen_node::node::members=debug", "duramen_node::cluster::exchange", true),
+            ("duramen::grpc=debug", "duramen_server::grpc::session", true),
+            ("duramen=debug,duramen_node::shard=warn", "duramen_replication::shard", false),
+            ("duramen=debug,duramen_server=warn", "duramen_server::http", false),
+        ];
+        for (directives, target, is_enabled) in cases {
+            let filter: Targets = with_moved_targets(directives).parse().unwrap();
+            assert_eq!(filter.would_enable(target, &Level::DEBUG), is_enabled, "{directives}: {target}");
+        }
+    }
+}
