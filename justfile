@@ -37,7 +37,7 @@ sim-cluster seed:
 
 # A range of cluster histories, with crashes, partitions, corrupted disks, clock jumps and restores
 sim-clusters first="1" count="5000":
-    DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_CLUSTERS={{ count }} cargo test --release --workspace --test clusters
+    DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_CLUSTERS={{ count }} cargo test --release -p duramen-simulation --test clusters
 
 # The demo: append, archive, a mishap, a branch before it, a rebuilt node
 demo *arguments:

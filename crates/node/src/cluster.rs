@@ -127,7 +127,7 @@ impl Cluster {
             return Ok(());
         }
         if let Some(member) = &self.member {
-            Box::pin(member.exchange.refresh_time()).await;
+            member.exchange.refresh_time().await;
         }
         self.observe_time(seen)
     }

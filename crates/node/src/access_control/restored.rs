@@ -8,6 +8,7 @@ use duramen_archive::{Branch, BranchView, History, HistoryError};
 use duramen_config::Tokens;
 use duramen_types::access::ACCESS_STREAM;
 use duramen_types::{BranchName, HybridTime, Offset, shard_of};
+use futures::future::BoxFuture;
 
 use super::Access;
 use super::audit::Entry;
@@ -69,46 +70,49 @@ impl Access {
     }
 
     /// The tokens and limits of the clusters that this one was restored or salvaged from; `None` if there are none.
-    pub(super) async fn parents_table(&self) -> Result<Option<Table>> {
-        let mut table = Table::empty(self.local.description.cluster);
-        let is_restored = self.local.description.cut.is_some();
-        if !self.local.has_archive() && is_restored {
-            self.inherit_salvaged(&mut table, HybridTime::ZERO).await?;
-            return Ok(Some(table));
-        }
-        let (view, history) = self.local.archive()?.history().await?;
-        let ancestors: Vec<BranchName> =
-            view.branch().ancestry.iter().rev().map(|ancestor| ancestor.branch.clone()).collect();
-        let branch_start = view.branch().cut.as_ref().map_or(HybridTime::ZERO, |cut| cut.time);
-        let has_salvaged = is_restored && self.inherit_salvaged(&mut table, branch_start).await?;
-        if ancestors.is_empty() {
-            return Ok(has_salvaged.then_some(table));
-        }
-        let mut others = Branch::list(view.store()).await.map_err(|error| archive_error(&error.into()))?;
-        // A parent that was restored itself may not have taken its own parent's tokens yet.
-        for branch in ancestors {
-            others.retain(|other| *other != branch);
-            if let Some(found) = newest(&history, &branch).await? {
-                table.inherit(&found);
-                if found.accepted {
-                    break;
+    pub(super) fn parents_table(&self) -> BoxFuture<'_, Result<Option<Table>>> {
+        Box::pin(async move {
+            let mut table = Table::empty(self.local.description.cluster);
+            let is_restored = self.local.description.cut.is_some();
+            if !self.local.has_archive() && is_restored {
+                self.inherit_salvaged(&mut table, HybridTime::ZERO).await?;
+                return Ok(Some(table));
+            }
+            let (view, history) = self.local.archive()?.history().await?;
+            let ancestors: Vec<BranchName> =
+                view.branch().ancestry.iter().rev().map(|ancestor| ancestor.branch.clone()).collect();
+            let branch_start = view.branch().cut.as_ref().map_or(HybridTime::ZERO, |cut| cut.time);
+            let has_salvaged = is_restored && self.inherit_salvaged(&mut table, branch_start).await?;
+            if ancestors.is_empty() {
+                return Ok(has_salvaged.then_some(table));
+            }
+            let mut others =
+                Branch::list(view.store()).await.map_err(|error| archive_error(&error.into()))?;
+            // A parent that was restored itself may not have taken its own parent's tokens yet.
+            for branch in ancestors {
+                others.retain(|other| *other != branch);
+                if let Some(found) = newest(&history, &branch).await? {
+                    table.inherit(&found);
+                    if found.accepted {
+                        break;
+                    }
                 }
             }
-        }
-        // An earlier restore of the same parent may have revoked some. What drills did does not count.
-        others.retain(|other| !Branch::is_copy(other));
-        for branch in others {
-            match newest(&history, &branch).await {
-                Err(error) if error.code == Code::Corruption => {
-                    tracing::warn!(%branch, %error, "its revocations can't be read")
-                }
-                found => {
-                    let revoked = found?.map(|found| found.restrictions.revoked).unwrap_or_default();
-                    table.restrict(&Restrictions { revoked, ..Restrictions::default() });
+            // An earlier restore of the same parent may have revoked some. What drills did does not count.
+            others.retain(|other| !Branch::is_copy(other));
+            for branch in others {
+                match newest(&history, &branch).await {
+                    Err(error) if error.code == Code::Corruption => {
+                        tracing::warn!(%branch, %error, "its revocations can't be read")
+                    }
+                    found => {
+                        let revoked = found?.map(|found| found.restrictions.revoked).unwrap_or_default();
+                        table.restrict(&Restrictions { revoked, ..Restrictions::default() });
+                    }
                 }
             }
-        }
-        Ok(Some(table))
+            Ok(Some(table))
+        })
     }
 
     /// Adds the last table of each other cluster that wrote to this log after `branch_start`. Returns whether there was one.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use duramen_replication::peers::{AWAY_AFTER, Answer, Failed, Greeting, Peers, shown};
 use duramen_replication::time::PeerClocks;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
 use super::GREETING_TIMEOUT;
@@ -126,61 +126,65 @@ impl StatusExchange {
     }
 
     /// Exchanges the status with every peer, and waits for their responses.
-    pub(super) async fn run_once(&self) {
-        let (peers, holders) = (&self.peers, self.local.shards.replica_holders());
-        let mut addresses: BTreeSet<String> = self.roster.expected.iter().cloned().collect();
-        for (replica, peer) in peers.all() {
-            if !holders.contains(&replica) && peers.is_silent(replica, FORGOTTEN_AFTER) {
-                peers.forget(replica);
+    pub(super) fn run_once(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let (peers, holders) = (&self.peers, self.local.shards.replica_holders());
+            let mut addresses: BTreeSet<String> = self.roster.expected.iter().cloned().collect();
+            for (replica, peer) in peers.all() {
+                if !holders.contains(&replica) && peers.is_silent(replica, FORGOTTEN_AFTER) {
+                    peers.forget(replica);
+                }
+                addresses.insert(peer.address);
             }
-            addresses.insert(peer.address);
-        }
-        addresses.retain(|address| !address.is_empty() && *address != peers.address());
-        let greeting = self.greeting().encode();
-        let responses = Mutex::new(BTreeMap::new());
-        let rejections = addresses.into_iter().map(async |address| {
-            let (sent, sent_at) = (self.local.wall_time(), self.local.uptime());
-            let rejection = match peers.greet(&address, greeting.clone(), GREETING_TIMEOUT).await {
-                Ok(other) if other.replica == peers.me.replica => {
-                    self.self_check.check_original(&other, &address).err()
-                }
-                Ok(other) => {
-                    self.self_check.record_clock(other.replica, sent..self.local.wall_time(), other.wall);
-                    responses.lock().insert(other.replica, other.reaches.clone());
-                    let round_trip = self.local.uptime().saturating_sub(sent_at);
-                    self.meet(other, Some((&address, round_trip))).err()
-                }
-                Err(Failed::Refused(reason)) => Some(reason),
-                Err(error) => {
-                    tracing::debug!(%address, %error, "no greeting is answered there");
-                    None
-                }
+            addresses.retain(|address| !address.is_empty() && *address != peers.address());
+            let greeting = self.greeting().encode();
+            let responses = Mutex::new(BTreeMap::new());
+            let rejections = addresses.into_iter().map(async |address| {
+                let (sent, sent_at) = (self.local.wall_time(), self.local.uptime());
+                let rejection = match peers.greet(&address, greeting.clone(), GREETING_TIMEOUT).await {
+                    Ok(other) if other.replica == peers.me.replica => {
+                        self.self_check.check_original(&other, &address).err()
+                    }
+                    Ok(other) => {
+                        self.self_check.record_clock(other.replica, sent..self.local.wall_time(), other.wall);
+                        responses.lock().insert(other.replica, other.reaches.clone());
+                        let round_trip = self.local.uptime().saturating_sub(sent_at);
+                        self.meet(other, Some((&address, round_trip))).err()
+                    }
+                    Err(Failed::Refused(reason)) => Some(reason),
+                    Err(error) => {
+                        tracing::debug!(%address, %error, "no greeting is answered there");
+                        None
+                    }
+                };
+                Some((address, rejection?))
+            });
+            let rejections = join_all(rejections).await;
+            self.self_check.record_responses(&responses.into_inner());
+            self.update_clock_bounds();
+            let (removal, meta) = (removal_message(peers.me.replica), self.local.shards.meta());
+            // A deposed leader doesn't know the members that joined after its time, so only the current one is believed.
+            let (leader, known) = (self.roster.leader_of(meta), peers.all());
+            let is_believed = |address: &String| {
+                leader.is_none_or(|leader| known.get(&leader).is_some_and(|peer| peer.address == *address))
             };
-            Some((address, rejection?))
-        });
-        let rejections = join_all(rejections).await;
-        self.self_check.record_responses(&responses.into_inner());
-        self.update_clock_bounds();
-        let (removal, meta) = (removal_message(peers.me.replica), self.local.shards.meta());
-        // A deposed leader doesn't know the members that joined after its time, so only the current one is believed.
-        let (leader, known) = (self.roster.leader_of(meta), peers.all());
-        let is_believed = |address: &String| {
-            leader.is_none_or(|leader| known.get(&leader).is_some_and(|peer| peer.address == *address))
-        };
-        let is_removed =
-            rejections.iter().flatten().any(|(address, reason)| *reason == removal && is_believed(address));
-        self.self_check.set_removed(is_removed);
-        // Just after a start, the others may still take this node for the process before it.
-        if self.local.uptime() < AWAY_AFTER {
-            return;
-        }
-        let mut logged = self.rejections.lock();
-        for (address, reason) in
-            rejections.iter().flatten().filter(|(address, reason)| logged.get(address) != Some(reason))
-        {
-            tracing::error!(%address, reason, "this node and another one refuse each other");
-        }
-        *logged = rejections.into_iter().flatten().collect();
+            let is_removed = rejections
+                .iter()
+                .flatten()
+                .any(|(address, reason)| *reason == removal && is_believed(address));
+            self.self_check.set_removed(is_removed);
+            // Just after a start, the others may still take this node for the process before it.
+            if self.local.uptime() < AWAY_AFTER {
+                return;
+            }
+            let mut logged = self.rejections.lock();
+            for (address, reason) in
+                rejections.iter().flatten().filter(|(address, reason)| logged.get(address) != Some(reason))
+            {
+                tracing::error!(%address, reason, "this node and another one refuse each other");
+            }
+            *logged = rejections.into_iter().flatten().collect();
+        })
     }
 
     fn update_clock_bounds(&self) {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use duramen_api::status::{ClusterStatus, WindowFate};
 use duramen_api::{Code, Error, Result};
 use duramen_replication::peers::{Failed, Kind, shown};
+use futures::future::BoxFuture;
 
 use super::{Cluster, STARTUP_INTERVAL};
 
@@ -13,98 +14,108 @@ use super::{Cluster, STARTUP_INTERVAL};
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Cluster {
-    pub(crate) async fn remove_node(&self, number: u64) -> Result<ClusterStatus> {
-        let meta = self.local.shards.meta();
-        let rejected = |reason: String| Error::new(Code::InvalidArgument, reason);
-        let unknown = |reason: String| {
-            let advice =
-                "it may still be removed, so leave it running and look at `duramenctl cluster status`";
-            Error::new(
-                Code::UnknownOutcome,
-                format!("the removal of node {number} has not completed: {reason}; {advice}"),
-            )
-        };
-        let Some(member) = &self.member else {
-            return Err(rejected("this node is alone: there is nobody to take off".to_owned()));
-        };
-        // A follower makes every check itself, because the leader's rejections look like its failures on the wire.
-        self.read_barrier(meta).await?;
-        let (members, is_leader) = (meta.members(), meta.is_leader());
-        let Some(replica) = members.replicas.iter().copied().find(|replica| shown(*replica) == number) else {
-            let all: Vec<_> = members.replicas.iter().map(|replica| shown(*replica).to_string()).collect();
-            return Err(rejected(format!("there is no node {number}: the cluster has {}", all.join(", "))));
-        };
-        let mut voters = members.voters.clone();
-        voters.remove(&replica);
-        if voters.is_empty() {
-            return Err(rejected(format!("node {number} is the last one: nobody else has the log")));
-        }
-        let responding = if is_leader {
-            meta.answering(2 * member.roster.lease)
-        } else {
-            member.exchange.run_once().await;
-            member.self_check.responded().into_iter().chain([member.peers.me.replica]).collect()
-        };
-        let up = &voters & &responding;
-        if up.len() <= voters.len() / 2 {
-            let away: Vec<_> = voters.difference(&up).map(|voter| shown(*voter).to_string()).collect();
-            let advice = format!("start node {}, or take that off first", away.join(", "));
-            return Err(rejected(format!("without node {number} no majority would be up: {advice}")));
-        }
-        // If it died a moment ago, this waits for the next leaders, which report what it may have.
-        let windows = self.rescued().await?;
-        if windows.iter().any(|window| window.node == number && window.fate == WindowFate::PossiblyLost) {
-            return Err(rejected(format!(
-                "node {number} may have records that nobody else has: let it run until it has rescued them, or \
-                 drop them with `duramenctl rescued --give-up {number}`"
-            )));
-        }
-        if !is_leader {
-            let leader =
-                meta.leader().filter(|leader| *leader != member.peers.me.replica).ok_or_else(|| {
-                    Error::new(Code::Unavailable, "the leader of shard 0 is changing: try again")
-                })?;
-            let request = Bytes::copy_from_slice(&number.to_le_bytes());
-            member.peers.ask(leader, Kind::Leave, request, 2 * REMOVAL_TIMEOUT).await.map_err(|error| {
-                match error {
-                    Failed::Unsent(reason) => Error::new(Code::Unavailable, format!("{reason}: try again")),
-                    Failed::Refused(reason) => {
-                        Error::new(Code::UnknownOutcome, format!("the leader of shard 0 reports: {reason}"))
-                    }
-                    Failed::Lost(reason) => unknown(reason),
-                }
-            })?;
-            // If this node is the one that left, it learns so before the command returns.
-            member.exchange.run_once().await;
-            return Ok(self.status());
-        }
-        let change = async {
-            if members.voters.contains(&replica) || members.is_changing {
-                meta.vote_by(voters).await?;
-            } else {
-                meta.drop_learners([replica].into()).await?;
-            }
-            // Until the other shards have followed, they may need it for their majority.
-            let counts_on_it = |node: &u64| match member.peers.greeting(*node) {
-                Some(greeting) => greeting.known.iter().any(|known| known.replica == replica),
-                None => self.local.shards.replica_holders().contains(&replica),
+    pub(crate) fn remove_node(&self, number: u64) -> BoxFuture<'_, Result<ClusterStatus>> {
+        Box::pin(async move {
+            let meta = self.local.shards.meta();
+            let rejected = |reason: String| Error::new(Code::InvalidArgument, reason);
+            let unknown = |reason: String| {
+                let advice =
+                    "it may still be removed, so leave it running and look at `duramenctl cluster status`";
+                Error::new(
+                    Code::UnknownOutcome,
+                    format!("the removal of node {number} has not completed: {reason}; {advice}"),
+                )
             };
-            while up.iter().all(counts_on_it) {
-                tokio::time::sleep(STARTUP_INTERVAL).await;
+            let Some(member) = &self.member else {
+                return Err(rejected("this node is alone: there is nobody to take off".to_owned()));
+            };
+            // A follower makes every check itself, because the leader's rejections look like its failures on the wire.
+            self.read_barrier(meta).await?;
+            let (members, is_leader) = (meta.members(), meta.is_leader());
+            let Some(replica) = members.replicas.iter().copied().find(|replica| shown(*replica) == number)
+            else {
+                let all: Vec<_> =
+                    members.replicas.iter().map(|replica| shown(*replica).to_string()).collect();
+                return Err(rejected(format!(
+                    "there is no node {number}: the cluster has {}",
+                    all.join(", ")
+                )));
+            };
+            let mut voters = members.voters.clone();
+            voters.remove(&replica);
+            if voters.is_empty() {
+                return Err(rejected(format!("node {number} is the last one: nobody else has the log")));
             }
-            Ok(())
-        };
-        let changed: std::io::Result<()> = tokio::time::timeout(REMOVAL_TIMEOUT, change)
-            .await
-            .map_err(|_| unknown("not every shard has committed it yet".to_owned()))?;
-        changed.map_err(|error| {
-            unknown(if meta.is_leader() {
-                error.to_string()
+            let responding = if is_leader {
+                meta.answering(2 * member.roster.lease)
             } else {
-                "shard 0 changed its leader".to_owned()
-            })
-        })?;
-        tracing::info!(node = number, "a node was taken off the cluster");
-        Ok(self.status())
+                member.exchange.run_once().await;
+                member.self_check.responded().into_iter().chain([member.peers.me.replica]).collect()
+            };
+            let up = &voters & &responding;
+            if up.len() <= voters.len() / 2 {
+                let away: Vec<_> = voters.difference(&up).map(|voter| shown(*voter).to_string()).collect();
+                let advice = format!("start node {}, or take that off first", away.join(", "));
+                return Err(rejected(format!("without node {number} no majority would be up: {advice}")));
+            }
+            // If it died a moment ago, this waits for the next leaders, which report what it may have.
+            let windows = self.rescued().await?;
+            if windows.iter().any(|window| window.node == number && window.fate == WindowFate::PossiblyLost) {
+                return Err(rejected(format!(
+                    "node {number} may have records that nobody else has: let it run until it has rescued them, or \
+                 drop them with `duramenctl rescued --give-up {number}`"
+                )));
+            }
+            if !is_leader {
+                let leader =
+                    meta.leader().filter(|leader| *leader != member.peers.me.replica).ok_or_else(|| {
+                        Error::new(Code::Unavailable, "the leader of shard 0 is changing: try again")
+                    })?;
+                let request = Bytes::copy_from_slice(&number.to_le_bytes());
+                member.peers.ask(leader, Kind::Leave, request, 2 * REMOVAL_TIMEOUT).await.map_err(
+                    |error| match error {
+                        Failed::Unsent(reason) => {
+                            Error::new(Code::Unavailable, format!("{reason}: try again"))
+                        }
+                        Failed::Refused(reason) => Error::new(
+                            Code::UnknownOutcome,
+                            format!("the leader of shard 0 reports: {reason}"),
+                        ),
+                        Failed::Lost(reason) => unknown(reason),
+                    },
+                )?;
+                // If this node is the one that left, it learns so before the command returns.
+                member.exchange.run_once().await;
+                return Ok(self.status());
+            }
+            let change = async {
+                if members.voters.contains(&replica) || members.is_changing {
+                    meta.vote_by(voters).await?;
+                } else {
+                    meta.drop_learners([replica].into()).await?;
+                }
+                // Until the other shards have followed, they may need it for their majority.
+                let counts_on_it = |node: &u64| match member.peers.greeting(*node) {
+                    Some(greeting) => greeting.known.iter().any(|known| known.replica == replica),
+                    None => self.local.shards.replica_holders().contains(&replica),
+                };
+                while up.iter().all(counts_on_it) {
+                    tokio::time::sleep(STARTUP_INTERVAL).await;
+                }
+                Ok(())
+            };
+            let changed: std::io::Result<()> = tokio::time::timeout(REMOVAL_TIMEOUT, change)
+                .await
+                .map_err(|_| unknown("not every shard has committed it yet".to_owned()))?;
+            changed.map_err(|error| {
+                unknown(if meta.is_leader() {
+                    error.to_string()
+                } else {
+                    "shard 0 changed its leader".to_owned()
+                })
+            })?;
+            tracing::info!(node = number, "a node was taken off the cluster");
+            Ok(self.status())
+        })
     }
 }

@@ -86,7 +86,16 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let directory = DataDir::open(Arc::new(SimDisk::new(1)), Path::new("/data")).unwrap();
-        let node = NodeDescription { format_version: 1, node: NodeId::new(1), cluster: CLUSTER, archive: None, branch: None, shards: 1, created: HybridTime::ZERO, cut: None };
+        let node = NodeDescription {
+            format_version: 1,
+            node: NodeId::new(1),
+            cluster: CLUSTER,
+            archive: None,
+            branch: None,
+            shards: 1,
+            created: HybridTime::ZERO,
+            cut: None,
+        };
         let store = TokenStore::open(&Config::default(), &directory, &node, &Random::from_system()).unwrap();
         let (log, changes) = (Arc::new(ListLog::default()), Arc::new(AtomicU64::new(0)));
         let counter = Arc::clone(&changes);

@@ -21,7 +21,7 @@ use crate::workload::Workload;
 /// Without --node it starts nodes of its own, each in a process and a directory of its own that goes afterwards; for the
 /// workloads with an archive also a MinIO, which is built from source once. Every workload is bounded in time.
 #[derive(Debug, Parser)]
-#[command(name = "duramen-bench", version = duramen::cli::VERSION)]
+#[command(name = "duramen-bench")]
 pub struct Cli {
     /// What to measure, or `all` that can be measured [default: what runs against any node]
     #[arg(value_name = "WORKLOAD")]
