@@ -195,3 +195,42 @@ fn programs_have_failpoints_only_where_tests_are_built() {
     assert!(shipped.contains("duramen-failpoint") && !shipped.contains("fail"));
     assert!(tested.contains("fail"));
 }
+
+/// The layers of the diagram in `docs/ARCHITECTURE.md`, from the top, each with its crates' directories.
+fn documented_layers() -> Vec<Vec<String>> {
+    let page = duramen_tests::text("docs/ARCHITECTURE.md");
+    let diagram = page.split("```").nth(1).unwrap();
+    let directories = |line: &str| {
+        line.split_whitespace()
+            .filter(|word| word.contains('/'))
+            .map(|word| word.trim_end_matches('/').to_owned())
+            .collect()
+    };
+    diagram.lines().map(directories).filter(|layer: &Vec<String>| !layer.is_empty()).collect()
+}
+
+#[test]
+fn crates_depend_only_on_lower_layers() {
+    let layers = documented_layers();
+    let layer_of = |directory: &str| layers.iter().position(|layer| layer.iter().any(|one| one == directory));
+    let manifest = |directory: &str| {
+        duramen_tests::text(&format!("{directory}/Cargo.toml")).parse::<toml::Table>().unwrap()
+    };
+    let declared = &manifest(".")["workspace"]["dependencies"];
+    let mut raft_users = Vec::new();
+    for directory in layers.iter().flatten() {
+        let manifest = manifest(directory);
+        for name in manifest
+            .get("dependencies")
+            .and_then(toml::Value::as_table)
+            .into_iter()
+            .flat_map(toml::Table::keys)
+        {
+            raft_users.extend((name == "openraft").then_some(directory));
+            if let Some(used) = declared[name].get("path").and_then(toml::Value::as_str) {
+                assert!(layer_of(used) > layer_of(directory), "{directory} depends on {used}");
+            }
+        }
+    }
+    assert_eq!(raft_users, ["crates/replication"]);
+}

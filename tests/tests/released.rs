@@ -2,6 +2,7 @@
 
 mod cluster;
 mod restore_notes;
+mod rust_paths;
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,6 +1,6 @@
 //! A node without its network interfaces: the operations that gRPC, HTTP and embedding programs call.
 //!
-//! [`Node`] is a facade over components that each own their state. A module only imports those in the rows below its own.
+//! [`Node`] is a facade over components that each own their state. A module imports only those that come after it here.
 //!
 //! | Modules | Job |
 //! | --- | --- |
