@@ -19,6 +19,7 @@ mod leadership;
 mod member;
 mod membership;
 mod reachability;
+mod rejection;
 mod removal;
 mod roster;
 mod rpc;
@@ -39,7 +40,7 @@ use duramen_replication::shard::Shard;
 use duramen_types::HybridTime;
 
 pub(crate) use self::bootstrap::{VoterTarget, join_addresses};
-pub(crate) use self::exchange::removal_message;
+pub(crate) use self::rejection::removal_message;
 use self::member::Member;
 pub use self::roster::has_had_peers;
 pub(crate) use self::roster::{StoredRoster, known_peers, store_fence, stored_identity};

@@ -5,6 +5,7 @@ mod fence;
 mod golden;
 mod greeting;
 mod heartbeats;
+mod message;
 mod tcp;
 mod wire;
 
@@ -27,6 +28,7 @@ use crate::time::HybridClock;
 pub use fence::{Fence, REPLACE_ADVICE, SALVAGE_ADVICE};
 pub use greeting::{Greeting, Known, Report};
 pub use heartbeats::{bundle, unbundle};
+pub use message::{Message, ShardMessage, decode_number, encode_number};
 pub use tcp::Tcp;
 pub use wire::{Answer, Kind, Request, decode_answer, encode_answer};
 
@@ -175,7 +177,13 @@ impl Peers {
         self.fence.get()
     }
 
-    /// Asks the node with this number.
+    /// Sends a request to the node with this number, and returns the body of its response.
+    pub async fn send(&self, replica: u64, message: &Message, limit: Duration) -> Result<Bytes, Failed> {
+        let (kind, body) = message.encode();
+        self.ask(replica, kind, body, limit).await
+    }
+
+    /// Like [`Self::send`], for a request that is encoded already. Replication uses it to avoid copying entries.
     pub async fn ask(&self, replica: u64, kind: Kind, body: Bytes, limit: Duration) -> Result<Bytes, Failed> {
         let address = match self.known.write().get_mut(&replica) {
             Some(peer) if peer.kept.first() == Some(&greeting::EXCLUDED) => {

@@ -14,6 +14,7 @@ mod outcomes;
 mod proposal;
 mod raft;
 mod recovery;
+mod rejection;
 mod replicas;
 mod rescue;
 mod room;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_config::Tokens;
-use duramen_replication::peers::{Answer, Kind, Peers, shown};
+use duramen_replication::peers::{Answer, Message, Peers, shown};
 use duramen_types::access::TokenHash;
 use futures::future::join_all;
 use tokio::sync::Mutex;
@@ -86,9 +86,9 @@ impl Broadcast {
             if let Some((.., heard)) = last.filter(|last| (last.0, last.1) == (process, version)) {
                 return Some(heard);
             }
-            let body = encode(&self.store.known.read().stored.restrictions).into();
+            let request = Message::Restrict(encode(&self.store.known.read().stored.restrictions).into());
             let heard = serde_json::from_slice(
-                &peers.ask(replica, Kind::Restrict, body, SAVE_TIMEOUT * 2).await.ok()?,
+                &peers.send(replica, &request, SAVE_TIMEOUT * 2).await.ok()?,
             )
             .ok()?;
             self.told.lock().insert(replica, (process, version, heard));

@@ -239,8 +239,8 @@ impl Shared {
         let term = shard.term();
         if held.archiver.is_none() || held.term != term {
             let open = async {
-                let log = opened.view.log(shard.id).await.map_err(|error| error.to_string())?;
-                log.refresh().await.map_err(|error| error.to_string())?;
+                let log = opened.view.log(shard.id).await?;
+                log.refresh().await?;
                 self.open_shard(shard, None, &opened.view, &opened.history, &opened.recipe).await
             };
             let archiver = match open.await {
@@ -248,7 +248,7 @@ impl Shared {
                 // Who leads by now archives it.
                 Err(_) if !shard.has_all().await => return Ok(None),
                 Err(error) => {
-                    self.troubles.failed(Part::Shard(shard.id), error);
+                    self.troubles.failed(Part::Shard(shard.id), error.to_string());
                     return Err(Failure::Transient);
                 }
             };

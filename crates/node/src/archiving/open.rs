@@ -7,15 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use duramen_archive::{
-    Blocking, BranchView, Closed, ClosedTimes, Committer, History, HistoryOptions, Identity, Owner,
-    SegmentCache, Store, StoreOptions,
-};
+use duramen_archive::{Blocking, BranchView, Closed, ClosedTimes, Committer, History, HistoryOptions, Identity, Owner, SegmentCache, Store, StoreOptions};
 use duramen_config as config;
 use duramen_replication::shard::Shard;
 use duramen_state::ShardState;
 use duramen_tiering::{ShardArchiver, check_own};
-use duramen_types::{ArchiveId, BranchName, ClusterId, Compression, ShardId};
+use duramen_types::{ArchiveId, BranchName, ClusterId, Compression, ShardId, Index};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
@@ -150,6 +147,26 @@ pub(super) async fn identify(store: &Store, expected: ArchiveId) -> Result<(), C
     Err(ClaimError::Foreign { url: store.url().to_string(), found, expected })
 }
 
+/// Why the archive, or one shard's part of it, can't be opened.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OpenError {
+    #[error("the data directory is bound to no archive")]
+    Unbound,
+    #[error(
+        "shard {shard}: the archive holds entries to index {archived} that this node's log, which ended at {local}, does not \
+         continue: the data directory is older than its archive. Start from the archive instead: `duramen-restore hydrate`"
+    )]
+    ArchiveIsAhead { shard: ShardId, archived: Index, local: Index },
+    #[error(transparent)]
+    Claim(#[from] ClaimError),
+    #[error(transparent)]
+    Archive(#[from] duramen_archive::Error),
+    #[error(transparent)]
+    History(#[from] duramen_archive::HistoryError),
+    #[error(transparent)]
+    Tiering(#[from] duramen_tiering::Error),
+}
+
 impl Shared {
     /// Opens the archive; tries until it succeeds, because local appends go on without it. The first time what the start
     /// has read is used.
@@ -167,7 +184,7 @@ impl Shared {
                 Err(error) => {
                     self.opening.attempted.send_replace(true);
                     tracing::error!(%error, "the archive can't be opened; trying again in {pause:?}");
-                    self.troubles.set(Part::Opening, error);
+                    self.troubles.set(Part::Opening, error.to_string());
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(LONGEST_PAUSE);
                 }
@@ -175,24 +192,22 @@ impl Shared {
         }
     }
 
-    async fn try_open(&self, entered: Option<Entered>) -> Result<Opened, String> {
-        let text = |error: duramen_archive::Error| error.to_string();
+    async fn try_open(&self, entered: Option<Entered>) -> Result<Opened, OpenError> {
         let settings = &self.settings;
-        let archive = settings.id.ok_or("the data directory is bound to no archive")?;
+        let archive = settings.id.ok_or(OpenError::Unbound)?;
         claim(&self.store, archive, &settings.branch, settings.cluster)
-            .await
-            .map_err(|error| error.to_string())?;
+            .await?;
         let Entered { view, mut states } =
             entered.unwrap_or_else(|| Entered { view: None, states: BTreeMap::new() });
         let view = match view {
             Some(view) => view,
-            None => BranchView::open(&self.store, &settings.branch).await.map_err(text)?,
+            None => BranchView::open(&self.store, &settings.branch).await?,
         };
-        let last_closed = Closed::last_of(&view, settings.node).await.map_err(text)?;
+        let last_closed = Closed::last_of(&view, settings.node).await?;
         // What was closed stays closed, whatever the clock says.
         self.clock.recover(last_closed.unwrap_or_default());
         // Of an idle node no round would say it.
-        self.closing.begin(ClosedTimes::of(&view).await.map_err(text)?, last_closed);
+        self.closing.begin(ClosedTimes::of(&view).await?, last_closed);
         let history =
             open_history(&view, settings.restored.hydrated.clone(), &settings.archive, settings.blocking);
         let archiver = duramen_tiering::Settings {
@@ -213,7 +228,7 @@ impl Shared {
                     return Ok(Held::default());
                 }
                 let archiver = self.open_shard(shard, replayed, &view, &history, &archiver).await?;
-                Ok::<_, String>(Held { archiver: Some(archiver), term: shard.term() })
+                Ok::<_, OpenError>(Held { archiver: Some(archiver), term: shard.term() })
             }
         });
         // Collected, because the compiler can't see that a future with the closure in it may go to another thread.
@@ -224,7 +239,7 @@ impl Shared {
             let boundary = held.archiver.as_ref().map(|archiver| Arc::clone(archiver.boundary()));
             let end = match &boundary {
                 Some(boundary) => boundary.end(),
-                None => view.log(shard.id).await.map_err(text)?.tip().end,
+                None => view.log(shard.id).await?.tip().end,
             };
             shard.archived.send_if_modified(|known| std::mem::replace(known, end.max(*known)) < end);
             boundaries.push(ArcSwapOption::new(boundary));
@@ -242,18 +257,12 @@ impl Shared {
         view: &BranchView,
         history: &History,
         settings: &duramen_tiering::Settings,
-    ) -> Result<ShardArchiver, String> {
-        let text = |error: duramen_archive::Error| error.to_string();
-        let log = view.log(shard.id).await.map_err(text)?.clone();
+    ) -> Result<ShardArchiver, OpenError> {
+        let log = view.log(shard.id).await?.clone();
         let end = log.tip().end;
         if end > shard.recovered_end && !shard.has_others() {
-            let error = format!(
-                "shard {}: the archive holds entries to index {end} that this node's log, which ended at {}, does not \
-                 continue: the data directory is older than its archive. Start from the archive instead: \
-                 `duramen-restore hydrate`",
-                shard.id, shard.recovered_end
-            );
-            *self.opening.outdated.lock() = Some(error.clone());
+            let error = OpenError::ArchiveIsAhead { shard: shard.id, archived: end, local: shard.recovered_end };
+            *self.opening.outdated.lock() = Some(error.to_string());
             return Err(error);
         }
         if let Err(error) = check_own(&self.wal, &self.settings.branch, shard.id, log.tip()) {
@@ -262,13 +271,13 @@ impl Shared {
             if matches!(error, duramen_tiering::Error::Rival { .. }) && shard.has_all().await {
                 *self.opening.outdated.lock() = Some(error.to_string());
             }
-            return Err(error.to_string());
+            return Err(error.into());
         }
-        let shard_view = view.shard(shard.id).await.map_err(text)?;
+        let shard_view = view.shard(shard.id).await?;
         let boundary = match replayed.filter(|state| state.end() == end) {
             Some(state) => state,
-            None => history.state_at(&shard_view, end).await.map_err(|error| error.to_string())?,
+            None => history.state_at(&shard_view, end).await?,
         };
-        ShardArchiver::new(log, boundary, settings.clone()).await.map_err(|error| error.to_string())
+        Ok(ShardArchiver::new(log, boundary, settings.clone()).await?)
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_api::{Code, Error, Result};
-use duramen_replication::peers::Kind;
+use duramen_replication::peers::Message;
 use duramen_replication::shard::Shard;
 use duramen_types::Index;
 use futures::future::try_join_all;
@@ -39,18 +39,17 @@ impl Cluster {
     /// Has the leader of a shard archive it soon.
     fn request_cut_elsewhere(&self, shard: &Shard) {
         let Some((member, leader)) = self.member.as_ref().zip(shard.leader()) else { return };
-        let (peers, shard) =
-            (Arc::clone(&member.peers), Bytes::copy_from_slice(&shard.id.get().to_le_bytes()));
+        let (peers, request) = (Arc::clone(&member.peers), Message::RequestUpload(shard.id));
         tokio::spawn(async move {
             // The leader archives by itself too, only later.
-            let _ = peers.ask(leader, Kind::Flush, shard, GREETING_TIMEOUT).await;
+            let _ = peers.send(leader, &request, GREETING_TIMEOUT).await;
         });
     }
 
     /// Has every shard's leader do some work on the archive: this node by `here`, the others by a request. Gives what they answered.
     async fn on_all_leaders<T>(
         &self,
-        kind: Kind,
+        request: Message,
         here: impl Future<Output = Result<T>>,
     ) -> Result<(T, Vec<Bytes>)> {
         let Some(Member { peers, .. }) = &self.member else { return Ok((here.await?, Vec::new())) };
@@ -67,7 +66,7 @@ impl Cluster {
             .collect();
         let done = here.await?;
         let answers = try_join_all(
-            others.into_iter().map(|leader| peers.ask(leader, kind, Bytes::new(), FLUSH_TIMEOUT)),
+            others.into_iter().map(|leader| peers.send(leader, &request, FLUSH_TIMEOUT)),
         )
         .await;
         let answers = answers
@@ -80,7 +79,7 @@ impl Cluster {
 
     /// Archives and closes all shards, wherever they are led.
     pub(crate) async fn flush_everywhere(&self) -> Result<()> {
-        self.on_all_leaders(Kind::Flush, self.local.archive()?.flush()).await?;
+        self.on_all_leaders(Message::FlushLedShards, self.local.archive()?.flush()).await?;
         if let Some(member) = &self.member {
             // The answers say how far the others have closed.
             member.exchange.run_once().await;
@@ -89,7 +88,7 @@ impl Cluster {
     }
 
     pub(crate) async fn snapshot(&self) -> Result<Value> {
-        let (here, answers) = self.on_all_leaders(Kind::Snapshot, self.local.archive()?.snapshot()).await?;
+        let (here, answers) = self.on_all_leaders(Message::SnapshotLedShards, self.local.archive()?.snapshot()).await?;
         let all = answers.iter().filter_map(|answer| serde_json::from_slice(answer).ok()).chain([here]);
         let mut taken: Vec<Value> =
             all.flat_map(|one: Value| one["snapshots"].as_array().cloned().unwrap_or_default()).collect();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_replication::peers::{AWAY_AFTER, Answer, Failed, Greeting, Peers, shown};
+use duramen_replication::peers::{AWAY_AFTER, Failed, Greeting, Peers, shown};
 use duramen_replication::time::PeerClocks;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
@@ -14,18 +14,10 @@ use super::roster::Roster;
 use super::self_check::SelfCheck;
 use crate::corruption::Corruption;
 use crate::local::LocalNode;
+use super::rejection::{Rejection, removal_message};
 
 /// A node that has no replica and is silent for so long is greeted no more.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
-
-/// What the leader of shard 0 answers a node that is in its list no more. Nodes compare this text, so it must never change.
-pub(crate) fn removal_message(replica: u64) -> String {
-    format!(
-        "node {} was taken off the cluster: stop it. Move its files aside and start it in an empty directory with \
-         cluster.join (--join): it joins as a new node (runbook, \"Cluster node replaced\")",
-        shown(replica)
-    )
-}
 
 /// Begins a greeting's `unfit` field if that only reports corruption which the archive covers, and the sender may still lead.
 ///
@@ -151,13 +143,13 @@ impl StatusExchange {
                         let round_trip = self.local.uptime().saturating_sub(sent_at);
                         self.meet(other, Some((&address, round_trip))).err()
                     }
-                    Err(Failed::Refused(reason)) => Some(reason),
+                    Err(Failed::Refused(reason)) => Some(Rejection::Text(reason)),
                     Err(error) => {
                         tracing::debug!(%address, %error, "no greeting is answered there");
                         None
                     }
                 };
-                Some((address, rejection?))
+                Some((address, rejection?.to_string()))
             });
             let rejections = join_all(rejections).await;
             self.self_check.record_responses(&responses.into_inner());
@@ -195,40 +187,30 @@ impl StatusExchange {
     }
 
     /// Responds to a peer's status with this node's.
-    pub(super) fn respond(&self, other: Greeting) -> Answer {
+    pub(super) fn respond(&self, other: Greeting) -> Result<Greeting, Rejection> {
         if other.cluster.is_some() && other.replica != self.peers.me.replica {
             let (meta, replica) = (self.local.shards.meta(), other.replica);
             let was_removed =
                 !other.is_new && meta.is_leader() && !meta.members().replicas.contains(&replica);
             self.meet(other, None)?;
             if was_removed {
-                return Err(removal_message(replica));
+                return Err(Rejection::Removed(replica));
             }
         }
-        Ok(self.greeting().encode())
+        Ok(self.greeting())
     }
 
     /// Takes the greeting of another node of this cluster, which came from it or was its response from an address after a round trip.
-    fn meet(&self, other: Greeting, response: Option<(&str, Duration)>) -> Result<(), String> {
-        let (at, round_trip) = response.unzip();
+    fn meet(&self, other: Greeting, response: Option<(&str, Duration)>) -> Result<(), Rejection> {
+        let (this, (at, round_trip)) = (self.local.number(), response.unzip());
         if let Some((ours, theirs)) =
             self.local.description.archive.zip(other.archive).filter(|(ours, theirs)| ours != theirs)
         {
-            let (me, it) = (self.local.number(), shown(other.replica));
-            return Err(format!(
-                "node {me} writes archive {ours}, node {it} {theirs}: give all nodes the same archive.url"
-            ));
-        }
+            return Err(Rejection::OtherArchive { this, ours, other: shown(other.replica), theirs });
+}
         // Such a node would route streams to the wrong shards. A corrupt member that waits outside Raft reports no shards.
         if ![0, self.local.description.shards].contains(&other.shards) {
-            return Err(format!(
-                "node {} has {} shards, and node {} has {}: the node.json of one of them is corrupt. Move that file out of its data \
-                 directory and restart the node, so that it rejoins",
-                self.local.number(),
-                self.local.description.shards,
-                shown(other.replica),
-                other.shards
-            ));
+            return Err(Rejection::OtherShardCount { this, ours: self.local.description.shards, other: shown(other.replica), theirs: other.shards });
         }
         self.self_check.check_up_to_date(&other)?;
         // Before the first vote is exchanged with the peer: no leader stamps without the clocks of its majority.
@@ -236,7 +218,7 @@ impl StatusExchange {
         self.clocks.lock().record(other.replica, other.process, other.wall, round_trip, now);
         self.update_clock_bounds();
         let other = Arc::new(other);
-        self.peers.met(Arc::clone(&other), at)?;
+        self.peers.met(Arc::clone(&other), at).map_err(Rejection::Text)?;
         self.local.archive.iter().for_each(|archive| archive.hear_closed(&other.closed));
         self.self_check.compare_histories(&other);
         Ok(())

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use duramen_api::status::{ClusterStatus, WindowFate};
 use duramen_api::{Code, Error, Result};
-use duramen_replication::peers::{Failed, Kind, shown};
+use duramen_replication::peers::{Failed, Message, shown};
 use futures::future::BoxFuture;
 
 use super::{Cluster, STARTUP_INTERVAL};
@@ -71,8 +70,8 @@ impl Cluster {
                     meta.leader().filter(|leader| *leader != member.peers.me.replica).ok_or_else(|| {
                         Error::new(Code::Unavailable, "the leader of shard 0 is changing: try again")
                     })?;
-                let request = Bytes::copy_from_slice(&number.to_le_bytes());
-                member.peers.ask(leader, Kind::Leave, request, 2 * REMOVAL_TIMEOUT).await.map_err(
+                let request = Message::RemoveNode(number);
+                member.peers.send(leader, &request, 2 * REMOVAL_TIMEOUT).await.map_err(
                     |error| match error {
                         Failed::Unsent(reason) => {
                             Error::new(Code::Unavailable, format!("{reason}: try again"))

@@ -83,6 +83,11 @@ pub(crate) fn store_fence(directory: &DataDir, me: &Me, reason: String) -> io::R
     File { barred: Some(reason), ..File::of(directory, me) }.write(directory)
 }
 
+/// The directory was fenced in an earlier run, for the stored reason.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Fenced(String);
+
 /// The state of `peers.json`. It is loaded before the shards start.
 #[derive(Debug)]
 pub(crate) struct StoredRoster {
@@ -94,11 +99,11 @@ pub(crate) struct StoredRoster {
 }
 
 impl StoredRoster {
-    /// Tells `peers` what the file says; the error is why the directory was barred.
-    pub(crate) fn load(directory: &DataDir, peers: &Peers) -> Result<Self, String> {
+    /// Reads the file, and tells `peers` what it says.
+    pub(crate) fn load(directory: &DataDir, peers: &Peers) -> Result<Self, Fenced> {
         let file = File::of(directory, &peers.me);
         if let Some(reason) = file.barred {
-            return Err(reason);
+            return Err(Fenced(reason));
         }
         file.peers.iter().for_each(|known| peers.heard_of(known));
         // The file must exist before the first checkpoint does, or a founder would look like a former single node after a crash. A

@@ -4,16 +4,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_replication::peers::{
-    Answer, Answers, Greeting, Kind, Known, Request, bundle, encode_answer, joined, shown, unbundle,
+    Answer, Answers, Greeting, Kind, Known, Message, Request, ShardMessage, bundle, encode_answer, encode_number, joined, shown,
 };
-use duramen_replication::shard::{BEATS, Job, NotProposed, Waiting, is_handed_over};
-use duramen_types::ShardId;
+use duramen_replication::shard::{BEATS, Job, Waiting, is_handed_over};
 use duramen_wal::Keep;
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
 
+use super::rejection::Rejection;
 use super::{Cluster, Member};
 use crate::local::LocalNode;
+
+type Response = Result<Bytes, Rejection>;
 
 /// Applies the token revocations and limits in a `Restrict` request, and returns the response.
 type RestrictHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, Answer> + Send + Sync>;
@@ -39,121 +41,116 @@ impl Answers for RpcHandler {
         Box::pin(async move {
             let response = match (&handler.cluster.member, Request::decode(&request)) {
                 (Some(member), Ok(request)) => handler.handle(member, request).await,
-                (_, Err(error)) => Err(error.to_string()),
-                (None, _) => Err("this node has no cluster".to_owned()),
+                (_, Err(error)) => Err(error.into()),
+                (None, _) => Err(Rejection::NoCluster),
             };
-            encode_answer(handler.local.latest_time(), &response)
+            encode_answer(handler.local.latest_time(), &response.map_err(|rejection| rejection.to_string()))
         })
     }
 }
 
 impl Handler {
-    /// A number for a new replica: the index of an entry, which never comes again. The founder's own may look the same to people: that one
-    /// is passed over.
-    async fn enrol(&self) -> Result<u64, String> {
+    async fn handle(&self, member: &Member, request: Request) -> Response {
+        self.check_envelope(member, &request)?;
+        let Request { kind, cluster, from, time, body, .. } = request;
+        if cluster.is_some() {
+            self.local.clock.adopt(time);
+        }
+        match Message::decode(kind, body)? {
+            Message::Status(status) => Self::exchange_status(member, *status).await,
+            Message::Enrol => self.enrol().await.map(encode_number),
+            Message::RequestUpload(shard) => {
+                self.local.archive.iter().for_each(|archive| archive.request_cut(shard));
+                Ok(Bytes::new())
+            }
+            Message::FlushLedShards => {
+                if let Some(archive) = &self.local.archive {
+                    archive.flush().await?;
+                }
+                Ok(Bytes::new())
+            }
+            Message::SnapshotLedShards => Ok(self.local.archive()?.snapshot().await?.to_string().into()),
+            Message::Restrict(json) => (self.restrict)(json).await.map_err(Rejection::Text),
+            Message::RemoveNode(number) => Ok(self.cluster.remove_node(number).await.map(|_| Bytes::new())?),
+            // A node that has only just started may have promised its vote to a leader that doesn't know of the restart.
+            Message::Shard(ShardMessage { kind: Kind::Vote | Kind::PreVote, body, .. })
+                if self.local.uptime() < member.roster.lease && !is_handed_over(&body) =>
+            {
+                Err(Rejection::JustStarted)
+            }
+            _ if member.peers.greeting(from).is_none() => Err(Rejection::NoHandshake(shown(from))),
+            Message::Heartbeats(heartbeats) => {
+                // The leader waits until its next heartbeat. One busy shard must not cost the others their responses.
+                let limit = member.roster.lease / BEATS * 3 / 4;
+                let responses = heartbeats.into_iter().map(async |heartbeat| {
+                    let response = tokio::time::timeout(limit, self.handle_for_shard(heartbeat)).await;
+                    response.ok().and_then(Result::ok).unwrap_or_default()
+                });
+                Ok(bundle(&join_all(responses).await))
+            }
+            Message::Shard(message) => {
+                if matches!(kind, Kind::Propose | Kind::Committed) {
+                    member.peers.note_awaiting(from);
+                }
+                self.handle_for_shard(message).await
+            }
+            _ => Err(Rejection::UnknownRequest),
+        }
+    }
+
+    /// Checks that the request is for this node and from its cluster, or from a node that wants to join it.
+    fn check_envelope(&self, member: &Member, request: &Request) -> Result<(), Rejection> {
+        let (me, &Request { kind, cluster, to, .. }) = (&member.peers.me, request);
+        if member.peers.barred.get().is_some() {
+            return Err(Rejection::Exiting);
+        }
+        if let Some(theirs) = cluster.filter(|cluster| *cluster != me.cluster) {
+            if to != 0 {
+                member.self_check.record_missed(theirs);
+            }
+            return Err(Rejection::OtherCluster { ours: me.cluster, theirs });
+        }
+        if cluster.is_none() && !matches!(kind, Kind::Greet | Kind::Enrol) {
+            return Err(Rejection::NotAMember);
+        }
+        if kind != Kind::Greet && to != me.replica && to != 0 {
+            return Err(Rejection::OtherNode { this: shown(me.replica), addressed: shown(to) });
+        }
+        Ok(())
+    }
+
+    async fn exchange_status(member: &Member, status: Greeting) -> Response {
+        let has_exclusion = status.known.iter().any(Known::is_excluded);
+        let response = member.exchange.respond(status).map(|own| own.encode());
+        if has_exclusion {
+            // Durable before the sender allows an election, so that no restart lets this node truncate the excluded one.
+            member.roster.save().await;
+        }
+        response
+    }
+
+    /// The id for a new replica: the index of an entry, which is never used again. One that is displayed like the founder's is skipped.
+    async fn enrol(&self) -> Result<u64, Rejection> {
         let meta = self.local.shards.meta();
         loop {
             let (sender, outcome) = oneshot::channel();
             meta.submit(Job::Tick(Keep::Quarter, Waiting::for_outcome(sender)));
-            let outcome = outcome.await.map_err(|_| "the leader changed: ask again".to_owned())?;
-            let index = outcome.map_err(|reason: NotProposed| reason.to_string())?.id.index.get();
+            let index = outcome.await.map_err(|_| Rejection::LeaderChanged)??.id.index.get();
             if !meta.members().replicas.iter().any(|replica| shown(*replica) == index) {
                 return Ok(joined(index));
             }
         }
     }
 
-    async fn handle(&self, member: &Member, request: Request) -> Answer {
-        let peers = &member.peers;
-        let Request { kind, cluster, to, from, time, body } = request;
-        if peers.barred.get().is_some() {
-            return Err("this node is ending".to_owned());
-        }
-        if let Some(other) = cluster.filter(|cluster| *cluster != peers.me.cluster) {
-            if to != 0 {
-                member.self_check.record_missed(other);
-            }
-            return Err(format!(
-                "the node asked belongs to cluster {}, the asking one to {other}: check cluster.join",
-                peers.me.cluster
-            ));
-        }
-        if cluster.is_none() && !matches!(kind, Kind::Greet | Kind::Enrol) {
-            return Err("you belong to no cluster yet".to_owned());
-        }
-        if kind != Kind::Greet && to != peers.me.replica && to != 0 {
-            return Err(format!("this is node {}, and not {}", shown(peers.me.replica), shown(to)));
-        }
-        if cluster.is_some() {
-            self.local.clock.adopt(time);
-        }
-        match kind {
-            Kind::Greet => {
-                let greeting = Greeting::decode(&body).map_err(|error| error.to_string())?;
-                let has_exclusion = greeting.known.iter().any(Known::is_excluded);
-                let response = member.exchange.respond(greeting);
-                if has_exclusion {
-                    // Durable before the sender allows an election, so that no restart lets this node truncate the excluded one.
-                    member.roster.save().await;
-                }
-                response
-            }
-            Kind::Enrol => self.enrol().await.map(|number| Bytes::copy_from_slice(&number.to_le_bytes())),
-            Kind::Flush => match &self.local.archive {
-                // Soon, and nobody waits for it here.
-                Some(archive) if !body.is_empty() => {
-                    let shard = <[u8; 2]>::try_from(&body[..]).map_err(|_| "no shard is named".to_owned())?;
-                    archive.request_cut(ShardId::new(u16::from_le_bytes(shard)));
-                    Ok(Bytes::new())
-                }
-                Some(archive) => archive.flush().await.map(|()| Bytes::new()).map_err(|error| error.message),
-                None => Ok(Bytes::new()),
-            },
-            Kind::Snapshot => {
-                let taken = async { self.local.archive()?.snapshot().await };
-                taken.await.map(|taken| taken.to_string().into()).map_err(|error| error.message)
-            }
-            Kind::Restrict => (self.restrict)(body).await,
-            Kind::Leave => {
-                let number = <[u8; 8]>::try_from(&body[..]).map_err(|_| "no node is named".to_owned())?;
-                let removed = self.cluster.remove_node(u64::from_le_bytes(number)).await;
-                removed.map(|_| Bytes::new()).map_err(|error| error.message)
-            }
-            // Who has only just started may have promised its vote to a leader that doesn't know that it was away.
-            Kind::Vote | Kind::PreVote
-                if self.local.uptime() < member.roster.lease && !is_handed_over(&body) =>
-            {
-                Err("just started".to_owned())
-            }
-            _ if peers.greeting(from).is_none() => Err(format!("node {} has not greeted yet", shown(from))),
-            Kind::Heartbeats => {
-                let heartbeats = unbundle(&body).map_err(|error| error.to_string())?;
-                // The leader waits until its next heartbeat. One busy shard must not cost the others their answers.
-                let limit = member.roster.lease / BEATS * 3 / 4;
-                let answers = heartbeats.into_iter().map(async |body| {
-                    let answer = tokio::time::timeout(limit, self.handle_for_shard(Kind::Append, body)).await;
-                    answer.ok().and_then(Result::ok).unwrap_or_default()
-                });
-                Ok(bundle(&join_all(answers).await))
-            }
-            Kind::Propose | Kind::Committed => {
-                peers.note_awaiting(from);
-                self.handle_for_shard(kind, body).await
-            }
-            _ => self.handle_for_shard(kind, body).await,
-        }
-    }
-
-    /// `body` begins with the shard's number.
-    async fn handle_for_shard(&self, kind: Kind, body: Bytes) -> Answer {
-        let (shard, rest) = body.split_first_chunk::<2>().ok_or("no shard is named")?;
-        let id = ShardId::new(u16::from_le_bytes(*shard));
-        let shard = self.local.shards.get(id).ok_or_else(|| format!("there is no shard {id} here"))?;
+    async fn handle_for_shard(&self, message: ShardMessage) -> Response {
+        let ShardMessage { kind, shard: id, body, .. } = message;
+        let shard = self.local.shards.get(id).ok_or(Rejection::NoReplica(id))?;
         if kind != Kind::GoOnFrom {
-            return shard.answer(kind, body.slice_ref(rest)).await;
+            return shard.answer(kind, body).await.map_err(Rejection::Text);
         }
-        let archive = self.local.archive().map_err(|error| error.message)?;
+        // Raft's InstallSnapshot, whose state comes from the archive.
+        let archive = self.local.archive()?;
         let find = |end| async move { archive.state_before(id, end).await.map_err(|error| error.message) };
-        shard.go_on_from(rest, find).await
+        shard.go_on_from(&body, find).await.map_err(Rejection::Text)
     }
 }

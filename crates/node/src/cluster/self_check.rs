@@ -20,6 +20,7 @@ use self::rules::{Histories, MAX_CLOCK_LEAD};
 use super::reachability::Reach;
 use super::tail_recovery::TailRecovery;
 use crate::local::LocalNode;
+use super::rejection::Rejection;
 
 #[derive(Debug)]
 pub(super) struct SelfCheck {
@@ -108,7 +109,7 @@ impl SelfCheck {
         if let Some(reason) = self.peers.barred.get() {
             return Err(unavailable(reason.clone()));
         }
-        self.check_not_missed().map_err(unavailable)?;
+        self.check_not_missed()?;
         if self.state.lock().is_removed {
             return Err(unavailable(format!(
                 "node {} was removed from the cluster: use another node",
@@ -122,10 +123,10 @@ impl SelfCheck {
     }
 
     /// Fences this node if it lacks entries that it once had: its vote could elect a leader that lacks them too.
-    pub(super) fn check_up_to_date(&self, other: &Greeting) -> Result<(), String> {
+    pub(super) fn check_up_to_date(&self, other: &Greeting) -> Result<(), Rejection> {
         let of_me = other.known.iter().filter(|known| known.replica == self.peers.me.replica);
         if of_me.clone().any(Known::is_excluded) {
-            return Err(self.peers.fence(Fence::Excluded));
+            return Err(self.fence(Fence::Excluded));
         }
         // A node that was ignored then knows of the lost entries when it returns. Leaving the cluster would not bring them back.
         if self.tail.has_accepted_loss() {
@@ -136,34 +137,31 @@ impl SelfCheck {
             let leads_alone =
                 || self.local.shards.all().iter().any(|shard| shard.voters() == 1 && shard.is_leader());
             if let Some(fence) = rules::rollback(shard.id, end, *kept, other.replica, leads_alone) {
-                return Err(self.peers.fence(fence));
+                return Err(self.fence(fence));
             }
         }
         Ok(())
     }
 
     /// A node with this one's number has responded: of a directory and its copy, the one that started later is fenced.
-    pub(super) fn check_original(&self, twin: &Greeting, at: &str) -> Result<(), String> {
+    pub(super) fn check_original(&self, twin: &Greeting, at: &str) -> Result<(), Rejection> {
         if twin.process == self.peers.me.process {
             return Ok(());
         }
         let fence = Fence::CopiedDirectory { address: at.to_owned() };
         Err(if twin.uptime > self.local.uptime() {
-            self.peers.fence(fence)
-        } else {
-            format!(
-                "the node at {at} has the same number, so its data directory is a copy of this one: stop it"
-            )
-        })
+self.fence(fence) } else { Rejection::Copy(at.to_owned()) })
+    }
+
+    fn fence(&self, fence: Fence) -> Rejection {
+        Rejection::Text(self.peers.fence(fence))
     }
 
     /// Rejects a second log where a cluster's node was: a wiped founder starts one, if it has no archive to stop it.
-    pub(super) fn check_not_missed(&self) -> Result<(), String> {
+    pub(super) fn check_not_missed(&self) -> api::Result<()> {
         let missed = self.state.lock().missed.filter(|(_, until)| self.local.uptime() < *until);
         match missed.filter(|_| !self.local.has_archive() && self.local.shards.meta().voters() == 1) {
-            Some((cluster, _)) => Err(format!(
-                "cluster {cluster} expects one of its nodes at this node's address. {REPLACE_ADVICE}"
-            )),
+            Some((cluster, _)) => Err(Error::new(Code::Unavailable, format!("cluster {cluster} expects one of its nodes at this node's address. {REPLACE_ADVICE}"))),
             None => Ok(()),
         }
     }
@@ -235,8 +233,8 @@ impl SelfCheck {
             };
             return Some(format!("its WAL is corrupt: {corruption}. {remedy}"));
         }
-        if let Err(reason) = self.check_not_missed() {
-            return Some(reason);
+        if let Err(error) = self.check_not_missed() {
+            return Some(error.message);
         }
         if let Some(lead) = self.clock_error() {
             let side = if lead > 0.0 { "ahead of" } else { "behind" };

@@ -58,7 +58,7 @@ pub(super) async fn join(
             let enrolled = match check(config, &address, &member, store.as_ref()).await {
                 Err(StartError::Archive(error)) if error.is_retryable() => Err(error.to_string()),
                 Err(error) => return Err(error),
-                Ok(()) => enrol(transport, &address).await,
+                Ok(()) => enrol(transport, &address).await.map_err(|error| error.to_string()),
             };
             match enrolled {
                 Ok(replica) => return Ok(write(directory, &member, replica, clock)?),
@@ -173,11 +173,9 @@ async fn check(
     Ok(())
 }
 
-async fn enrol(transport: &dyn Transport, address: &str) -> Result<u64, String> {
-    let answer = peers::who_is(transport, address, Kind::Enrol, ENROLLED).await;
-    let answer = answer.map_err(|error| error.to_string())?;
-    let number = <[u8; 8]>::try_from(&answer[..]).map_err(|_| "its answer is no number".to_owned())?;
-    Ok(u64::from_le_bytes(number))
+async fn enrol(transport: &dyn Transport, address: &str) -> Result<u64, Failed> {
+    let response = peers::who_is(transport, address, Kind::Enrol, ENROLLED).await?;
+    peers::decode_number(&response).map_err(|error| Failed::Lost(error.to_string()))
 }
 
 /// Makes the directory the replica's, durably: from now on it is never another one.

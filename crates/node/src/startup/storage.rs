@@ -106,8 +106,7 @@ impl Opener<'_> {
         let peers = self.peer_port.as_ref().map(|port| {
             let peers = Peers::new(port.me(cluster, replica), port.transport(), Arc::clone(self.clock));
             StoredRoster::load(directory, &peers)
-                .map(|memory| (Arc::new(peers), memory))
-                .map_err(StartError::Other)
+                .map(|stored| (Arc::new(peers), stored)).map_err(|fenced| StartError::Other(fenced.to_string()))
         });
         let peers = peers.transpose()?;
         let archived_entries = binding.as_ref().filter(|_| peers.is_some()).map(|binding| {

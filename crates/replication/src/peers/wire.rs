@@ -62,13 +62,25 @@ impl Kind {
         Self::Restrict,
     ];
 
-    fn code(self) -> u8 {
-        Self::ALL
-            .iter()
-            .position(|kind| *kind == self)
-            .and_then(|at| u8::try_from(at).ok())
-            .unwrap_or(u8::MAX)
-    }
+    /// The code on the wire, which never changes.
+    const fn code(self) -> u8 {
+        match self {
+Self::Greet => 0,
+Self::Enrol => 1,
+Self::Append => 2,
+Self::Vote => 3,
+Self::PreVote => 4,
+Self::TransferLeader => 5,
+Self::GoOnFrom => 6,
+Self::Committed => 7,
+Self::Propose => 8,
+Self::Flush => 9,
+Self::Leave => 10,
+Self::Heartbeats => 11,
+Self::Snapshot => 12,
+Self::Restrict => 13,
+}
+}
 }
 
 /// A request as it is received.
@@ -96,7 +108,7 @@ impl Request {
         let body = opened(bytes)?;
         let mut reader = Reader::new(WHAT, &body);
         let code = reader.u8()?;
-        let Some(kind) = Kind::ALL.get(usize::from(code)).copied() else {
+        let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.code() == code) else {
             return reader.invalid(format!("kind {code} is unknown here"));
         };
         let cluster = reader.array()?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_state::ShardState;
 use duramen_types::{Index, Reader, Writer};
-use duramen_wal::{Keep, Reservation};
+use duramen_wal::Keep;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::storage::{Snapshot, SnapshotMeta};
 use tokio::time::Instant;
@@ -15,10 +15,8 @@ use super::raft::{ShardRaft, encode_vote, entry_id, log_id, stored_term, to_log}
 use super::sequencer::{has_lease, held_for};
 use super::{BEATS, Shard};
 use crate::peers::Fence;
+use super::rejection::Rejection;
 
-/// What a suspect replica responds to a leader.
-pub(super) const SUSPECT: &str =
-    "this replica's WAL tail was cut, and its peers have not ruled out a loss yet";
 /// The shortest silence that counts as a lost leader or quorum in health checks, so that a short lease doesn't make them flap.
 const MIN_CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -111,21 +109,20 @@ impl Shard {
     }
 
     /// Takes a leader's entries, if the disk has a place for them.
-    pub(super) async fn take_entries(&self, body: &Bytes) -> Result<Bytes, String> {
-        let request = read_append(&mut Reader::new("entries of a leader", body), body);
-        let request = request.map_err(|error| error.to_string())?;
+    pub(super) async fn take_entries(&self, body: &Bytes) -> Result<Bytes, Rejection> {
+        let request = read_append(&mut Reader::new("entries of a leader", body), body)?;
         if self.tail_guard.is_suspect() {
-            return Err(SUSPECT.to_owned());
+            return Err(Rejection::SuspectTail);
         }
         if let Some(peers) = self.peers.as_ref().filter(|_| self.is_contradicted_by(&request)) {
-            return Err(peers.fence(Fence::Contradicted { shard: self.id }));
+            return Err(Rejection::Fenced(peers.fence(Fence::Contradicted { shard: self.id })));
         }
         // A leader's appends leave all of its reserve. A follower with a disk like that must be able to take them.
         let has_batches = request.entries.iter().any(|entry| !to_log(entry).body().batches().is_empty());
         let keep = if has_batches { Keep::Half } else { Keep::Eighth };
         let _place =
-            if request.entries.is_empty() { None } else { Some(self.place(body.len(), keep).await?) };
-        let answer = self.raft.append_entries(request).await.map_err(|error| error.to_string())?;
+            if request.entries.is_empty() { None } else { Some(self.room.reserve(&self.wal, body.len(), keep).await?) };
+        let answer = self.raft.append_entries(request).await?;
         if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
             self.contact.lock().heard = Some(Instant::now());
         }
@@ -134,17 +131,13 @@ impl Shard {
         Ok(out.into_bytes().into())
     }
 
-    async fn place(&self, bytes: usize, keep: Keep) -> Result<Reservation, String> {
-        self.room.reserve(&self.wal, bytes, keep).await.map_err(|error| error.to_string())
-    }
-
     /// Has this replica go on from what a leader's reference stands for; `state` finds that in the archive.
     pub async fn go_on_from<F>(&self, body: &[u8], state: impl FnOnce(Index) -> F) -> Result<Bytes, String>
     where
         F: Future<Output = Result<ShardState, String>>,
     {
         if self.tail_guard.is_suspect() {
-            return Err(SUSPECT.to_owned());
+            return Err(Rejection::SuspectTail.to_string());
         }
         let mut reader = Reader::new("reference of a leader", body);
         let Reference { vote, last, membership } =
@@ -164,7 +157,7 @@ impl Shard {
             return Err(peers.fence(Fence::Contradicted { shard: self.id }));
         }
         // A checkpoint that fails would stop the shard.
-        let _place = self.place(state.encode().len(), Keep::Eighth).await?;
+        let _place = self.room.reserve(&self.wal, state.encode().len(), Keep::Eighth).await.map_err(|error| error.to_string())?;
         let meta = SnapshotMeta { last_log_id: Some(log_id(last)), last_membership: membership };
         let done =
             self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: Some(Box::new(state)) }).await;

@@ -18,20 +18,15 @@ use futures::stream::BoxStream;
 use openraft::error::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, stream_append_sequential};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{AnyError, RaftNetworkFactory};
 
 use super::machine::Referred;
-use super::raft::{
-    RaftLogId, RaftMembership, RaftVote, ShardRaft, decode_stored_membership, decode_vote,
-    encode_stored_membership, encode_vote, entry_id, from_log, read_id, to_log, write_id,
-};
+use super::raft::{RaftLogId, RaftMembership, RaftVote, ShardRaft, decode_stored_membership, decode_vote, encode_stored_membership, encode_vote, entry_id, from_log, read_id, to_log, write_id};
 use super::tail_guard::{PROBE_TERM, TailGuard};
 use crate::peers::{Kind, Peers};
+use super::rejection::Rejection;
 
 /// How long a follower may take for entries: it writes and syncs them.
 const APPEND_LIMIT: Duration = Duration::from_secs(10);
@@ -365,19 +360,16 @@ fn read_transferred(reader: &mut Reader<'_>) -> Result<TransferLeaderResponse<Sh
 }
 
 /// What another node asks of this one's replica about an election.
-pub async fn answer(
+pub(super) async fn answer(
     raft: &openraft::Raft<ShardRaft, super::Machine>,
     guard: &TailGuard,
     kind: Kind,
     reader: &mut Reader<'_>,
-) -> Result<Bytes, String> {
-    fn text(error: impl std::fmt::Display) -> String {
-        error.to_string()
-    }
+) -> Result<Bytes, Rejection> {
     let mut out = Writer::new();
     match kind {
         Kind::Vote | Kind::PreVote => {
-            let request = read_vote(reader).map_err(text)?;
+            let request = read_vote(reader)?;
             let may_vote = guard.may_vote_for(request.last_log_id);
             let is_probe = kind == Kind::PreVote && request.vote.leader_id.term == PROBE_TERM;
             // A pre-vote changes nothing, and its response has the term and the last log id that a rejection needs.
@@ -386,7 +378,7 @@ pub async fn answer(
             } else {
                 raft.pre_vote(request).await
             };
-            let mut response = response.map_err(text)?;
+            let mut response = response?;
             response.vote_granted &= may_vote;
             // A learner's copy commits nothing, and a learner can't lead. The prober would wait forever for a candidate with its log.
             if is_probe && !raft.voter_ids().any(|voter| voter == *raft.node_id()) {
@@ -395,13 +387,13 @@ pub async fn answer(
             write_voted(&response, &mut out);
         }
         Kind::TransferLeader => {
-            let request = read_transfer(reader).map_err(text)?;
+            let request = read_transfer(reader)?;
             if request.to_node_id() == raft.node_id() && !guard.is_trusted() {
-                return Err(super::following::SUSPECT.to_owned());
+                return Err(Rejection::SuspectTail);
             }
-            write_transferred(&raft.handle_transfer_leader(request).await.map_err(text)?, &mut out);
+            write_transferred(&raft.handle_transfer_leader(request).await?, &mut out);
         }
-        _ => return Err("that is nothing to ask of a replica".to_owned()),
+        _ => return Err(Rejection::WrongKind(kind)),
     }
     Ok(out.into_bytes().into())
 }

@@ -14,10 +14,11 @@ use super::network::{Reference, get_vote};
 use super::raft::log_id;
 use super::sequencer::{IN_FLIGHT, held_for, read_foreign, write_sent};
 use super::{Duration, Index, Job, Kind, Machine, NotProposed, Shard, Waiting, io, io_error, network};
-use crate::peers::Report;
+use crate::peers::{Report, Answer, Message, ShardMessage, decode_number, encode_number};
+use super::rejection::Rejection;
 
 /// How long the leader may take to say how far it is.
-const ASKED: Duration = Duration::from_millis(500);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(500);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// A replica that lacks no more entries than this will have them in a moment.
 const NEAR: u64 = 256;
@@ -63,9 +64,8 @@ impl Shard {
                 return Ok(());
             }
             if let Some(leader) = self.leader().filter(|leader| *leader != peers.me.replica) {
-                let shard = Bytes::copy_from_slice(&self.id.get().to_le_bytes());
-                if let Ok(answer) = peers.ask(leader, Kind::Committed, shard, ASKED).await
-                    && let Ok(end) = Reader::new("end of a shard", &answer).u64()
+                let query = Message::Shard(ShardMessage::new(Kind::Committed, self.id, Bytes::new()));
+if let Ok(response) = peers.send(leader, &query, READ_INDEX_TIMEOUT).await && let Ok(end) = decode_number(&response)
                 {
                     let mut applied = self.view.watch();
                     let reached = applied.wait_for(|progress| progress.end >= Index::new(end));
@@ -97,30 +97,21 @@ impl Shard {
         Some(self.view.progress().end)
     }
 
-    /// Answers another node; `body` begins behind the shard's number.
-    pub async fn answer(&self, kind: Kind, body: Bytes) -> Result<Bytes, String> {
+    /// Handles a peer's request; `body` begins after the shard's number. The error is the text of the rejection on the wire.
+    pub async fn answer(&self, kind: Kind, body: Bytes) -> Answer {
+        self.handle(kind, body).await.map_err(|rejection| rejection.to_string())
+    }
+
+    async fn handle(&self, kind: Kind, body: Bytes) -> Result<Bytes, Rejection> {
         match kind {
-            Kind::Committed => match self.committed().await {
-                Some(end) => Ok(Bytes::copy_from_slice(&end.get().to_le_bytes())),
-                None => Err(NotProposed::NotLeader(self.id).to_string()),
-            },
+            Kind::Committed => Ok(encode_number(self.committed().await.ok_or(NotProposed::NotLeader(self.id))?.get())),
             Kind::Propose => {
                 let (sender, outcome) = oneshot::channel();
-                self.submit(
-                    read_foreign(body, Waiting::for_outcome(sender)).map_err(|error| error.to_string())?,
-                );
+                self.submit(read_foreign(body, Waiting::for_outcome(sender))?);
                 Ok(write_sent(outcome.await.ok()))
             }
             Kind::Append => self.take_entries(&body).await,
-            _ => {
-                network::answer(
-                    &self.raft,
-                    &self.tail_guard,
-                    kind,
-                    &mut Reader::new("request of a peer", &body),
-                )
-                .await
-            }
+            _ => network::answer(&self.raft, &self.tail_guard, kind, &mut Reader::new("request of a peer", &body)).await,
         }
     }
 

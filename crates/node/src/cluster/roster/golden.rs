@@ -7,7 +7,7 @@ use duramen_types::{ArchiveId, ClusterId, HybridTime, NodeId};
 use duramen_wal::RealDisk;
 use duramen_wal::datadir::{DataDir, MEMBER_VERSION, NODE, NodeDescription};
 
-use super::super::exchange::removal_message;
+use super::super::rejection::removal_message;
 use super::File;
 use crate::golden::GOLDEN;
 

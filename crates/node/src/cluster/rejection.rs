@@ -1,0 +1,60 @@
+//! Why a node rejects a peer's request or status.
+
+use duramen_replication::peers::shown;
+use duramen_replication::shard::NotProposed;
+use duramen_types::{ArchiveId, ClusterId, DecodeError, ShardId};
+
+/// It travels as text. Node numbers are those that are displayed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Rejection {
+    #[error(transparent)]
+    Malformed(#[from] DecodeError),
+    #[error("this node doesn't know that request")]
+    UnknownRequest,
+    #[error("this node has no cluster")]
+    NoCluster,
+    #[error("this node is ending")]
+    Exiting,
+    #[error("the node asked belongs to cluster {ours}, the asking one to {theirs}: check cluster.join")]
+    OtherCluster { ours: ClusterId, theirs: ClusterId },
+    #[error("you belong to no cluster yet")]
+    NotAMember,
+    #[error("this is node {this}, and not {addressed}")]
+    OtherNode { this: u64, addressed: u64 },
+    #[error("just started")]
+    JustStarted,
+    #[error("node {0} has not greeted yet")]
+    NoHandshake(u64),
+    #[error("there is no shard {0} here")]
+    NoReplica(ShardId),
+    #[error("the leader changed: ask again")]
+    LeaderChanged,
+    #[error("node {this} writes archive {ours}, node {other} {theirs}: give all nodes the same archive.url")]
+    OtherArchive { this: u64, ours: ArchiveId, other: u64, theirs: ArchiveId },
+    #[error(
+        "node {this} has {ours} shards, and node {other} has {theirs}: the node.json of one of them is corrupt. Move that file out of \
+         its data directory and restart the node, so that it rejoins"
+    )]
+    OtherShardCount { this: u64, ours: u16, other: u64, theirs: u16 },
+    #[error("the node at {0} has the same number, so its data directory is a copy of this one: stop it")]
+    Copy(String),
+    /// The sender's replica id.
+    #[error("{}", removal_message(*.0))]
+    Removed(u64),
+    #[error(transparent)]
+    NotProposed(#[from] NotProposed),
+    #[error(transparent)]
+    Operation(#[from] duramen_api::Error),
+    /// A rejection that a peer, a shard or the peer table has put into words already.
+    #[error("{0}")]
+    Text(String),
+}
+
+/// The response of the leader of shard 0 to a node that was removed. Nodes compare this text, so it must never change.
+pub(crate) fn removal_message(replica: u64) -> String {
+    format!(
+        "node {} was taken off the cluster: stop it. Move its files aside and start it in an empty directory with \
+         cluster.join (--join): it joins as a new node (runbook, \"Cluster node replaced\")",
+        shown(replica)
+    )
+}
