@@ -40,8 +40,8 @@ use duramen_replication::shard::Shard;
 use duramen_types::HybridTime;
 
 pub(crate) use self::bootstrap::{VoterTarget, join_addresses};
-pub(crate) use self::rejection::removal_message;
 use self::member::Member;
+pub(crate) use self::rejection::removal_message;
 pub use self::roster::has_had_peers;
 pub(crate) use self::roster::{StoredRoster, known_peers, store_fence, stored_identity};
 pub(crate) use self::rpc::RpcHandler;

@@ -9,6 +9,7 @@ use duramen_api::{Code, CursorInfo, Error, Result, StreamRef};
 use duramen_replication::time::rfc3339;
 use duramen_state::Cursor;
 use duramen_types::{ControlOp, CursorName, HybridTime, Offset};
+use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 
@@ -111,17 +112,19 @@ impl Cursors {
 
     /// A cursor with its lag. Where the archive has the record and can't be read before `deadline`, the lag is what it is at
     /// most: the stream's age.
-    async fn cursor_info(
-        &self,
-        stream: &StreamRef,
+    fn cursor_info<'a>(
+        &'a self,
+        stream: &'a StreamRef,
         cursor: CursorName,
         position: Cursor,
         deadline: Instant,
-    ) -> Result<CursorInfo> {
-        let (_, _, found) =
-            self.catalog.locate(stream, |found| (found.trimmed, found.next, found.created)).await?;
-        let next = self.reads.time_of(stream, position.offset.max(found.0));
-        Ok(with_lag((cursor, position), found, self.local.clock.wall().now(), next, deadline).await)
+    ) -> BoxFuture<'a, Result<CursorInfo>> {
+        Box::pin(async move {
+            let (_, _, found) =
+                self.catalog.locate(stream, |found| (found.trimmed, found.next, found.created)).await?;
+            let next = self.reads.time_of(stream, position.offset.max(found.0));
+            Ok(with_lag((cursor, position), found, self.local.clock.wall().now(), next, deadline).await)
+        })
     }
 
     pub(crate) async fn cursor_as_of(

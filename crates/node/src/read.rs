@@ -15,6 +15,7 @@ use duramen_replication::shard::Shard;
 use duramen_telemetry::ReadSource;
 use duramen_types::batch::Batch;
 use duramen_types::{Entry, HybridTime, Index, Offset, StreamId};
+use futures::future::BoxFuture;
 use tokio::sync::Notify;
 
 use crate::access_control::Pace;
@@ -322,20 +323,22 @@ impl ReadSession {
         Ok(batch.map(|batch| self.serve(batch, row.base, row.records, row.time, tail)))
     }
 
-    async fn fetch_cold(&mut self, tail: Offset) -> Result<ReadBatch> {
-        // An archive that does not answer holds up no other reads.
-        self.take_place(ReadSource::Archive).await;
-        let reader = self
-            .reads
-            .cold_reader(&self.extent.shard, &self.extent.name, self.extent.stream, self.next, tail)
-            .await?;
-        let rest = reader.rest().cloned();
-        self.cold = Some(reader);
-        match (self.continue_cold(tail).await?, rest) {
-            (Some(batch), _) => Ok(batch),
-            (None, Some(not_open)) => Err(not_open),
-            (None, None) => Err(self.nowhere()),
-        }
+    fn fetch_cold(&mut self, tail: Offset) -> BoxFuture<'_, Result<ReadBatch>> {
+        Box::pin(async move {
+            // An archive that does not answer holds up no other reads.
+            self.take_place(ReadSource::Archive).await;
+            let reader = self
+                .reads
+                .cold_reader(&self.extent.shard, &self.extent.name, self.extent.stream, self.next, tail)
+                .await?;
+            let rest = reader.rest().cloned();
+            self.cold = Some(reader);
+            match (self.continue_cold(tail).await?, rest) {
+                (Some(batch), _) => Ok(batch),
+                (None, Some(not_open)) => Err(not_open),
+                (None, None) => Err(self.nowhere()),
+            }
+        })
     }
 
     /// What is wrong with the next offset, which neither the log nor the archive gives.

@@ -87,10 +87,8 @@ impl Broadcast {
                 return Some(heard);
             }
             let request = Message::Restrict(encode(&self.store.known.read().stored.restrictions).into());
-            let heard = serde_json::from_slice(
-                &peers.send(replica, &request, SAVE_TIMEOUT * 2).await.ok()?,
-            )
-            .ok()?;
+            let heard =
+                serde_json::from_slice(&peers.send(replica, &request, SAVE_TIMEOUT * 2).await.ok()?).ok()?;
             self.told.lock().insert(replica, (process, version, heard));
             Some(heard)
         };

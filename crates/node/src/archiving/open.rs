@@ -7,12 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use duramen_archive::{Blocking, BranchView, Closed, ClosedTimes, Committer, History, HistoryOptions, Identity, Owner, SegmentCache, Store, StoreOptions};
+use duramen_archive::{
+    Blocking, BranchView, Closed, ClosedTimes, Committer, History, HistoryOptions, Identity, Owner,
+    SegmentCache, Store, StoreOptions,
+};
 use duramen_config as config;
 use duramen_replication::shard::Shard;
 use duramen_state::ShardState;
 use duramen_tiering::{ShardArchiver, check_own};
-use duramen_types::{ArchiveId, BranchName, ClusterId, Compression, ShardId, Index};
+use duramen_types::{ArchiveId, BranchName, ClusterId, Compression, Index, ShardId};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
@@ -195,8 +198,7 @@ impl Shared {
     async fn try_open(&self, entered: Option<Entered>) -> Result<Opened, OpenError> {
         let settings = &self.settings;
         let archive = settings.id.ok_or(OpenError::Unbound)?;
-        claim(&self.store, archive, &settings.branch, settings.cluster)
-            .await?;
+        claim(&self.store, archive, &settings.branch, settings.cluster).await?;
         let Entered { view, mut states } =
             entered.unwrap_or_else(|| Entered { view: None, states: BTreeMap::new() });
         let view = match view {
@@ -261,7 +263,8 @@ impl Shared {
         let log = view.log(shard.id).await?.clone();
         let end = log.tip().end;
         if end > shard.recovered_end && !shard.has_others() {
-            let error = OpenError::ArchiveIsAhead { shard: shard.id, archived: end, local: shard.recovered_end };
+            let error =
+                OpenError::ArchiveIsAhead { shard: shard.id, archived: end, local: shard.recovered_end };
             *self.opening.outdated.lock() = Some(error.to_string());
             return Err(error);
         }

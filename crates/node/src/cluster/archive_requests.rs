@@ -65,10 +65,8 @@ impl Cluster {
             .filter_map(|(leader, _)| leader.filter(|leader| *leader != peers.me.replica))
             .collect();
         let done = here.await?;
-        let answers = try_join_all(
-            others.into_iter().map(|leader| peers.send(leader, &request, FLUSH_TIMEOUT)),
-        )
-        .await;
+        let answers =
+            try_join_all(others.into_iter().map(|leader| peers.send(leader, &request, FLUSH_TIMEOUT))).await;
         let answers = answers
             .map_err(|error| Error::new(Code::Unavailable, format!("another shard's leader: {error}")))?;
         if leaders().await? != before {
@@ -88,7 +86,8 @@ impl Cluster {
     }
 
     pub(crate) async fn snapshot(&self) -> Result<Value> {
-        let (here, answers) = self.on_all_leaders(Message::SnapshotLedShards, self.local.archive()?.snapshot()).await?;
+        let (here, answers) =
+            self.on_all_leaders(Message::SnapshotLedShards, self.local.archive()?.snapshot()).await?;
         let all = answers.iter().filter_map(|answer| serde_json::from_slice(answer).ok()).chain([here]);
         let mut taken: Vec<Value> =
             all.flat_map(|one: Value| one["snapshots"].as_array().cloned().unwrap_or_default()).collect();

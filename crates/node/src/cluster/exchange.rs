@@ -10,11 +10,11 @@ use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
 use super::GREETING_TIMEOUT;
+use super::rejection::{Rejection, removal_message};
 use super::roster::Roster;
 use super::self_check::SelfCheck;
 use crate::corruption::Corruption;
 use crate::local::LocalNode;
-use super::rejection::{Rejection, removal_message};
 
 /// A node that has no replica and is silent for so long is greeted no more.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
@@ -207,10 +207,15 @@ impl StatusExchange {
             self.local.description.archive.zip(other.archive).filter(|(ours, theirs)| ours != theirs)
         {
             return Err(Rejection::OtherArchive { this, ours, other: shown(other.replica), theirs });
-}
+        }
         // Such a node would route streams to the wrong shards. A corrupt member that waits outside Raft reports no shards.
         if ![0, self.local.description.shards].contains(&other.shards) {
-            return Err(Rejection::OtherShardCount { this, ours: self.local.description.shards, other: shown(other.replica), theirs: other.shards });
+            return Err(Rejection::OtherShardCount {
+                this,
+                ours: self.local.description.shards,
+                other: shown(other.replica),
+                theirs: other.shards,
+            });
         }
         self.self_check.check_up_to_date(&other)?;
         // Before the first vote is exchanged with the peer: no leader stamps without the clocks of its majority.

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_replication::peers::{
-    Answer, Answers, Greeting, Kind, Known, Message, Request, ShardMessage, bundle, encode_answer, encode_number, joined, shown,
+    Answer, Answers, Greeting, Kind, Known, Message, Request, ShardMessage, bundle, encode_answer,
+    encode_number, joined, shown,
 };
 use duramen_replication::shard::{BEATS, Job, Waiting, is_handed_over};
 use duramen_wal::Keep;
@@ -71,7 +72,9 @@ impl Handler {
             }
             Message::SnapshotLedShards => Ok(self.local.archive()?.snapshot().await?.to_string().into()),
             Message::Restrict(json) => (self.restrict)(json).await.map_err(Rejection::Text),
-            Message::RemoveNode(number) => Ok(self.cluster.remove_node(number).await.map(|_| Bytes::new())?),
+            Message::RemoveNode(number) => {
+                Ok(self.cluster.remove_node(number).await.map(|_| Bytes::new())?)
+            }
             // A node that has only just started may have promised its vote to a leader that doesn't know of the restart.
             Message::Shard(ShardMessage { kind: Kind::Vote | Kind::PreVote, body, .. })
                 if self.local.uptime() < member.roster.lease && !is_handed_over(&body) =>

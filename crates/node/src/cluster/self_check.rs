@@ -18,9 +18,9 @@ use parking_lot::Mutex;
 
 use self::rules::{Histories, MAX_CLOCK_LEAD};
 use super::reachability::Reach;
+use super::rejection::Rejection;
 use super::tail_recovery::TailRecovery;
 use crate::local::LocalNode;
-use super::rejection::Rejection;
 
 #[derive(Debug)]
 pub(super) struct SelfCheck {
@@ -150,7 +150,10 @@ impl SelfCheck {
         }
         let fence = Fence::CopiedDirectory { address: at.to_owned() };
         Err(if twin.uptime > self.local.uptime() {
-self.fence(fence) } else { Rejection::Copy(at.to_owned()) })
+            self.fence(fence)
+        } else {
+            Rejection::Copy(at.to_owned())
+        })
     }
 
     fn fence(&self, fence: Fence) -> Rejection {
@@ -161,7 +164,12 @@ self.fence(fence) } else { Rejection::Copy(at.to_owned()) })
     pub(super) fn check_not_missed(&self) -> api::Result<()> {
         let missed = self.state.lock().missed.filter(|(_, until)| self.local.uptime() < *until);
         match missed.filter(|_| !self.local.has_archive() && self.local.shards.meta().voters() == 1) {
-            Some((cluster, _)) => Err(Error::new(Code::Unavailable, format!("cluster {cluster} expects one of its nodes at this node's address. {REPLACE_ADVICE}"))),
+            Some((cluster, _)) => Err(Error::new(
+                Code::Unavailable,
+                format!(
+                    "cluster {cluster} expects one of its nodes at this node's address. {REPLACE_ADVICE}"
+                ),
+            )),
             None => Ok(()),
         }
     }

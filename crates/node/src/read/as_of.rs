@@ -7,7 +7,7 @@ use duramen_replication::shard::{Checkpoint, Shard};
 use duramen_replication::time::{JUMP_THRESHOLD, rfc3339};
 use duramen_state::{ShardState, Stream};
 use duramen_types::{Entry, HybridTime, Index, ShardId, StreamId, StreamName, TenantName};
-use futures::future::try_join_all;
+use futures::future::{BoxFuture, try_join_all};
 
 use crate::catalog::{Catalog, page};
 use crate::corruption::Corruption;
@@ -94,10 +94,15 @@ impl AsOf {
     ///
     /// The instant must lie in the past and inside the recovery window. The shard's log first gets an entry later
     /// than `time`, so that nothing can be added before it any more.
-    async fn state_as_of(&self, shard: &Arc<Shard>, time: HybridTime) -> Result<Arc<ShardState>> {
-        let now = self.local.clock.cluster_time();
-        if time > now {
-            return Err(Error::new(
+    fn state_as_of<'a>(
+        &'a self,
+        shard: &'a Arc<Shard>,
+        time: HybridTime,
+    ) -> BoxFuture<'a, Result<Arc<ShardState>>> {
+        Box::pin(async move {
+            let now = self.local.clock.cluster_time();
+            if time > now {
+                return Err(Error::new(
                 Code::FutureTime,
                 format!(
                     "{} lies in the future, it is {} here: choose an instant that has passed, and compare \
@@ -107,22 +112,22 @@ impl AsOf {
                 ),
             )
             .with_more(More { time: Some(now), ..More::default() }));
-        }
-        let begin = now.before(self.local.settings.recovery_window);
-        if time < begin {
-            return Err(Error::new(
-                Code::NotCovered,
-                format!(
-                    "{} lies before the recovery window, which begins at {} (archive.recovery_window): \
+            }
+            let begin = now.before(self.local.settings.recovery_window);
+            if time < begin {
+                return Err(Error::new(
+                    Code::NotCovered,
+                    format!(
+                        "{} lies before the recovery window, which begins at {} (archive.recovery_window): \
                      choose a later instant",
-                    rfc3339(time),
-                    rfc3339(begin)
-                ),
-            )
-            .with_more(More { time: Some(begin), ..More::default() }));
-        }
-        while shard.view.progress().time <= time {
-            self.catalog.tick(shard).await.map_err(|error| match error.code {
+                        rfc3339(time),
+                        rfc3339(begin)
+                    ),
+                )
+                .with_more(More { time: Some(begin), ..More::default() }));
+            }
+            while shard.view.progress().time <= time {
+                self.catalog.tick(shard).await.map_err(|error| match error.code {
                 // What may have happened is a tick, which is no change to whoever reads.
                 Code::UnknownOutcome => Error::new(
                     Code::Unavailable,
@@ -136,10 +141,11 @@ impl AsOf {
                 ),
                 _ => error,
             })?;
-        }
-        let state = self.state_at(shard, time).await?;
-        self.check_before_jump(time, state.time()).await?;
-        Ok(state)
+            }
+            let state = self.state_at(shard, time).await?;
+            self.check_before_jump(time, state.time()).await?;
+            Ok(state)
+        })
     }
 
     /// Rejects a time inside a clock jump: records that were appended before it may carry later times, and would be missed.

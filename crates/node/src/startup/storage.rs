@@ -106,7 +106,8 @@ impl Opener<'_> {
         let peers = self.peer_port.as_ref().map(|port| {
             let peers = Peers::new(port.me(cluster, replica), port.transport(), Arc::clone(self.clock));
             StoredRoster::load(directory, &peers)
-                .map(|stored| (Arc::new(peers), stored)).map_err(|fenced| StartError::Other(fenced.to_string()))
+                .map(|stored| (Arc::new(peers), stored))
+                .map_err(|fenced| StartError::Other(fenced.to_string()))
         });
         let peers = peers.transpose()?;
         let archived_entries = binding.as_ref().filter(|_| peers.is_some()).map(|binding| {

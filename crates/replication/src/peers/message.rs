@@ -68,7 +68,9 @@ impl Message {
             Self::SnapshotLedShards => (Kind::Snapshot, Bytes::new()),
             Self::RemoveNode(number) => (Kind::Leave, encode_number(*number)),
             Self::Restrict(json) => (Kind::Restrict, json.clone()),
-            Self::Heartbeats(heartbeats) => (Kind::Heartbeats, bundle(&heartbeats.iter().map(ShardMessage::encode).collect::<Vec<_>>())),
+            Self::Heartbeats(heartbeats) => {
+                (Kind::Heartbeats, bundle(&heartbeats.iter().map(ShardMessage::encode).collect::<Vec<_>>()))
+            }
             Self::Shard(message) => (message.kind, message.encode()),
         }
     }
@@ -89,12 +91,17 @@ impl Message {
             Kind::Leave => Self::RemoveNode(decode_number(&body)?),
             Kind::Restrict => Self::Restrict(body),
             Kind::Heartbeats => {
-                let heartbeats = unbundle(&body)?.into_iter().map(|body| ShardMessage::decode(Kind::Append, &body));
+                let heartbeats =
+                    unbundle(&body)?.into_iter().map(|body| ShardMessage::decode(Kind::Append, &body));
                 Self::Heartbeats(heartbeats.collect::<Result<_, _>>()?)
             }
-            Kind::Append | Kind::Vote | Kind::PreVote | Kind::TransferLeader | Kind::GoOnFrom | Kind::Committed | Kind::Propose => {
-                Self::Shard(ShardMessage::decode(kind, &body)?)
-            }
+            Kind::Append
+            | Kind::Vote
+            | Kind::PreVote
+            | Kind::TransferLeader
+            | Kind::GoOnFrom
+            | Kind::Committed
+            | Kind::Propose => Self::Shard(ShardMessage::decode(kind, &body)?),
         })
     }
 }
@@ -123,7 +130,11 @@ mod tests {
             (Message::SnapshotLedShards, Kind::Snapshot, b""),
             (Message::RemoveNode(258), Kind::Leave, b"\x02\x01\0\0\0\0\0\0"),
             (Message::Shard(shard(Kind::Vote)), Kind::Vote, b"\x02\x01x"),
-            (Message::Heartbeats(vec![shard(Kind::Append)]), Kind::Heartbeats, &bundle(&[Bytes::from_static(b"\x02\x01x")])),
+            (
+                Message::Heartbeats(vec![shard(Kind::Append)]),
+                Kind::Heartbeats,
+                &bundle(&[Bytes::from_static(b"\x02\x01x")]),
+            ),
         ];
         for (message, kind, body) in cases {
             let body = Bytes::copy_from_slice(body);
@@ -134,7 +145,9 @@ mod tests {
 
     #[test]
     fn body_of_the_wrong_length_is_rejected() {
-        for (kind, length) in [(Kind::Flush, 1), (Kind::Flush, 3), (Kind::Leave, 7), (Kind::Leave, 9), (Kind::Append, 1)] {
+        for (kind, length) in
+            [(Kind::Flush, 1), (Kind::Flush, 3), (Kind::Leave, 7), (Kind::Leave, 9), (Kind::Append, 1)]
+        {
             assert!(Message::decode(kind, vec![0; length].into()).is_err(), "{kind:?} with {length} bytes");
         }
     }

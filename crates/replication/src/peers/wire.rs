@@ -65,22 +65,22 @@ impl Kind {
     /// The code on the wire, which never changes.
     const fn code(self) -> u8 {
         match self {
-Self::Greet => 0,
-Self::Enrol => 1,
-Self::Append => 2,
-Self::Vote => 3,
-Self::PreVote => 4,
-Self::TransferLeader => 5,
-Self::GoOnFrom => 6,
-Self::Committed => 7,
-Self::Propose => 8,
-Self::Flush => 9,
-Self::Leave => 10,
-Self::Heartbeats => 11,
-Self::Snapshot => 12,
-Self::Restrict => 13,
-}
-}
+            Self::Greet => 0,
+            Self::Enrol => 1,
+            Self::Append => 2,
+            Self::Vote => 3,
+            Self::PreVote => 4,
+            Self::TransferLeader => 5,
+            Self::GoOnFrom => 6,
+            Self::Committed => 7,
+            Self::Propose => 8,
+            Self::Flush => 9,
+            Self::Leave => 10,
+            Self::Heartbeats => 11,
+            Self::Snapshot => 12,
+            Self::Restrict => 13,
+        }
+    }
 }
 
 /// A request as it is received.

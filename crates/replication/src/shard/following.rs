@@ -12,10 +12,10 @@ use tokio::time::Instant;
 
 use super::network::{Reference, read_append, write_appended};
 use super::raft::{ShardRaft, encode_vote, entry_id, log_id, stored_term, to_log};
+use super::rejection::Rejection;
 use super::sequencer::{has_lease, held_for};
 use super::{BEATS, Shard};
 use crate::peers::Fence;
-use super::rejection::Rejection;
 
 /// The shortest silence that counts as a lost leader or quorum in health checks, so that a short lease doesn't make them flap.
 const MIN_CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -120,8 +120,11 @@ impl Shard {
         // A leader's appends leave all of its reserve. A follower with a disk like that must be able to take them.
         let has_batches = request.entries.iter().any(|entry| !to_log(entry).body().batches().is_empty());
         let keep = if has_batches { Keep::Half } else { Keep::Eighth };
-        let _place =
-            if request.entries.is_empty() { None } else { Some(self.room.reserve(&self.wal, body.len(), keep).await?) };
+        let _place = if request.entries.is_empty() {
+            None
+        } else {
+            Some(self.room.reserve(&self.wal, body.len(), keep).await?)
+        };
         let answer = self.raft.append_entries(request).await?;
         if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
             self.contact.lock().heard = Some(Instant::now());
@@ -157,7 +160,11 @@ impl Shard {
             return Err(peers.fence(Fence::Contradicted { shard: self.id }));
         }
         // A checkpoint that fails would stop the shard.
-        let _place = self.room.reserve(&self.wal, state.encode().len(), Keep::Eighth).await.map_err(|error| error.to_string())?;
+        let _place = self
+            .room
+            .reserve(&self.wal, state.encode().len(), Keep::Eighth)
+            .await
+            .map_err(|error| error.to_string())?;
         let meta = SnapshotMeta { last_log_id: Some(log_id(last)), last_membership: membership };
         let done =
             self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: Some(Box::new(state)) }).await;

@@ -18,15 +18,21 @@ use futures::stream::BoxStream;
 use openraft::error::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, stream_append_sequential};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{AnyError, RaftNetworkFactory};
 
 use super::machine::Referred;
-use super::raft::{RaftLogId, RaftMembership, RaftVote, ShardRaft, decode_stored_membership, decode_vote, encode_stored_membership, encode_vote, entry_id, from_log, read_id, to_log, write_id};
+use super::raft::{
+    RaftLogId, RaftMembership, RaftVote, ShardRaft, decode_stored_membership, decode_vote,
+    encode_stored_membership, encode_vote, entry_id, from_log, read_id, to_log, write_id,
+};
+use super::rejection::Rejection;
 use super::tail_guard::{PROBE_TERM, TailGuard};
 use crate::peers::{Kind, Peers};
-use super::rejection::Rejection;
 
 /// How long a follower may take for entries: it writes and syncs them.
 const APPEND_LIMIT: Duration = Duration::from_secs(10);

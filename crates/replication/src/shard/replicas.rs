@@ -12,10 +12,10 @@ use tokio::time::Instant;
 
 use super::network::{Reference, get_vote};
 use super::raft::log_id;
+use super::rejection::Rejection;
 use super::sequencer::{IN_FLIGHT, held_for, read_foreign, write_sent};
 use super::{Duration, Index, Job, Kind, Machine, NotProposed, Shard, Waiting, io, io_error, network};
-use crate::peers::{Report, Answer, Message, ShardMessage, decode_number, encode_number};
-use super::rejection::Rejection;
+use crate::peers::{Answer, Message, Report, ShardMessage, decode_number, encode_number};
 
 /// How long the leader may take to say how far it is.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(500);
@@ -65,7 +65,8 @@ impl Shard {
             }
             if let Some(leader) = self.leader().filter(|leader| *leader != peers.me.replica) {
                 let query = Message::Shard(ShardMessage::new(Kind::Committed, self.id, Bytes::new()));
-if let Ok(response) = peers.send(leader, &query, READ_INDEX_TIMEOUT).await && let Ok(end) = decode_number(&response)
+                if let Ok(response) = peers.send(leader, &query, READ_INDEX_TIMEOUT).await
+                    && let Ok(end) = decode_number(&response)
                 {
                     let mut applied = self.view.watch();
                     let reached = applied.wait_for(|progress| progress.end >= Index::new(end));
@@ -104,14 +105,24 @@ if let Ok(response) = peers.send(leader, &query, READ_INDEX_TIMEOUT).await && le
 
     async fn handle(&self, kind: Kind, body: Bytes) -> Result<Bytes, Rejection> {
         match kind {
-            Kind::Committed => Ok(encode_number(self.committed().await.ok_or(NotProposed::NotLeader(self.id))?.get())),
+            Kind::Committed => {
+                Ok(encode_number(self.committed().await.ok_or(NotProposed::NotLeader(self.id))?.get()))
+            }
             Kind::Propose => {
                 let (sender, outcome) = oneshot::channel();
                 self.submit(read_foreign(body, Waiting::for_outcome(sender))?);
                 Ok(write_sent(outcome.await.ok()))
             }
             Kind::Append => self.take_entries(&body).await,
-            _ => network::answer(&self.raft, &self.tail_guard, kind, &mut Reader::new("request of a peer", &body)).await,
+            _ => {
+                network::answer(
+                    &self.raft,
+                    &self.tail_guard,
+                    kind,
+                    &mut Reader::new("request of a peer", &body),
+                )
+                .await
+            }
         }
     }
 

@@ -21,7 +21,7 @@ use object_store::path::Path;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-use super::embedded::append;
+use crate::embedded::append;
 
 /// Goes with the runtime's clock.
 #[derive(Debug)]

@@ -80,7 +80,7 @@ impl Machine {
         std::fs::create_dir_all(&bin)?;
         std::fs::create_dir_all(root.join("etc/duramen"))?;
         std::fs::create_dir_all(root.join("var/lib"))?;
-        std::fs::copy(workspace().join("tests/tests/runbook/systemctl"), bin.join("systemctl"))?;
+        std::fs::copy(workspace().join("tests/tests/docs/runbook/systemctl"), bin.join("systemctl"))?;
         let programs = programs()?.duramen.parent().context("programs are in a directory")?.to_owned();
         let path =
             [bin.display().to_string(), programs.display().to_string(), std::env::var("PATH")?].join(":");

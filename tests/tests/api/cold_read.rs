@@ -17,7 +17,7 @@ use duramen_wal::sim::SimDisk;
 use duramen_wal::{Disk, DiskFile, File, LockGuard};
 use parking_lot::{Condvar, Mutex};
 
-use super::embedded;
+use crate::embedded;
 
 /// While it is shut, reads of files wait.
 #[derive(Debug, Default)]

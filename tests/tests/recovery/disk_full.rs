@@ -14,7 +14,7 @@ use duramen_types::{CursorName, HybridTime, Offset, RestorePointName};
 use duramen_wal::Disk;
 use duramen_wal::sim::SimDisk;
 
-use super::embedded::{self, all_of};
+use crate::embedded::{self, all_of};
 
 const STREAMS: usize = 16;
 const RECORD: usize = 1_000_000;

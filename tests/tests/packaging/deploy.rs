@@ -410,8 +410,8 @@ fn scripts_have_nothing_that_shellcheck_minds() -> Result<()> {
         "tests/packages/check",
         "tests/minio/build",
         "tests/terraform/build",
-        "tests/tests/runbook/systemctl",
-        "tests/tests/terraform/stub",
+        "tests/tests/docs/runbook/systemctl",
+        "tests/tests/packaging/terraform/stub",
         "tests/tools/install",
     ];
     run(Command::new(shellcheck).current_dir(workspace()).args(scripts))?;

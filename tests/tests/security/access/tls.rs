@@ -165,7 +165,7 @@ fn others_are_served_beside_silent_clients_and_floods() -> Result<()> {
             trusting(&node, &authority.file())?.line("append s").input("a record\n").succeed()
         })?;
     }
-    let peak = crate::hostile::peak_memory(&mut node)?;
+    let peak = crate::security::limits::peak_memory(&mut node)?;
     ensure!(peak < 200, "the node took {peak} MiB");
     Ok(())
 }

@@ -14,7 +14,7 @@ use duramen_tests::{NodeProcess, NodeSettings, Tool, run, workspace};
 use duramen_types::{Clock as _, SystemClock};
 use serde_json::{Value, json};
 
-use crate::expiry::expire_through;
+use crate::archive::expiry::expire_through;
 
 /// What `tests/released/make` stored, and the instant at which nothing was wrong yet.
 struct Stored {
@@ -65,7 +65,7 @@ impl Stored {
 /// The earthquakes by network, as `duramenctl read --json` shows them.
 fn earthquakes() -> Result<BTreeMap<String, Vec<Value>>> {
     let mut streams: BTreeMap<String, Vec<Value>> = BTreeMap::new();
-    for line in include_str!("../../service/data/earthquakes.jsonl").lines() {
+    for line in include_str!("../../../service/data/earthquakes.jsonl").lines() {
         let quake: Value = serde_json::from_str(line)?;
         let stream = streams.entry(quake["net"].as_str().context("a network")?.to_owned()).or_default();
         stream.push(json!({

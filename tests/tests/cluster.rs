@@ -3,6 +3,7 @@
 mod failover;
 mod local;
 mod refusals;
+mod safety;
 
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

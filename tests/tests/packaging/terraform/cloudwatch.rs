@@ -1,5 +1,5 @@
 //! What CloudWatch watches is what a node says: alarms and dashboards name metrics that are documented, and so (as the test
-//! `emf` has it) written, under the names that the node was given.
+//! `observability::cloudwatch` has it) written, under the names that the node was given.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -82,7 +82,7 @@ impl Machine {
         for name in REAL {
             symlink(tool(name)?.with_context(|| format!("there is no {name}"))?, at("bin").join(name))?;
         }
-        symlink(workspace().join("tests/tests/terraform/stub"), at("bin/stub"))?;
+        symlink(workspace().join("tests/tests/packaging/terraform/stub"), at("bin/stub"))?;
         for name in STAND_INS {
             symlink("stub", at("bin").join(name))?;
         }

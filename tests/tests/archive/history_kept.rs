@@ -14,7 +14,7 @@ use duramen_simulation::stream_ref;
 use duramen_types::{Acknowledgement, BranchName, Clock, HybridTime, SystemClock};
 use duramen_wal::sim::SimDisk;
 
-use super::embedded::{all_of, append, append_at, count};
+use crate::embedded::{all_of, append, append_at, count};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_checkpoint_is_never_ahead_of_what_a_power_cut_leaves() -> Result<()> {

@@ -18,7 +18,7 @@ use duramen_types::{Clock, HybridTime, Offset, Producer, RetentionPolicy, Stream
 use duramen_wal::Disk;
 use duramen_wal::sim::SimDisk;
 
-use super::embedded;
+use crate::embedded;
 
 async fn append(node: &Node, name: &str, batches: usize) -> Result<()> {
     for _ in 0..batches {

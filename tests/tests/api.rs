@@ -1,0 +1,6 @@
+//! Clients of the gRPC and HTTP interfaces: reads, retention, export and import.
+
+mod cold_read;
+mod export_import;
+mod fuzzed;
+mod retention;

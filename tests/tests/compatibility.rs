@@ -1,0 +1,4 @@
+//! Stored data, binaries and Rust paths of earlier releases.
+
+mod mixed_releases;
+mod released;

@@ -1,0 +1,6 @@
+//! Logs, metrics, traces, dashboards and alerts.
+
+mod cloudwatch;
+mod logs;
+mod monitoring;
+mod traces;

@@ -1,0 +1,5 @@
+//! Dependencies, packages and deployment files.
+
+mod dependencies;
+mod deploy;
+mod terraform;

@@ -1,0 +1,5 @@
+//! A node as a process, and the test support that runs it.
+
+mod node;
+mod service_manager;
+mod test_support;

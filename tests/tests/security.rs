@@ -1,0 +1,4 @@
+//! TLS, tokens, quotas, and clients that exceed limits.
+
+mod access;
+mod limits;
