@@ -18,6 +18,7 @@ use duramen_types::{
     TimestampPolicy,
 };
 use duramen_wal::{Keep, Reservation};
+use futures::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, oneshot};
 use tracing::{Instrument as _, Span, field};
 
@@ -262,40 +263,42 @@ impl Appends {
     /// Creates the stream for an append, where that is allowed; gives the batch's place on the disk too.
     ///
     /// An append that is refused has no effect, so whatever can refuse this one is looked at before.
-    async fn create_for_append(
-        &self,
-        stream: &StreamRef,
-        first: &BatchHeader,
+    fn create_for_append<'a>(
+        &'a self,
+        stream: &'a StreamRef,
+        first: &'a BatchHeader,
         level: Option<Acknowledgement>,
-    ) -> Result<(ForAppend, Reservation)> {
-        self.catalog.check_tenant(&stream.tenant).await?;
-        if !self.local.settings.auto_create_streams {
-            return Err(unknown_stream(stream));
-        }
-        self.check_acknowledgement(stream, level.unwrap_or(self.local.settings.acknowledgement))?;
-        if let Some(producer) = first.producer {
-            self.check_producer(stream, producer.id).await?;
-        }
-        Stream::check_first(&stream.tenant, &stream.name, first).map_err(|rejection| {
-            let mut error = rejected(stream, &rejection);
-            error.message = format!("stream {stream} does not exist, and is not created: {rejection}");
-            error
-        })?;
-        let size = usize::try_from(first.bytes).unwrap_or(usize::MAX).saturating_add(HEADER_BYTES);
-        let place = self.local.room.reserve(&self.local.wal, size, Keep::All).await;
-        let place = place.map_err(|error| not_proposed(stream, &NotProposed::Log(Arc::new(error))))?;
-        loop {
-            match self.catalog.create_stream(stream, StreamConfig::default()).await {
-                Ok(_) => {}
-                // Somebody else created it just now.
-                Err(error) if error.code == Code::StreamExists => {}
-                Err(error) => return Err(error),
+    ) -> BoxFuture<'a, Result<(ForAppend, Reservation)>> {
+        Box::pin(async move {
+            self.catalog.check_tenant(&stream.tenant).await?;
+            if !self.local.settings.auto_create_streams {
+                return Err(unknown_stream(stream));
             }
-            // Unless somebody deleted it again.
-            if let Some(found) = self.stream_for_append(stream).await? {
-                return Ok((found, place));
+            self.check_acknowledgement(stream, level.unwrap_or(self.local.settings.acknowledgement))?;
+            if let Some(producer) = first.producer {
+                self.check_producer(stream, producer.id).await?;
             }
-        }
+            Stream::check_first(&stream.tenant, &stream.name, first).map_err(|rejection| {
+                let mut error = rejected(stream, &rejection);
+                error.message = format!("stream {stream} does not exist, and is not created: {rejection}");
+                error
+            })?;
+            let size = usize::try_from(first.bytes).unwrap_or(usize::MAX).saturating_add(HEADER_BYTES);
+            let place = self.local.room.reserve(&self.local.wal, size, Keep::All).await;
+            let place = place.map_err(|error| not_proposed(stream, &NotProposed::Log(Arc::new(error))))?;
+            loop {
+                match self.catalog.create_stream(stream, StreamConfig::default()).await {
+                    Ok(_) => {}
+                    // Somebody else created it just now.
+                    Err(error) if error.code == Code::StreamExists => {}
+                    Err(error) => return Err(error),
+                }
+                // Unless somebody deleted it again.
+                if let Some(found) = self.stream_for_append(stream).await? {
+                    return Ok((found, place));
+                }
+            }
+        })
     }
 
     pub(crate) fn encoder(&self, stream: StreamRef) -> Encoder {

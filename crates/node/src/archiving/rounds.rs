@@ -17,7 +17,7 @@ use duramen_replication::shard::{Job, Shard, Waiting, blocked};
 use duramen_telemetry::traced;
 use duramen_types::{HybridTime, Index, ShardId, Term};
 use duramen_wal::Keep;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -198,70 +198,72 @@ impl Shared {
 
     /// One round; whether it closed every shard. One that is not archived within `patience`, or can't be, stays closed as far as it
     /// was: its cutter goes on, and a later round closes it further.
-    pub(super) async fn round(&self, patience: Duration, tried: Tried) -> bool {
-        // A flush comes between two rounds: closed objects are written in the order of their times.
-        let _one_at_a_time = self.closing.one_at_a_time.lock().await;
-        if self.has_rival() {
-            return false;
-        }
-        // A closed object in another archive, put in this one's place meanwhile, would lie about that one's shards.
-        if let Some(archive) = self.settings.id
-            && let Err(error) = identify(&self.store, archive).await
-        {
-            self.troubles.failed(Part::Store, error.to_string());
-            return false;
-        }
-        // Taken before the ticks, which are later than all that is applied here. An entry between two ticks needs another round.
-        let mut before = self.user_ends();
-        let led: Vec<_> = self.led().collect();
-        let ticks = led.iter().map(|(shard, _)| self.tick(shard));
-        let ticks = join_all(ticks).await.into_iter().collect::<Option<Vec<_>>>();
-        let Some(ticks) = ticks else {
-            // A full disk takes no tick, and archiving is what frees it: cut all the same, and close nothing.
-            if let Some(error) = self.wal.blocked() {
-                self.troubles.failed(Part::Closing, error.to_string());
+    pub(super) fn round(&self, patience: Duration, tried: Tried) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            // A flush comes between two rounds: closed objects are written in the order of their times.
+            let _one_at_a_time = self.closing.one_at_a_time.lock().await;
+            if self.has_rival() {
+                return false;
             }
-            self.cut_all(&led, patience, tried).await;
-            return false;
-        };
-        let archived = self.cut_all(&led, patience, tried).await;
-        let mut further = Vec::new();
-        let items =
-            led.iter().zip(ticks).zip(archived).filter_map(|(((shard, _), (end, closed)), archived)| {
-                // Another node leads by now, and this one has cut nothing.
-                if shard.has_others() && !shard.is_leader() {
-                    return None;
+            // A closed object in another archive, put in this one's place meanwhile, would lie about that one's shards.
+            if let Some(archive) = self.settings.id
+                && let Err(error) = identify(&self.store, archive).await
+            {
+                self.troubles.failed(Part::Store, error.to_string());
+                return false;
+            }
+            // Taken before the ticks, which are later than all that is applied here. An entry between two ticks needs another round.
+            let mut before = self.user_ends();
+            let led: Vec<_> = self.led().collect();
+            let ticks = led.iter().map(|(shard, _)| self.tick(shard));
+            let ticks = join_all(ticks).await.into_iter().collect::<Option<Vec<_>>>();
+            let Some(ticks) = ticks else {
+                // A full disk takes no tick, and archiving is what frees it: cut all the same, and close nothing.
+                if let Some(error) = self.wal.blocked() {
+                    self.troubles.failed(Part::Closing, error.to_string());
                 }
-                // Of a shard that is not archived, nobody knows that no other node writes it. A tick that a crash could take back closes
-                // nothing.
-                let is_durable = shard.has_others() || self.wal.log_state(shard.id).flushed >= end;
-                if !archived || !is_durable {
-                    return self.closed_before(shard.id);
+                self.cut_all(&led, patience, tried).await;
+                return false;
+            };
+            let archived = self.cut_all(&led, patience, tried).await;
+            let mut further = Vec::new();
+            let items =
+                led.iter().zip(ticks).zip(archived).filter_map(|(((shard, _), (end, closed)), archived)| {
+                    // Another node leads by now, and this one has cut nothing.
+                    if shard.has_others() && !shard.is_leader() {
+                        return None;
+                    }
+                    // Of a shard that is not archived, nobody knows that no other node writes it. A tick that a crash could take back closes
+                    // nothing.
+                    let is_durable = shard.has_others() || self.wal.log_state(shard.id).flushed >= end;
+                    if !archived || !is_durable {
+                        return self.closed_before(shard.id);
+                    }
+                    let end = end.min(shard.view.progress().user_end);
+                    further.push(shard.id);
+                    Some(ClosedShard { shard: shard.id, end, closed })
+                });
+            let items: Vec<_> = items.collect();
+            // What another writes the shards of, this node can't close.
+            if further.is_empty() || self.has_rival() {
+                return false;
+            }
+            let is_complete = further.len() == led.len();
+            before.retain(|id, _| further.contains(id) || led.iter().all(|(shard, _)| shard.id != *id));
+            let closed = Closed::new(self.settings.node, items, self.closing.last());
+            match closed.write(&self.store, &self.settings.branch).instrument(traced!("close")).await {
+                Ok(()) => {
+                    self.troubles.succeeded(Part::Closing);
+                    self.closing.wrote(&closed, before);
+                    is_complete
                 }
-                let end = end.min(shard.view.progress().user_end);
-                further.push(shard.id);
-                Some(ClosedShard { shard: shard.id, end, closed })
-            });
-        let items: Vec<_> = items.collect();
-        // What another writes the shards of, this node can't close.
-        if further.is_empty() || self.has_rival() {
-            return false;
-        }
-        let is_complete = further.len() == led.len();
-        before.retain(|id, _| further.contains(id) || led.iter().all(|(shard, _)| shard.id != *id));
-        let closed = Closed::new(self.settings.node, items, self.closing.last());
-        match closed.write(&self.store, &self.settings.branch).instrument(traced!("close")).await {
-            Ok(()) => {
-                self.troubles.succeeded(Part::Closing);
-                self.closing.wrote(&closed, before);
-                is_complete
+                Err(error) => {
+                    self.metrics.upload_failed();
+                    self.troubles.failed(Part::Closing, error.to_string());
+                    false
+                }
             }
-            Err(error) => {
-                self.metrics.upload_failed();
-                self.troubles.failed(Part::Closing, error.to_string());
-                false
-            }
-        }
+        })
     }
 
     /// How far a shard is closed already. It is said again: who looks for the newest word on each shard finds it in the newest object.

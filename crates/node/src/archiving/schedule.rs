@@ -7,6 +7,7 @@ use std::time::Duration;
 use duramen_archive::Verdict;
 use duramen_config::Cron;
 use duramen_types::HybridTime;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -154,9 +155,11 @@ impl Shared {
     }
 
     /// Reads what other programs have written to the archive.
-    pub(super) async fn look_around(&self) {
-        self.look_at_floor(Duration::ZERO).await;
-        self.look_at_verification().await;
+    pub(super) fn look_around(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.look_at_floor(Duration::ZERO).await;
+            self.look_at_verification().await;
+        })
     }
 
     /// Reads what the branch's verifications come to; one listing, and the verdicts that are new since the last full one.

@@ -9,7 +9,7 @@ use duramen_api::{Code, Error, Result};
 use duramen_replication::peers::Message;
 use duramen_replication::shard::Shard;
 use duramen_types::Index;
-use futures::future::try_join_all;
+use futures::future::{BoxFuture, try_join_all};
 use serde_json::Value;
 
 use super::{Cluster, GREETING_TIMEOUT, Member};
@@ -85,13 +85,15 @@ impl Cluster {
         Ok(())
     }
 
-    pub(crate) async fn snapshot(&self) -> Result<Value> {
-        let (here, answers) =
-            self.on_all_leaders(Message::SnapshotLedShards, self.local.archive()?.snapshot()).await?;
-        let all = answers.iter().filter_map(|answer| serde_json::from_slice(answer).ok()).chain([here]);
-        let mut taken: Vec<Value> =
-            all.flat_map(|one: Value| one["snapshots"].as_array().cloned().unwrap_or_default()).collect();
-        taken.sort_by_key(|snapshot| snapshot["shard"].as_u64());
-        Ok(serde_json::json!({ "snapshots": taken }))
+    pub(crate) fn snapshot(&self) -> BoxFuture<'_, Result<Value>> {
+        Box::pin(async move {
+            let (here, answers) =
+                self.on_all_leaders(Message::SnapshotLedShards, self.local.archive()?.snapshot()).await?;
+            let all = answers.iter().filter_map(|answer| serde_json::from_slice(answer).ok()).chain([here]);
+            let mut taken: Vec<Value> =
+                all.flat_map(|one: Value| one["snapshots"].as_array().cloned().unwrap_or_default()).collect();
+            taken.sort_by_key(|snapshot| snapshot["shard"].as_u64());
+            Ok(serde_json::json!({ "snapshots": taken }))
+        })
     }
 }

@@ -9,6 +9,7 @@ use duramen_replication::shard::Shard;
 use duramen_telemetry::ReadSource;
 use duramen_types::batch::Batch;
 use duramen_types::{HybridTime, Offset, StreamId};
+use futures::future::BoxFuture;
 
 use super::as_of::{AsOf, Recalled};
 use super::places::Places;
@@ -269,43 +270,46 @@ impl ReadSession {
     }
 
     /// The first offset whose record has a timestamp of at least `timestamp` (milliseconds); the tail if none has.
-    async fn at_timestamp(&mut self, timestamp: i64, first: Offset, tail: Offset) -> Result<Offset> {
-        let (view, stream) = (Arc::clone(&self.extent.shard.view), self.extent.stream);
-        let hit = blocking(self.reads.local.blocking, move || {
-            view.index.locate_timestamp(stream, first, timestamp)
-        })
-        .await?;
-        let hit = hit.map_err(|error| corrupt(&self.extent.name, &error))?;
-        let local = hit.first.map_or(tail, |row| row.base).max(first);
-        let mut candidate = hit.found.map(|row| row.base.max(first));
-        if local > first {
-            let Extent { shard, stream, .. } = &self.extent;
-            match self.reads.cold_timestamp(shard, *stream, first, local, timestamp).await? {
-                Some(cold) => candidate = Some(cold),
-                None if shard.has_gap() => return Err(self.not_indexed(first)),
-                None => {}
-            }
-        }
-        let Some(candidate) = candidate else { return Ok(tail) };
-        // The batch reaches the timestamp somewhere: find the record.
-        self.next = candidate;
-        while self.next < tail {
-            let found = attended(self.fetch(tail)).await?;
-            let batch = Batch::from_trusted(found.batch.clone())
-                .or_else(|_| {
-                    duramen_types::batch::normalise(found.batch.clone())
-                        .and_then(|(_, bytes)| Batch::from_trusted(bytes))
-                })
-                .map_err(|error| corrupt(&self.extent.name, &error))?;
-            let records = batch.records(found.base).map_err(|error| corrupt(&self.extent.name, &error))?;
-            for record in records.iter() {
-                let record = record.map_err(|error| corrupt(&self.extent.name, &error))?;
-                if record.offset >= found.from && record.timestamp >= timestamp {
-                    return Ok(record.offset.min(tail));
+    fn at_timestamp(&mut self, timestamp: i64, first: Offset, tail: Offset) -> BoxFuture<'_, Result<Offset>> {
+        Box::pin(async move {
+            let (view, stream) = (Arc::clone(&self.extent.shard.view), self.extent.stream);
+            let hit = blocking(self.reads.local.blocking, move || {
+                view.index.locate_timestamp(stream, first, timestamp)
+            })
+            .await?;
+            let hit = hit.map_err(|error| corrupt(&self.extent.name, &error))?;
+            let local = hit.first.map_or(tail, |row| row.base).max(first);
+            let mut candidate = hit.found.map(|row| row.base.max(first));
+            if local > first {
+                let Extent { shard, stream, .. } = &self.extent;
+                match self.reads.cold_timestamp(shard, *stream, first, local, timestamp).await? {
+                    Some(cold) => candidate = Some(cold),
+                    None if shard.has_gap() => return Err(self.not_indexed(first)),
+                    None => {}
                 }
             }
-            self.next = found.end;
-        }
-        Ok(tail)
+            let Some(candidate) = candidate else { return Ok(tail) };
+            // The batch reaches the timestamp somewhere: find the record.
+            self.next = candidate;
+            while self.next < tail {
+                let found = attended(self.fetch(tail)).await?;
+                let batch = Batch::from_trusted(found.batch.clone())
+                    .or_else(|_| {
+                        duramen_types::batch::normalise(found.batch.clone())
+                            .and_then(|(_, bytes)| Batch::from_trusted(bytes))
+                    })
+                    .map_err(|error| corrupt(&self.extent.name, &error))?;
+                let records =
+                    batch.records(found.base).map_err(|error| corrupt(&self.extent.name, &error))?;
+                for record in records.iter() {
+                    let record = record.map_err(|error| corrupt(&self.extent.name, &error))?;
+                    if record.offset >= found.from && record.timestamp >= timestamp {
+                        return Ok(record.offset.min(tail));
+                    }
+                }
+                self.next = found.end;
+            }
+            Ok(tail)
+        })
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use duramen_types::{EntryBody, EntryId, ManifestNumber, Reader, Writer};
+use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::impls::EmptyNode;
 use openraft::{Instant as _, ReadPolicy};
@@ -87,15 +88,17 @@ impl Shard {
     }
 
     /// Where this node leads: the end of what is committed, all of it applied here.
-    async fn committed(&self) -> Option<Index> {
-        if !self.is_leader() {
-            return None;
-        }
-        // While `cluster.lease` is changed node by node, the longer one proves nothing.
-        let is_unsure = self.peers.as_ref().is_some_and(|peers| peers.has_shorter_lease(self.lease));
-        let policy = if is_unsure { ReadPolicy::ReadIndex } else { ReadPolicy::LeaseRead };
-        self.raft.ensure_linearizable(policy).await.ok()?;
-        Some(self.view.progress().end)
+    fn committed(&self) -> BoxFuture<'_, Option<Index>> {
+        Box::pin(async move {
+            if !self.is_leader() {
+                return None;
+            }
+            // While `cluster.lease` is changed node by node, the longer one proves nothing.
+            let is_unsure = self.peers.as_ref().is_some_and(|peers| peers.has_shorter_lease(self.lease));
+            let policy = if is_unsure { ReadPolicy::ReadIndex } else { ReadPolicy::LeaseRead };
+            self.raft.ensure_linearizable(policy).await.ok()?;
+            Some(self.view.progress().end)
+        })
     }
 
     /// Handles a peer's request; `body` begins after the shard's number. The error is the text of the rejection on the wire.
