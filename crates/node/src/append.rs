@@ -1,5 +1,6 @@
 //! Appends: admission on the way in, the acknowledgement on the way out.
 
+use std::any::Any;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,6 +49,8 @@ pub struct PendingAppend {
     /// The stream was created for it.
     created: bool,
     span: Span,
+    /// Keeps the node running after its last handle was dropped.
+    pub(crate) keep_alive: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl PendingAppend {
@@ -68,6 +71,7 @@ impl PendingAppend {
             timeout,
             created,
             span,
+            keep_alive: _keep_alive,
         } = self;
         let mut committed = None;
         let wait = async {
@@ -210,6 +214,7 @@ impl Appends {
             timeout: self.local.settings.append_timeout,
             created,
             span,
+            keep_alive: None,
         })
     }
 

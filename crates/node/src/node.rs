@@ -30,7 +30,7 @@ use crate::tasks::Tasks;
 #[derive(Debug, Clone)]
 pub struct Node(pub(crate) Arc<Components>);
 
-/// No component refers back to this, so dropping the last [`Node`] stops the background tasks.
+/// No component refers back to this, so the background tasks stop when the last [`Node`], read and pending append are dropped.
 #[derive(Debug)]
 pub(crate) struct Components {
     pub(crate) local: Arc<LocalNode>,
@@ -113,7 +113,9 @@ impl Node {
 
     /// Opens a read; nothing is fetched yet.
     pub async fn read(&self, request: ReadRequest) -> Result<ReadSession> {
-        self.0.reads.read(request).await
+        let mut session = self.0.reads.read(request).await?;
+        session.keep_alive = Some(self.0.clone());
+        Ok(session)
     }
 
     /// Appends, and waits for the acknowledgement.
@@ -136,7 +138,9 @@ impl Node {
     /// Where the node's byte budget is used up it waits if `wait` is set (a session's backpressure), and else fails
     /// with [`Code::ResourceExhausted`](duramen_api::Code::ResourceExhausted).
     pub async fn append(&self, request: AppendRequest, wait: bool) -> Result<PendingAppend> {
-        self.0.appends.append(request, wait).await
+        let mut pending = self.0.appends.append(request, wait).await?;
+        pending.keep_alive = Some(self.0.clone());
+        Ok(pending)
     }
 
     /// What makes the batch of an append to `stream` out of its records.

@@ -4,6 +4,7 @@ mod as_of;
 mod open;
 mod places;
 
+use std::any::Any;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,6 +97,8 @@ pub struct ReadSession {
     turn: u64,
     /// Holds it to its tenant's rate.
     pub(crate) pace: Option<Pace>,
+    /// Keeps the node running after its last handle was dropped.
+    pub(crate) keep_alive: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl ReadSession {

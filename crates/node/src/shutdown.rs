@@ -1,4 +1,4 @@
-//! How a node ends: by a failure that it detects, or by a graceful shutdown.
+//! How a node stops: by a failure that it detects, or by a graceful shutdown.
 
 use std::time::Duration;
 

@@ -114,3 +114,29 @@ async fn an_append_that_only_the_archive_lacks_names_its_offsets() {
     );
     assert!(error.message.contains("it is appended at offset 1, and was not archived within 2s"), "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pending_append_and_read_keep_their_node_alive() {
+    let node = node_with(&SimDisk::new(1), |_| {}).await;
+    let components = Arc::downgrade(&node.0);
+    let pending = node.admit(one_record("orders")).await.unwrap();
+    drop(node);
+    let node = Node(components.upgrade().expect("the append holds it"));
+    pending.acknowledged().await.unwrap();
+
+    let (from, seen) = (duramen_api::ReadFrom::Earliest, duramen_types::HybridTime::ZERO);
+    let request = duramen_api::ReadRequest {
+        stream: stream("orders"),
+        from,
+        max_records: None,
+        max_bytes: None,
+        follow: true,
+        as_of: None,
+        seen,
+    };
+    let session = node.read(request).await.unwrap();
+    drop(node);
+    assert_eq!(components.strong_count(), 1);
+    drop(session);
+    assert_eq!(components.strong_count(), 0);
+}

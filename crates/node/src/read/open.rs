@@ -146,6 +146,7 @@ impl Reads {
             place: None,
             turn: 0,
             pace: None,
+            keep_alive: None,
         }
     }
 
