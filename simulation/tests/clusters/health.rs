@@ -13,7 +13,7 @@ use duramen_types::HybridTime;
 use crate::cases::{Case, PATIENCE, SECOND, first_change, found, is_refused, led, stop, three, unspread};
 use crate::game::Game;
 
-pub const ALL: [Case; 12] = [
+pub const ALL: [Case; 13] = [
     ("one wrong clock does not move the log's time", minority_clock_ahead),
     ("as_of rejects a time inside a jump of all clocks", as_of_inside_jump),
     ("a single node accepts appends throughout its growth", single_node_grows),
@@ -26,6 +26,7 @@ pub const ALL: [Case; 12] = [
     ("a former leader takes snapshots through the new one", snapshot_after_handover),
     ("one slow clock beside a dead node does not hold the log back", slow_clock_beside_dead_node),
     ("a cluster that shrinks to one node keeps accepting appends", shrinks_to_one),
+    ("no shard is handed to a node that has just exited", exited_node_gets_no_shard),
 ];
 
 const HOUR: i64 = 3_600_000_000;
@@ -264,5 +265,37 @@ fn snapshot_after_handover() -> Result<Game> {
     game.cluster.ask(0, "a flush", |node| async move { node.archive_flush().await })??;
     let taken = game.cluster.ask(0, "snapshots", |node| async move { node.snapshot().await })??;
     ensure!(taken["snapshots"].as_array().map(Vec::len) == Some(3), "{taken}");
+    Ok(game)
+}
+
+/// The node exits between two status exchanges, so its last status says that it is eligible, and it leads the fewest shards.
+fn exited_node_gets_no_shard() -> Result<Game> {
+    let mut cluster = Cluster::new(3, 1);
+    for machine in &mut cluster.machines {
+        // Raft counts a follower as responding for one lease.
+        (machine.config.cluster.shards, machine.config.cluster.lease) = (Some(6), 2 * SECOND);
+    }
+    let mut game = Game::found(cluster, 1)?;
+    for at in 0..3 {
+        let cluster = &mut game.cluster;
+        let terms = |cluster: &Cluster| -> Vec<u64> {
+            cluster.machines[(at + 1) % 3]
+                .positions()
+                .iter()
+                .flatten()
+                .map(|position| position.term)
+                .collect()
+        };
+        stop(cluster, at)?;
+        let after_handover = terms(cluster);
+        cluster.wait(8 * SECOND)?;
+        ensure!(
+            terms(cluster) == after_handover,
+            "elections after the exit: {after_handover:?}, then {:?}",
+            terms(cluster)
+        );
+        cluster.start(at);
+        cluster.wait(7 * SECOND + SECOND / 3)?;
+    }
     Ok(game)
 }

@@ -82,6 +82,9 @@ impl Leadership {
     fn surplus(&self) -> Vec<(&Shard, u64)> {
         let me = self.peers.me.replica;
         let (mut own, mut others) = (self.load(me), self.candidates(STEADY_AFTER));
+        // The last status of a node that has just exited may still call it eligible. A hand-over to it would stall the shard for a lease.
+        let responded = self.self_check.responded();
+        others.retain(|node, _| responded.contains(node));
         if !self.spreads || others.iter().any(|(node, load)| (*load, *node) > (own, me)) {
             return Vec::new();
         }
