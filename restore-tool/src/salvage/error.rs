@@ -28,7 +28,8 @@ pub enum SalvageError {
     TargetInSurvivor { to: PathBuf, dir: PathBuf },
     /// Two directories differ in their cluster, archive, branch or number of shards.
     #[error(
-        "{dir} belongs to {what} {found}, but {other} belongs to {what} {expected}: give only directories of one cluster"
+        "{dir} belongs to {what} {found}, but {other} belongs to {what} {expected}: give only directories of one cluster. If they are, a \
+         node.json is corrupt: rename the one with the wrong value, and give that directory again"
     )]
     Mismatch { dir: PathBuf, other: PathBuf, what: &'static str, found: String, expected: String },
     #[error(
