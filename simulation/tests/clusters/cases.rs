@@ -336,9 +336,11 @@ fn wiped_while_all_are_down() -> Result<Game> {
 /// Waits until the first node leads nothing, and says why.
 fn steps_back(game: &mut Game, reason: &str) -> Result<()> {
     game.cluster.until("it leads nothing", 5 * SECOND, |cluster| Ok(led(cluster, 0) == 0))?;
-    let status = format!("{:?}", game.cluster.machines[1].look(Node::cluster));
-    ensure!(status.contains(reason) && status.contains("healthy: false"), "{status}");
-    Ok(())
+    // The peer learns the reason in the next status exchange.
+    game.cluster.until("a peer reports why", 2 * SECOND, |cluster| {
+        let status = format!("{:?}", cluster.machines[1].look(Node::cluster));
+        Ok(status.contains(reason) && status.contains("healthy: false"))
+    })
 }
 
 fn clock_off() -> Result<Game> {
