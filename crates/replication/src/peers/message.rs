@@ -62,7 +62,7 @@ impl Message {
     pub fn encode(&self) -> (Kind, Bytes) {
         match self {
             Self::Status(status) => (Kind::Greet, status.encode()),
-            Self::Enrol => (Kind::Enrol, Bytes::new()),
+            Self::Enrol => (Kind::Enrol, Greeting::default().encode()),
             Self::FlushLedShards => (Kind::Flush, Bytes::new()),
             Self::RequestUpload(shard) => (Kind::Flush, Bytes::copy_from_slice(&shard.get().to_le_bytes())),
             Self::SnapshotLedShards => (Kind::Snapshot, Bytes::new()),
@@ -124,7 +124,8 @@ mod tests {
     #[test]
     fn messages_have_the_bytes_of_0_2_0() {
         let shard = |kind| ShardMessage::new(kind, ShardId::new(258), Bytes::from_static(b"x"));
-        let cases: [(Message, Kind, &[u8]); 6] = [
+        let cases: [(Message, Kind, &[u8]); 7] = [
+            (Message::Enrol, Kind::Enrol, &Greeting::default().encode()),
             (Message::FlushLedShards, Kind::Flush, b""),
             (Message::RequestUpload(ShardId::new(258)), Kind::Flush, b"\x02\x01"),
             (Message::SnapshotLedShards, Kind::Snapshot, b""),
