@@ -298,9 +298,10 @@ mod tests {
     const SHARD: ShardId = ShardId::new(3);
     const FIRST: Index = Index::new(10);
 
-    fn chunk() -> Chunk {
+    /// Rows of two streams, in turns.
+    fn unsealed_chunk(rows: u64) -> Chunk {
         let mut chunk = Chunk::new(SHARD, FIRST);
-        for n in 0..600u64 {
+        for n in 0..rows {
             let row = Row {
                 base: Offset::new(n / 2 * 5),
                 records: 5,
@@ -313,6 +314,11 @@ mod tests {
             chunk.push(StreamId::new(n % 2), row);
             chunk.entries.end = Index::new(11 + n);
         }
+        chunk
+    }
+
+    fn chunk() -> Chunk {
+        let mut chunk = unsealed_chunk(600);
         let end = StreamEnd { next: Offset::new(1), bytes: 2, last: HybridTime::from_micros(3) };
         chunk.seal([1, 4, 7].into_iter().map(|id| (StreamId::new(id), end)));
         chunk
@@ -338,20 +344,7 @@ mod tests {
 
     #[test]
     fn an_index_file_is_the_golden_one() {
-        let mut chunk = Chunk::new(SHARD, FIRST);
-        for n in 0..20u64 {
-            let row = Row {
-                base: Offset::new(n / 2 * 5),
-                records: 5,
-                index: Index::new(10 + n),
-                item: 0,
-                time: HybridTime::from_micros(1000 + n),
-                max_timestamp: 7,
-                before: n * 100,
-            };
-            chunk.push(StreamId::new(n % 2), row);
-            chunk.entries.end = Index::new(11 + n);
-        }
+        let mut chunk = unsealed_chunk(20);
         let end = StreamEnd { next: Offset::new(50), bytes: 2000, last: HybridTime::from_micros(1019) };
         chunk.seal([1, 9].into_iter().map(|id| (StreamId::new(id), end)));
         let bytes = GOLDEN.assert_golden("0003.index", &encode(&chunk));
