@@ -21,8 +21,8 @@ mod golden {
 
     pub const GOLDEN: Golden = golden!();
 
-    /// Makes a CRC-32 at the end true again.
-    pub fn mend(bytes: &mut Vec<u8>) {
+    /// Recomputes the CRC-32 in the last four bytes.
+    pub fn fix_checksum(bytes: &mut Vec<u8>) {
         bytes.truncate(bytes.len().saturating_sub(4));
         let crc = crc32fast::hash(bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());

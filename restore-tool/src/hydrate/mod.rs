@@ -430,7 +430,7 @@ pub(crate) fn download<'a>(
             ensure_branch(store, details, options).await?;
         }
         let view = BranchView::open(store, &details.branch).await?;
-        // The branch's own cut is kept for good, unless it is a copy.
+        // Expiry never deletes a branch's own restore position, unless the branch is a copy.
         let parent = view.line().find(|branch| branch.name == details.parent && !details.looked);
         let floor = expiry::look(store, parent.unwrap_or(view.branch()), &details.plan).await?;
         if !std::mem::replace(&mut details.looked, true) {

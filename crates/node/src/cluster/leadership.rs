@@ -133,7 +133,7 @@ impl Leadership {
         join_all(self.local.shards.all().iter().map(|shard| shard.close_window_for_good())).await;
     }
 
-    /// Gives all shards away, for good.
+    /// Transfers the leadership of all shards, and stops proposing entries permanently.
     pub(super) async fn hand_over(&self) {
         let mut others = self.candidates(Duration::ZERO);
         // Shard 0 last, since it doesn't count.

@@ -32,7 +32,7 @@ impl Node {
         self.0.cluster.positions()
     }
 
-    /// The cluster as this node knows it; a lone node is one of its own.
+    /// This node's view of the cluster. A single node reports a cluster of one.
     pub fn cluster(&self) -> ClusterStatus {
         self.0.cluster.status()
     }

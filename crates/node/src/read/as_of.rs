@@ -128,13 +128,12 @@ impl AsOf {
             }
             while shard.view.progress().time <= time {
                 self.catalog.tick(shard).await.map_err(|error| match error.code {
-                // What may have happened is a tick, which is no change to whoever reads.
+                // Only a tick may have been committed, and a tick changes nothing that a reader can see.
                 Code::UnknownOutcome => Error::new(
                     Code::Unavailable,
                     format!(
-                        "shard {}: the log did not get beyond {} in time, and what was written by then is \
-                         not known before: the disk is slow or stands still. Nothing was changed, read \
-                         again",
+                        "shard {}: timed out waiting for the log to pass {}, so the state at that time is not final yet. The disk may \
+                         be slow or stalled. Nothing was changed: retry the read",
                         shard.id,
                         rfc3339(time)
                     ),

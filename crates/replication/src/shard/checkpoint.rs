@@ -308,7 +308,7 @@ mod tests {
 
     use super::super::raft::sole_voter;
     use super::*;
-    use crate::golden::{GOLDEN, mend};
+    use crate::golden::{GOLDEN, fix_checksum};
 
     #[test]
     fn a_checkpoint_is_the_golden_one() {
@@ -320,6 +320,6 @@ mod tests {
         let decode = |bytes: &[u8]| Checkpoint::decode(bytes).map(|found| (found.state, found.membership));
         let found = assert_resists_damage(&bytes, decode);
         assert_eq!(found, (checkpoint.state, checkpoint.membership));
-        assert_total_behind_checksums(&bytes, mend, decode);
+        assert_total_behind_checksums(&bytes, fix_checksum, decode);
     }
 }
