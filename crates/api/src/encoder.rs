@@ -1,4 +1,4 @@
-//! The records of an append, encoded as they come.
+//! Encodes the records of an append as they arrive.
 
 use duramen_types::Producer;
 use duramen_types::batch::{self, Batch, BatchBuilder, Limits, Record};
@@ -6,12 +6,12 @@ use duramen_types::batch::{self, Batch, BatchBuilder, Limits, Record};
 use crate::requests::record_bytes;
 use crate::{Result, StreamRef, invalid_batch};
 
-/// A record that names no time: Kafka's NO_TIMESTAMP. It gets the time at which it arrived.
+/// Kafka's `NO_TIMESTAMP`. A record with this timestamp gets its arrival time.
 pub const NO_TIMESTAMP: i64 = -1;
 
-/// Makes a batch of an append's records, one after the other.
+/// Builds a batch from an append's records, one record at a time.
 ///
-/// A record of two bytes takes a hundred while it is one by itself: of a request with many there should be one at a time.
+/// A decoded record takes about a hundred bytes even if its payload has two, so a large request should not be decoded all at once.
 #[derive(Debug, Clone)]
 pub struct Encoder {
     stream: StreamRef,
@@ -31,7 +31,7 @@ impl Encoder {
         self.bytes
     }
 
-    /// Adds a record; fails where an append can't have it, or not so many.
+    /// Adds a record. Fails if the record is invalid, or if the batch would exceed a limit.
     pub fn push(&mut self, mut record: Record) -> Result<()> {
         if record.timestamp == NO_TIMESTAMP {
             record.timestamp = self.now;
@@ -40,8 +40,8 @@ impl Encoder {
         self.builder.push_record(&record).map_err(|error| invalid_batch(&self.stream, &error))
     }
 
-    /// Fails where the next record, which came as `size` bytes and takes `least` in a batch, is too large: before it is decoded, which
-    /// may take far more.
+    /// Rejects an oversized record before it is decoded, which could take much more memory. `size` is its size in the request, and `least`
+    /// is the minimum that it takes in a batch.
     pub fn check_size(&self, size: usize, least: usize) -> Result<()> {
         let limit = self.limits.max_record_bytes;
         if least <= limit {

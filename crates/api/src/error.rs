@@ -8,38 +8,38 @@ use duramen_types::{FencingToken, HybridTime, Offset, batch};
 
 use crate::StreamRef;
 
-/// A failed operation: a stable code, a sentence that says what happened and what to do, and the position that helps.
+/// A failed operation: a stable code, a message that says what happened and what to do, and details for programs.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
     pub code: Code,
     pub message: String,
-    /// The stream's actual tail, where it explains the failure.
+    /// The stream's actual tail, if it explains the failure.
     pub tail: Option<Offset>,
-    /// The first readable offset, where it explains the failure.
+    /// The first readable offset, if it explains the failure.
     pub first_readable: Option<Offset>,
-    /// The sequence number that the producer should send next, where it explains the failure.
+    /// The sequence number that the producer should send next, if it explains the failure.
     pub expected_sequence: Option<u32>,
-    /// What else explains the failure; boxed, because it seldom does.
+    /// Further details. They are boxed, because few errors have them.
     pub more: Option<Box<More>>,
 }
 
-/// What explains a failure beside the usual positions.
+/// The less common details of an error.
 #[derive(Debug, Clone, Default)]
 pub struct More {
     /// The producer's current epoch.
     pub producer_epoch: Option<u16>,
     /// The stream's current fencing token.
     pub fencing_token: Option<FencingToken>,
-    /// The limit that was met, in the unit of the code.
+    /// The limit that was exceeded. Its unit depends on the error code.
     pub limit: Option<u64>,
-    /// Which record of the batch is meant, from 0.
+    /// The position of the offending record in the batch, from 0.
     pub record: Option<u32>,
-    /// The nearest instant that can be asked for, or that of what exists already.
+    /// The nearest point in time that can be requested, or the time of the item that already exists.
     pub time: Option<HybridTime>,
-    /// How far the time that a request brought is ahead of the node's clock, where that is why it was refused.
+    /// How far the request's time is ahead of the node's clock, if it was rejected for that reason.
     pub ahead: Option<Duration>,
-    /// The offsets of an append that is committed, though it was not acknowledged as it was to be.
+    /// The offsets of an append that is committed, but didn't reach the requested acknowledgement level.
     pub appended: Option<Range<Offset>>,
     /// How long to wait before trying again.
     pub retry_after: Option<Duration>,
@@ -63,7 +63,7 @@ impl Error {
         self
     }
 
-    /// What else explains the failure; nothing, where there is none.
+    /// The further details, or empty ones if there are none.
     pub fn more(&self) -> More {
         self.more.as_deref().cloned().unwrap_or_default()
     }

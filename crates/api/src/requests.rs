@@ -21,7 +21,7 @@ impl std::fmt::Display for StreamRef {
     }
 }
 
-/// What a stream looks like now, with every default filled in beside what was set.
+/// A stream's current state, with both its explicit configuration and the effective values.
 #[derive(Debug, Clone)]
 pub struct StreamInfo {
     pub stream: StreamRef,
@@ -29,7 +29,7 @@ pub struct StreamInfo {
     pub shard: ShardId,
     /// What was set explicitly.
     pub config: StreamConfig,
-    /// The level that applies to an append which names none.
+    /// The level for an append that doesn't specify one.
     pub acknowledgement: Acknowledgement,
     pub compression: Compression,
     pub timestamps: TimestampPolicy,
@@ -71,12 +71,12 @@ pub enum AppendPayload {
     Encoded(Bytes),
     /// Plain records, encoded here.
     Records(Vec<duramen_types::batch::Record>),
-    /// Plain records that were encoded as they came, by `Node::encoder`.
+    /// Plain records that were encoded as they arrived, by `Node::encoder`.
     Encoder(crate::Encoder),
 }
 
 impl AppendPayload {
-    /// About how large its batch is.
+    /// The approximate size of the batch.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Encoded(bytes) => bytes.len(),
@@ -86,7 +86,7 @@ impl AppendPayload {
     }
 }
 
-/// About what a record takes in a batch.
+/// The approximate size of a record in a batch.
 pub(crate) fn record_bytes(record: &duramen_types::batch::Record) -> usize {
     let length = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
     let headers: usize = record.headers.iter().map(|(name, value)| 2 + name.len() + length(value)).sum();
@@ -133,9 +133,9 @@ pub struct Appended {
     pub next: Offset,
     pub time: HybridTime,
     pub term: Term,
-    /// True where a `local` append was answered before its commit: if the leader fails now, the records move to other offsets.
+    /// True if a `local` append was acknowledged before its commit. If the leader fails now, the records move to other offsets.
     pub provisional: bool,
-    /// The batch had been appended before; these are its first answer's offsets.
+    /// The batch had been appended before. The offsets are those of the first append.
     pub duplicate: bool,
 }
 
@@ -163,7 +163,7 @@ pub struct ReadRequest {
     pub max_bytes: Option<u64>,
     /// Waits for new records instead of ending at the tail.
     pub follow: bool,
-    /// Reads the stream as it was at this instant; not together with `follow`.
+    /// Reads the stream as it was at this point in time. It can't be combined with `follow`.
     pub as_of: Option<HybridTime>,
     pub seen: HybridTime,
 }
@@ -207,6 +207,6 @@ pub struct TenantInfo {
 pub struct RestorePointInfo {
     pub name: duramen_types::RestorePointName,
     pub time: HybridTime,
-    /// Until when it can be restored at least; `None` where the archive is not known to expire.
+    /// It can be restored at least until this time. `None` if the archive is not known to expire.
     pub kept_until: Option<HybridTime>,
 }

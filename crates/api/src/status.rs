@@ -1,4 +1,4 @@
-//! What a node shows of itself, as the operators' pages serialise it.
+//! A node's status, as the admin endpoints serialise it.
 
 use serde::Serialize;
 use utoipa::ToSchema;

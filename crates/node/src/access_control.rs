@@ -1,6 +1,6 @@
 //! Authentication, quotas and the audit trail. `docs/ACCESS.md` is the manual, and ADR 20 has the reasons.
 //!
-//! The [`table`] says who may do what. [`store`] has this node's copy, which [`sync`] keeps in step with the log. [`broadcast`] applies
+//! The [`table`] says who may do what. [`store`] has this node's copy, which [`sync`] keeps up to date with the log. [`broadcast`] applies
 //! revocations on all nodes ahead of the log. Each operation is authorised one layer up, by its request's `Guard`.
 
 mod audit;
@@ -138,7 +138,7 @@ impl Access {
         self.trail.record(&Entry::of_node("reload", if running.is_some() { "ok" } else { "refused" }));
     }
 
-    /// Brings into the log what it lacks, and takes out the first tokens of nodes that have left.
+    /// Commits this node's bootstrap token and restrictions if the table lacks them, and drops the bootstrap tokens of removed nodes.
     async fn complete_table(&self) {
         let meta = self.local.shards.meta();
         let (members, is_sure) = (meta.members().replicas, meta.is_leader());

@@ -1,4 +1,4 @@
-//! Appends: admission on the way in, the acknowledgement on the way out.
+//! The write path: admits appends, and waits for their acknowledgement.
 
 use std::any::Any;
 use std::ops::Range;
@@ -28,13 +28,13 @@ use crate::cluster::Cluster;
 use crate::errors::{not_proposed, rejected, unknown_stream, users_only};
 use crate::local::LocalNode;
 
-/// What a batch takes in the log beside its bytes, at most: an entry with its header and its fencing token.
+/// The maximum overhead of a batch in the WAL: an entry with its header and its fencing token.
 const HEADER_BYTES: usize = 4 << 10;
 
-/// Where an append goes: the shard, the stream, and how that is configured.
+/// The target of an append: the shard, the stream, and the stream's configuration.
 type ForAppend = (Arc<Shard>, StreamId, StreamConfig);
 
-/// An append on its way: it keeps its place in the stream's order from now on.
+/// An admitted append. Its position in the stream's order is fixed.
 #[derive(Debug)]
 pub struct PendingAppend {
     appends: Arc<Appends>,
@@ -46,7 +46,7 @@ pub struct PendingAppend {
     admitted: Duration,
     acknowledgement: Acknowledgement,
     timeout: Duration,
-    /// The stream was created for it.
+    /// The stream was created for this append.
     created: bool,
     span: Span,
     /// Keeps the node running after its last handle was dropped.
@@ -56,8 +56,8 @@ pub struct PendingAppend {
 impl PendingAppend {
     /// Waits for the acknowledgement level that was asked for.
     ///
-    /// Fails with [`Code::UnknownOutcome`] when the time is up or leadership was lost: the append may then be
-    /// carried out all the same. Dropping the future does not take the append back.
+    /// Fails with [`Code::UnknownOutcome`] on a timeout or a loss of leadership. The append may still be committed in that case. Dropping
+    /// the future does not cancel the append.
     pub async fn acknowledged(self) -> Result<Appended> {
         let Self {
             appends,
@@ -82,7 +82,7 @@ impl PendingAppend {
                     unknown(&stream, "the shard's leadership ended before the append was committed")
                 })?
                 .map_err(|reason| match not_proposed(&stream, &reason) {
-                    // The node stops just now.
+                    // The node is shutting down.
                     error if created => Error::new(
                         Code::UnknownOutcome,
                         format!("{}; the stream was created, and nothing was appended to it", error.message),
@@ -155,7 +155,7 @@ impl Appends {
         let admitted = self.local.clock.wall().monotonic();
         users_only(&request.stream)?;
         self.cluster.check_replicated(self.local.shards.of_stream(&request.stream))?;
-        // Nothing is waited for before the batch has its room: what it is made of may take far more.
+        // Don't await anything before the batch is counted in the budget, because the decoded request may take much more memory.
         let batch = self.encode(&request.stream, request.payload, request.producer)?;
         let budget = self.take_budget(batch.bytes().len(), wait).await?;
         let ((shard, id, config), place) = match self.stream_for_append(&request.stream).await? {
@@ -225,7 +225,7 @@ impl Appends {
         if is_known() {
             return Ok(());
         }
-        // Another node may have given it out just now.
+        // Another node may have issued the id just now.
         self.cluster.read_barrier(meta).await?;
         if is_known() {
             return Ok(());
@@ -249,7 +249,7 @@ impl Appends {
         Err(Error::new(Code::InvalidArgument, message))
     }
 
-    /// The stream's place and configuration, if it exists.
+    /// The target of an append to the stream, if the stream exists.
     async fn stream_for_append(&self, stream: &StreamRef) -> Result<Option<ForAppend>> {
         let shard = self.local.shards.of_stream(stream);
         let find = || {
@@ -265,9 +265,9 @@ impl Appends {
         Ok(find())
     }
 
-    /// Creates the stream for an append, where that is allowed; gives the batch's place on the disk too.
+    /// Creates the stream for an append, if that is allowed. Also reserves disk space for the batch.
     ///
-    /// An append that is refused has no effect, so whatever can refuse this one is looked at before.
+    /// A rejected append must have no effect, so everything that could reject it is checked before the stream is created.
     fn create_for_append<'a>(
         &'a self,
         stream: &'a StreamRef,
@@ -294,11 +294,11 @@ impl Appends {
             loop {
                 match self.catalog.create_stream(stream, StreamConfig::default()).await {
                     Ok(_) => {}
-                    // Somebody else created it just now.
+                    // Another request created it just now.
                     Err(error) if error.code == Code::StreamExists => {}
                     Err(error) => return Err(error),
                 }
-                // Unless somebody deleted it again.
+                // Retry if another request has deleted it again.
                 if let Some(found) = self.stream_for_append(stream).await? {
                     return Ok((found, place));
                 }
@@ -310,7 +310,7 @@ impl Appends {
         Encoder::new(stream, self.local.settings.limits, self.local.now_millis())
     }
 
-    /// Makes a valid, normalised batch of what the client sent.
+    /// Converts the client's payload to a valid, normalised batch.
     fn encode(
         &self,
         stream: &StreamRef,
@@ -350,7 +350,7 @@ impl Appends {
         self.try_budget(bytes)
     }
 
-    /// What so many bytes take of the budget: one batch larger than the whole budget takes all of it.
+    /// The share of the budget for this many bytes. A batch that is larger than the budget takes all of it.
     fn permits(&self, bytes: usize) -> u32 {
         u32::try_from(bytes.min(self.local.settings.byte_budget)).unwrap_or(u32::MAX)
     }
@@ -369,8 +369,8 @@ impl Appends {
     }
 }
 
-/// Accepts a batch that is sound and within the limits. One that is too large for a single record is that record's fault: fewer
-/// records at once would not help.
+/// Checks that a batch is valid and within the limits. An oversized batch with one record is reported as an oversized record, because
+/// sending fewer records would not help.
 fn validate(bytes: Bytes, limits: &Limits) -> std::result::Result<Batch, batch::Error> {
     let size = bytes.len();
     if size > limits.max_batch_bytes

@@ -1,4 +1,4 @@
-//! The node's side of its archive: it archives its shards in the background, and reads what is no longer local.
+//! The node's archiver. It uploads the shards in the background, and serves reads of data that is no longer local.
 
 mod cold;
 mod cuts;
@@ -51,13 +51,13 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a stop waits for the tasks to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a check of the store may take; a store that answers needs a second or two.
+/// The timeout of a store check. A healthy store needs a second or two.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a flush waits for the store.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whose archive it is, and how it is kept.
+/// The identity of the node and its archive, and the archiver's configuration.
 #[derive(Debug, Clone)]
 pub struct Settings {
     pub node: NodeId,
@@ -65,19 +65,19 @@ pub struct Settings {
     /// The archive that the data directory belongs to.
     pub id: Option<ArchiveId>,
     pub branch: BranchName,
-    /// Where a restore put archived segments, to be read instead of the store's.
+    /// The directories where a restore put archived segments, which are read in preference to the store.
     pub restored: Folders,
-    /// Why the archive could not be used when the node started, if it could not.
+    /// Why the archive was unavailable when the node started, if it was.
     pub away: Option<String>,
     pub archive: config::Archive,
     pub local_retention: config::LocalRetention,
-    /// Where the node notes up to where it is archived.
+    /// The path of `archived.json`, which caches the archived end of each shard.
     pub note: PathBuf,
-    /// The disk that the note is on.
+    /// The disk that holds that file.
     pub disk: Arc<dyn Disk>,
     /// Where segments are built and checked.
     pub blocking: Blocking,
-    /// Who needs room on the disk says so here.
+    /// Requests for disk space arrive here.
     pub room: Arc<Room>,
 }
 
@@ -86,42 +86,42 @@ pub struct Settings {
 struct Opened {
     view: BranchView,
     history: History,
-    /// By shard. One that is at work is locked.
+    /// By shard. An archiver is locked while it works.
     archivers: Vec<tokio::sync::Mutex<Held>>,
-    /// How shards are archived.
+    /// The settings for each shard's archiver.
     recipe: duramen_tiering::Settings,
     /// By shard: the state at the end of its archived history, for readers, who must not wait for the archiver.
     boundaries: Vec<ArcSwapOption<ShardState>>,
 }
 
-/// The archiver of a shard, while this node leads that.
+/// The archiver of a shard, while this node leads the shard.
 #[derive(Debug, Default)]
 struct Held {
     archiver: Option<ShardArchiver>,
-    /// The term in which it was opened: after another one, somebody else may have archived.
+    /// The term in which the archiver was opened. In any other term, another node may have archived.
     term: u64,
 }
 
 impl Opened {
-    /// Notes up to where a shard is archived.
+    /// Publishes a shard's new archived end.
     fn reached(&self, shard: &Shard, boundary: &Arc<ShardState>) {
         if let Some(held) = self.boundaries.get(usize::from(shard.id.get())) {
             held.store(Some(Arc::clone(boundary)));
         }
-        // Behind the state: who is told of the end finds the state at it.
+        // Publish the end after the state, so that a task which sees the end also finds its state.
         shard.archived.send_replace(boundary.end());
     }
 }
 
-/// What a shard still has to archive.
+/// The pending archive work of one shard.
 #[derive(Debug, Default)]
 struct Pending {
     requests: cuts::Requests,
-    /// As it was last counted; `None` before the first time.
+    /// The latest count; `None` before the first.
     backlog: Mutex<Option<lag::Backlog>>,
 }
 
-/// What the tasks of one archive share. What only one of them changes is private to its module.
+/// The state that the archiver's tasks share. State that only one task changes is private to its module.
 #[derive(Debug)]
 struct Shared {
     store: Store,
@@ -130,9 +130,9 @@ struct Shared {
     shards: Vec<Arc<Shard>>,
     clock: Arc<HybridClock>,
     metrics: Arc<Metrics>,
-    /// Wakes the rounds: some shard has something to archive.
+    /// Triggers an archive cycle, because a shard has unarchived entries.
     activity: Notify,
-    /// Cancelled when the tasks are to end.
+    /// Cancelled when the tasks should stop.
     stopping: CancellationToken,
     opening: open::Opening,
     /// By shard.
@@ -143,7 +143,7 @@ struct Shared {
     schedule: schedule::Schedule,
     troubles: trouble::Troubles,
     remembered: remembered::Remembered,
-    /// What a restore put into the data directory.
+    /// The history that a restore put into the data directory.
     restored: OnceCell<Option<restored::Readable>>,
 }
 
@@ -155,8 +155,8 @@ pub struct ArchiveTask {
 }
 
 impl ArchiveTask {
-    /// Starts archiving; the archive is opened in the background, again and again until that succeeds. `entered` is what the start
-    /// has just read of it.
+    /// Starts archiving. The archive is opened in the background, with retries until that succeeds. `entered` is what startup has already
+    /// read from it.
     pub fn spawn(
         store: Store,
         entered: Option<Entered>,
@@ -197,12 +197,12 @@ impl ArchiveTask {
         Self { shared, task: Mutex::new(Some(task)) }
     }
 
-    /// Waits until the archive was looked at once, whatever came of it, for at most `limit`.
+    /// Waits at most `limit` for the first attempt to open the archive, whether it succeeds or not.
     pub async fn attempted(&self, limit: Duration) {
         let _ = tokio::time::timeout(limit, self.shared.opening.attempted()).await;
     }
 
-    /// Why the node must not go on: its archive holds what this log does not.
+    /// Why the node must exit, if its archive has entries that its Raft log lacks.
     pub fn outdated(&self) -> Option<String> {
         self.shared.opening.outdated()
     }
@@ -217,26 +217,26 @@ impl ArchiveTask {
         self.shared.store.url().to_string()
     }
 
-    /// Takes snapshots on another schedule from now on; it must be one.
+    /// Replaces the snapshot schedule, which must be a valid cron expression.
     pub fn reschedule_snapshots(&self, schedule: &str) {
         self.shared.schedule.change(schedule);
     }
 
-    /// Asks for a cut of `shard` as soon as possible.
+    /// Requests an upload of `shard` as soon as possible.
     pub fn request_cut(&self, shard: ShardId) {
         if let Some(pending) = self.shared.pending.get(usize::from(shard.get())) {
             pending.requests.request();
         }
     }
 
-    /// Has archived segments given back if the log has little room left on its disk.
+    /// Triggers the removal of archived WAL segments if disk space is low.
     pub fn look_at_room(&self) {
         if self.shared.wal.shortage() > 0 {
             self.shared.settings.room.request();
         }
     }
 
-    /// Archives everything committed before the call, and closes every shard through it.
+    /// Archives everything that was committed before the call, and advances the closed timestamp of every led shard past it.
     pub async fn flush(&self) -> Result<()> {
         self.opened().await?;
         if self.shared.led().next().is_none() {
@@ -256,14 +256,14 @@ impl ArchiveTask {
 
     /// Archives what is committed, as far as `timeout` allows, and ends the tasks.
     pub async fn stop(&self, timeout: Duration) {
-        // What is left over is told.
+        // Any entries that remain unarchived are logged below.
         let _ = tokio::time::timeout(timeout, self.shared.final_round(timeout)).await;
         self.shared.tell_of_rest();
         self.shared.remember().await;
         self.shared.stopping.cancel();
         let task = self.task.lock().take();
         if let Some(task) = task {
-            // It ends by itself; a store that never answers must not hold the shutdown up.
+            // The task ends by itself, but an unresponsive store must not delay the shutdown.
             let abort = task.abort_handle();
             if tokio::time::timeout(STOP_TIMEOUT, task).await.is_err() {
                 abort.abort();
@@ -271,9 +271,9 @@ impl ArchiveTask {
         }
     }
 
-    /// Proves what the store can do.
+    /// Checks which operations the store supports.
     pub async fn check(&self) -> Result<serde_json::Value> {
-        // Each probe is bounded by its retries; a store that never answers would take all of them.
+        // Each probe has its own retries, and an unresponsive store would use all of them.
         let report = tokio::time::timeout(CHECK_TIMEOUT, self.shared.store.check()).await.map_err(|_| {
             let message = format!(
                 "the check of {} was not over within {CHECK_TIMEOUT:?}: the store does not answer",
@@ -289,7 +289,7 @@ impl ArchiveTask {
         let opened = self.opened().await?;
         let mut written = Vec::new();
         for (shard, held) in self.shared.shards.iter().zip(&opened.archivers) {
-            // One that is at work while the store is down waits for it.
+            // An archiver holds its lock for as long as the store is down.
             let Ok(mut held) = tokio::time::timeout(STORE_TIMEOUT, held.lock()).await else {
                 return Err(self.no_answer());
             };
@@ -309,12 +309,12 @@ impl ArchiveTask {
                 Err(error) => return Err(Error::new(Code::Unavailable, error.to_string())),
             }
         }
-        // What else is due on the schedule.
+        // Also do the schedule's other work.
         let _ = tokio::time::timeout(STORE_TIMEOUT, self.shared.look_around()).await;
         Ok(serde_json::json!({ "snapshots": written }))
     }
 
-    /// The opened archive; waits for a moment where the node has only just started.
+    /// The opened archive. Waits briefly, in case the node has only just started.
     async fn opened(&self) -> Result<Arc<Opened>> {
         let mut opened = self.shared.opening.subscribe();
         let opened = tokio::time::timeout(OPEN_TIMEOUT, opened.wait_for(Option::is_some)).await;
@@ -332,7 +332,7 @@ impl ArchiveTask {
     }
 }
 
-/// The shard's archived end as its watchers know it.
+/// The shard's published archived end.
 fn archived(shard: &Shard) -> Index {
     *shard.archived.borrow()
 }

@@ -1,4 +1,4 @@
-//! The call of a client that a task serves: others can see whether it goes on, and end it where it only holds what they need.
+//! The client call that a task serves. Other tasks can see whether it makes progress, and end it if it holds resources without doing so.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::task::futures::TaskLocalFuture;
 use tokio::time::Instant;
 
-/// How often work shows that it goes on.
+/// How often server-side work reports progress.
 const SIGN: Duration = Duration::from_millis(250);
 
 tokio::task_local! {
@@ -27,7 +27,7 @@ pub struct Call {
     pub(crate) tenant: Mutex<Option<TenantName>>,
 }
 
-/// Makes what serves a client's call, answer and all, end with [`Call::end`]. Whoever awaits it learns so.
+/// Wraps the future that serves a client's call, including its response, so that [`Call::end`] aborts it.
 pub fn interruptible<F: Future>(client: SocketAddr, serve: F) -> TaskLocalFuture<Arc<Call>, Abortable<F>> {
     let (serve, end) = abortable(serve);
     CURRENT.scope(
@@ -36,7 +36,7 @@ pub fn interruptible<F: Future>(client: SocketAddr, serve: F) -> TaskLocalFuture
     )
 }
 
-/// Does what the client has to wait for: meanwhile the call goes on, as long as somebody polls it.
+/// Runs work that the client has to wait for. The call counts as making progress while the work is polled.
 pub async fn attended<T>(work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     loop {
@@ -48,23 +48,23 @@ pub async fn attended<T>(work: impl Future<Output = T>) -> T {
 }
 
 impl Call {
-    /// The one that this runs in, if it is for a client.
+    /// The call that the current task serves, if any.
     pub fn current() -> Option<Arc<Self>> {
         CURRENT.try_with(Arc::clone).ok()
     }
 
-    /// Notes that the client has just taken something, or that it is not the client that the call waits for.
+    /// Records progress: the client has just consumed something, or the call is waiting for something other than the client.
     pub fn goes_on() {
-        // Nobody waits for what is not for a client.
+        // Background tasks have no call.
         let _ = CURRENT.try_with(|call| *call.went_on.lock() = Instant::now());
     }
 
-    /// Where its connection comes from.
+    /// The client's address.
     pub const fn client(&self) -> SocketAddr {
         self.client
     }
 
-    /// When it last went on.
+    /// When the call last made progress.
     pub fn went_on(&self) -> Instant {
         *self.went_on.lock()
     }

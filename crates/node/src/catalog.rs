@@ -25,7 +25,7 @@ use crate::cluster::Cluster;
 use crate::errors::{not_proposed, rejected, rejected_what, unknown_stream, users_only};
 use crate::local::LocalNode;
 
-/// How often a configuration change is tried again when another one came between.
+/// The number of attempts for a configuration change that conflicts with concurrent changes.
 const CONFIGURE_ATTEMPTS: usize = 8;
 
 /// Reads and changes the metadata in the shards.
@@ -51,7 +51,7 @@ impl Catalog {
         Ok(state.tenants().map(|(tenant, created)| TenantInfo { tenant: tenant.clone(), created }).collect())
     }
 
-    /// As this node's replica has it.
+    /// Whether the tenant exists in this node's replica. There is no read barrier.
     pub(crate) fn has_tenant(&self, tenant: &TenantName) -> bool {
         self.local.shards.meta().view.state.read().has_tenant(tenant)
     }
@@ -108,7 +108,7 @@ impl Catalog {
         let mut streams = Vec::new();
         for shard in self.local.shards.data() {
             let state = shard.view.state.read();
-            // One more than asked for tells whether there is a further page.
+            // One extra item shows whether there is a further page.
             let found = state.list(tenant, prefix, after).take(limit.saturating_add(1));
             streams.extend(found.map(|(id, stream)| self.info(shard.id, id, stream)));
         }
@@ -171,7 +171,7 @@ impl Catalog {
     }
 
     pub(crate) async fn create_restore_point(&self, name: RestorePointName) -> Result<RestorePointInfo> {
-        // Each shard's log gets an entry first; the point is the latest of their times.
+        // Commit a tick in every shard first. The restore point is the latest of their times.
         let ticks = self.local.shards.all().iter().map(|shard| self.tick(shard));
         let time = try_join_all(ticks).await?.into_iter().max().unwrap_or_default();
         self.meta(ControlOp::CreateRestorePoint { name: name.clone(), time }, name.as_str()).await?;
@@ -250,7 +250,7 @@ impl Catalog {
         }
     }
 
-    /// The stream's shard and id, and what `look` sees of it.
+    /// The stream's shard and id, and the result of `look` on the stream.
     pub(crate) async fn locate<T>(
         &self,
         stream: &StreamRef,
@@ -298,7 +298,7 @@ impl Catalog {
     }
 }
 
-/// The first `limit` of some streams by name, of which there is one more if there is a further page.
+/// The first `limit` streams by name. `streams` must have more than `limit` if there is a further page.
 pub(crate) fn page(mut streams: Vec<StreamInfo>, limit: usize) -> StreamPage {
     streams.sort_unstable_by(|a, b| a.stream.name.cmp(&b.stream.name));
     let more = streams.len() > limit;

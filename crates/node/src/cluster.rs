@@ -133,7 +133,7 @@ impl Cluster {
         self.observe_time(seen)
     }
 
-    /// Rejects what the shard can't promise: its cluster is still bootstrapping, or its replicas disagree.
+    /// Rejects writes that the shard can't make durable, because its cluster is still bootstrapping or its replicas disagree.
     pub(crate) fn check_replicated(&self, shard: &Shard) -> Result<()> {
         let Some(member) = &self.member else { return Ok(()) };
         member.self_check.check_agreed(shard)?;
@@ -158,7 +158,7 @@ impl Cluster {
         ))
     }
 
-    /// Waits until this node shows everything of the shard that was committed before.
+    /// Waits until this node has applied everything that the shard had committed before the call.
     pub(crate) async fn read_barrier(&self, shard: &Shard) -> Result<()> {
         if let Some(member) = &self.member {
             member.self_check.check_takes_part(shard)?;

@@ -17,11 +17,11 @@ use crate::catalog::Catalog;
 use crate::local::LocalNode;
 use crate::read::{Reads, Recalled};
 
-/// How long a look at a cursor waits for the archive to say how old the record is that its reader is at.
+/// How long a cursor lookup waits for the archive to provide the age of the cursor's next record.
 const LAG_TIMEOUT: Duration = Duration::from_secs(2);
-/// And how long the answer to a commit does.
+/// The same timeout for the response to a commit.
 const COMMIT_LAG_TIMEOUT: Duration = Duration::from_millis(100);
-/// Of how many cursors the lag is looked up at once.
+/// The number of cursors whose lag is looked up concurrently.
 const LAG_CONCURRENCY: usize = 64;
 
 /// Commits and reads cursors.
@@ -46,7 +46,7 @@ impl Cursors {
         let (shard, id, ()) = self.catalog.locate(stream, |_| ()).await?;
         let op = ControlOp::CommitCursor { stream: id, cursor: cursor.clone(), offset };
         let committed = self.catalog.control(&shard, op, stream).await?.0.applied.time;
-        // It is committed: whatever else the answer says, it must not say that it isn't.
+        // The cursor is committed, so a failed lookup of the lag must not fail the request.
         self.cursor_info(
             stream,
             cursor.clone(),
@@ -86,7 +86,7 @@ impl Cursors {
                 rest.take(limit).map(|(cursor, position)| (cursor.clone(), *position)).collect::<Vec<_>>()
             })
             .await?;
-        // One for all of them: an archive that is away holds the list up once.
+        // All cursors share one deadline, so that an unreachable archive delays the list only once.
         let deadline = Instant::now() + LAG_TIMEOUT;
         let infos = cursors
             .into_iter()
@@ -110,8 +110,7 @@ impl Cursors {
         Ok(deleted.0.applied.time)
     }
 
-    /// A cursor with its lag. Where the archive has the record and can't be read before `deadline`, the lag is what it is at
-    /// most: the stream's age.
+    /// A cursor with its lag. If the cursor's next record can't be read before `deadline`, the lag is its upper bound: the stream's age.
     fn cursor_info<'a>(
         &'a self,
         stream: &'a StreamRef,
@@ -176,8 +175,8 @@ impl Cursors {
     }
 }
 
-/// A cursor with its lag at `now`, in a stream with this first readable offset, tail and time of creation. `next` gives the time of the
-/// record that its reader is at.
+/// A cursor with its lag at `now`, in a stream with the given first offset, tail and creation time. `next` yields the time of the cursor's
+/// next record.
 async fn with_lag(
     (cursor, position): (CursorName, Cursor),
     (first, tail, created): (Offset, Offset, HybridTime),

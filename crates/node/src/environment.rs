@@ -1,4 +1,4 @@
-//! What a node stands on.
+//! The disk, clock, randomness and store that a node runs on.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,18 +8,18 @@ use duramen_types::{Clock, SystemClock};
 use duramen_wal::{Disk, RealDisk, Wal};
 use futures::future::BoxFuture;
 
-/// Writes a node's log: calls [`Wal::drive`] and [`Wal::publish`] as [`Wal::wake_with`] asks for it.
+/// Drives a node's WAL: calls [`Wal::drive`] and [`Wal::publish`] whenever [`Wal::wake_with`] requests it.
 pub type LogDriver = Box<dyn FnOnce(Wal) -> BoxFuture<'static, ()> + Send>;
 
-/// What a node stands on: the machine, or a simulation of one.
+/// What a node runs on: the real machine, or a simulation.
 pub struct Environment {
     pub disk: Arc<dyn Disk>,
     pub clock: Arc<dyn Clock>,
     pub random: Random,
     /// The archive's store, in place of one opened at `archive.url`.
     pub store: Option<Store>,
-    /// Drives the log as a task of the node's runtime. Then nothing of the node happens on another thread: what
-    /// blocks is done inline. Without it the log has threads of its own.
+    /// Drives the WAL as a task of the node's runtime. The node then uses no other thread, and runs blocking work inline. Without a driver,
+    /// the WAL has its own threads.
     pub driver: Option<LogDriver>,
 }
 

@@ -4,7 +4,7 @@ use duramen_api::{Code, Error, More, Result, StreamRef};
 use duramen_replication::shard::NotProposed;
 use duramen_state::Rejection;
 
-/// A rejection as the interfaces report it.
+/// Converts the state machine's rejection to an API error.
 pub fn rejected(stream: &StreamRef, rejection: &Rejection) -> Error {
     let error = |code, what: String| Error::new(code, what);
     match rejection {
@@ -83,7 +83,7 @@ pub fn rejected(stream: &StreamRef, rejection: &Rejection) -> Error {
     }
 }
 
-/// Refuses what users may not do with the system's own streams: create them and append to them.
+/// Rejects a user's attempt to create a system stream or append to one.
 pub fn users_only(stream: &StreamRef) -> Result<()> {
     if !stream.name.is_system() {
         return Ok(());
@@ -141,7 +141,7 @@ pub fn not_proposed(what: impl std::fmt::Display, reason: &NotProposed) -> Error
     Error::new(code, format!("{what}: {reason}"))
 }
 
-/// The log can't be read: what it says, with the disk's own words where it is the disk that fails.
+/// Describes a failed read of the WAL, including the I/O error if the disk failed.
 pub fn unread(error: &duramen_wal::Error) -> String {
     match error {
         duramen_wal::Error::Io { source, .. } => format!(
@@ -156,7 +156,7 @@ pub fn corrupt(what: impl std::fmt::Display, error: &dyn std::fmt::Display) -> E
     Error::new(Code::Corruption, format!("{what}: {error}"))
 }
 
-/// Whether the error, or what caused it, is that the disk is full.
+/// Whether the error or one of its sources is a full disk.
 pub fn is_full(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut next = Some(error);
     while let Some(error) = next {
@@ -169,7 +169,7 @@ pub fn is_full(error: &(dyn std::error::Error + 'static)) -> bool {
             if matches!(io.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded) {
                 return true;
             }
-            // What an I/O error wraps is not among its sources.
+            // The error that an I/O error wraps is not among its sources.
             if io.get_ref().is_some_and(|inner| is_full(inner)) {
                 return true;
             }

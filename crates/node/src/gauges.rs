@@ -16,7 +16,7 @@ use crate::local::LocalNode;
 
 /// How often the gauges are set.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Streams and cursors that are looked at before appends to their shard may go on.
+/// The number of streams and cursors that are sampled under one lock, which blocks appends to their shard.
 const STEP: usize = 2000;
 
 /// Samples the node for its metrics.
@@ -77,7 +77,7 @@ impl Gauges {
         }
     }
 
-    /// Tells the metrics what each tenant has and which cursors are behind.
+    /// Updates the usage metrics of each tenant, and the lag of the cursors that are furthest behind.
     async fn observe_uses(&self, cursors: &mut ShownCursors) {
         let mut tenants = BTreeMap::new();
         let mut look = cursors.look();
@@ -96,7 +96,7 @@ impl Gauges {
         observed.cursors(all, cursors.shown());
     }
 
-    /// `None` where the cursor is gone.
+    /// `None` if the cursor no longer exists.
     fn cursor_lag(&self, id: &CursorId) -> Option<u64> {
         let stream = StreamRef { tenant: id.tenant.clone(), name: id.stream.clone() };
         let state = self.local.shards.of_stream(&stream).view.state.read();
@@ -105,7 +105,7 @@ impl Gauges {
     }
 }
 
-/// Looks at some streams from one on, and gives the one to go on with.
+/// Samples a bounded number of streams starting at `from`, and returns the stream to continue with.
 fn look_at_some(
     shard: &Shard,
     from: StreamId,
@@ -132,8 +132,7 @@ fn look_at_some(
     None
 }
 
-/// What the file system that holds `directory` offers to users, used or not; `None` where there is none, as on a
-/// simulated disk.
+/// The capacity for unprivileged users of the file system that holds `directory`. `None` on a simulated disk.
 fn file_system_size(directory: &std::path::Path) -> Option<u64> {
     let stat = rustix::fs::statvfs(directory).ok()?;
     let for_root_only = stat.f_bfree.saturating_sub(stat.f_bavail);

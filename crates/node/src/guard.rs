@@ -17,7 +17,7 @@ pub use self::records::Session;
 use duramen_api::{Code, Error, Result, StreamRef};
 use duramen_config::Tokens;
 
-/// A request that was let in. Its call counts as open until the last clone is dropped.
+/// An authenticated request. It counts as an open call until the last clone is dropped.
 #[derive(Debug, Clone)]
 pub struct Guard(Arc<Inner>);
 
@@ -27,7 +27,7 @@ struct Inner {
     caller: Caller,
     token: std::result::Result<Arc<Token>, Invalid>,
     ticket: Option<Ticket>,
-    /// It was counted as one that `require` would refuse.
+    /// The request was already counted as one that `require` would reject.
     is_counted: AtomicBool,
 }
 
@@ -52,14 +52,14 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // It asked for nothing that needs a right, as reflection does.
+        // The request used no operation that needs a right. Reflection is an example.
         if self.token.is_err() && !*self.is_counted.get_mut() {
             self.would_refuse(None);
         }
     }
 }
 
-/// An act under way. It is audited when it ends, and also when nobody waits for its end any more.
+/// An action in progress. It is audited when it ends, even if its request was cancelled.
 struct Act<'a> {
     node: &'a Node,
     entry: Entry,
@@ -96,7 +96,7 @@ impl Guard {
         &self.0.caller.request_id
     }
 
-    /// The error as this caller may see it: some texts name paths and the archive's URL.
+    /// Redacts an error for this caller, because some messages contain paths or the archive's URL.
     pub fn disclose(&self, mut error: Error) -> Error {
         let what = match error.code {
             _ if self.is(Token::is_full_admin) => return error,
@@ -125,17 +125,17 @@ impl Guard {
         self.0.token.as_deref().ok()
     }
 
-    /// The token, where it sets bounds.
+    /// The token, if its restrictions are enforced.
     fn enforced(&self) -> Option<&Token> {
         self.token().filter(|_| self.node().access().store.mode == Tokens::Require)
     }
 
-    /// Whether the caller is treated as having such a token.
+    /// Whether the caller's token satisfies `such`, or tokens are not enforced.
     fn is(&self, such: impl FnOnce(&Token) -> bool) -> bool {
         self.node().access().store.mode != Tokens::Require || self.token().is_some_and(such)
     }
 
-    /// Refuses all but such a token, without a look at whether the thing exists.
+    /// Rejects the request unless its token satisfies `such`. It doesn't check whether the resource exists.
     fn check(
         &self,
         tenant: Option<&TenantName>,
@@ -160,7 +160,7 @@ impl Guard {
         self.check(None, Token::is_full_admin, || "the right `admin` without a tenant or streams".to_owned())
     }
 
-    /// Any of these rights on the stream, which must not be a reserved one.
+    /// Requires one of these rights on the stream, which must not be a reserved stream.
     fn check_stream(&self, rights: &[Right], stream: &StreamRef) -> Result<()> {
         if is_reserved(&stream.tenant, &stream.name) {
             let message = format!(
@@ -172,7 +172,7 @@ impl Guard {
         self.check(Some(&stream.tenant), |token| token.has_any(rights) && token.has_stream(stream), needed)
     }
 
-    /// For what only looks at a stream; `as_of` may write an entry all the same.
+    /// Authorises an operation that only reads a stream. With `as_of` it counts as an operation, because it may write a tick.
     fn may_look<T>(&self, rights: &[Right], stream: &StreamRef, as_of: Option<T>) -> Result<()> {
         if is_reserved(&stream.tenant, &stream.name) {
             return self.check_full_admin();
@@ -185,13 +185,13 @@ impl Guard {
         }
     }
 
-    /// A full administrator gets at a tenant that is shut out.
+    /// Counts the call against the tenant's limit. Full administrators are exempt, so they can reach a tenant that is locked out.
     fn count_call(&self, tenant: &TenantName) -> Result<()> {
         let ticket = self.0.ticket.as_ref().filter(|_| !self.token().is_some_and(Token::is_full_admin));
         ticket.map_or(Ok(()), |ticket| ticket.assign(tenant))
     }
 
-    /// Counts what writes an entry and is no append. A token's own tenant pays, whichever one the request names.
+    /// Counts a write other than an append. It is charged to the token's own tenant, whichever tenant the request names.
     fn count_operation(&self, named: Option<&TenantName>) -> Result<()> {
         let tenant = self.enforced().and_then(|token| token.tenant.as_ref()).or(named);
         let Some(tenant) = tenant.filter(|_| !self.token().is_some_and(Token::is_full_admin)) else {
@@ -201,7 +201,7 @@ impl Guard {
         self.node().access().quotas.pace(tenant, Limit::OperationRate).take(1)
     }
 
-    /// Runs an administrative act if it is `allowed`, and audits it either way.
+    /// Runs an administrative action if it is `allowed`, and audits it in either case.
     async fn act<T>(
         &self,
         entry: Entry,
@@ -216,7 +216,7 @@ impl Guard {
             request_id: Some(self.request_id().to_owned()),
             ..entry
         };
-        // If the request is given up, it may still happen.
+        // If the request is cancelled, the action may still take effect.
         let mut act = Act { node: self.node(), entry, failure: Some(Code::UnknownOutcome) };
         let result = match allowed {
             Ok(()) => run.await,
@@ -226,7 +226,7 @@ impl Guard {
         result
     }
 
-    /// An act of a full administrator.
+    /// Runs an action that needs a full administrator.
     async fn administer<T>(&self, entry: Entry, run: impl Future<Output = Result<T>>) -> Result<T> {
         self.act(entry, None, self.check_full_admin(), run).await
     }

@@ -120,9 +120,9 @@ impl Monitor {
         timed(&self.local, name, start, condition, detail)
     }
 
-    /// How archiving goes: trouble with it, or a lag, degrades a node and no more, as appends go on.
+    /// The health check `archive`. Errors or lag only degrade a node, because appends continue.
     fn archiving(&self, status: &duramen_api::status::ArchiveStatus) -> (Condition, String) {
-        // Before the archive is open its end is not known, and much may count that is archived.
+        // Before the archive is open its end is unknown, so the lag may be far too high.
         let open = status.shards.iter().all(|shard| shard.archived.is_some());
         let late = open && status.lag_seconds > (self.local.settings.segment_age * LAG_FACTOR).as_secs_f64();
         match status.troubles.as_slice() {

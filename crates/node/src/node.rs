@@ -50,7 +50,7 @@ pub(crate) struct Components {
 
 impl Drop for Components {
     fn drop(&mut self) {
-        // The aborted tasks let go of `local` only later, and the directory may be opened again at once.
+        // The aborted tasks release `local` only later, but the directory may be reopened at once.
         self.local.directory.lock().take();
     }
 }
@@ -91,7 +91,7 @@ impl Node {
         self.0.local.latest_time()
     }
 
-    /// Merges a time that a client has seen; one too far ahead is refused.
+    /// Merges a time that a client has seen. A time that is too far ahead is rejected.
     pub fn observe_time(&self, seen: HybridTime) -> Result<()> {
         self.0.cluster.observe_time(seen)
     }
@@ -128,22 +128,22 @@ impl Node {
         self.append(request, true)
     }
 
-    /// [`Self::append`] that refuses where the byte budget is used up.
+    /// Like [`Self::append`], but fails if the byte budget is exhausted.
     pub fn admit_or_refuse(&self, request: AppendRequest) -> impl Future<Output = Result<PendingAppend>> {
         self.append(request, false)
     }
 
-    /// Admits an append and gives it its place in the stream's order.
+    /// Admits an append, which fixes its order in the stream.
     ///
-    /// Where the node's byte budget is used up it waits if `wait` is set (a session's backpressure), and else fails
-    /// with [`Code::ResourceExhausted`](duramen_api::Code::ResourceExhausted).
+    /// If the node's byte budget is exhausted, it waits if `wait` is set, which gives a session backpressure. Otherwise it fails with
+    /// [`Code::ResourceExhausted`](duramen_api::Code::ResourceExhausted).
     pub async fn append(&self, request: AppendRequest, wait: bool) -> Result<PendingAppend> {
         let mut pending = self.0.appends.append(request, wait).await?;
         pending.keep_alive = Some(self.0.clone());
         Ok(pending)
     }
 
-    /// What makes the batch of an append to `stream` out of its records.
+    /// An encoder that builds the batch for an append to `stream`.
     pub fn encoder(&self, stream: StreamRef) -> Encoder {
         self.0.appends.encoder(stream)
     }

@@ -29,10 +29,10 @@ pub(crate) use open::Reads;
 
 /// Bytes of entries fetched from the log at once by a sequential reader.
 const READ_AHEAD: u64 = 1 << 20;
-/// Bytes that a read of the archive serves before it lets another one have its place.
+/// The bytes that a cold read serves before it offers its permit to other reads.
 const TURN: u64 = 16 << 20;
 
-/// What a read may see: the live stream, or the stream as it was at a cut.
+/// What a read may see: the live stream, or the stream at a point in time.
 #[derive(Debug, Clone)]
 enum Scope {
     Live(Arc<Notify>),
@@ -72,7 +72,7 @@ impl Extent {
     }
 }
 
-/// A read under way: batches in order, until its limits, the tail, or for ever when it follows.
+/// An open read. It returns batches in order until it reaches its limits or the tail. A tailing read waits at the tail instead.
 #[derive(Debug)]
 pub struct ReadSession {
     reads: Arc<Reads>,
@@ -82,20 +82,20 @@ pub struct ReadSession {
     records_left: u64,
     bytes_left: u64,
     served: bool,
-    /// What the hot index gave and was not served yet.
+    /// Rows from the hot index that are not served yet.
     rows: VecDeque<Row>,
-    /// Entries fetched and not passed yet, in order.
+    /// Fetched entries that are not fully served yet, in order.
     entries: VecDeque<(Index, Entry)>,
     last_entry: Option<Index>,
     cold: Option<ColdReader>,
     is_for_client: bool,
-    /// How long it took to open, until it has its first records.
+    /// How long opening took. It is cleared when the first records are served.
     opening: Option<Duration>,
-    /// For what was fetched and is not passed yet.
+    /// The permit for the data that is fetched and not served yet.
     place: Option<places::Place>,
-    /// Bytes of batches that were passed since it was taken.
+    /// The bytes served since the permit was acquired.
     turn: u64,
-    /// Holds it to its tenant's rate.
+    /// Limits the read to its tenant's rate.
     pub(crate) pace: Option<Pace>,
     /// Keeps the node running after its last handle was dropped.
     pub(crate) keep_alive: Option<Arc<dyn Any + Send + Sync>>,
@@ -141,18 +141,18 @@ impl ReadSession {
         self.reads.local.clock.wall().monotonic()
     }
 
-    /// Where the batch was that was fetched last.
+    /// The source of the last fetched batch.
     const fn source(&self) -> ReadSource {
         if self.cold.is_some() { ReadSource::Archive } else { ReadSource::Local }
     }
 
-    /// Waits until there is a batch, and gives the end of what may be served now; `None` at the end.
+    /// Waits until a batch is available, and returns the current tail. `None` at the end of the read.
     async fn ready(&mut self) -> Option<Result<Offset>> {
         if self.records_left == 0 || (self.served && self.bytes_left == 0) {
             return None;
         }
         loop {
-            // Registered before the state is looked at, so that no wake-up is lost in between.
+            // Register before reading the state, so that no wake-up is lost in between.
             let scope = self.extent.scope.clone();
             let mut woken = match &scope {
                 Scope::Live(notify) => Some(Box::pin(notify.notified())),
@@ -174,7 +174,7 @@ impl ReadSession {
                 }
                 return Some(Ok(tail));
             }
-            // It may be long.
+            // The wait at the tail may be long, so release the buffers and the permit.
             (self.cold, self.place) = (None, None);
             self.entries.clear();
             match woken {
@@ -188,8 +188,8 @@ impl ReadSession {
         }
     }
 
-    /// The next batches: the first as [`next`](Self::next) gives it, and as many of those behind it as are in memory,
-    /// until they have `bytes` bytes together. Cancel-safe, and fails, as `next` is and does.
+    /// The next batch, as [`next`](Self::next) returns it, followed by the batches that are already in memory, up to about `bytes` in
+    /// total. It is cancel-safe, and fails in the same cases as `next`.
     pub async fn next_together(&mut self, bytes: usize) -> Option<Result<Vec<ReadBatch>>> {
         let first = match self.next().await? {
             Ok(first) => first,
@@ -207,7 +207,7 @@ impl ReadSession {
         Some(Ok(batches))
     }
 
-    /// The next batch, if it is in an entry that was fetched already and no limit is met.
+    /// The next batch, if its entry is already fetched and it is within the read's limits.
     fn at_hand(&mut self, tail: Offset) -> Option<ReadBatch> {
         if self.cold.is_some() || self.records_left == 0 || self.next >= tail {
             return None;
@@ -222,7 +222,7 @@ impl ReadSession {
         if self.entries.front().is_none_or(|(index, _)| *index != row.index) {
             return None;
         }
-        // What goes wrong here goes wrong again for the next call, which tells.
+        // An error here recurs in the next call, which reports it.
         let batch = self.batch_of_fetched(row).ok()?;
         let batch = self.serve(batch, row.base, row.records, row.time, tail);
         let is_within = u64::try_from(batch.batch.len()).is_ok_and(|bytes| bytes <= self.bytes_left);
@@ -262,8 +262,8 @@ impl ReadSession {
         self.next = batch.end;
     }
 
-    /// Takes a place for what is fetched next, if that is for a client, and gives the present one back: to itself, where no other
-    /// read is to go on first. One that was not used yet is kept.
+    /// Acquires a permit for the next fetch of a client's read, and releases the current one. The read gets the same permit back unless
+    /// another read has priority. An unused permit is kept.
     async fn take_place(&mut self, source: ReadSource) {
         let places = self.reads.places(source);
         if self.turn == 0 && self.place.as_ref().is_some_and(|place| place.is_of(places)) {
@@ -283,7 +283,7 @@ impl ReadSession {
     }
 
     async fn fetch(&mut self, tail: Offset) -> Result<ReadBatch> {
-        // A read in the archive goes on there as far as the archive reaches: it is read ahead.
+        // A cold read continues to the end of the archive, because it has read ahead.
         if self.cold.is_some() && self.turn >= TURN {
             self.take_place(ReadSource::Archive).await;
         }
@@ -299,14 +299,14 @@ impl ReadSession {
             Err(error) if error.code == Code::Corruption => Some(error),
             Err(error) => return Err(error),
         };
-        // What the hot index still names may be purged from the log: nothing of it is used then.
+        // The hot index may still list purged entries, so discard its rows.
         self.rows.clear();
         self.entries.clear();
-        // Older than the local segments, in an index file that is gone, or damaged: the archive has it.
+        // The batch is older than the WAL, in a lost index file, or corrupt. In each case the archive should have it.
         let found = self.fetch_cold(tail).await;
         let Some(damage) = damage else { return found };
         self.reads.corruption.record(&damage);
-        // Why the archive has it not either is in the log; the damage is what must be mended.
+        // Log why the archive failed too, but return the corruption, which is what needs a repair.
         found.map_err(|error| {
             tracing::error!(stream = %self.extent.name, error = %error.message, "the archive can't stand \
                                                                                  in for it");
@@ -314,7 +314,7 @@ impl ReadSession {
         })
     }
 
-    /// The next batch from memory or local segments; `None` where these don't hold it.
+    /// The next batch from memory or the WAL, or `None` if neither has it.
     async fn fetch_local(&mut self, tail: Offset) -> Result<Option<ReadBatch>> {
         if self.rows.front().is_none_or(|row| row.base > self.next) {
             self.locate().await?;
@@ -328,7 +328,7 @@ impl ReadSession {
 
     fn fetch_cold(&mut self, tail: Offset) -> BoxFuture<'_, Result<ReadBatch>> {
         Box::pin(async move {
-            // An archive that does not answer holds up no other reads.
+            // Cold reads have their own permits, so an unresponsive archive blocks no local reads.
             self.take_place(ReadSource::Archive).await;
             let reader = self
                 .reads
@@ -344,7 +344,7 @@ impl ReadSession {
         })
     }
 
-    /// What is wrong with the next offset, which neither the log nor the archive gives.
+    /// The error for a next offset that neither the WAL nor the archive has.
     fn nowhere(&self) -> Error {
         if *self.extent.shard.archived.borrow() < self.extent.shard.view.progress().user_end {
             return self.not_indexed(self.next);
@@ -368,7 +368,7 @@ impl ReadSession {
         Error::new(Code::Unavailable, message)
     }
 
-    /// Finds the rows from the next offset on: in memory at once, in files on a thread that may block.
+    /// Looks up the rows from the next offset onwards. Index files are read on a thread that may block.
     async fn locate(&mut self) -> Result<()> {
         self.rows.clear();
         if self.extent.shard.view.index.locate_in_memory(self.extent.stream, self.next, &mut self.rows) {
@@ -385,7 +385,7 @@ impl ReadSession {
         found.map(drop).map_err(|error| corrupt(&self.extent.name, &error))
     }
 
-    /// The next batch of the read in the archive that is under way; `None` where there is none, or at its end.
+    /// The next batch of the open cold read. `None` if there is no such read, or at its end.
     async fn continue_cold(&mut self, tail: Offset) -> Result<Option<ReadBatch>> {
         let Some(cold) = self.cold.as_mut().filter(|cold| cold.position() == self.next) else {
             return Ok(None);
@@ -402,7 +402,7 @@ impl ReadSession {
         }
     }
 
-    /// The row's batch from the log; `None` where the log was purged beyond it.
+    /// The row's batch from the WAL, or `None` if its entry was purged.
     async fn read_batch(&mut self, row: Row) -> Result<Option<Batch>> {
         while self.entries.front().is_some_and(|(index, _)| *index < row.index) {
             self.entries.pop_front();
@@ -417,7 +417,7 @@ impl ReadSession {
         self.batch_of_fetched(row).map(Some)
     }
 
-    /// The row's batch from its entry, which is the first of those that were fetched.
+    /// The row's batch. Its entry must be the first of the fetched entries.
     fn batch_of_fetched(&mut self, row: Row) -> Result<Batch> {
         self.last_entry = Some(row.index);
         let place = usize::try_from(row.item).unwrap_or(usize::MAX);
@@ -429,8 +429,8 @@ impl ReadSession {
         Batch::from_trusted(bytes).map_err(|error| corrupt(&self.extent.name, &error))
     }
 
-    /// Fetches the entry at `index`, and those after it that the stream's next rows are in as long as they follow
-    /// each other; false where they are purged.
+    /// Fetches the entry at `index`, and the consecutive entries after it that hold the stream's next rows. Returns false if they were
+    /// purged.
     async fn read_log(&mut self, index: Index) -> Result<bool> {
         let mut end = index.next();
         for row in &self.rows {
@@ -470,7 +470,7 @@ impl ReadSession {
     }
 }
 
-/// Runs what may wait for the disk where it holds up no other task.
+/// Runs disk I/O on a thread where it blocks no other task.
 async fn blocking<T: Send + 'static>(on: Blocking, work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
     let done = on.run(work).await;
     done.map_err(|error| Error::new(Code::Unavailable, format!("the read was interrupted: {error}")))

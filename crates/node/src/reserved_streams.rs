@@ -1,4 +1,4 @@
-//! The reserved streams of access control, which no rule or limit for users applies to.
+//! The reserved streams of access control. The rules and limits for users don't apply to them.
 
 use std::sync::Arc;
 

@@ -1,9 +1,8 @@
-//! Stream retention: proposes trims for what has become too old or too much.
+//! Stream retention: proposes trims for streams that exceed their limit of age or size.
 //!
-//! Retention is never computed while entries are applied: the leader looks at its hot index and proposes a `Trim`, which
-//! then is part of history like any other. Age goes by hybrid time, so old records appended today do not expire today, and by a
-//! clock that is not believed at once when it leaps ([`Age`]).
-//! The hot index reaches as far back as the local segments; what lies before them is looked for in the archive.
+//! Retention is never computed while entries are applied. The leader searches its hot index and proposes a `Trim`, which becomes part of
+//! the history like any other entry. Age is measured in hybrid time, so records with old timestamps that are appended today do not expire
+//! today. The clock ignores recent forward jumps ([`Age`]). Records that are older than the hot index are searched for in the archive.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,13 +20,13 @@ use crate::cluster::Cluster;
 use crate::errors::corrupt;
 use crate::local::LocalNode;
 
-/// How often streams are looked at.
+/// How often the streams are checked.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// For each stream whose limit in bytes lies in the archive: where it was found last, so that the next look goes on there.
+/// For each stream whose size limit falls in the archive: the last position found, from which the next search continues.
 type Found = HashMap<StreamId, BytesBefore>;
 
-/// A stream with a limit, as the state had it at one moment.
+/// A snapshot of a stream that has a retention limit.
 struct Limited {
     id: StreamId,
     name: StreamRef,
@@ -100,7 +99,7 @@ impl Retention {
         let mut to = stream.trimmed;
         let excess = stream.policy.bytes.map_or(0, |limit| stream.bytes.saturating_sub(limit));
         if excess > 0 {
-            // A batch is kept from the first one that lies wholly within the newest `limit` bytes.
+            // Keep the batches that lie entirely within the newest `limit` bytes.
             to = to.max(self.first_kept(shard, stream, Limit::Bytes(excess), found).await?);
         }
         if let Some(age) = stream.policy.age_seconds.filter(|_| !self.cluster.has_wrong_clock()) {
@@ -116,7 +115,7 @@ impl Retention {
         Ok(())
     }
 
-    /// The first offset that the limit keeps; the trim point where all before is unknown, which trims nothing.
+    /// The first offset that the limit keeps. If that can't be determined, it returns the current trim point, so nothing is trimmed.
     async fn first_kept(
         &self,
         shard: &Arc<Shard>,
@@ -130,7 +129,7 @@ impl Retention {
         let kept = kept.await.map_err(|error| corrupt(&name, &error))?;
         let first = match kept.map_err(|error| corrupt(&name, &error))? {
             Kept::From(row) => return Ok(row.base),
-            // Age leaves nothing. A batch that alone exceeds the limit of bytes stays until the next one comes.
+            // An age limit may trim everything. A batch that alone exceeds the size limit stays until the next one arrives.
             Kept::Nothing { last } => {
                 return Ok(match (limit, last) {
                     (Limit::Bytes(_), Some(last)) => last.base,
@@ -140,7 +139,7 @@ impl Retention {
             Kept::NotCovered { first } => first,
         };
         let local = first.map_or(next, |row| row.base);
-        // What is in neither of them is younger than what the archive has, and nobody knows how much it is.
+        // Entries in a gap between the archive and the hot index have an unknown size, so nothing is trimmed while there is one.
         let known = local > trimmed && !shard.has_gap();
         let Some(archive) = self.local.archive.as_ref().filter(|_| known) else { return Ok(trimmed) };
         match limit {

@@ -1,6 +1,6 @@
-//! Words of commands that people copy into a shell.
+//! Quotes the arguments of commands that users copy into a shell.
 
-/// One word, quoted where it has to be.
+/// One argument, quoted if necessary.
 pub fn quoted(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:@%+=,".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {
@@ -10,7 +10,7 @@ pub fn quoted(word: &str) -> String {
     }
 }
 
-/// An archive's URL with all that it takes to find it, and without secrets.
+/// An archive's URL with the parameters that locate it, but without secrets.
 pub fn archive(url: &str) -> String {
     quoted(&duramen_archive::without_secrets(url))
 }

@@ -68,10 +68,10 @@ impl Node {
         self.0.local.archive.as_ref()?.outdated()
     }
 
-    /// Stops the node: archives what is committed within `timeout`, saves checkpoints, seals the log.
+    /// Stops the node: archives the committed entries within `timeout`, writes checkpoints, and seals the WAL.
     ///
-    /// What is not archived by then stays on the local disk and is archived after the next start. New operations fail
-    /// from the moment of the call.
+    /// Entries that are not archived by then stay on the local disk, and are archived after the next start. New operations fail from the
+    /// moment of the call.
     pub async fn shutdown(&self, timeout: Duration) -> Result<(), StartError> {
         self.stop(timeout).await
     }
@@ -88,7 +88,7 @@ impl Node {
             self.0.cluster.save_roster().await;
             let wal = self.0.local.wal.clone();
             let stops = try_join_all(self.0.local.shards.all().iter().map(|shard| shard.stop()));
-            // A group does not stop before what it writes is written, for which there may never be space.
+            // A Raft group stops only after its pending writes, which a full disk may block forever.
             let full = async {
                 tokio::time::sleep(FAILURE_CHECK).await;
                 blocked(&wal).await
@@ -99,7 +99,7 @@ impl Node {
                     tracing::warn!(%error, "what was not acknowledged is given up; the next start has what was");
                 }
             }
-            // Another node whose question is cut off can't know what was done.
+            // A peer whose request is cut off can't know its outcome, so wait for the last responses.
             if let Some(closed) = &self.0.peer_port_closed {
                 let _ = tokio::time::timeout(LAST_RESPONSES_TIMEOUT, closed.cancelled()).await;
             }

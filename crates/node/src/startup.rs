@@ -37,14 +37,13 @@ use crate::node::Node;
 use crate::shard_map::ShardMap;
 use crate::tasks::Tasks;
 
-/// Memory for loaded index files of sealed ranges.
+/// The size of the cache for index files.
 const INDEX_CACHE: usize = 32 << 20;
 
 impl Node {
-    /// Recovers the node in its data directory, or makes a new one there, and leads all its shards.
+    /// Recovers the node in its data directory, or creates a new one there. A single node leads all of its shards on return.
     ///
-    /// A node that is new to its archive needs the store to be reachable; one that has been there before starts
-    /// without it and archives once it is back.
+    /// The first start with an archive needs a reachable store. Later starts succeed without it, and archiving resumes when it is back.
     pub async fn start(config: &Config) -> Result<Self, StartError> {
         Self::start_in(Environment::machine(), config).await
     }
@@ -54,7 +53,7 @@ impl Node {
         Self::start_over_tcp(Environment::machine(), config, status).await
     }
 
-    /// Like [`Node::start`], on something else than this machine.
+    /// Like [`Node::start`], in another environment than this machine.
     pub async fn start_in(environment: Environment, config: &Config) -> Result<Self, StartError> {
         Self::start_over_tcp(environment, config, &StartupStatus::default()).await
     }
@@ -72,7 +71,7 @@ impl Node {
         Ok(node)
     }
 
-    /// Like [`Node::start_in`], with another way to the other nodes of its cluster.
+    /// Like [`Node::start_in`], with another network to the peers.
     pub async fn start_among(
         environment: Environment,
         network: Arc<dyn Network>,
@@ -124,7 +123,7 @@ fn start<'a>(
         let Storage { description, binding, is_member, wal, voter_target, peers, archived_entries } =
             opener.open().await?;
         let advised = |error: StartError| if is_member { error.of_member() } else { error };
-        // A clock that was set back must not write before the cut. Its time may be later than its last entry.
+        // Even if the clock was set back, no entry may get a time before the restore position, which may be later than the last entry.
         if let Some(cut) = description.cut {
             hybrid.recover(cut);
         }
@@ -231,13 +230,13 @@ async fn open_directory(
     network: &dyn Network,
     config: &Config,
 ) -> Result<(DataDir, Option<Box<dyn Port>>), StartError> {
-    // Taken first: a second node there fails before it touches anything.
+    // Bind first, so that a second node at this address fails before it touches any file.
     let mut port = None;
     if config.is_for_cluster() {
         port = Some(network.bind(config.peers_address()).await?);
     }
     let directory = match DataDir::open(Arc::clone(disk), &config.node.data) {
-        // A member rejoins. For any other node, the error comes again when the directory is bound.
+        // A member rejoins. Any other node gets the same error again when the directory is bound.
         Err(error) if port.is_some() && error.node_corruption().is_some() => {
             DataDir::open_unchecked(Arc::clone(disk), &config.node.data)?
         }
@@ -290,7 +289,7 @@ fn settings(config: &Config, is_member: bool) -> Settings {
             ..Limits::default()
         },
         acknowledgement: match config.log.default_acknowledgement {
-            // Only its directory says that it has a cluster. Its configuration is a single node's, where `local` means committed.
+            // Only the directory shows that this is a member. The configuration is a single node's, for which `local` means committed.
             Acknowledgement::Local if is_member && !config.is_for_cluster() => Acknowledgement::Quorum,
             level => level,
         },
@@ -366,7 +365,7 @@ mod tests {
         };
         tokio::time::timeout(Duration::from_secs(60), wait).await.unwrap();
         assert_eq!(purged(), Some(through), "what follows is not archived yet");
-        // Whatever the library does of its own accord when it takes a reference, it has done by then.
+        // After another commit, the library has done any purge that it would do by itself after a snapshot.
         node.tick(meta).await.unwrap();
         assert_eq!(purged(), Some(through));
     }
@@ -376,7 +375,7 @@ mod tests {
         let disk = SimDisk::new(1);
         let node = node_on(&disk).await;
         let meta = node.0.local.shards.meta();
-        // Behind the checkpoint of the start.
+        // Move past the checkpoint that the start wrote.
         node.tick(meta).await.unwrap();
         let last = meta.view.state.read().applied().unwrap();
         disk.hold_syncs(Path::new("/data/checkpoint"));
@@ -412,9 +411,9 @@ mod tests {
 
         let meta = node.0.local.shards.meta();
         let last = meta.view.state.read().applied().unwrap();
-        // The library takes no refusal of its log. No user can bring one about; a bug could.
+        // The library stops a shard whose WAL rejects a write. Only a bug could cause that.
         node.0.local.wal.shutdown().unwrap();
-        // The purge is asked for, and done later: only the group learns of the refusal.
+        // The purge is written asynchronously, so only the Raft group sees the error.
         let _ = meta.purge(last).await;
         let failure = tokio::time::timeout(Duration::from_secs(60), node.failed()).await.unwrap();
         assert!(matches!(failure, Failure::Shard { shard: ShardId::META, .. }), "{failure}");

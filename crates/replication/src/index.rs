@@ -1,9 +1,8 @@
-//! The hot index of one shard: stream and offset to log entry, for everything that local segments hold.
+//! The hot index of one shard. It maps a stream and offset to a log entry, for all entries in local WAL segments.
 //!
-//! New rows go to an open chunk in memory. A full chunk, and the one open when a checkpoint is taken, is sealed into a
-//! file; a restart reads the names of the files and replays the log from the checkpoint, nothing else. A file also says
-//! how far every stream was at its end, so an offset is found by a binary search among the files, a few pages of each
-//! that it looks at. Pages are loaded through one bounded cache that all shards share.
+//! New rows go to an open chunk in memory. A chunk is sealed into a file when it is full, and when a checkpoint is taken. A restart only
+//! reads the file names and replays the Raft log from the checkpoint. Each file also records the end of every stream, so a binary search
+//! over the files finds an offset by reading a few pages of each file that it visits. All shards share one bounded page cache.
 
 mod chunk;
 mod file;
@@ -27,15 +26,15 @@ use self::file::{Directory, Kind, Unread};
 pub use self::chunk::{Row, StreamEnd};
 pub use self::search::{Kept, Limit};
 
-/// A chunk with this many batches is sealed: 3 MiB in its file.
+/// A chunk is sealed at this many batches, which take 3 MiB in its file.
 const ROWS_PER_CHUNK: usize = 65_536;
-/// How many rows a look-up gives at most.
+/// The maximum number of rows that one lookup returns.
 const ROWS_PER_LOOKUP: usize = 512;
 
-/// The cache of pages of index files: one for all shards of a node.
+/// The cache of index file pages, which all shards of a node share.
 pub type PageCache = Cache<PageKey, Page>;
 
-/// A page of an index file: which file, by its shard and first entry, and where in it.
+/// Identifies a page: its file, by shard and first entry, and its position in that file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct PageKey {
     shard: ShardId,
@@ -44,7 +43,7 @@ pub struct PageKey {
     page: Option<(Kind, u32)>,
 }
 
-/// What a page of an index file holds.
+/// The content of a page.
 #[derive(Debug, Clone)]
 pub enum Page {
     Directory(Arc<Directory>),
@@ -62,7 +61,7 @@ pub fn page_cache(bytes: usize) -> PageCache {
     CacheBuilder::new(bytes).with_shards(4).with_weighter(weight).build()
 }
 
-/// What can go wrong with an index file.
+/// A failed operation on an index file.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(
@@ -72,7 +71,7 @@ pub enum Error {
         path.display()
     )]
     Io { path: PathBuf, source: io::Error },
-    /// Nothing is lost: what was to be there is in memory and in the log, what was to go is not used any more.
+    /// No data is lost: unwritten rows remain in memory and in the WAL, and a file that wasn't removed is no longer used.
     #[error("cannot {action} {}: {source}", path.display())]
     Change { action: &'static str, path: PathBuf, source: io::Error },
     #[error("{} is damaged ({source}); stop the node, delete it and start the node: it is \
@@ -95,13 +94,13 @@ impl Part {
     }
 }
 
-/// The sealed chunks, oldest first, contiguous. Look-ups share the list; it is copied only when it changes meanwhile.
+/// The sealed chunks, contiguous and oldest first. Lookups share the list, which is copied only if it changes during one.
 type Parts = Arc<VecDeque<Arc<Part>>>;
 
 #[derive(Debug)]
 struct Inner {
     sealed: Parts,
-    /// Continues the sealed ones.
+    /// Starts where the last sealed chunk ends.
     open: Chunk,
 }
 
@@ -116,8 +115,8 @@ pub struct HotIndex {
 }
 
 impl HotIndex {
-    /// Opens the index with the files that cover entries up to `end`, the end of the checkpoint; files beyond it are
-    /// removed, because the replay makes their rows anew.
+    /// Opens the index with the files that cover entries up to `end`, the end of the checkpoint. Later files are removed, because the
+    /// replay recreates their rows.
     pub fn open(
         disk: Arc<dyn Disk>,
         directory: &Path,
@@ -153,7 +152,7 @@ impl HotIndex {
         Ok(Self { shard, disk, directory: directory.to_owned(), cache, inner: RwLock::new(inner) })
     }
 
-    /// The first entry that it covers.
+    /// The first entry that the index covers.
     pub fn first(&self) -> Index {
         let inner = self.inner.read();
         inner.sealed.front().map_or(inner.open.entries.start, |part| part.first)
@@ -168,14 +167,14 @@ impl HotIndex {
         inner.open.entries.end = index.next();
     }
 
-    /// How many files the open chunk is worth, in a shard with so many streams.
+    /// The size of the open chunk in full chunks, for a shard with this many streams.
     pub fn full_chunks(&self, streams: usize) -> usize {
-        // A file names every stream: many of them are worth more rows.
+        // Every file lists all streams, so a shard with many streams puts more rows in each file.
         self.inner.read().open.len() / ROWS_PER_CHUNK.max(streams.saturating_mul(2))
     }
 
-    /// Closes the open chunk and begins another; [`HotIndex::write_sealed`] puts it on disk. `ends` are those of every
-    /// stream alive, by stream, exactly after the last entry that was pushed.
+    /// Seals the open chunk and starts a new one. [`HotIndex::write_sealed`] writes it to disk. `ends` has the end of every live stream,
+    /// ordered by stream, as of the last pushed entry.
     pub fn seal(&self, ends: impl Iterator<Item = (StreamId, StreamEnd)>) {
         let mut inner = self.inner.write();
         let end = inner.open.entries.end;
@@ -190,8 +189,8 @@ impl HotIndex {
         Arc::make_mut(&mut inner.sealed).push_back(Arc::new(Part { first, end, path, memory }));
     }
 
-    /// Writes every sealed chunk to its file. Blocking. When it returns the files survive a power cut, so that a
-    /// checkpoint may be written which lets a restart begin after them. After an error the rest is in memory as before.
+    /// Writes every sealed chunk to its file. Blocking. On return the files survive a power cut, so a checkpoint that skips their entries
+    /// may be written. After an error, the unwritten chunks stay in memory.
     pub fn write_sealed(&self) -> Result<(), Error> {
         for part in self.sealed().iter() {
             let Some(chunk) = part.memory() else { continue };
@@ -221,7 +220,7 @@ impl HotIndex {
         }
     }
 
-    /// Begins anew at `end`: what came before is not in the log.
+    /// Empties the index and restarts it at `end`, because the Raft log no longer has earlier entries.
     pub fn begin_at(&self, end: Index) -> Result<(), Error> {
         let gone = {
             let mut inner = self.inner.write();
@@ -239,8 +238,8 @@ impl HotIndex {
         Arc::clone(&self.inner.read().sealed)
     }
 
-    /// Appends the rows of `stream` from the one that holds `offset` on to `rows`, at most 512 of them, if they are in
-    /// memory; whether they were. Takes no memory but theirs and no time but a search among them.
+    /// Appends up to 512 rows of `stream` to `rows`, starting with the row that holds `offset`. Returns false if they are not in memory. It
+    /// neither blocks nor allocates, except to grow `rows`.
     pub fn locate_in_memory(&self, stream: StreamId, offset: Offset, rows: &mut VecDeque<Row>) -> bool {
         let mut take = |chunk: &Chunk| {
             let holds = chunk.stream(stream).first().is_some_and(|row| row.base <= offset);
@@ -262,7 +261,7 @@ impl HotIndex {
         false
     }
 
-    /// What a part has of a stream. Blocking.
+    /// The summary of a stream in a sealed chunk. Blocking.
     fn item(&self, part: &Part, stream: StreamId) -> Result<Option<StreamItem>, Error> {
         if let Some(chunk) = part.memory() {
             return Ok(chunk.item(stream));
@@ -273,7 +272,7 @@ impl HotIndex {
         Ok(page.get(at).filter(|item| item.stream == stream).copied())
     }
 
-    /// Gives the rows from the `from`th of an item on to `visit`, in slices, until it returns false. Blocking.
+    /// Passes slices of an item's rows to `visit`, starting at row `from`, until it returns false. Blocking.
     fn rows(
         &self,
         part: &Part,
@@ -303,7 +302,7 @@ impl HotIndex {
         Ok(())
     }
 
-    /// How many of an item's rows `before` accepts; those all come before the others. Blocking: a page for each halving.
+    /// The number of leading rows of an item for which `before` is true. Blocking: a binary search that reads one page per step.
     fn partition(&self, part: &Part, item: &StreamItem, before: impl Fn(&Row) -> bool) -> Result<u32, Error> {
         let (mut low, mut high) = (0, item.rows);
         while low < high {
@@ -352,7 +351,7 @@ impl HotIndex {
         if let Some(hit) = self.cache.get(&key) {
             return Ok(hit.value().clone());
         }
-        // Before the file is opened: each of them is read once, and then it is in the cache.
+        // The directory is needed to locate a page. It is read once and then cached.
         let directory = match page {
             None => None,
             Some(_) => Some(self.page_directory(part)?),
@@ -376,7 +375,7 @@ impl HotIndex {
     }
 }
 
-/// Reads every page of an index file; the error says what is wrong with it.
+/// Reads and verifies every page of an index file.
 pub fn check_file(disk: &dyn Disk, path: &Path, name: &str) -> Result<(), String> {
     let (shard, first, _) = parse_name(name).ok_or("its name is not that of an index file")?;
     let read = || {

@@ -1,4 +1,4 @@
-//! The other nodes of a cluster: who they are, where they are, and how they are asked.
+//! The other nodes of a cluster: their identities and addresses, and the RPCs to them.
 
 mod fence;
 #[cfg(test)]
@@ -32,13 +32,13 @@ pub use message::{Message, ShardMessage, decode_number, encode_number};
 pub use tcp::Tcp;
 pub use wire::{Answer, Kind, Request, decode_answer, encode_answer};
 
-/// A node that was not heard from for so long is away.
+/// A node that has been silent for this long counts as unreachable.
 pub const AWAY_AFTER: Duration = Duration::from_secs(5);
-/// A node may come back at another address once it was silent at its own for so long.
+/// A node may reappear at another address after it has been silent at its old address for this long.
 const MOVED_AFTER: Duration = Duration::from_millis(2500);
-/// How many shards send one node at once what it has missed.
+/// The number of shards that may send missed entries to one node concurrently.
 const CATCHING_UP: usize = 2;
-/// A node that has passed an append on or served a read is likely to do so again within this time.
+/// A node that has forwarded an append or served a read is likely to do so again within this time.
 const AWAITS: Duration = Duration::from_secs(1);
 
 /// Carries requests to other nodes.
@@ -51,40 +51,40 @@ pub trait Transport: fmt::Debug + Send + Sync {
     ) -> BoxFuture<'static, Result<Bytes, Failed>>;
 }
 
-/// How nodes reach each other: TCP, or a simulation of it.
+/// A transport that can also listen: TCP, or a simulation of it.
 pub trait Network: Transport {
-    /// Takes the address at which others reach this node.
+    /// Binds the address at which peers reach this node.
     fn bind(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Port>>>;
 }
 
-/// An address that was taken, where nobody is answered yet.
+/// A bound address that doesn't serve requests yet.
 pub trait Port: Send {
     fn address(&self) -> String;
 
-    /// Answers other nodes until it is told to stop, and the last of those that had asked by then.
+    /// Serves peers until `stop` is cancelled, and then finishes the requests in flight.
     fn serve(self: Box<Self>, answers: Arc<dyn Answers>, stop: CancellationToken) -> BoxFuture<'static, ()>;
 }
 
-/// Answers the requests of other nodes.
+/// Handles the requests of other nodes.
 pub trait Answers: Send + Sync {
     fn answer(&self, request: Bytes) -> BoxFuture<'static, Bytes>;
 }
 
-/// Why there is no answer.
+/// Why a request got no successful response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failed {
-    /// The request never left, so it had no effect.
+    /// The request was never sent, so it had no effect.
     #[error("{0}")]
     Unsent(String),
-    /// It may have had an effect.
+    /// The request may have had an effect.
     #[error("{0}")]
     Lost(String),
-    /// The other one answered that it won't.
+    /// The peer rejected the request.
     #[error("{0}")]
     Refused(String),
 }
 
-/// What a node is in its cluster, as it tells others.
+/// This node's identity in its cluster.
 #[derive(Debug, Clone)]
 pub struct Me {
     pub cluster: ClusterId,
@@ -93,20 +93,20 @@ pub struct Me {
     pub process: u64,
 }
 
-/// Another node, as far as it is known.
+/// What this node knows about another node.
 #[derive(Debug, Clone, Default)]
 pub struct Peer {
     pub address: String,
-    /// When it last answered or greeted, on the monotonic clock.
+    /// When the peer last sent its status, on the monotonic clock.
     pub heard: Option<Duration>,
-    /// Its last greeting. Before the first one this node exchanges neither entries nor votes with it: it may know that this node's
-    /// directory is outdated.
+    /// The peer's latest status. This node exchanges no entries or votes with a peer before it has a status, because that may reveal that
+    /// this node's data directory is outdated.
     pub greeting: Option<Arc<Greeting>>,
     /// See [`Known::kept`].
     pub kept: Vec<u64>,
-    /// Bytes of the requests that this process has sent it.
+    /// Total bytes of the requests that this process has sent to the peer.
     pub sent: u64,
-    /// When it last asked for something after which it waits for a commit.
+    /// When the peer last made a request after which it waits for a commit.
     awaited: Option<Duration>,
     catching_up: Option<Arc<Semaphore>>,
 }
@@ -126,7 +126,8 @@ impl Peer {
 #[derive(Debug)]
 pub struct Peers {
     pub me: Me,
-    /// Where others reach this node: what it was told, until it finds itself at an address that all nodes know.
+    /// The address at which peers reach this node. It starts as the configured one, and changes if the node reaches itself at an address
+    /// that its peers know.
     address: RwLock<String>,
     transport: Arc<dyn Transport>,
     clock: Arc<HybridClock>,
@@ -134,7 +135,7 @@ pub struct Peers {
     /// When the node started, on the monotonic clock.
     started: Duration,
     heartbeats: heartbeats::Gathered,
-    /// Why this node takes no part in its cluster any more.
+    /// The message that says why this node is fenced.
     pub barred: OnceLock<String>,
     /// The cause of `barred`.
     fence: OnceLock<Fence>,
@@ -155,7 +156,7 @@ impl Peers {
         }
     }
 
-    /// Where others reach this node.
+    /// The address at which peers reach this node.
     pub fn address(&self) -> String {
         self.address.read().clone()
     }
@@ -223,7 +224,7 @@ impl Peers {
         answer.map_err(Failed::Refused)
     }
 
-    /// Greets whoever is at `address`, and gives its greeting.
+    /// Sends this node's status to `address`, and returns the status of the node there.
     pub async fn greet(&self, address: &str, greeting: Bytes, limit: Duration) -> Result<Greeting, Failed> {
         let expected = self
             .known
@@ -239,13 +240,13 @@ impl Peers {
         Ok(greeting)
     }
 
-    /// Remembers another node that greeted, or that answered `at` an address. Refuses a second node with the same number.
+    /// Records the status of a peer. `at` is the address at which it responded, if this node asked. Rejects a second node with the same id.
     pub fn met(&self, greeting: Arc<Greeting>, at: Option<&str>) -> Result<(), String> {
         greeting.known.iter().for_each(|known| self.heard_of(known));
         let node = shown(greeting.replica);
         let mut known = self.known.write();
         let peer = known.entry(greeting.replica).or_default();
-        // A node that listens on all interfaces has to find out first which address is its own.
+        // A node that listens on all interfaces doesn't know its own address at first.
         let is_vague =
             greeting.address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
         let is_news = peer.greeting.as_ref().is_none_or(|last| last.address != greeting.address);
@@ -268,7 +269,7 @@ impl Peers {
         Ok(())
     }
 
-    /// Adds what others know of a node, or what this one knew before it started.
+    /// Merges what another node knows about a peer, or what this node stored before it restarted.
     pub fn heard_of(&self, told: &Known) {
         if told.replica != self.me.replica {
             let mut known = self.known.write();
@@ -280,7 +281,7 @@ impl Peers {
         }
     }
 
-    /// The end of what a node has of a shard for certain.
+    /// The end of the entries of a shard that a peer is known to have committed and synced.
     pub fn kept(&self, replica: u64, shard: ShardId) -> u64 {
         let known = self.known.read();
         known
@@ -298,12 +299,12 @@ impl Peers {
 
     /// Sends the node no entries any more, because they would replace records that only it may have.
     ///
-    /// Greetings and `peers.json` pass that on, and the node fences itself when it learns of it.
+    /// Status messages and `peers.json` propagate the exclusion, and the node fences itself when it learns of it.
     pub fn exclude(&self, replica: u64) {
         self.known.write().entry(replica).or_default().has_kept([greeting::EXCLUDED]);
     }
 
-    /// The node waits for its own replica to learn of a commit.
+    /// Notes that the peer is waiting for its own replica to learn of a commit.
     pub fn note_awaiting(&self, replica: u64) {
         if let Some(peer) = self.known.write().get_mut(&replica) {
             peer.awaited = Some(self.clock.wall().monotonic());
@@ -315,7 +316,7 @@ impl Peers {
         awaited.is_some_and(|at| self.clock.wall().monotonic() < at + AWAITS)
     }
 
-    /// Waits until one more shard may send the node what it has missed.
+    /// Waits for a permit to send missed entries of one shard to the peer.
     pub async fn turn_to_catch_up(&self, replica: u64) -> Option<OwnedSemaphorePermit> {
         let new = || Arc::new(Semaphore::new(CATCHING_UP));
         let turns = Arc::clone(self.known.write().get_mut(&replica)?.catching_up.get_or_insert_with(new));
@@ -326,7 +327,7 @@ impl Peers {
         self.known.write().remove(&replica);
     }
 
-    /// Whether another node would give a leader up sooner than after `lease`.
+    /// Whether any peer is configured with a lease shorter than `lease`.
     pub fn has_shorter_lease(&self, lease: Duration) -> bool {
         self.known
             .read()
@@ -335,7 +336,7 @@ impl Peers {
             .any(|greeting| greeting.lease < lease)
     }
 
-    /// The last greeting of a node.
+    /// The latest status of a peer.
     pub fn greeting(&self, replica: u64) -> Option<Arc<Greeting>> {
         self.known.read().get(&replica)?.greeting.clone()
     }
@@ -344,7 +345,7 @@ impl Peers {
         self.known.read().clone()
     }
 
-    /// Whether the node was not heard from for `age`, or since this one started.
+    /// Whether the peer has been silent for `age`. Silence counts from this node's start at the earliest.
     pub fn is_silent(&self, replica: u64, age: Duration) -> bool {
         let heard = self.known.read().get(&replica).and_then(|peer| peer.heard).unwrap_or(self.started);
         self.clock.wall().monotonic().saturating_sub(heard) >= age
@@ -361,7 +362,7 @@ fn damaged(address: &str, error: &DecodeError) -> Failed {
     Failed::Lost(format!("{address}: its answer can't be read: {error}"))
 }
 
-/// Asks who is at an address, for a node that belongs to no cluster yet.
+/// Sends a request on behalf of a node that belongs to no cluster yet.
 pub async fn who_is(
     transport: &dyn Transport,
     address: &str,
@@ -381,15 +382,15 @@ pub async fn who_is(
     answer.map_err(Failed::Refused)
 }
 
-/// Set in the number of a replica that joined; the founder has its `node.id`.
+/// This bit is set in the id of a replica that joined. The node that bootstrapped the cluster uses its `node.id`.
 const JOINED: u64 = 1 << 47;
 
-/// The number of a replica that joined by the log entry at this index. Indexes never come again, so neither do numbers.
+/// The id of the replica that joined with the log entry at this index. Indexes are never reused, so neither are ids.
 pub const fn joined(index: u64) -> u64 {
     index | JOINED
 }
 
-/// A replica's number as people see it.
+/// A replica's id as it is displayed.
 pub const fn shown(replica: u64) -> u64 {
     replica & !JOINED
 }

@@ -65,10 +65,10 @@ use crate::index::PageCache;
 use crate::peers::{Kind, Peers};
 use crate::time::HybridClock;
 
-/// Heartbeats in the time of one lease.
+/// The number of heartbeats per lease.
 pub const BEATS: u32 = 5;
 
-/// Where a shard keeps what is its own, and what it shares with the node's other shards.
+/// The resources and settings that a node gives to each of its shards.
 #[derive(Debug, Clone)]
 pub struct Surroundings {
     pub node: NodeId,
@@ -79,15 +79,15 @@ pub struct Surroundings {
     pub index: PathBuf,
     pub pages: PageCache,
     pub metrics: Arc<Metrics>,
-    /// Bytes of applied entries of one shard after which it is due for a checkpoint.
+    /// A shard takes a checkpoint each time it has applied this many bytes of entries.
     pub checkpoint_bytes: u64,
     pub blocking: Blocking,
     pub room: Arc<Room>,
-    /// The cluster's other nodes; `None` for a lone one.
+    /// The cluster's other nodes; `None` on a single node.
     pub peers: Option<Arc<Peers>>,
-    /// For so long after a majority has heard it, a leader knows that there is no other one.
+    /// For this long after a majority has acknowledged it, a leader knows that there is no other leader.
     pub lease: Duration,
-    /// How far a leader answers `local` ahead; `None` for a lone node.
+    /// How far a leader may acknowledge `local` appends ahead of the commit; `None` on a single node.
     pub window: Option<WindowScope>,
 }
 
@@ -104,11 +104,11 @@ pub struct Shard {
     contact: parking_lot::Mutex<Contact>,
     pub tail_guard: TailGuard,
     window: Option<Arc<Window>>,
-    /// They must go with a group that stops: that is how those who wait for them learn of it.
+    /// Weak, so that the pending proposals are dropped with a group that stops. That is how their waiters learn of it.
     unapplied: Weak<Unapplied>,
-    /// The sequencer's places for entries on their way to being applied.
+    /// The sequencer's permits for entries that are proposed and not yet applied.
     in_flight: Arc<Semaphore>,
-    /// Where the log ended when the shard started: what a disk that was rolled back lacks can't be added later.
+    /// The end of the Raft log at startup. Rollback detection compares this, because later entries would hide a rollback.
     pub recovered_end: Index,
     /// The end of the archived log; zero without an archive.
     pub archived: watch::Sender<Index>,
@@ -121,7 +121,7 @@ impl std::fmt::Debug for Shard {
 }
 
 impl Shard {
-    /// Recovers the shard of a node without others from its checkpoint and the WAL, and leads it.
+    /// Recovers the shard of a single node from its checkpoint and the WAL, and becomes its leader.
     ///
     /// When it returns, the term's first entry is applied: the state holds everything that was ever acknowledged.
     pub async fn start(id: ShardId, around: &Surroundings) -> io::Result<Self> {
@@ -134,14 +134,15 @@ impl Shard {
         around: &Surroundings,
         archive: Option<Arc<ArchivedEntries>>,
     ) -> io::Result<Self> {
-        // The group is born with its one voter, so a crash during the first start leaves nothing half initialised.
+        // The group starts with its one voter, so a crash during the first start leaves nothing half initialised.
         let shard = Self::open(id, around, sole_voter(around.node.get(), None), archive).await?;
         shard.lead_alone().await?;
         around.clock.recover(shard.view.progress().time);
         Ok(shard)
     }
 
-    /// Recovers this node's replica of a shard that has others too. Where it is the only voter it leads; else its group decides.
+    /// Recovers this node's replica of a cluster's shard. If it is the only voter it becomes the leader; otherwise the group holds an
+    /// election.
     pub async fn join(id: ShardId, around: &Surroundings) -> io::Result<Self> {
         Self::join_with(id, around, None).await
     }
@@ -162,7 +163,7 @@ impl Shard {
         Ok(shard)
     }
 
-    /// Alone there is nobody to wait for: without this, the election timeout would delay every start.
+    /// Elects the only voter at once. Otherwise the election timeout would delay every start.
     async fn lead_alone(&self) -> io::Result<()> {
         self.raft.trigger().elect(false).await.map_err(io_error)?;
         lead(&self.raft).await?;
@@ -171,8 +172,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Recovers this node's replica of the shard from its checkpoint and the WAL. Whether it leads or follows is up to its group; `born`
-    /// is the membership of a group that has no log yet.
+    /// Recovers this node's replica from its checkpoint and the WAL, and leaves leadership to the group. `born` is the membership to use if
+    /// the Raft log is empty.
     fn open(
         id: ShardId,
         around: &Surroundings,
@@ -245,7 +246,7 @@ impl Shard {
         })
     }
 
-    /// Queues a job; its order among the shard's jobs is fixed from now on.
+    /// Queues a job, which fixes its order among the shard's jobs.
     pub fn submit(&self, job: Job) {
         if let Err(mpsc::error::SendError(job)) = self.jobs.send(job) {
             job.refuse(NotProposed::ShuttingDown);
@@ -267,7 +268,7 @@ impl Shard {
         self.raft.metrics().borrow_watched().current_leader
     }
 
-    /// Why the group has stopped for good, if it has: nothing of it can be acknowledged any more.
+    /// Why the group has stopped permanently, if it has. A stopped group acknowledges nothing.
     pub fn failure(&self) -> Option<String> {
         let metrics = self.raft.metrics();
         let running = &metrics.borrow_watched().running_state;
@@ -275,7 +276,7 @@ impl Shard {
         running.as_ref().err().map(ToString::to_string).or_else(sequencer)
     }
 
-    /// Makes sure that there is a checkpoint at or beyond `end`, which is applied.
+    /// Ensures that there is a checkpoint at or beyond `end`, which must be applied.
     pub async fn checkpoint_beyond(&self, end: Index) -> io::Result<()> {
         let checkpoint = || {
             self.raft.with_state_machine(move |machine: &mut Machine| {
@@ -283,15 +284,15 @@ impl Shard {
             })
         };
         while let Some(mut done) = checkpoint().await.map_err(io_error)?? {
-            // Out here, because an fsync may take seconds, and entries are applied meanwhile. Closed is done.
+            // Wait outside the state machine, so that entries are applied during a slow fsync. The channel closes when the write is done.
             let _ = done.changed().await;
         }
         Ok(())
     }
 
-    /// Lets the log forget entries through `through`; they must be archived.
+    /// Purges the Raft log up to and including `through`. These entries must be archived.
     pub async fn purge(&self, through: EntryId) -> io::Result<()> {
-        // A restart must not need what is about to go.
+        // A restart must not need the purged entries.
         self.checkpoint_beyond(through.index.next()).await?;
         // The library purges no further than its snapshot, which here is only a reference.
         self.raft
@@ -322,13 +323,13 @@ impl Shard {
         self.view.index.purge(through.index.next()).map_err(io_error)
     }
 
-    /// Whether entries are neither in the hot index nor in the archive yet: where an index file is gone, until they are
-    /// archived.
+    /// Whether some entries are neither in the hot index nor in the archive. That happens after an index file is lost, until its entries
+    /// are archived.
     pub fn has_gap(&self) -> bool {
         *self.archived.borrow() < self.view.index.first()
     }
 
-    /// Stops the group after a checkpoint of everything applied, if the disk takes one.
+    /// Stops the group, after trying to write a checkpoint of all applied entries.
     pub async fn stop(&self) -> io::Result<()> {
         self.raft
             .with_state_machine(|machine: &mut Machine| Box::pin(async move { machine.checkpoint().await }))
@@ -350,12 +351,12 @@ fn config(around: &Surroundings) -> io::Result<Config> {
         // See `Shard::beat`.
         enable_heartbeat: around.peers.is_none(),
         election_timeout_min: millis(lease * 3 / 5),
-        // The library's lease is as long.
+        // The library uses this value as its lease.
         election_timeout_max: millis(lease),
         quorum_loss_probe_interval: Some(millis(lease * 4)),
         snapshot_policy: SnapshotPolicy::Never,
-        // Logs are purged by `Shard::purge` only. By itself the library would purge everything that a snapshot covers, and a
-        // snapshot here is a reference to what is applied: further than what is archived.
+        // Only `Shard::purge` purges the Raft log. The library would purge everything that a snapshot covers, and a snapshot here only
+        // refers to the applied state, which is ahead of the archive.
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_pre_vote: Some(true),
         // A leader that resumed its old term after a crash could give an id that a follower holds to another entry.

@@ -13,15 +13,14 @@ use parking_lot::Mutex;
 pub use self::peer_clocks::PeerClocks;
 use self::peer_clocks::{ClockBounds, LocalClocks};
 
-/// A time further ahead of this node's than this is refused: taking it over would push every later entry into the
-/// future.
+/// A client's time that is further ahead than this is rejected. Adopting it would push every later entry into the future.
 pub const LARGEST_SKEW: Duration = Duration::from_millis(500);
 
 /// A log whose time is further ahead of the wall clock than this has been moved by a clock jump.
 pub const JUMP_THRESHOLD: Duration = Duration::from_secs(5);
 
-/// A wall clock that leaps further ahead than [`LEAP`] while the node runs is not followed before it has stood there for so long: a log
-/// can't go back, and what is a week older in it is forgotten.
+/// If the wall clock jumps ahead by more than [`LEAP`] while the node runs, it is followed only after it has stayed there for this long.
+/// The log's time can't go back, and state that is a week older than the log's time is dropped.
 const FOLLOWED_AFTER: Duration = Duration::from_secs(60);
 const LEAP: Duration = Duration::from_secs(24 * 3600);
 
@@ -30,11 +29,11 @@ const LEAP: Duration = Duration::from_secs(24 * 3600);
 pub struct HybridClock {
     clock: Arc<dyn Clock>,
     highest: AtomicU64,
-    /// The highest time of what was there at the start.
+    /// The highest time that was recovered at startup.
     recovered: AtomicU64,
-    /// What the wall clock would have shown when the monotonic one began, had it not leapt since.
+    /// The wall time at which the monotonic clock was zero, ignoring jumps that are not followed yet.
     begin: AtomicU64,
-    /// When it was first seen to have leapt, on the monotonic clock; 0 where it has not.
+    /// When the current jump was first seen, on the monotonic clock. 0 if there is none.
     leapt: AtomicU64,
     /// What the other voters' clocks allow; `None` on a single node.
     bounds: Mutex<Option<ClockBounds>>,
@@ -53,7 +52,7 @@ impl HybridClock {
         }
     }
 
-    /// The clock underneath.
+    /// The underlying machine clock.
     pub fn wall(&self) -> &Arc<dyn Clock> {
         &self.clock
     }
@@ -78,11 +77,11 @@ impl HybridClock {
         Some(self.latest().since(self.cluster_time())).filter(|ahead| *ahead > JUMP_THRESHOLD)
     }
 
-    /// The cluster time, except for a large leap ahead that may be a mistake.
+    /// The cluster time, ignoring a large forward jump that may be a mistake.
     fn now(&self) -> HybridTime {
         let shown = self.cluster_time();
         let leapt = self.leapt.load(Ordering::Relaxed);
-        // The common case asks no other clock.
+        // The common case doesn't read the monotonic clock.
         if leapt == 0 && shown.since(self.latest()) <= LEAP {
             return shown;
         }
@@ -120,7 +119,7 @@ impl HybridClock {
         HybridTime::from_micros(self.highest.load(Ordering::Relaxed))
     }
 
-    /// Takes over a time that is part of this node's own history.
+    /// Adopts a time from this node's own history.
     pub fn recover(&self, time: HybridTime) {
         self.recovered.fetch_max(time.as_micros(), Ordering::Relaxed);
         self.highest.fetch_max(time.as_micros(), Ordering::Relaxed);
@@ -132,11 +131,11 @@ impl HybridClock {
         self.highest.fetch_max(time.as_micros(), Ordering::Relaxed);
     }
 
-    /// Merges a time that somebody else has seen; gives how far ahead it is if that is too far.
+    /// Merges a time that a client has seen. If it is too far ahead, returns by how much.
     ///
-    /// Ahead of the wall clock or of this node's own history, and not of the highest time seen: else who returns that with a
-    /// little more each time would lead this node into the future step by step. The history counts because a crash may have
-    /// taken back an entry whose time somebody was told.
+    /// The limit is relative to the wall clock or this node's recovered history, and not to the highest time seen. Otherwise a client could
+    /// push this node into the future in small steps. The history counts because a crash may have lost an entry whose time a client already
+    /// knows.
     pub fn observe(&self, seen: HybridTime) -> Result<(), Duration> {
         if seen <= self.latest() {
             return Ok(());
@@ -151,23 +150,23 @@ impl HybridClock {
     }
 }
 
-/// How long a clock that leapt ahead must stay there before records are older by the leap.
+/// How long a forward jump of the clock must last before it counts towards the age of records.
 const BELIEVED_AFTER: Duration = Duration::from_secs(24 * 3600);
 
-/// The time by which records grow old: what the wall clock shows, but for leaps ahead of the last day.
+/// The clock for retention by age: the wall clock, ignoring forward jumps of the last day.
 ///
-/// A clock may be wrong for a while, above all when a machine has just started; what was deleted by it would be gone.
+/// A clock can be wrong for a while, especially just after a boot. Records that were deleted by a wrong clock can't be brought back.
 #[derive(Debug)]
 pub struct Age {
     clock: Arc<dyn Clock>,
-    /// When the wall clock was looked at, and what it would have shown when the monotonic one began, with neither having
-    /// leapt since. Both increase: an earlier look with a later beginning decides nothing any more.
+    /// Samples of the monotonic clock, each with the wall time at which that clock was zero. Both values increase, because an older sample
+    /// with a later origin can no longer be the minimum.
     looks: VecDeque<(Duration, HybridTime)>,
 }
 
 impl Age {
-    /// `last` is the latest time in the log: how long the node was away is not known otherwise. It is taken for right, and so
-    /// is a leap that outlives a restart of the node.
+    /// `last` is the latest time in the log, and the only evidence of how long the node was down. It is trusted, so a jump that outlasts a
+    /// restart of the node is trusted too.
     pub fn new(clock: Arc<dyn Clock>, last: HybridTime) -> Self {
         let mut age = Self { clock, looks: VecDeque::new() };
         let monotonic = age.clock.monotonic();
@@ -185,7 +184,7 @@ impl Age {
         self.looks.push_back((monotonic, begin));
     }
 
-    /// What time it is for the age of records; later with each call, but where the clock was set back.
+    /// The current time for the age of records. It increases with each call, unless the clock is set back.
     pub fn now(&mut self) -> HybridTime {
         let (monotonic, shown) = (self.clock.monotonic(), self.clock.now());
         self.look(monotonic, shown);
@@ -208,7 +207,7 @@ pub fn describe_jump(ahead: Duration) -> String {
     )
 }
 
-/// RFC 3339 in UTC, to the microsecond, for people; beyond the year 9999 the plain number.
+/// Formats a time as RFC 3339 in UTC, with microseconds. A time beyond the year 9999 is printed as a number.
 pub fn rfc3339(time: HybridTime) -> String {
     let instant = i64::try_from(time.as_micros()).ok();
     let instant = instant.and_then(|micros| jiff::Timestamp::from_microsecond(micros).ok());

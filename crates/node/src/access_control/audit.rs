@@ -1,6 +1,6 @@
-//! The audit trail: a line in the log for each administrative act, and with tokens on a record in `duramen/audit~0`.
+//! The audit trail. Each administrative action gets a server log line and, if tokens are enabled, a record in `duramen/audit~0`.
 //!
-//! No request waits for its record. Records wait in memory while the log takes none.
+//! No request waits for its record. Records are queued in memory while they can't be appended.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -22,14 +22,14 @@ use super::log::{ReservedLog, reserved};
 use super::store::TokenStore;
 use crate::local::LocalNode;
 
-/// Records that may wait, and that go into one batch.
+/// The limits for queued records, and for the records of one batch.
 const WAITING: usize = 10_000;
 const BATCH: usize = 200;
-/// Refused logins are summed up this often, of so many hosts, of which the most frequent ones are named.
+/// Rejected logins are summarised at this interval. Up to `MAX_COUNTED_HOSTS` hosts are counted, and the most frequent are named.
 const SUMMED: Duration = Duration::from_secs(60);
 const HOSTS: usize = 1000;
 const NAMED: usize = 10;
-/// So many refused acts of one token get a record each between two sums.
+/// The number of one token's rejected actions per interval that get a record of their own.
 const SINGLY: u64 = 20;
 
 #[derive(Debug, Default, Serialize)]
@@ -63,7 +63,7 @@ impl Entry {
         }
     }
 
-    /// What no request asked for.
+    /// An action of the node itself, which no request caused.
     pub(super) fn of_node(act: &'static str, outcome: &'static str) -> Self {
         Self { outcome, ..Self::of(act) }
     }
@@ -78,7 +78,7 @@ pub(crate) struct AuditTrail {
     news: Notify,
     writing: tokio::sync::Mutex<()>,
     refused: Mutex<Refused>,
-    /// The node's uptime at the next sum, and the counts by token.
+    /// The node's uptime at the next summary, and the counts of rejected actions by token.
     refused_acts: Mutex<(Duration, BTreeMap<Option<String>, u64>)>,
 }
 
@@ -86,7 +86,7 @@ pub(crate) struct AuditTrail {
 struct Refused {
     count: u64,
     hosts: BTreeMap<IpAddr, u64>,
-    /// The node's uptime before which they are not summed up again.
+    /// The node's uptime at which the next summary is due.
     due: Duration,
 }
 
@@ -152,7 +152,7 @@ impl AuditTrail {
         record["time"] = duramen_replication::time::rfc3339(self.local.wall_time()).into();
         record.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
         let mut waiting = self.waiting.lock();
-        // A flood of refusals must not crowd out what was done.
+        // A flood of rejections must not crowd out successful actions.
         if waiting.len() >= if *outcome == "ok" { WAITING } else { WAITING / 2 } {
             return self.local.metrics.access().audit_failed();
         }
@@ -160,7 +160,7 @@ impl AuditTrail {
         self.news.notify_one();
     }
 
-    /// Audits a refused act, or only counts it if its token has had many.
+    /// Audits a rejected action, or only counts it if its token has had many.
     pub(crate) fn record_rejected(&self, entry: &Entry) {
         let count = *self
             .refused_acts
@@ -186,7 +186,7 @@ impl AuditTrail {
         }
     }
 
-    /// Sums up refused logins and acts, if that is due.
+    /// Summarises rejected logins and actions, if a summary is due.
     pub(super) fn sum_up_rejections(&self) {
         self.sum_up_refused_acts();
         let mut refused = self.refused.lock();
@@ -209,7 +209,7 @@ impl AuditTrail {
         });
     }
 
-    /// Appends the records that wait. After an unknown outcome they may be there twice.
+    /// Appends the queued records. After an unknown outcome they may be appended twice.
     async fn write(&self) -> Result<()> {
         let _alone = self.writing.lock().await;
         loop {
@@ -224,7 +224,7 @@ impl AuditTrail {
         }
     }
 
-    /// Before the node stops.
+    /// Writes the last summaries and records at shutdown.
     pub(crate) async fn finish(&self) {
         self.refused.lock().due = Duration::ZERO;
         self.refused_acts.lock().0 = Duration::ZERO;

@@ -1,4 +1,4 @@
-//! Authentication: whose request this is, decided before its body is read.
+//! Authentication: identifies the caller before the request's body is read.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use crate::call::Call;
 
 const NO_TLS: &str = "this port speaks TLS: use https://";
 
-/// Where a request comes in.
+/// The port or endpoint at which a request arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Entrance {
     Clients,
-    /// No limit applies here, so that operators get in when clients take everything.
+    /// The admin port. No limit applies to it, so that operators have access when clients exhaust the node.
     Operators,
     /// A health probe, which needs no token.
     Probe,
@@ -31,7 +31,7 @@ pub struct Caller {
     pub from: SocketAddr,
     pub request_id: String,
     pub entrance: Entrance,
-    /// It came without TLS to a port that has a certificate.
+    /// The request came without TLS to a port that has a certificate.
     pub lacks_tls: bool,
 }
 
@@ -40,7 +40,7 @@ pub struct Caller {
 pub(crate) struct Admission {
     /// An error only if tokens are not required.
     pub(crate) token: std::result::Result<Arc<Token>, Invalid>,
-    /// Counts it as an open call; `None` on the admin port.
+    /// Counts the request as an open call; `None` on the admin port.
     pub(crate) ticket: Option<Ticket>,
 }
 
@@ -53,7 +53,7 @@ impl Access {
     ) -> Result<Admission> {
         let hash =
             authorization.ok_or(Invalid::Missing).and_then(|header| bearer(header).ok_or(Invalid::Malformed));
-        // With `accept`, clients move to TLS one by one too.
+        // With `accept`, clients can also move to TLS one by one.
         if caller.lacks_tls && caller.entrance != Entrance::Probe && self.store.mode != Tokens::Accept {
             return Err(Error::new(Code::InvalidArgument, NO_TLS));
         }
@@ -87,8 +87,8 @@ impl Access {
         Ok(Admission { token: found, ticket })
     }
 
-    /// Whether the token may be newer than this node's table, or may have been revoked while the node was down. Monitoring and the first
-    /// token must work without a majority.
+    /// Whether the token may be newer than this node's table, or may have been revoked while the node was down. Monitoring tokens and the
+    /// bootstrap token are exempt, because they must work without a majority.
     fn may_be_outdated(&self, found: &std::result::Result<Arc<Token>, Invalid>) -> bool {
         let known = self.store.known.read();
         match found {

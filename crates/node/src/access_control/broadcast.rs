@@ -23,9 +23,9 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node's response when it has applied restrictions.
 #[derive(Debug, Clone, Copy, serde::Serialize, serde::Deserialize)]
 pub(super) struct Heard {
-    /// They would survive a power cut there.
+    /// The restrictions would survive a power cut on that node.
     pub(super) saved: bool,
-    /// No revocation applies to this one there.
+    /// That node's bootstrap token, which it accepts even if it is revoked.
     pub(super) first_token: Option<TokenHash>,
     pub(super) mode: Tokens,
 }
@@ -77,7 +77,7 @@ impl Broadcast {
         }
     }
 
-    /// Sends the restrictions to each other node that may lack some; gives the nodes, and their answers.
+    /// Sends the restrictions to each peer that may lack some. Returns the peers' numbers and responses.
     pub(super) async fn tell_others(&self) -> Vec<(u64, Option<Heard>)> {
         let Some(peers) = &self.peers else { return Vec::new() };
         let tell = async |replica| {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// All that was ever charged, and all that time has paid. The burst is one second of the rate.
+/// Two running totals: the amount charged, and the amount paid off by time. The burst is one second of the rate.
 #[derive(Debug, Default)]
 pub(super) struct Bucket {
     charged: f64,
@@ -18,7 +18,7 @@ impl Bucket {
         self
     }
 
-    /// Gives a mark: waiting for it serves callers in their order.
+    /// Charges an amount and returns a mark. Waiting for marks serves callers in order.
     pub(super) fn charge(&mut self, amount: u64) -> f64 {
         self.charged += amount as f64;
         self.charged
@@ -28,7 +28,7 @@ impl Bucket {
         self.paid += amount as f64;
     }
 
-    /// How long until all up to `mark` is paid, or all without one; `None` if it is.
+    /// The time until everything up to `mark` is paid, or everything if there is no mark. `None` if it is paid already.
     pub(super) fn wait(&self, mark: Option<f64>, rate: u64) -> Option<Duration> {
         let debt = mark.unwrap_or(self.charged) - self.paid;
         (debt > 0.0).then(|| Duration::from_secs_f64(debt / rate.max(1) as f64))

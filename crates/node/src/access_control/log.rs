@@ -40,7 +40,7 @@ pub(crate) trait ReservedLog: Debug + Send + Sync {
     fn trim<'a>(&'a self, stream: &'a StreamRef, to: Offset) -> BoxFuture<'a, Result<()>>;
 }
 
-/// Where a stream ends. The time tells two ends at one offset apart, as after a repair.
+/// The end of a stream. The time distinguishes two different records at one offset, as after a repair.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tail {
     pub(crate) next: Offset,

@@ -1,4 +1,4 @@
-//! Making and revoking tokens, and setting limits.
+//! Creates and revokes tokens, and sets limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,16 +16,16 @@ use super::Access;
 use super::log::reserved;
 use super::table::{Exception, Limit, Restrictions, Right, Token, encode};
 
-/// With a larger table no token is made. A revocation makes it smaller.
+/// No token is created once the table has this size. Revoking a token makes the table smaller.
 const MAX_TABLE_BYTES: u64 = 8 << 20;
-/// How long the newest table is waited for, where an older one will do.
+/// How long to wait for the newest table when an older one is acceptable.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long an answer waits for the log, and then for the archive.
+/// How long a response waits for the commit, and then for the archive.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 const REPEATED_WITHIN: Duration = Duration::from_secs(600);
 const CENTURY: u64 = 36_500 * 24 * 3600;
 
-/// A token to make. The caller keeps the secret, so a lost answer can be asked for again.
+/// A token to create. The caller keeps the secret, so the request can be repeated if its response is lost.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewToken {
@@ -59,7 +59,7 @@ fn invalid<T>(message: impl Into<String>) -> Result<T> {
     Err(Error::new(Code::InvalidArgument, message))
 }
 
-/// Whether `token` is a second request for `known`. Its expiry is a little later then.
+/// Whether `token` is a retry of the request that created `known`. A retry has a slightly later expiry.
 fn repeats(token: &Token, known: &Token, now: HybridTime) -> bool {
     let expires_alike = match (known.expires, token.expires) {
         (Some(first), Some(second)) => {
@@ -202,7 +202,7 @@ impl Access {
         Ok(answer)
     }
 
-    /// Applies restrictions wherever that is possible now, and says where. The rest follows by itself.
+    /// Applies restrictions on all reachable nodes, and reports on which. Background tasks deliver them to the others.
     async fn spread(&self, restrictions: Restrictions) -> Value {
         self.broadcast.restrict(&restrictions);
         let nodes = self.nodes(&restrictions).await;
@@ -212,7 +212,7 @@ impl Access {
         json!({ "nodes": nodes, "committed": committed, "archived": self.local.has_archive().then_some(archived) })
     }
 
-    /// How far `restrictions` are in force on each node.
+    /// The state of `restrictions` on each node.
     async fn nodes(&self, restrictions: &Restrictions) -> Vec<Value> {
         let (here, mut nodes) = futures::join!(self.broadcast.save(), self.broadcast.tell_others());
         nodes.insert(0, (self.local.number(), Some(here)));
@@ -229,7 +229,7 @@ impl Access {
         }))
     }
 
-    /// Whether a restore after the loss of everything would find the table as it is now.
+    /// Waits until the current table is archived, so that a disaster recovery would find it. Returns whether it is.
     async fn archive_table(&self) -> bool {
         let shard = self.local.shards.of_stream(&reserved(ACCESS_STREAM));
         let archived = self.cluster.wait_until_archived(shard, shard.view.progress().user_end);

@@ -18,11 +18,11 @@ use crate::call::Call;
 use crate::catalog::Catalog;
 use crate::local::LocalNode;
 
-/// What a client is told to wait for a call to end.
+/// The retry delay for a client that is over a limit on open calls.
 const CALL_WAIT: Duration = Duration::from_secs(5);
-/// A call that is slowed looks this often whether its limit has changed.
+/// How often a throttled call checks whether its limit has changed.
 pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(250);
-/// A token that was shown within this time is in use.
+/// A token that was presented within this time counts as in use.
 const IN_USE: Duration = Duration::from_secs(7 * 24 * 3600);
 
 #[derive(Debug)]
@@ -33,11 +33,11 @@ pub(crate) struct Quotas {
     log: Arc<dyn ReservedLog>,
     calls: Mutex<Calls>,
     tenants: Mutex<HashMap<TenantName, Arc<Tenant>>>,
-    /// When each token that expires was last shown.
+    /// When each expiring token was last presented.
     used: Mutex<HashMap<TokenHash, HybridTime>>,
 }
 
-/// The open calls of the port for clients.
+/// The open calls on the client port.
 #[derive(Debug, Default)]
 struct Calls {
     next: u64,
@@ -48,14 +48,15 @@ struct Calls {
 #[derive(Debug)]
 struct Open {
     call: Option<Arc<Call>>,
-    /// The call ends with it.
+    /// The call is ended when this token becomes invalid.
     token: Option<TokenHash>,
     tenant: Option<TenantName>,
 }
 
 #[derive(Debug, Default)]
 struct Tenant {
-    /// For each rate: of all calls, and of those that are refused and not slowed. These go first; else one session would shut them out.
+    /// Two buckets for each rate: one for all calls, and one for the calls that are rejected rather than throttled. The latter take
+    /// priority, because one session could otherwise starve them.
     buckets: Mutex<BTreeMap<Limit, [Bucket; 2]>>,
     creating: Arc<tokio::sync::Mutex<()>>,
 }
@@ -65,7 +66,7 @@ struct Tenant {
 pub(crate) struct Ticket(Arc<Quotas>, u64);
 
 impl Ticket {
-    /// Counts the call as the tenant's, unless it is one's already.
+    /// Assigns the call to a tenant, unless it has one already.
     pub(crate) fn assign(&self, tenant: &TenantName) -> Result<()> {
         let most = self.0.limit(tenant, Limit::Calls);
         let calls = &mut *self.0.calls.lock();
@@ -91,7 +92,7 @@ impl Drop for Ticket {
     }
 }
 
-/// Holds one call to a rate of its tenant.
+/// Throttles one call to a rate limit of its tenant.
 #[derive(Debug, Clone)]
 pub(crate) struct Pace {
     quotas: Arc<Quotas>,
@@ -99,7 +100,7 @@ pub(crate) struct Pace {
     tenant: Arc<Tenant>,
     limit: Limit,
     mark: f64,
-    /// What the call may still take before it waits again.
+    /// The amount that the call may still use before it has to wait again.
     turn: u64,
 }
 
@@ -118,7 +119,7 @@ impl Pace {
         self.turn = self.turn.saturating_sub(amount);
     }
 
-    /// Charges a call that is refused rather than slowed.
+    /// Charges a call that is rejected rather than throttled.
     pub(crate) fn take(&self, amount: u64) -> Result<()> {
         let refused = self.with(|[all, single], rate| {
             let wait = single.wait(None, rate);
@@ -139,7 +140,7 @@ impl Pace {
         self.with(|[all, _], rate| all.wait(Some(self.mark), rate))?
     }
 
-    /// Whether a read has to wait now. It gives up what it has read ahead for that, so it gets a turn between two waits.
+    /// Whether a read has to wait now. Waiting discards its read-ahead, so it gets an allowance between two waits.
     pub(crate) fn is_due(&self) -> bool {
         self.turn == 0 && self.left().is_some()
     }
@@ -194,7 +195,7 @@ impl Quotas {
         Arc::clone(self.tenants.lock().entry(name.clone()).or_default())
     }
 
-    /// A new call takes its place behind what the tenant owes.
+    /// A throttle for a new call, which queues after the tenant's current debt.
     pub(crate) fn pace(self: &Arc<Self>, name: &TenantName, limit: Limit) -> Pace {
         let mut pace = Pace {
             quotas: Arc::clone(self),
@@ -208,7 +209,7 @@ impl Quotas {
         pace
     }
 
-    /// Refuses a stream that would be one too many. Keep the result until the stream is created.
+    /// Rejects a stream that would exceed its tenant's limit. Hold the returned guard until the stream is created.
     pub(crate) async fn room_for(&self, stream: &StreamRef) -> Result<Option<OwnedMutexGuard<()>>> {
         let most =
             self.limit(&stream.tenant, Limit::Streams).filter(|_| self.log.local_tail(stream).is_none());
@@ -261,7 +262,7 @@ impl Quotas {
         }
     }
 
-    /// Ends the calls whose token is not valid any more, and a tenant's newest ones beyond its limit. Forgets what is not in use.
+    /// Ends calls whose token is no longer valid, and a tenant's newest calls beyond its limit. Also drops unused state.
     pub(super) fn sweep(&self) {
         let now = self.local.wall_time();
         let mut calls = self.calls.lock();

@@ -1,5 +1,5 @@
-//! Tokens after a restore. They come from the end of the parent's history, whatever instant was restored: else yesterday's restore would
-//! revive what was revoked today.
+//! Tokens after a restore. They are taken from the end of the parent's history, whichever point in time was restored. Otherwise a restore
+//! to yesterday would revive a token that was revoked today.
 //!
 //! After a salvage, the old cluster's newest tokens are in this cluster's own log, which continues the survivors' logs.
 
@@ -17,7 +17,7 @@ use super::table::{Restrictions, Table};
 use super::trimmed::TrimmedReader;
 use crate::archiving::archive_error;
 
-/// After the archive could not be read. Each look takes many requests.
+/// The pause after a failed read of the parent's table. Each attempt takes many requests to the archive.
 const PAUSE: std::time::Duration = std::time::Duration::from_secs(10);
 
 impl Access {
@@ -35,7 +35,7 @@ impl Access {
             .await
     }
 
-    /// Finds out, once, which tokens have to wait; or accepts them, if the configuration says so.
+    /// Loads, once, the parent's tokens that wait for acceptance. Accepts them if the configuration says so.
     pub(super) async fn look_at_parent(&self) {
         let (known, accepts) = (&self.store.known, self.store.config.load().access.accept_restored);
         let is_settled = || {
@@ -88,7 +88,7 @@ impl Access {
             }
             let mut others =
                 Branch::list(view.store()).await.map_err(|error| archive_error(&error.into()))?;
-            // A parent that was restored itself may not have taken its own parent's tokens yet.
+            // A parent that was itself restored may not have accepted its own parent's tokens yet.
             for branch in ancestors {
                 others.retain(|other| *other != branch);
                 if let Some(found) = newest(&history, &branch).await? {
@@ -98,7 +98,7 @@ impl Access {
                     }
                 }
             }
-            // An earlier restore of the same parent may have revoked some. What drills did does not count.
+            // An earlier restore of the same parent may have revoked tokens. Revocations on copy branches don't count.
             others.retain(|other| !Branch::is_copy(other));
             for branch in others {
                 match newest(&history, &branch).await {

@@ -1,4 +1,4 @@
-//! This node's copy of the tokens and limits, and the two files that keep it.
+//! This node's copy of the tokens and limits, and the two files that store it.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
@@ -23,16 +23,16 @@ const LARGEST: u64 = 64 << 20;
 /// `access.json`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Stored {
-    /// The node has required tokens, and was not told to stop that.
+    /// The node has required tokens before, and was not told to stop.
     required: bool,
-    /// Of the stream, when `table` was its last record.
+    /// The stream's tail when `table` was its last record.
     pub(super) tail: Tail,
     pub(super) table: Table,
-    /// Those of the table, and those that are still to get into it.
+    /// The table's restrictions, plus those that are not committed yet.
     pub(super) restrictions: Restrictions,
 }
 
-/// Why a request is nobody's.
+/// Why a request has no valid token.
 #[derive(Debug, Clone)]
 pub(crate) enum Invalid {
     NoTls,
@@ -100,14 +100,14 @@ pub(crate) enum StoreError {
 pub(super) struct Known {
     node: u64,
     pub(super) stored: Stored,
-    /// Rises with each change of `stored`.
+    /// Increases with each change of `stored`.
     pub(super) version: u64,
-    /// The first token, which this node always accepts.
+    /// The bootstrap token, which this node always accepts.
     pub(super) own: Option<Arc<Token>>,
     by_hash: HashMap<TokenHash, Arc<Token>>,
-    /// The node has had the newest table at some time since its start.
+    /// The node has read the newest table at least once since its start.
     pub(super) has_caught_up: bool,
-    /// The tokens that `accept-restored` would bring; `None` until the archive has said.
+    /// The tokens that `accept-restored` would add; `None` until they are read from the archive.
     pub(super) of_parent: Option<BTreeSet<TokenHash>>,
 }
 
@@ -131,7 +131,7 @@ impl Known {
         !self.stored.table.accepted && self.of_parent.as_ref().is_none_or(|hashes| !hashes.is_empty())
     }
 
-    /// What an operator has to mend on a node with this `access.tokens`.
+    /// A problem that an operator has to fix, given this node's `access.tokens`.
     pub(super) fn trouble(&self, mode: Option<Tokens>) -> Option<&'static str> {
         let of_others = |token: &Token| token.node.is_some_and(|node| node != self.node);
         if self.own.as_ref().is_some_and(|own| self.stored.restrictions.revoked.contains(&own.hash)) {
@@ -147,7 +147,7 @@ impl Known {
         }
     }
 
-    /// The one that it replaces is revoked.
+    /// Sets this node's bootstrap token, and revokes the previous one.
     pub(super) fn set_own(&mut self, hash: Option<TokenHash>) {
         let Some(new) = hash.map(|hash| Arc::new(Token::first(self.node, hash))) else { return };
         let old = self.own.as_deref().or(self.stored.table.named(&new.name)).map(|old| old.hash);
@@ -169,7 +169,7 @@ impl Known {
         self.version += 1;
     }
 
-    /// The table as it is to become.
+    /// The stored table, plus this node's uncommitted bootstrap token and restrictions.
     pub(super) fn effective(&self) -> Table {
         let mut table = self.stored.table.clone();
         if let Some(own) = self.own.as_deref().filter(|own| !table.tokens.contains(own)) {
@@ -192,7 +192,7 @@ pub(super) struct Files {
     stored: PathBuf,
     /// `None` with tokens off.
     first_token: Option<PathBuf>,
-    /// The operator brings it.
+    /// The operator provides the file, so the node never creates it.
     is_brought: bool,
 }
 
@@ -209,7 +209,7 @@ impl Files {
         }
     }
 
-    /// Refuses a directory that has required tokens, if the configuration says nothing of them.
+    /// Fails if the directory has required tokens before, and the configuration doesn't set a mode.
     fn load(&self, mode: Option<Tokens>, node: &NodeDescription) -> Result<Known, StoreError> {
         let path = || self.stored.clone();
         let new = |required| Stored {
@@ -249,7 +249,7 @@ impl Files {
         durable::write_file(&*self.disk, &self.stored, &encode(stored))
     }
 
-    /// Reads the first token, or makes one.
+    /// Reads the bootstrap token, or creates one.
     pub(super) fn first_token(&self) -> Result<Option<TokenHash>, StoreError> {
         let Some(file) = &self.first_token else { return Ok(None) };
         let secret = match durable::read_file(&*self.disk, file, LARGEST) {

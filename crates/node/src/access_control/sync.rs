@@ -1,4 +1,4 @@
-//! Keeps this node's copy of the token table in step with the log.
+//! Keeps this node's copy of the token table up to date with the log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -91,7 +91,7 @@ impl TableSync {
                 let mut table = None;
                 if let Some(last) = tail.next.get().checked_sub(1) {
                     match self.log.value_at(&stream, Offset::new(last)).await {
-                        // A newer one has taken its place.
+                        // A newer table has replaced this one.
                         Err(error)
                             if error.code == Code::OutOfRange
                                 && self.log.local_tail(&stream) != Some(tail) =>
@@ -111,7 +111,7 @@ impl TableSync {
         }
     }
 
-    /// Commits the newest table with `change`, and with all that this node knows beyond it.
+    /// Commits the newest table with `change` applied, together with this node's uncommitted restrictions.
     pub(super) async fn change_table(&self, change: impl Fn(&mut Table) -> Result<()>) -> Result<()> {
         let stream = reserved(ACCESS_STREAM);
         let _alone = self.changing.lock().await;
@@ -130,7 +130,7 @@ impl TableSync {
                 Err(error) if error.code == Code::OffsetMismatch => continue,
                 appended => appended?,
             }
-            // It is done, whatever becomes of these two. Both are repeated later.
+            // The change is committed even if these two steps fail. Both are repeated later.
             let _ = futures::join!(self.refresh(), self.log.trim(&stream, next));
             return Ok(());
         }

@@ -16,18 +16,18 @@ pub(crate) enum Right {
     Observe,
 }
 
-/// Unknown members are refused: a later release may narrow a token by one.
+/// Unknown fields are rejected, because a later release may use one to narrow a token's rights.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Token {
     pub(crate) name: TokenName,
     pub(super) hash: TokenHash,
     pub(crate) allow: BTreeSet<Right>,
-    /// `None`: all of them, here and below.
+    /// `None` means all tenants. The same holds for `streams`.
     pub(crate) tenant: Option<TenantName>,
     pub(crate) streams: Option<Streams>,
     pub(crate) expires: Option<HybridTime>,
-    /// The node whose first token this is.
+    /// The node whose bootstrap token this is.
     pub(super) node: Option<u64>,
 }
 
@@ -45,7 +45,7 @@ impl Token {
         }
     }
 
-    /// Such a token can make any other, so it has all rights.
+    /// Such a token can create any other token, so it has all rights.
     pub(crate) fn is_full_admin(&self) -> bool {
         self.allow.contains(&Right::Admin) && self.tenant.is_none() && self.streams.is_none()
     }
@@ -63,7 +63,7 @@ impl Token {
     }
 }
 
-/// What a tenant can be limited in; the settings of `[limits]`.
+/// The kinds of tenant limit, which match the settings of `[limits]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Limit {
@@ -89,15 +89,15 @@ impl Limit {
     }
 }
 
-/// One limit of one tenant. Of two, the later counts.
+/// An override of one limit for one tenant. The later of two overrides wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Exception {
     pub(super) time: HybridTime,
-    /// `None`: the default again. `u64::MAX`: no limit.
+    /// `None` restores the default, and `u64::MAX` means no limit.
     pub(super) value: Option<u64>,
 }
 
-/// What takes effect without the log. Copies merge to the same result in any order.
+/// Revocations and limits, which take effect before they are committed. Copies merge to the same result in any order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Restrictions {
@@ -124,9 +124,9 @@ impl Restrictions {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Table {
-    /// The table opens this cluster only, and none that is restored from its history.
+    /// The table is valid for this cluster only, and not for clusters that are restored from its history.
     pub(super) cluster: ClusterId,
-    /// It has taken over the tokens of the branch's parent.
+    /// The table includes the tokens of the branch's parent.
     pub(super) accepted: bool,
     pub(super) tokens: Vec<Token>,
     pub(super) restrictions: Restrictions,
@@ -152,7 +152,8 @@ impl Table {
         self.tokens.retain(|token| !self.restrictions.revoked.contains(&token.hash));
     }
 
-    /// Adds an older table, except the first tokens of its nodes. A name that is taken gets a number, so that nobody is locked out.
+    /// Merges an older table, except for the bootstrap tokens of its nodes. A duplicate name gets a suffix, so that no client is locked
+    /// out.
     pub(super) fn inherit(&mut self, older: &Self) {
         let hashes: BTreeSet<_> = self.tokens.iter().map(|token| token.hash).collect();
         let mut names: BTreeSet<_> = self.tokens.iter().map(|token| token.name.clone()).collect();

@@ -67,7 +67,7 @@ async fn a_refused_append_creates_no_stream_and_brings_none_back() {
         let found = node.describe_stream(&stream("orders")).await;
         assert_eq!(found.unwrap_err().code, Code::UnknownStream, "refused with {error}");
     }
-    // What a program is told stays: the tail of a stream that is not there is 0.
+    // Programs rely on a missing stream having a tail of 0.
     let request = AppendRequest { match_offset: Some(Offset::new(3)), ..one_record("orders") };
     let error = appended(&node, request).await.unwrap_err();
     assert_eq!(error.tail, Some(Offset::ZERO));

@@ -1,4 +1,4 @@
-//! Reading what is archived: states of the past, and streams' older records.
+//! Cold reads: past states of a shard, and records that only the archive has.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -22,7 +22,7 @@ pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 const SEGMENTS_PER_STEP: usize = 16;
 
 impl ArchiveTask {
-    /// The shard's state at `time`, if the archive reaches beyond it; `None` where the local log must be replayed.
+    /// The shard's state at `time`. `None` if the archive doesn't reach beyond that time, so that the local Raft log must be replayed.
     pub async fn state_as_of(&self, shard: ShardId, time: HybridTime) -> Result<Option<Arc<ShardState>>> {
         let readable = self.readable().await?;
         let view = self.view(&readable.view, shard).await?;
@@ -32,7 +32,7 @@ impl ArchiveTask {
         self.check_kept(time).await?;
         let history = &readable.history;
         let cut = self.within(&readable, history.cut_at_time(&view, time)).await?;
-        // What history::state_at does, in steps: a long replay is no outage.
+        // This is `History::state_at` with a timeout for each step, so that a long replay isn't mistaken for an outage.
         let mut state = self.bounded(history.nearest_state(&view, cut)).await?;
         let mut segments = view.cursor(state.end(), None);
         while state.end() < cut {
@@ -42,7 +42,7 @@ impl ArchiveTask {
                     let Some(row) = segments.next().await? else { break };
                     end = row.visible.end;
                 }
-                // At the end of the archive the rest is asked for, and the answer is what is missing.
+                // If the archive has no further segment, request the rest anyway, so that the error names what is missing.
                 let end = if end > state.end() { end.min(cut) } else { cut };
                 history.advance(&view, &mut state, end).await?;
                 Ok(())
@@ -60,7 +60,7 @@ impl ArchiveTask {
             self.bounded(async { Ok(view.refresh().await?) }).await?;
         }
         let view = self.view(&opened.view, shard).await?;
-        // A long replay is no outage: only who asked for it waits.
+        // There is no timeout, because a long replay is not an outage and only delays the caller.
         match opened.history.state_at(&view, end).await {
             Err(error) if matches!(opened.history.has_expired(&error).await, Ok(true)) => Err(Error::new(
                 Code::NotCovered,
@@ -137,7 +137,7 @@ impl ArchiveTask {
         let view = self.view(&readable.view, shard).await?;
         let found = readable.history.offset_at_timestamp(&view, stream, from..end, timestamp);
         match (self.within(&readable, found).await?, readable.rest) {
-            // It may be in what is not here.
+            // The record may be in the part that the restore didn't download.
             (None, Some(rest)) if !self.continues(shard, view.tip().end) => Err(rest),
             (found, _) => Ok(found),
         }
@@ -156,8 +156,8 @@ impl ArchiveTask {
         self.bounded(opened.history.first_later(&view, stream, range, time)).await
     }
 
-    /// The stream's first archived batch at or after `begin` before which it was given at least `bytes` bytes: looked for
-    /// from a place `known` to be before, or else backward from one `behind`; `behind` where that is none.
+    /// The stream's first archived batch at or after `begin` that is preceded by at least `bytes` bytes. Searches forward from `known` if
+    /// that is given, and otherwise backward from `behind`. Returns `behind` if there is no such batch.
     pub async fn first_within(
         &self,
         shard: ShardId,
@@ -176,7 +176,7 @@ impl ArchiveTask {
                 None => history.back_to_bytes(&view, stream, begin, behind, bytes).await,
             }
         };
-        // The first look may have far to go, in the background: only each of its requests is bounded.
+        // The first search can be long and runs in the background, so only its individual requests have timeouts.
         tokio::select! {
             found = find => found.map_err(|error| archive_error(&error)),
             () = self.shared.stopping.cancelled() => Err(self.no_answer()),
@@ -198,7 +198,7 @@ impl ArchiveTask {
         let replica = self.shared.shards.get(usize::from(shard.get())).filter(|shard| shard.has_others());
         let known = replica.map(|shard| super::archived(shard));
         let read = async {
-            // What another node has archived since, also if this one leads by now.
+            // Pick up what another node has archived in the meantime, even if this node leads now.
             if known.is_some() && known > Some(view.log(shard).await?.tip().end) {
                 view.log(shard).await?.refresh().await?;
             }
@@ -215,7 +215,7 @@ impl ArchiveTask {
             .is_some_and(|shard| !shard.has_others() || shard.is_leader())
     }
 
-    /// Like [`Self::bounded`]; what a restore did not bring is no damage.
+    /// Like [`Self::bounded`], but an object that a restore didn't download is not reported as corruption.
     async fn within<T>(
         &self,
         readable: &Readable,
@@ -231,7 +231,7 @@ impl ArchiveTask {
         })
     }
 
-    /// Gives up waiting for the store after a while; whoever asked may ask again.
+    /// Runs a store operation with a timeout. The caller may retry.
     pub(super) async fn bounded<T>(
         &self,
         work: impl Future<Output = std::result::Result<T, HistoryError>>,
@@ -258,12 +258,12 @@ pub struct ColdReader {
 }
 
 impl ColdReader {
-    /// Why there may be more in the archive than this reader gives, if that is so.
+    /// The reason why the archive may have more records than this reader can return, if there is one.
     pub const fn rest(&self) -> Option<&Error> {
         self.rest.as_ref()
     }
 
-    /// The next offset that it gives.
+    /// The next offset that the reader returns.
     pub const fn position(&self) -> Offset {
         self.position
     }
@@ -296,7 +296,7 @@ fn no_answer(url: &str) -> Error {
 }
 
 pub(crate) fn archive_error(error: &HistoryError) -> Error {
-    // A store that refuses, or has no such bucket, says nothing of what it holds.
+    // A rejected request or a missing bucket is no evidence of corruption.
     let code = if error.is_damage() { Code::Corruption } else { Code::Unavailable };
     Error::new(code, error.to_string())
 }

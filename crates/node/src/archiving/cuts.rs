@@ -1,8 +1,8 @@
-//! Archiving one shard, by a cutter of its own: when it has a segment's worth of bytes, when somebody waits for the archive, and in
-//! each round ([`super::rounds`]).
+//! Uploads. Each shard has its own upload task, which runs when the shard has a segment's worth of bytes, when a request waits for the
+//! archive, and in each archive cycle ([`super::cycles`]).
 //!
-//! A cutter tries until it succeeds, however long that takes, and has the shard's archiver only while it works. So a shard that can't be
-//! archived, or has much to archive, holds up no other one.
+//! An upload task retries until it succeeds, and locks the shard's archiver only during an attempt. So a shard that can't be archived, or
+//! has a large backlog, delays no other shard.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,38 +18,38 @@ use tracing::{Instrument as _, field};
 use super::trouble::Part;
 use super::{Held, Opened, Shared};
 
-/// Cuts on request are at least this far apart for one shard: at most two a second.
+/// The minimum time between two requested uploads of one shard.
 const REQUEST_PAUSE: Duration = Duration::from_millis(500);
 const FIRST_RETRY: Duration = Duration::from_millis(200);
 const LONGEST_RETRY: Duration = Duration::from_secs(10);
-/// The same for what somebody has to mend first.
+/// The longest retry delay for failures that an operator has to fix.
 const LONGEST_HELPLESS_RETRY: Duration = Duration::from_secs(60);
 
-/// Whether another node archives the branch, which ends this one's archiving until it is started anew.
+/// Whether another node writes to the branch. That stops this node's archiving until it restarts.
 #[derive(Debug, Default)]
 pub(super) struct Rival(AtomicBool);
 
-/// What others want of a shard's cutter.
+/// The requests to a shard's upload task.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    /// A cut soon, for which nobody waits here.
+    /// Requests an upload without waiting for it.
     soon: Notify,
-    /// How many have ever waited for a cut.
+    /// The total number of waits for an upload, which also numbers them.
     waiting: watch::Sender<u64>,
     answered: watch::Sender<Answer>,
     /// The last attempt failed.
     failing: AtomicBool,
 }
 
-/// The latest answer to those who wait.
+/// The result of the latest upload that had waiters.
 #[derive(Debug, Clone, Copy, Default)]
 struct Answer {
-    /// It is for the first so many.
+    /// It applies to the waits up to this number.
     waiting: u64,
     archived: bool,
 }
 
-/// Which entries are worth a cut.
+/// Which unarchived entries justify an upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Worth {
     /// Those that users caused.
@@ -61,19 +61,19 @@ pub(super) enum Worth {
 /// Why a shard was not archived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// It passes by itself.
+    /// A retry is likely to succeed.
     Transient,
-    /// Somebody has to help, unless it was gone once the archiver had begun anew.
+    /// An operator has to intervene, unless reopening the archiver clears the error.
     Permanent,
 }
 
 impl Requests {
-    /// Asks for a cut soon.
+    /// Requests an upload without waiting for it.
     pub(super) fn request(&self) {
         self.soon.notify_one();
     }
 
-    /// Has all that is committed archived; false where that can't succeed without help.
+    /// Waits until all committed entries are archived. Returns false if that needs an operator.
     pub(super) async fn cut(&self) -> bool {
         let mut answers = self.answered.subscribe();
         let mut number = 0;
@@ -85,7 +85,7 @@ impl Requests {
         answer.is_ok_and(|answer| answer.archived)
     }
 
-    /// Whether the shard can't be archived at present. Its cutter asks for a round when it can again.
+    /// Whether the shard's last upload failed. Its task requests an archive cycle once it succeeds again.
     pub(super) fn is_failing(&self) -> bool {
         self.failing.load(Ordering::Acquire)
     }
@@ -95,7 +95,7 @@ impl Requests {
     }
 }
 
-/// Cuts the shard whenever that is asked for, and tries until it succeeds.
+/// Uploads the shard on request, retrying until it succeeds.
 pub(super) async fn run(shared: Arc<Shared>, opened: Arc<Opened>, shard: Arc<Shard>) {
     let Some(pending) = shared.pending.get(usize::from(shard.id.get())) else { return };
     let requests = &pending.requests;
@@ -124,7 +124,7 @@ pub(super) async fn run(shared: Arc<Shared>, opened: Arc<Opened>, shard: Arc<Sha
                 (last, pause) = (None, if waited_for { Duration::ZERO } else { REQUEST_PAUSE });
             }
             Err(_) if shared.has_rival() => {
-                // For good: somebody has to decide which of the two goes on.
+                // This is permanent: an operator has to decide which of the two writers continues.
                 requests.answer(Answer { waiting: u64::MAX, archived: false });
                 return;
             }
@@ -134,7 +134,7 @@ pub(super) async fn run(shared: Arc<Shared>, opened: Arc<Opened>, shard: Arc<Sha
                     Failure::Transient => LONGEST_RETRY,
                     Failure::Permanent => LONGEST_HELPLESS_RETRY,
                 };
-                // What was gone once the archiver had begun anew is not there a second time.
+                // Fail the waiters only if the error has survived reopening the archiver.
                 if (last, failure) == (Some(Failure::Permanent), Failure::Permanent) {
                     requests.answer(Answer { waiting: tried, archived: false });
                 }
@@ -151,8 +151,8 @@ impl Shared {
         self.rival.0.load(Ordering::Acquire)
     }
 
-    /// Archives the shard's entries before `through` if any that are not archived are worth it, and else makes sure that nobody else
-    /// did. One attempt: what fails is noted, and what to go on from is found out anew.
+    /// Makes one attempt to archive the shard's entries before `through`. If no unarchived entry justifies an upload, it only checks for a
+    /// competing writer. After a failure, it records the error and reloads the archived end from the store.
     pub(super) async fn cut(
         &self,
         opened: &Opened,
@@ -193,7 +193,7 @@ impl Shared {
         };
         match cut.instrument(span.clone()).await {
             Ok(_) if !is_due => {
-                // Nothing is left of what went wrong before.
+                // Any earlier error no longer applies.
                 self.troubles.recovered(part);
                 Ok(())
             }
@@ -222,7 +222,7 @@ impl Shared {
         }
     }
 
-    /// The archiver of a shard that this node leads, from where the leader before it stopped; `None` where another one leads.
+    /// The archiver of a shard that this node leads, positioned where the previous leader stopped. `None` if another node leads.
     pub(super) async fn led_archiver<'a>(
         &self,
         opened: &Opened,
@@ -245,7 +245,7 @@ impl Shared {
             };
             let archiver = match open.await {
                 Ok(archiver) => archiver,
-                // Who leads by now archives it.
+                // The new leader will archive the shard.
                 Err(_) if !shard.has_all().await => return Ok(None),
                 Err(error) => {
                     self.troubles.failed(Part::Shard(shard.id), error.to_string());
@@ -253,15 +253,15 @@ impl Shared {
                 }
             };
             opened.reached(shard, archiver.boundary());
-            // The leader before may have died between its last manifest and saying so.
+            // The previous leader may have crashed between writing its last manifest and announcing it.
             shard.note_archived(archiver.manifest(), archiver.end());
             *held = Held { archiver: Some(archiver), term };
         }
         Ok(held.archiver.as_mut())
     }
 
-    /// After another writer's manifest won, or a commit whose outcome is unknown: only the store knows where the history ends, and
-    /// the archiver begins again from there.
+    /// Reloads the archiver from the store. After another writer's manifest has won, or after a commit with an unknown outcome, only the
+    /// store knows where the history ends.
     async fn reopen(
         &self,
         opened: &Opened,
@@ -278,20 +278,20 @@ impl Shared {
             Err(duramen_tiering::Error::Rival { .. }) if !shard.has_all().await => Err(Failure::Transient),
             Err(error @ duramen_tiering::Error::Rival { .. }) => {
                 self.troubles.failed(Part::Shard(shard.id), error.to_string());
-                // Nothing of this node's history belongs into the archive any more, of no shard.
+                // None of this node's history may be archived any more, in any shard.
                 self.rival.0.store(true, Ordering::Release);
                 Err(Failure::Permanent)
             }
             Err(error) => {
-                // What was wrong first may be the cause of both.
+                // The first error may be the cause of both.
                 self.troubles.failed(Part::Shard(shard.id), format!("{why}; and beginning again: {error}"));
                 Err(if error.is_retryable() { Failure::Transient } else { Failure::Permanent })
             }
         }
     }
 
-    /// Makes what is to be archived durable here first: with `fsync = "interval"` a crash could take it back, and then the
-    /// archive would hold a history that this node's log does not continue. False where the log has failed.
+    /// Makes the entries durable locally before they are archived. With `fsync = "interval"` a crash could lose them, and the archive would
+    /// then hold a history that this node's Raft log doesn't continue. Returns false if the WAL has failed.
     async fn sync(&self, shard: ShardId, through: Index) -> bool {
         if self.wal.log_state(shard).flushed >= through {
             return true;

@@ -1,4 +1,5 @@
-//! What the node knows of expiry. It writes no holds: what a floor gives up stays for a week, and the node looks much more often.
+//! The archive's retention horizon, as the node knows it. The node writes no holds: objects stay for a week after the horizon passes them,
+//! and the node reads the horizon much more often.
 
 use std::time::Duration;
 
@@ -10,23 +11,23 @@ use duramen_types::HybridTime;
 use super::cold::STORE_TIMEOUT;
 use super::{ArchiveTask, Shared};
 
-/// A read of the past goes by no older look.
+/// A point-in-time read uses a horizon that is at most this old.
 const FRESH: Duration = Duration::from_secs(600);
 
-/// The newest floor, as far as it concerns the node's branch.
+/// The newest retention horizon, as it applies to the node's branch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Expiry {
     pub floor: HybridTime,
     pub written: HybridTime,
     window: Duration,
-    /// The earliest instant that is kept.
+    /// The earliest point in time that is retained.
     earliest: HybridTime,
-    /// The branch is a copy, and a floor kept nothing for it since this node started.
+    /// The branch is a copy, and a horizon has retained nothing for it at some time since this node started.
     has_lapsed: bool,
 }
 
 impl Shared {
-    /// Reads the newest floor, unless that was tried within `fresh`. What was known stays if it can't be read.
+    /// Reads the newest horizon, unless that was tried within `fresh`. If the read fails, the previous value stays.
     pub(super) async fn look_at_floor(&self, fresh: Duration) {
         let (Some(opened), now) = (self.opening.opened(), self.clock.wall().now()) else { return };
         if self
@@ -78,17 +79,17 @@ impl Shared {
 }
 
 impl ArchiveTask {
-    /// What is wrong, if the archive keeps less than the node promises.
+    /// A description of the problem, if the archive retains less than the node promises.
     pub fn trouble_with_expiry(&self) -> Option<String> {
         self.shared.trouble_with_expiry()
     }
 
-    /// Until when an instant can be restored at least; `None` where nothing is known to expire.
+    /// The time until which `time` can be restored at least. `None` if nothing is known to expire.
     pub fn kept_until(&self, time: HybridTime) -> Option<HybridTime> {
         self.shared.schedule.outcome().expiry.map(|expiry| time.after(expiry.window))
     }
 
-    /// Refuses an instant that has expired.
+    /// Rejects a point in time that has expired.
     pub(super) async fn check_kept(&self, time: HybridTime) -> Result<()> {
         if !self.shared.is_known_to_be_away() {
             Box::pin(self.shared.look_at_floor(FRESH)).await;

@@ -1,8 +1,8 @@
-//! What is committed and not archived: how much it is, and how old.
+//! The archive lag: the size and age of the committed entries that are not archived.
 //!
-//! It is what the loss of the disk would cost now, so it is never said to be less than it is. The age is by the time of the oldest
-//! user entry itself, whenever it was committed and however often the node was started since. Before the archive is
-//! open, only its end as it was known last is known ([`super::remembered`]): what may not be archived counts.
+//! The lag is what losing the disk would cost, so it is never underestimated. Its age comes from the time of the oldest unarchived user
+//! entry, so it survives restarts. Before the archive is open, the lag counts from the last archived end that the node cached
+//! ([`super::watermarks`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use duramen_wal::Wal;
 use super::{Pending, Shared, archived};
 use crate::shell;
 
-/// How often a watcher looks at a busy shard.
+/// How often the lag of a busy shard is checked.
 const WATCH_PAUSE: Duration = Duration::from_millis(20);
-/// Bytes of entries that are read at once to find the first of a user; one nearly always suffices.
+/// The size of each read in the search for the first user entry. One read nearly always suffices.
 const READ_BYTES: u64 = 64 << 10;
 
-/// What a shard had not archived when that was last counted.
+/// A shard's unarchived entries at the last count.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Backlog {
-    /// The end of the archive that it begins at.
+    /// The archived end at that time.
     archived: Index,
     /// Bytes of the entries from there on, and the shard's applied bytes then.
     bytes: u64,
@@ -35,13 +35,13 @@ pub(super) struct Backlog {
 /// How old an entry is.
 #[derive(Debug, Clone, Copy)]
 struct Oldest {
-    /// When it was committed.
+    /// When the entry was committed.
     time: HybridTime,
-    /// When that was noticed; monotonic. It makes the age right while the log's time is ahead of the clock.
+    /// When the entry was noticed, on the monotonic clock. This keeps the age right while the log's time is ahead of the clock.
     noticed: Duration,
 }
 
-/// What one shard, or all of them, have not archived.
+/// The lag of one shard, or of all shards.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Lag {
     pub(super) entries: u64,
@@ -51,7 +51,7 @@ pub(super) struct Lag {
 }
 
 impl Lag {
-    /// Of both together.
+    /// The combined lag.
     pub(super) fn and(self, other: Self) -> Self {
         Self {
             entries: self.entries.saturating_add(other.entries),
@@ -61,7 +61,7 @@ impl Lag {
     }
 }
 
-/// Keeps count of the user entries of a shard that are not archived, and asks for a cut when they fill a segment.
+/// Tracks a shard's unarchived user entries, and requests an upload when they fill a segment.
 pub(super) async fn watch(shared: Arc<Shared>, shard: Arc<Shard>) {
     let mut progress = shard.view.watch();
     let mut end = shard.archived.subscribe();
@@ -100,19 +100,19 @@ pub(super) async fn watch(shared: Arc<Shared>, shard: Arc<Shard>) {
 }
 
 impl Shared {
-    /// The end of the shard's archived history; before the archive is open, an end that is surely not beyond it.
+    /// The end of the shard's archived history. Before the archive is open, this is a lower bound.
     pub(super) fn archived_end(&self, shard: &Shard) -> Index {
         let known = archived(shard);
         if self.opening.opened().is_some() {
             return known;
         }
-        // Nothing that was purged is not archived.
+        // Only archived entries are purged.
         let log = self.wal.log_state(shard.id);
         let remembered = self.remembered.end(shard.id).min(shard.recovered_end);
         known.max(remembered).max(log.purged.map_or(Index::ZERO, |purged| purged.index.next()))
     }
 
-    /// What the shard has not archived.
+    /// The shard's current lag.
     pub(super) fn lag(&self, shard: &Shard, pending: &Pending) -> Lag {
         let progress = shard.view.progress();
         let entries = progress.user_end.since(self.archived_end(shard));
@@ -131,7 +131,7 @@ impl Shared {
         }
     }
 
-    /// Says what a node that stops has not archived: many a machine is wiped then.
+    /// Logs the unarchived entries at shutdown, because machines are often wiped after a stop.
     pub(super) fn tell_of_rest(&self) {
         let lags = self.shards.iter().zip(&self.pending).map(|(shard, pending)| self.lag(shard, pending));
         let lag = lags.fold(Lag::default(), Lag::and);
@@ -159,7 +159,7 @@ impl Shared {
         );
     }
 
-    /// A time before the shard's entries from `index` on: when the first local segment that holds some was begun.
+    /// A lower bound for the time of the shard's entries from `index` onwards: the creation time of the first WAL segment with any of them.
     fn begun(&self, shard: ShardId, index: Index) -> HybridTime {
         let segments = self.wal.segments().into_iter();
         let holding =
@@ -167,16 +167,16 @@ impl Shared {
         holding.map(|segment| segment.created).min().unwrap_or_else(|| self.clock.wall().now())
     }
 
-    /// Counts what the shard has not archived.
+    /// Recounts the shard's unarchived entries.
     async fn count(&self, shard: &Shard, pending: &Pending, archived: Index, progress: Progress) {
         let noticed = self.clock.wall().monotonic();
         let first = pending.backlog.lock().is_none();
-        // Until it was read: entries came just now, or are at most as old as the segment that they are in.
+        // An estimate until the entries are read: they arrived just now or, after a start, are at most as old as their WAL segment.
         let time = if first { self.begun(shard.id, archived) } else { self.clock.wall().now() };
         let oldest = (progress.user_end > archived).then_some(Oldest { time, noticed });
         let counted = Backlog { archived, bytes: 0, applied: progress.bytes, oldest };
         let before = {
-            // What was counted for an earlier end is no less.
+            // A count from an earlier archived end can only be too high, so it can stay.
             let mut backlog = pending.backlog.lock();
             let backlog = backlog.get_or_insert(counted);
             backlog.oldest = backlog.oldest.or(oldest);
@@ -192,7 +192,7 @@ impl Shared {
                 let oldest = oldest.map(|oldest| Oldest { time: time.unwrap_or(oldest.time), ..oldest });
                 *pending.backlog.lock() = Some(Backlog { bytes, oldest, ..counted });
             }
-            // The archive is further by now, and what was behind its end is gone.
+            // The archive has advanced in the meantime, and these entries were purged.
             Ok(Err(duramen_wal::Error::Purged { .. })) | Err(_) => {}
             Ok(Err(error)) => {
                 tracing::warn!(shard = %id, %error, "what is not archived can't be counted exactly");
@@ -212,7 +212,7 @@ fn first_user_time(
         let entries = wal.entries(shard, range.clone(), READ_BYTES)?;
         let Some((last, _)) = entries.last() else { break };
         range.start = last.index.next();
-        // One that can't be decoded would not have been applied.
+        // An entry that can't be decoded would not have been applied.
         let entries = entries.into_iter().filter_map(|(_, payload)| Entry::decode(payload).ok());
         if let Some(entry) = entries.into_iter().find(|entry| entry.body().is_user()) {
             return Ok(Some(entry.head().time));

@@ -1,4 +1,4 @@
-//! Keeps a trouble that lasts from filling the log: it is said once, then rarely, with how often it came.
+//! Keeps a persistent error from flooding the server log. It is logged once, and then rarely, with a count.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,18 +7,18 @@ use parking_lot::Mutex;
 
 use super::trouble::Part;
 
-/// How long a part that goes on failing is not mentioned again.
+/// The minimum time between two log lines for an activity that keeps failing.
 const AGAIN: Duration = Duration::from_secs(600);
-/// The same for one that succeeded in between: a store that answers every other time is one trouble.
+/// The same for an activity that has succeeded in between, so that a flapping store is reported as one problem.
 const ANEW: Duration = Duration::from_secs(60);
 
-/// What was said of each part that failed.
+/// When each failing activity was last logged.
 #[derive(Debug, Default)]
 pub(super) struct Said(Mutex<BTreeMap<Part, Last>>);
 
 #[derive(Debug)]
 struct Last {
-    /// When it was said last; monotonic.
+    /// On the monotonic clock.
     at: Duration,
     /// Failures since then.
     unsaid: u64,
@@ -26,7 +26,7 @@ struct Last {
 }
 
 impl Said {
-    /// Notes a failure; gives how many came since the last that was said, this one included, or `None` where it isn't to be said.
+    /// Records a failure. If it should be logged, returns the number of failures since the last log line, including this one.
     pub(super) fn fails(&self, part: Part, now: Duration) -> Option<u64> {
         let mut parts = self.0.lock();
         let Some(last) = parts.get_mut(&part) else {
@@ -43,7 +43,7 @@ impl Said {
         Some(std::mem::take(&mut last.unsaid))
     }
 
-    /// Notes a success; whether it ends a trouble.
+    /// Records a success. Returns whether the activity was failing.
     pub(super) fn succeeds(&self, part: Part) -> bool {
         let mut parts = self.0.lock();
         parts.get_mut(&part).is_some_and(|last| std::mem::take(&mut last.failing))

@@ -1,4 +1,4 @@
-//! Opening the archive, for as long as it takes.
+//! Opens the archive, retrying for as long as it takes.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -23,30 +23,30 @@ use tokio::sync::{Semaphore, watch};
 use super::trouble::Part;
 use super::{Held, Opened, Shared};
 
-/// How many shards' histories are replayed at once when a node starts: each holds pages that were read ahead, up to some tens of
-/// megabytes where a segment has tens of thousands of entries.
+/// The number of shards whose histories are replayed concurrently at startup. Each replay holds read-ahead pages, which take tens of
+/// megabytes if a segment has tens of thousands of entries.
 pub const SHARDS_AT_ONCE: usize = 4;
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
-/// The zstd level of archived blocks: a log is written once and read seldom, but it is written all the time.
+/// The zstd level of archived blocks. It is low because blocks are written continuously and seldom read.
 const LEVEL: i32 = 1;
 
-/// What the start of a node has read of its archive.
+/// What startup has already read from the archive.
 #[derive(Debug)]
 pub struct Entered {
-    /// `None` where it was not the archive that was read, but what a restore had brought of it.
+    /// `None` if startup read only the part that a restore had downloaded.
     pub view: Option<BranchView>,
     /// The states that shards begin with.
     pub states: BTreeMap<ShardId, ShardState>,
 }
 
-/// How far the opening of an archive is.
+/// The progress of opening the archive.
 #[derive(Debug)]
 pub(super) struct Opening {
     opened: watch::Sender<Option<Arc<Opened>>>,
-    /// Whether the archive was opened, or could not be, once.
+    /// Whether the first attempt has finished.
     attempted: watch::Sender<bool>,
-    /// Why this node must not go on, where its archive is ahead of it.
+    /// Why this node must exit, if its archive is ahead of it.
     outdated: Mutex<Option<String>>,
 }
 
@@ -68,13 +68,13 @@ impl Opening {
         self.opened.subscribe()
     }
 
-    /// Waits until the archive was looked at once, whatever came of it.
+    /// Waits for the end of the first attempt, whether it succeeds or not.
     pub(super) async fn attempted(&self) {
         // The sender is held here.
         let _ = self.attempted.subscribe().wait_for(|attempted| *attempted).await;
     }
 
-    /// Why this node must not go on, where its archive is ahead of it.
+    /// Why this node must exit, if its archive is ahead of it.
     pub(super) fn outdated(&self) -> Option<String> {
         self.outdated.lock().clone()
     }
@@ -116,10 +116,10 @@ pub enum ClaimError {
 }
 
 impl ClaimError {
-    /// Whether the node can't belong there, and not only can't ask for now.
+    /// Whether the error proves that this is the wrong archive, as opposed to a temporary failure.
     pub fn is_proof(&self) -> bool {
         match self {
-            // An empty folder may be one where a share isn't mounted yet.
+            // An empty directory may be a network share that isn't mounted yet.
             Self::Archive(duramen_archive::Error::NoArchive { url }) => !url.starts_with("file:"),
             Self::Archive(error) => error.is_wrong_archive(),
             Self::Foreign { .. } => true,
@@ -129,7 +129,7 @@ impl ClaimError {
 
 /// Makes sure that the store holds the archive that the node belongs to, and that its branch is the node's.
 ///
-/// A store that was emptied is refused: starting it anew would leave a history that begins in the middle.
+/// An emptied store is rejected, because a new archive there would have a history that begins in the middle.
 pub async fn claim(
     store: &Store,
     expected: ArchiveId,
@@ -171,8 +171,7 @@ pub(super) enum OpenError {
 }
 
 impl Shared {
-    /// Opens the archive; tries until it succeeds, because local appends go on without it. The first time what the start
-    /// has read is used.
+    /// Opens the archive, retrying until it succeeds. Appends continue in the meantime. The first attempt uses what startup has read.
     pub(super) async fn open(&self, mut entered: Option<Entered>) -> Arc<Opened> {
         let mut pause = FIRST_PAUSE;
         loop {
@@ -206,9 +205,9 @@ impl Shared {
             None => BranchView::open(&self.store, &settings.branch).await?,
         };
         let last_closed = Closed::last_of(&view, settings.node).await?;
-        // What was closed stays closed, whatever the clock says.
+        // No new entry may get a time at or before a closed timestamp, whatever the clock says.
         self.clock.recover(last_closed.unwrap_or_default());
-        // Of an idle node no round would say it.
+        // An idle node runs no archive cycle that would load these.
         self.closing.begin(ClosedTimes::of(&view).await?, last_closed);
         let history =
             open_history(&view, settings.restored.hydrated.clone(), &settings.archive, settings.blocking);
@@ -225,7 +224,7 @@ impl Shared {
         let opening = self.shards.iter().map(|shard| {
             let replayed = states.remove(&shard.id);
             async {
-                // Of a cluster's shards, the archiver is opened by whoever leads, when there is something to archive.
+                // In a cluster, a shard's leader opens the archiver when it has something to archive.
                 if shard.has_others() {
                     return Ok(Held::default());
                 }
@@ -233,7 +232,7 @@ impl Shared {
                 Ok::<_, OpenError>(Held { archiver: Some(archiver), term: shard.term() })
             }
         });
-        // Collected, because the compiler can't see that a future with the closure in it may go to another thread.
+        // Collected first, because the compiler can't prove that a future which holds the closure is `Send`.
         let opening = stream::iter(opening.collect::<Vec<_>>());
         let archivers: Vec<_> = opening.buffered(SHARDS_AT_ONCE).try_collect().await?;
         let mut boundaries = Vec::new();
@@ -250,8 +249,8 @@ impl Shared {
         Ok(Opened { view, history, archivers, recipe: archiver, boundaries })
     }
 
-    /// The archiver of a shard whose log continues what is archived of it. Its state is always one that the archive's own objects add
-    /// up to, and not the node's: what it writes into the archive can then be held against what is there.
+    /// Opens the archiver of a shard, if its Raft log continues the archived history. The archiver's state is always replayed from the
+    /// archive's own objects and never taken from the node, so that new uploads are checked against what is already there.
     pub(super) async fn open_shard(
         &self,
         shard: &Shard,
@@ -269,8 +268,8 @@ impl Shared {
             return Err(error);
         }
         if let Err(error) = check_own(&self.wal, &self.settings.branch, shard.id, log.tip()) {
-            // A start that is refused has lengthened the log by an entry of its own: the next one shows so.
-            // Where another node leads by now, that one has archived what this log lacks.
+            // A rejected start has appended an entry of its own, so the next start sees a conflict instead of a short Raft log. But if
+            // another node leads now, the conflict only means that it has archived entries that this node lacks.
             if matches!(error, duramen_tiering::Error::Rival { .. }) && shard.has_all().await {
                 *self.opening.outdated.lock() = Some(error.to_string());
             }

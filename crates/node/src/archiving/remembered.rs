@@ -1,7 +1,7 @@
-//! `archived.json` in the data directory: up to where the shards were archived, as far as the node noted it.
+//! `archived.json` in the data directory: a cache of each shard's archived end.
 //!
-//! It is for nothing but the lag that is shown while the archive can't be asked: nothing is deleted or acknowledged by it, and
-//! without it what the local log holds counts as not archived.
+//! It is only used to report the lag while the archive is unavailable. No deletion or acknowledgement depends on it. Without it, the whole
+//! local Raft log counts as unarchived.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::{Shared, archived};
 
 const FORMAT_VERSION: u32 = 1;
 const LARGEST: u64 = 16 << 20;
-/// The least time between two notes.
+/// The minimum time between two writes of the file.
 const PAUSE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ struct Note {
     ends: Vec<Index>,
 }
 
-/// The ends in a note of this node's branch, by shard, for those who only look; none, where it is gone or can't be read.
+/// The cached archived ends of this node's branch, by shard, for read-only tools. Empty if the file is missing or unreadable.
 pub fn archived_ends(path: &std::path::Path, node: &NodeDescription) -> Vec<Index> {
     let read = durable::read_file(&duramen_wal::RealDisk, path, LARGEST);
     let note = read.ok().and_then(|bytes| serde_json::from_slice::<Note>(&bytes).ok());
@@ -42,18 +42,18 @@ pub fn archived_ends(path: &std::path::Path, node: &NodeDescription) -> Vec<Inde
     of_node.map_or_else(Vec::new, |note| note.ends)
 }
 
-/// The note of a node.
+/// The node's cache of archived ends.
 #[derive(Debug)]
 pub(super) struct Remembered {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     note: Mutex<Note>,
-    /// Wakes the one that writes it.
+    /// Wakes the task that writes the file.
     news: Notify,
 }
 
 impl Remembered {
-    /// What an earlier run of the node noted of this branch; nothing, where the note is gone or can't be read.
+    /// Loads the ends that an earlier run cached for this branch. A missing or unreadable file gives none.
     pub(super) fn load(
         disk: Arc<dyn Disk>,
         path: PathBuf,
@@ -74,18 +74,18 @@ impl Remembered {
         Self { disk, path, note: Mutex::new(note), news: Notify::new() }
     }
 
-    /// Has the note written anew, soon.
+    /// Schedules a write of the file.
     pub(super) fn outdate(&self) {
         self.news.notify_one();
     }
 
-    /// An end of the shard's archived history.
+    /// A lower bound of the shard's archived end.
     pub(super) fn end(&self, shard: ShardId) -> Index {
         self.note.lock().ends.get(usize::from(shard.get())).copied().unwrap_or_default()
     }
 }
 
-/// Keeps the note, at most once a minute.
+/// Keeps the file up to date, writing it at most once a minute.
 pub(super) async fn keep(shared: Arc<Shared>) {
     loop {
         shared.remembered.news.notified().await;
@@ -95,7 +95,7 @@ pub(super) async fn keep(shared: Arc<Shared>) {
 }
 
 impl Shared {
-    /// Notes up to where the shards are archived, if that is known and news; it survives a power cut.
+    /// Writes the archived ends if they are known and have changed. The file survives a power cut.
     pub(super) async fn remember(&self) {
         if self.opening.opened().is_none() {
             return;

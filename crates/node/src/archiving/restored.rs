@@ -1,4 +1,4 @@
-//! The history that a restore put into the data directory, for while the archive can't be opened.
+//! The history that a restore put into the data directory. It serves reads while the archive can't be opened.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use futures::future::BoxFuture;
 
 use super::{ArchiveTask, Opened, Shared, open_history};
 
-/// Where a restore put what it brought.
+/// The directories that a restore has filled.
 #[derive(Debug, Clone)]
 pub struct Folders {
     /// Segments and snapshots.
     pub hydrated: PathBuf,
-    /// What the archive said of them then.
+    /// The archive's metadata for those objects at the time of the restore.
     pub outline: PathBuf,
 }
 
@@ -28,24 +28,24 @@ impl Folders {
     }
 }
 
-/// An archived history, or the part of it that a restore brought.
+/// An archived history, or the part of it that a restore downloaded.
 #[derive(Debug, Clone)]
 pub struct Readable {
     pub view: BranchView,
     pub history: History,
-    /// Why there is no more of it, where it is a part only.
+    /// If this is only a part: the error that makes the rest unavailable.
     pub(super) rest: Option<Error>,
 }
 
 impl Readable {
-    /// All of it.
+    /// The whole archived history.
     fn of(opened: &Opened) -> Self {
         Self { view: opened.view.clone(), history: opened.history.clone(), rest: None }
     }
 }
 
-/// What a restore of this branch put into the data directory; `None` where none did, or an earlier release's, and where it can't be
-/// read.
+/// Opens what a restore of this branch put into the data directory. `None` if there was no restore, if an earlier release did it, or if the
+/// files are unreadable.
 pub async fn open_restored(
     folders: &Folders,
     archive: ArchiveId,
@@ -73,7 +73,7 @@ pub async fn open_restored(
 }
 
 impl Shared {
-    /// Opened when it is first asked for.
+    /// The restored history, which is opened on first use.
     async fn restored(&self) -> Option<&Readable> {
         let settings = &self.settings;
         let open = async {
@@ -87,7 +87,7 @@ impl Shared {
 }
 
 impl ArchiveTask {
-    /// The archived history; while the archive can't be opened, what a restore brought of it.
+    /// The archived history or, while the archive can't be opened, the part that a restore downloaded.
     ///
     /// Boxed, because it is deep inside the future of every read.
     pub(super) fn readable(&self) -> BoxFuture<'_, Result<Readable>> {

@@ -1,4 +1,4 @@
-//! Which local segments may go, now that the archive has them.
+//! Local retention: removes WAL segments whose entries are archived.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,19 +16,19 @@ use super::cuts::Worth;
 use super::trouble::Part;
 use super::{Opened, Shared};
 
-/// How long nobody looks for room again where there is none to be had, unless an entry waits for it.
+/// The pause after an attempt that freed no space, unless an entry is waiting for space.
 const ROOM_PAUSE: Duration = Duration::from_secs(1);
-/// How long a segment that nobody needs any more takes to go, and how often that is looked at.
+/// How long to wait for the removal of a purged segment, and how often to check for it.
 const GIVING_BACK: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_millis(5);
 
-/// How often the log says that segments go early.
+/// The minimum time between two warnings that segments are removed early.
 const SAY_AGAIN: Duration = Duration::from_secs(3600);
 
-/// Gives archived segments back whenever the log's room on its disk runs out, whatever `local_retention` says.
+/// Removes archived WAL segments whenever disk space runs low, regardless of `local_retention`.
 pub(super) async fn make_room(shared: Arc<Shared>, opened: Arc<Opened>) {
     let room = &shared.settings.room;
-    // From now on it pays to wait for room.
+    // The first result tells the sequencers that waiting for space is worthwhile.
     let (mut waiting, mut freed) = (0, Freed::Nothing);
     let mut said: Option<Instant> = None;
     loop {
@@ -54,14 +54,14 @@ pub(super) async fn make_room(shared: Arc<Shared>, opened: Arc<Opened>) {
 pub(super) struct Purging(tokio::sync::Mutex<()>);
 
 impl Shared {
-    /// Purges archived entries beyond `local_retention`, whole segments at a time, oldest first; false where it has to be tried again.
+    /// Purges the archived WAL segments that exceed `local_retention`, oldest first. Returns false if a retry is needed.
     pub(super) async fn retain(&self, opened: &Opened) -> bool {
         let _one_at_a_time = self.purging.0.lock().await;
         let done = self.unpin(opened).await;
         self.purge(opened, &self.archived_whole(self.beyond_retention())).await && done
     }
 
-    /// Gives back as many of the oldest segments as the log lacks room. What is not archived of them is archived first.
+    /// Removes enough of the oldest WAL segments to cover the shortage of space. Archives their remaining entries first.
     async fn free(&self, opened: &Opened) -> Freed {
         let _one_at_a_time = self.purging.0.lock().await;
         let segments = self.oldest(self.wal.shortage());
@@ -75,7 +75,7 @@ impl Shared {
         });
         join_all(pinning.map(async |(shard, end)| {
             if shard.has_others() && !shard.is_leader() {
-                // The leader says in the log what it has archived, and a full disk takes no entries.
+                // The leader announces its archived end in the Raft log, but a full disk accepts no entries. So ask the store.
                 if let Ok(log) = opened.view.log(shard.id).await
                     && log.refresh().await.is_ok()
                 {
@@ -83,11 +83,11 @@ impl Shared {
                 }
                 return;
             }
-            // What was written a moment ago is applied in another.
+            // Recently written entries may not be applied yet.
             let mut progress = shard.view.watch();
             let applied = progress.wait_for(|progress| progress.end >= end);
             let _ = tokio::time::timeout(GIVING_BACK, applied).await;
-            // What fails is noted there.
+            // The upload records its own errors.
             let _ = self.cut(opened, shard, shard.view.progress().end, Worth::Any).await;
         }))
         .await;
@@ -96,7 +96,7 @@ impl Shared {
         if !self.purge(opened, &segments).await {
             return Freed::Unknown;
         }
-        // The log gives them back one by one, once it has written that they may go.
+        // The WAL removes the segments one by one, after it has written the purge record.
         let deadline = Instant::now() + GIVING_BACK;
         while self.wal.segments().first().is_some_and(|oldest| oldest.sequence == first) {
             if Instant::now() > deadline {
@@ -107,7 +107,7 @@ impl Shared {
         Freed::Some
     }
 
-    /// The oldest sealed segments that have `bytes` together.
+    /// The oldest sealed segments that add up to `bytes`.
     fn oldest(&self, bytes: u64) -> Vec<SegmentInfo> {
         let mut segments = self.wal.segments();
         let mut found = 0;
@@ -119,9 +119,9 @@ impl Shared {
         segments
     }
 
-    /// Purges what is in `segments`; false where it has to be tried again.
+    /// Purges the entries in `segments`. Returns false if a retry is needed.
     ///
-    /// Nothing goes before the manifest that names it was read back from the store.
+    /// No entry is purged before the manifest that covers it has been read back from the store.
     async fn purge(&self, opened: &Opened, segments: &[SegmentInfo]) -> bool {
         let mut done = true;
         let disposable = ends(segments);
@@ -131,7 +131,7 @@ impl Shared {
                 self.troubles.clear(part);
                 continue;
             };
-            // Without the archiver, which may be at work for long.
+            // This doesn't lock the archiver, which may be busy for a long time.
             let confirm = async {
                 let log = opened.view.log(shard).await.map_err(|error| error.to_string())?;
                 if handle.has_others() {
@@ -164,7 +164,7 @@ impl Shared {
         done
     }
 
-    /// Lets the shard's log forget what is before `end`, which is archived, as far as it is applied here.
+    /// Purges the shard's applied entries before `end`, which must be archived.
     async fn purge_shard(&self, shard: &Shard, end: Index) -> io::Result<()> {
         let end = end.min(shard.view.progress().end);
         let Some(last) = end.previous() else { return Ok(()) };
@@ -178,8 +178,8 @@ impl Shared {
         purged
     }
 
-    /// Archives what no user caused in the segments that are beyond retention, of shards that are idle otherwise: their
-    /// ticks would keep those segments. False where that failed.
+    /// Archives the internal entries of otherwise idle shards, whose ticks would pin segments that exceed retention. Returns false if that
+    /// failed.
     async fn unpin(&self, opened: &Opened) -> bool {
         let mut done = true;
         for (shard, end) in ends(&self.beyond_retention()) {
@@ -192,7 +192,7 @@ impl Shared {
         done
     }
 
-    /// The oldest of the segments, as far as all in them is archived.
+    /// The longest prefix of `segments` whose entries are all archived.
     fn archived_whole(&self, mut segments: Vec<SegmentInfo>) -> Vec<SegmentInfo> {
         let kept = segments.iter().position(|segment| {
             !segment.ranges.iter().all(|(shard, range)| {

@@ -1,12 +1,12 @@
-//! Rounds, in which all shards are cut and closed together.
+//! Archive cycles, which upload all shards and advance their closed timestamps together.
 //!
-//! One begins `archive.segment_age` after the first user entry that is not archived. In it every shard commits
-//! a tick, shards with user entries are cut through it, and one closed object says so for all of them that were. Without user
-//! entries there is no round: an idle node writes one closed object after its last change, then nothing. Nor is there one for the
-//! sake of a shard that can't be archived: its cutter goes on trying, and asks for a round once it succeeds.
+//! A cycle starts `archive.segment_age` after the first unarchived user entry. Every shard commits a tick, the shards with user entries are
+//! uploaded through that tick, and one object records the closed timestamps of all shards. There are no cycles without user entries, so an
+//! idle node writes one such object after its last change and then nothing. A shard that can't be archived triggers no cycles either: its
+//! upload task keeps retrying, and requests a cycle once it succeeds.
 //!
-//! In a cluster each node does this for the shards that it leads, after user entries in any shard: a restore reaches only as far as all
-//! shards are closed.
+//! In a cluster, each node does this for the shards that it leads, after user entries in any shard. A restore can only reach the earliest
+//! closed timestamp of all shards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,41 +27,41 @@ use super::open::{Entered, identify};
 use super::trouble::Part;
 use super::{Opened, Pending, Shared, cuts, lag, remembered, retention, schedule};
 
-/// How long the purge of local segments waits, where there is nothing else to do, after an attempt that failed.
+/// How long an idle node waits before it retries a failed purge.
 const PURGE_RETRY: Duration = Duration::from_secs(300);
 
-/// How often a node of a cluster looks what it may forget: others archive too.
+/// How often a cluster member checks for entries to purge, which other nodes may have archived.
 const OTHERS_ARCHIVE: Duration = Duration::from_secs(10);
 
-/// The shards that a round tries.
+/// The shards that a cycle tries to upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tried {
-    /// Those that could be archived the last time.
+    /// Those whose last upload succeeded.
     Working,
     All,
 }
 
-/// What the branch is closed through, as far as this node knows.
+/// The branch's closed timestamps, as far as this node knows them.
 #[derive(Debug, Default)]
 pub(super) struct Closing {
-    /// Held during a round.
+    /// Held during a cycle.
     one_at_a_time: tokio::sync::Mutex<()>,
     known: Mutex<Known>,
 }
 
 #[derive(Debug, Default)]
 struct Known {
-    /// Up to which time the archive has each shard.
+    /// The closed timestamp of each shard.
     times: ClosedTimes,
-    /// The time of the closed object that the node wrote last: the next one names it.
+    /// The time of the last closed-timestamp object that this node wrote. The next object refers to it.
     last: Option<HybridTime>,
-    /// How far each shard was when a round of this node last closed it, or closed others while another node led it.
+    /// Each shard's position when a cycle of this node last covered it. That includes shards which another node led at the time.
     ends: BTreeMap<ShardId, Reached>,
-    /// How far other nodes say that shards are closed. Only to be shown: this node doesn't know the ends that belong to these times.
+    /// The closed timestamps that other nodes report. They are only displayed, because this node doesn't know the matching indexes.
     told: BTreeMap<ShardId, HybridTime>,
 }
 
-/// A shard's term, and the end of its user entries. A new leader closes what the one before it left open.
+/// A shard's term, and the end of its user entries. The term makes a new leader finish its predecessor's cycle.
 type Reached = (Term, Index);
 
 fn reached(shard: &Shard) -> Reached {
@@ -70,18 +70,18 @@ fn reached(shard: &Shard) -> Reached {
 }
 
 impl Closing {
-    /// Takes what the archive says: of all nodes, and when this one wrote last.
+    /// Initialises from the archive: the closed timestamps of all nodes, and the time of this node's last object.
     pub(super) fn begin(&self, times: ClosedTimes, last: Option<HybridTime>) {
         let mut known = self.known.lock();
         (known.times, known.last) = (times, last);
     }
 
-    /// Up to which time the archive has everything, of every shard; `None` where that is not known.
+    /// The earliest closed timestamp of all shards, which is the recovery point. `None` if it is unknown.
     pub(super) fn through(&self) -> Option<HybridTime> {
         self.by_shard().into_iter().min().filter(|closed| *closed > HybridTime::ZERO)
     }
 
-    /// The same for each shard; empty before the archive is open.
+    /// The closed timestamp of each shard. Empty before the archive is open.
     pub(super) fn by_shard(&self) -> Vec<HybridTime> {
         let known = self.known.lock();
         known
@@ -92,7 +92,7 @@ impl Closing {
             .collect()
     }
 
-    /// Takes what [`Self::by_shard`] gave on another node.
+    /// Merges the result of [`Self::by_shard`] on another node.
     pub(super) fn hear(&self, closed: &[HybridTime]) {
         let mut known = self.known.lock();
         for (shard, time) in (0..=u16::MAX).zip(closed) {
@@ -101,7 +101,7 @@ impl Closing {
         }
     }
 
-    /// The time of the closed object that this node wrote last.
+    /// The time of the last closed-timestamp object that this node wrote.
     pub(super) fn last(&self) -> Option<HybridTime> {
         self.known.lock().last
     }
@@ -114,10 +114,10 @@ impl Closing {
     }
 }
 
-/// Archives until it is told to stop; `entered` is what the start has read of the archive.
+/// Runs the archiver's tasks until it is stopped. `entered` is what startup has already read from the archive.
 pub(super) async fn run(shared: Arc<Shared>, entered: Option<Entered>) {
     let mut tasks = JoinSet::new();
-    // What is not archived counts whether the archive can be opened or not.
+    // The lag is tracked even if the archive can't be opened.
     for shard in &shared.shards {
         tasks.spawn(lag::watch(Arc::clone(&shared), Arc::clone(shard)));
     }
@@ -149,7 +149,7 @@ pub(super) async fn propagate_panic(tasks: &mut JoinSet<()>) {
 
 async fn rounds(shared: Arc<Shared>, opened: Arc<Opened>) {
     let age = shared.settings.archive.segment_age;
-    // What was archived before the node stopped may still have to be closed: the first round comes by itself.
+    // Entries that were archived before the last stop may lack a closed timestamp, so the first cycle is unconditional.
     shared.activity.notify_one();
     let mut retained = true;
     let has_others = shared.shards.iter().any(|shard| shard.has_others());
@@ -168,7 +168,7 @@ async fn rounds(shared: Arc<Shared>, opened: Arc<Opened>) {
         }
         shared.forget_troubles_of_others();
         if shared.has_rival() {
-            // For good: somebody has to decide which of the two goes on.
+            // This is permanent: an operator has to decide which of the two writers continues.
             return;
         }
         retained = shared.retain(&opened).await;
@@ -176,7 +176,7 @@ async fn rounds(shared: Arc<Shared>, opened: Arc<Opened>) {
 }
 
 impl Shared {
-    /// What failed while this node led a shard is for its present leader to do.
+    /// Clears the errors of shards that another node leads now.
     fn forget_troubles_of_others(&self) {
         for shard in self.shards.iter().filter(|shard| shard.has_others() && !shard.is_leader()) {
             self.troubles.clear(Part::Shard(shard.id));
@@ -187,7 +187,7 @@ impl Shared {
         }
     }
 
-    /// Whether a round would close a shard further. One that can't be archived at present asks for it by itself when it can.
+    /// Whether a cycle would advance a closed timestamp. A failing shard doesn't count, and requests a cycle when it recovers.
     fn is_round_due(&self) -> bool {
         let known = self.closing.known.lock();
         let mut working =
@@ -196,29 +196,29 @@ impl Shared {
             && working.any(|(shard, _)| known.ends.get(&shard.id) != Some(&reached(shard)))
     }
 
-    /// One round; whether it closed every shard. One that is not archived within `patience`, or can't be, stays closed as far as it
-    /// was: its cutter goes on, and a later round closes it further.
+    /// Runs one cycle, and returns whether it advanced the closed timestamp of every led shard. A shard that is not archived within
+    /// `patience` keeps its old closed timestamp. Its upload continues, and a later cycle advances the timestamp.
     pub(super) fn round(&self, patience: Duration, tried: Tried) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            // A flush comes between two rounds: closed objects are written in the order of their times.
+            // A flush waits for a running cycle, so that the objects are written in the order of their times.
             let _one_at_a_time = self.closing.one_at_a_time.lock().await;
             if self.has_rival() {
                 return false;
             }
-            // A closed object in another archive, put in this one's place meanwhile, would lie about that one's shards.
+            // If the archive was replaced by another one, our closed timestamps would be false for its shards.
             if let Some(archive) = self.settings.id
                 && let Err(error) = identify(&self.store, archive).await
             {
                 self.troubles.failed(Part::Store, error.to_string());
                 return false;
             }
-            // Taken before the ticks, which are later than all that is applied here. An entry between two ticks needs another round.
+            // Read before the ticks, which are later than everything applied here. An entry between two ticks needs another cycle.
             let mut before = self.user_ends();
             let led: Vec<_> = self.led().collect();
             let ticks = led.iter().map(|(shard, _)| self.tick(shard));
             let ticks = join_all(ticks).await.into_iter().collect::<Option<Vec<_>>>();
             let Some(ticks) = ticks else {
-                // A full disk takes no tick, and archiving is what frees it: cut all the same, and close nothing.
+                // A full disk accepts no tick, and archiving is what frees it. So upload anyway, but write no closed timestamp.
                 if let Some(error) = self.wal.blocked() {
                     self.troubles.failed(Part::Closing, error.to_string());
                 }
@@ -229,12 +229,12 @@ impl Shared {
             let mut further = Vec::new();
             let items =
                 led.iter().zip(ticks).zip(archived).filter_map(|(((shard, _), (end, closed)), archived)| {
-                    // Another node leads by now, and this one has cut nothing.
+                    // Another node leads now, so this node has uploaded nothing.
                     if shard.has_others() && !shard.is_leader() {
                         return None;
                     }
-                    // Of a shard that is not archived, nobody knows that no other node writes it. A tick that a crash could take back closes
-                    // nothing.
+                    // A failed upload doesn't rule out a competing writer, and a tick that a crash could lose proves nothing. In both cases
+                    // the closed timestamp stays.
                     let is_durable = shard.has_others() || self.wal.log_state(shard.id).flushed >= end;
                     if !archived || !is_durable {
                         return self.closed_before(shard.id);
@@ -244,7 +244,7 @@ impl Shared {
                     Some(ClosedShard { shard: shard.id, end, closed })
                 });
             let items: Vec<_> = items.collect();
-            // What another writes the shards of, this node can't close.
+            // With a competing writer, this node can't vouch for any shard.
             if further.is_empty() || self.has_rival() {
                 return false;
             }
@@ -266,7 +266,7 @@ impl Shared {
         })
     }
 
-    /// How far a shard is closed already. It is said again: who looks for the newest word on each shard finds it in the newest object.
+    /// A shard's current closed timestamp. It is repeated, so that the newest object has the latest value for every shard.
     fn closed_before(&self, shard: ShardId) -> Option<ClosedShard> {
         let opened = self.opening.opened()?;
         let archived = opened.boundaries.get(usize::from(shard.get()))?.load_full()?;
@@ -274,11 +274,11 @@ impl Shared {
         Some(ClosedShard { shard, end: archived.end(), closed: closed.max(archived.time()) })
     }
 
-    /// Commits a tick; gives the end of the log with it, and its time. `None` when the shard stops, and when the log has no
-    /// place for it, not even of the reserve: it may come later, and closes nothing then.
+    /// Commits a tick, and returns the index after it and its time. `None` if the shard stops, or if even the disk's reserve has no space.
+    /// The tick may still be committed later, but is not used then.
     async fn tick(&self, shard: &Shard) -> Option<(Index, HybridTime)> {
         let (sender, outcome) = oneshot::channel();
-        // The last that a full disk takes of all entries: it lets the archive be restored to this instant.
+        // A full disk accepts this entry longer than any other, because it makes the archive restorable to this point in time.
         shard.submit(Job::Tick(Keep::Eighth, Waiting::for_outcome(sender)));
         let outcome = tokio::select! {
             biased;
@@ -288,15 +288,15 @@ impl Shared {
         Some((outcome.id.index.next(), outcome.applied.time))
     }
 
-    /// A last round before the node stops, for which it has `time`.
+    /// Runs a last cycle before shutdown, within `time`.
     pub(super) async fn final_round(&self, time: Duration) {
         if self.opening.opened().is_none() || self.led().next().is_none() {
             return;
         }
-        // Also where a cut on request archived everything and no round has closed it yet.
+        // A cycle is also needed if a requested upload has archived everything, but no closed timestamp covers it yet.
         if self.closing.known.lock().ends != self.user_ends() {
-            // A round that is under way may wait for one shard: all others are archived meanwhile.
-            // The others are closed in time.
+            // A running cycle may be waiting for one slow shard, so upload the others concurrently. The last cycle gives up on slow shards
+            // early enough to write the closed timestamps of the rest.
             let led: Vec<_> = self.led().collect();
             tokio::join!(
                 self.cut_all(&led, Duration::MAX, Tried::All),
@@ -305,7 +305,7 @@ impl Shared {
         }
     }
 
-    /// Has the shards archived; for each, whether it was within `patience`.
+    /// Uploads the shards, and returns for each whether it finished within `patience`.
     async fn cut_all(&self, led: &[(&Arc<Shard>, &Pending)], patience: Duration, tried: Tried) -> Vec<bool> {
         let cuts = led.iter().map(async |(_, Pending { requests, .. })| {
             (tried == Tried::All || !requests.is_failing())
@@ -314,7 +314,7 @@ impl Shared {
         join_all(cuts).await
     }
 
-    /// For each shard, the end of what users caused.
+    /// The current position of each shard.
     fn user_ends(&self) -> BTreeMap<ShardId, Reached> {
         self.shards.iter().map(|shard| (shard.id, reached(shard))).collect()
     }

@@ -1,4 +1,4 @@
-//! What happens on `archive.snapshot_schedule`: snapshots of shards that changed, and a look at verdicts and the floor.
+//! The jobs on `archive.snapshot_schedule`: snapshots of changed shards, and reading verification reports and the retention horizon.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,19 +16,19 @@ use super::rounds::propagate_panic;
 use super::trouble::Part;
 use super::{Opened, Shared};
 
-/// How long the schedule sleeps at most: the machine's clock may be set meanwhile.
+/// The longest sleep of the scheduler, because the machine's clock may be set in the meantime.
 const LOOK_AGAIN: Duration = Duration::from_secs(10);
 
-/// How soon snapshots that failed are taken again: the next time on the schedule may be far away.
+/// The retry delay for failed snapshots. The next scheduled run may be far away.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// The schedule, and what came of it.
+/// The schedule, and the results of its runs.
 #[derive(Debug)]
 pub(super) struct Schedule {
     /// `archive.snapshot_schedule`, which may change while the node runs.
     cron: watch::Sender<String>,
     pub(super) outcome: Mutex<Outcome>,
-    /// The verdicts that were read, by id.
+    /// The verification reports that were read, by id.
     verdicts: tokio::sync::Mutex<BTreeMap<uuid::Uuid, Verdict>>,
 }
 
@@ -41,7 +41,7 @@ impl Schedule {
         }
     }
 
-    /// Goes by another schedule from now on; it must be one.
+    /// Replaces the schedule, which must be a valid cron expression.
     pub(super) fn change(&self, cron: &str) {
         self.cron.send_if_modified(|running| {
             let other = running != cron;
@@ -55,20 +55,20 @@ impl Schedule {
     }
 }
 
-/// What the runs so far came to.
+/// The results of the runs so far.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Outcome {
     /// When a run last left every changed shard with a snapshot; before the first, when the archive was opened.
     pub(super) snapshots: Option<HybridTime>,
-    /// When the branch was last verified in full, by whoever did it.
+    /// When the branch was last verified in full, by any process.
     pub(super) verified: Option<HybridTime>,
-    /// The objects that were found altered or missing, and not found right since by a verification as deep.
+    /// The number of objects that were found altered or missing, and that no equally deep verification has cleared since.
     pub(super) findings: u64,
     pub(super) expiry: Option<super::floor::Expiry>,
     pub(super) looked_at_floor: Option<HybridTime>,
 }
 
-/// Works on the schedule until the tasks are to end.
+/// Runs the scheduled jobs until the archiver stops.
 pub(super) async fn run(shared: Arc<Shared>, opened: Arc<Opened>) {
     let clock = Arc::clone(shared.clock.wall());
     shared.schedule.outcome.lock().snapshots = Some(clock.now());
@@ -91,7 +91,7 @@ pub(super) async fn run(shared: Arc<Shared>, opened: Arc<Opened>) {
         let next = cron.next_after(last);
         if next.is_some_and(|next| next <= now) {
             last = now;
-            // A task of its own, which a change of the schedule does not end.
+            // A separate task, so that a change of the schedule doesn't cancel it.
             runs.spawn(run_once(Arc::clone(&shared), Arc::clone(&opened), Arc::clone(&running)));
             continue;
         }
@@ -108,7 +108,7 @@ pub(super) async fn run(shared: Arc<Shared>, opened: Arc<Opened>) {
     }
 }
 
-/// Does nothing while the run before still works: one at a time is enough.
+/// Runs the jobs once, unless the previous run is still in progress.
 async fn run_once(shared: Arc<Shared>, opened: Arc<Opened>, running: Arc<tokio::sync::Mutex<()>>) {
     let Ok(_one_at_a_time) = running.try_lock() else { return };
     let taken = async {
@@ -123,7 +123,7 @@ async fn run_once(shared: Arc<Shared>, opened: Arc<Opened>, running: Arc<tokio::
 }
 
 impl Shared {
-    /// Writes a snapshot of each shard that changed; false where one failed that can succeed later.
+    /// Writes a snapshot of each changed shard. Returns false if one failed and should be retried.
     async fn take_snapshots(&self, opened: &Opened) -> bool {
         if self.has_rival() {
             return true;
@@ -154,7 +154,7 @@ impl Shared {
         complete
     }
 
-    /// Reads what other programs have written to the archive.
+    /// Reads the retention horizon and the verification reports, which other binaries write to the archive.
     pub(super) fn look_around(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.look_at_floor(Duration::ZERO).await;
@@ -162,7 +162,7 @@ impl Shared {
         })
     }
 
-    /// Reads what the branch's verifications come to; one listing, and the verdicts that are new since the last full one.
+    /// Updates the branch's verification status, with one listing and a read of each new report since the last full verification.
     pub(super) async fn look_at_verification(&self) {
         let mut known = self.schedule.verdicts.lock().await;
         match Verdict::standing(&self.store, &self.settings.branch, &mut known).await {

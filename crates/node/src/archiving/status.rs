@@ -1,4 +1,4 @@
-//! How far the archive is, for people and metrics.
+//! The archive's status and metrics.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::lag::Lag;
 use super::{ArchiveTask, Shared, archived};
 
 impl ArchiveTask {
-    /// The present state; contacts nothing.
+    /// The current status. It sends no request.
     pub fn status(&self) -> ArchiveStatus {
         self.shared.status()
     }
@@ -21,17 +21,17 @@ impl ArchiveTask {
         self.shared.troubles.holds(super::trouble::Part::Opening)
     }
 
-    /// By shard: through which time it is closed, as far as this node knows.
+    /// The closed timestamp of each shard, as far as this node knows.
     pub fn closed(&self) -> Vec<HybridTime> {
         self.shared.closing.by_shard()
     }
 
-    /// Takes what another node knows of that.
+    /// Merges the closed timestamps that another node reports.
     pub fn hear_closed(&self, closed: &[HybridTime]) {
         self.shared.closing.hear(closed);
     }
 
-    /// Sets the metrics of the archive; contacts nothing.
+    /// Sets the archive's metrics. It sends no request.
     pub fn observe(&self, observed: &Observed) {
         let shared = &self.shared;
         let opened = shared.opening.opened();
@@ -67,7 +67,7 @@ impl Shared {
         for (shard, pending) in self.shards.iter().zip(&self.pending) {
             let progress = shard.view.progress();
             lag = lag.and(self.lag(shard, pending));
-            // A shard that is being cut right now shows its numbers after the cut.
+            // The archiver is locked during an upload, so these numbers are missing until that ends.
             let archiver =
                 opened.as_ref().and_then(|opened| opened.archivers.get(usize::from(shard.id.get())));
             let archiver = archiver.and_then(|archiver| archiver.try_lock().ok());

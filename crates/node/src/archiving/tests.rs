@@ -21,7 +21,7 @@ async fn append(node: &Node, stream: &StreamRef, level: Acknowledgement) -> Hybr
     node.append_and_wait(request).await.unwrap().time
 }
 
-/// A node with one shard, whose rounds are an hour apart, and the name of a stream.
+/// A node with one shard and an archive cycle of one hour, and the name of a stream.
 async fn start() -> (Node, StreamRef) {
     start_with(1, Duration::from_secs(3600)).await
 }
@@ -45,7 +45,7 @@ async fn the_past_is_read_while_shards_are_being_archived_for_as_long_as_that_ta
     let (node, stream) = start().await;
     append(&node, &stream, Acknowledgement::Archived).await;
 
-    // As a cut has them while it tries again and again.
+    // Lock the archivers, as an upload does while it retries.
     let opened = node.0.local.archive().unwrap().opened().await.unwrap();
     let busy = join_all(opened.archivers.iter().map(|archiver| archiver.lock())).await;
     let time = append(&node, &stream, Acknowledgement::Local).await;
@@ -83,7 +83,7 @@ async fn what_was_committed_during_a_slow_cut_is_as_old_as_it_is() {
     let shard = shared.shards.iter().find(|shard| shard.id.get() == 1).unwrap();
     append(&node, &stream, Acknowledgement::Local).await;
     let through = shard.view.progress().end;
-    // As a cut has it that the store keeps waiting.
+    // Lock the archiver, as an upload does while it waits for the store.
     let busy = opened.archivers[1].lock().await;
     tokio::time::sleep(Duration::from_millis(1200)).await;
     let during = append(&node, &stream, Acknowledgement::Local).await;
@@ -117,7 +117,7 @@ async fn a_shard_that_takes_long_holds_up_neither_the_others_nor_the_rounds() {
     let opened = node.0.local.archive().unwrap().opened().await.unwrap();
     let used = duramen_types::shard_of(&stream.tenant, &stream.name, 2);
     let shard = shared.shards.iter().find(|shard| shard.id == used).unwrap();
-    // As a cut has it that has hours of a backlog to archive.
+    // Lock the other shard's archiver, as an upload of a large backlog does.
     let busy = opened.archivers[usize::from(3 - used.get())].lock().await;
     for _ in 0..2 {
         let time = append(&node, &stream, Acknowledgement::Local).await;

@@ -1,4 +1,4 @@
-//! What keeps the archive from going on, by part, and whether its store answers.
+//! The archiver's current errors by activity, and the probe that checks whether the store responds.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,12 +14,12 @@ use super::log_throttle::Said;
 use super::open::{ClaimError, identify};
 use super::{ArchiveTask, Shared};
 
-/// How long the store has to answer a probe: those who ask for a node's health give up soon.
+/// The timeout of a probe. It is short because health checks have short timeouts.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long an answer stands for the next probes: health is asked for often, by many.
+/// How long a probe's result is reused. Many clients check a node's health frequently.
 const PROBE_AGE: Duration = Duration::from_secs(10);
 
-/// A part of archiving that can fail by itself, and recovers by itself.
+/// A part of archiving that fails and recovers independently of the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Part {
     Opening,
@@ -27,7 +27,7 @@ pub(super) enum Part {
     Store,
     /// Segments and manifests.
     Shard(ShardId),
-    /// Closed objects.
+    /// Writing closed timestamps.
     Closing,
     Snapshots(ShardId),
     /// Confirming what may be deleted locally.
@@ -36,7 +36,7 @@ pub(super) enum Part {
 }
 
 impl Part {
-    /// The shard that it is about, where it is about one.
+    /// The shard that the activity concerns, if any.
     pub(super) const fn shard(self) -> Option<ShardId> {
         match self {
             Self::Shard(shard) | Self::Snapshots(shard) | Self::Retention(shard) => Some(shard),
@@ -59,14 +59,14 @@ impl fmt::Display for Part {
     }
 }
 
-/// What fails now: at most one trouble for each part, gone when that part succeeds.
+/// The current errors. Each activity has at most one, which is cleared when that activity succeeds.
 #[derive(Debug)]
 pub(super) struct Troubles {
     clock: Arc<HybridClock>,
     parts: Mutex<BTreeMap<Part, Trouble>>,
-    /// What the log says of them.
+    /// Limits how often they are logged.
     said: Said,
-    /// When the store was last asked whether it answers; monotonic.
+    /// When the store was last probed, on the monotonic clock.
     probed: tokio::sync::Mutex<Option<Duration>>,
 }
 
@@ -81,7 +81,7 @@ impl Troubles {
         Self { clock, parts: Mutex::default(), said: Said::default(), probed: tokio::sync::Mutex::new(None) }
     }
 
-    /// Notes what went wrong, and says it unless that was done a while ago.
+    /// Records an error, and logs it unless that was done recently.
     pub(super) fn failed(&self, part: Part, error: String) {
         if let Some(times) = self.unsaid(part) {
             let shard = part.shard().map(tracing::field::display);
@@ -90,12 +90,12 @@ impl Troubles {
         self.set(part, error);
     }
 
-    /// Counts a failure; gives how many there were since the log last said so, or `None` where it is not to say it yet.
+    /// Counts a failure. If it should be logged, returns the number of failures since the last log line.
     pub(super) fn unsaid(&self, part: Part) -> Option<u64> {
         self.said.fails(part, self.clock.wall().monotonic())
     }
 
-    /// Notes that the store took what `part` wrote.
+    /// Records a successful write by `part`, which also shows that the store works.
     pub(super) fn succeeded(&self, part: Part) {
         self.recovered(part);
         self.clear(Part::Store);
@@ -111,7 +111,7 @@ impl Troubles {
 
     pub(super) fn set(&self, part: Part, message: String) {
         let now = self.clock.wall().now();
-        // Errors of a shard name it themselves.
+        // Don't repeat the shard's name, which its errors already start with.
         let named = format!("{part}: ");
         let message = message.strip_prefix(&named).map(str::to_owned).unwrap_or(message);
         let mut parts = self.parts.lock();
@@ -131,7 +131,7 @@ impl Troubles {
         self.parts.lock().contains_key(&part)
     }
 
-    /// All of them in a sentence; `None` where nothing fails.
+    /// All errors in one line, or `None` if there are none.
     pub(super) fn sentence(&self) -> Option<String> {
         let parts = self.parts.lock();
         let each: Vec<String> =
@@ -151,7 +151,7 @@ impl Troubles {
 }
 
 impl Shared {
-    /// Whether the archive was found to be out of reach, and not opened since.
+    /// Whether opening the archive has failed, and not succeeded since.
     pub(super) fn is_known_to_be_away(&self) -> bool {
         self.troubles.holds(Part::Opening)
     }
@@ -176,19 +176,19 @@ impl Shared {
     async fn identify(&self) -> Result<(), ClaimError> {
         match self.settings.id {
             Some(expected) => identify(&self.store, expected).await,
-            // Opening says what is wrong.
+            // The error of opening the archive covers this case.
             None => Ok(()),
         }
     }
 }
 
 impl ArchiveTask {
-    /// Finds out whether the store answers, and with the node's archive; then in [`status`](Self::status).
+    /// Checks that the store responds and holds the node's archive. The result appears in [`status`](Self::status).
     pub async fn probe(&self) {
         self.shared.probe(PROBE_AGE).await;
     }
 
-    /// The same for metrics: every `archive.check_interval`, and sooner while the store does not answer.
+    /// The same check for metrics. It runs every `archive.check_interval`, and more often while the store is failing.
     pub async fn probe_in_time(&self) {
         let failing = self.shared.troubles.holds(Part::Store);
         let age = if failing { PROBE_AGE } else { self.shared.settings.archive.check_interval };

@@ -36,17 +36,17 @@ impl Cluster {
         }
     }
 
-    /// Has the leader of a shard archive it soon.
+    /// Asks the leader of a shard to upload it soon.
     fn request_cut_elsewhere(&self, shard: &Shard) {
         let Some((member, leader)) = self.member.as_ref().zip(shard.leader()) else { return };
         let (peers, request) = (Arc::clone(&member.peers), Message::RequestUpload(shard.id));
         tokio::spawn(async move {
-            // The leader archives by itself too, only later.
+            // If the request is lost, the leader's next archive cycle uploads the shard.
             let _ = peers.send(leader, &request, GREETING_TIMEOUT).await;
         });
     }
 
-    /// Has every shard's leader do some work on the archive: this node by `here`, the others by a request. Gives what they answered.
+    /// Runs an archive operation on every shard's leader: `here` on this node, and `request` on the others. Returns all results.
     async fn on_all_leaders<T>(
         &self,
         request: Message,
@@ -75,11 +75,11 @@ impl Cluster {
         Ok((done, answers))
     }
 
-    /// Archives and closes all shards, wherever they are led.
+    /// Archives all shards on their leaders, and advances their closed timestamps.
     pub(crate) async fn flush_everywhere(&self) -> Result<()> {
         self.on_all_leaders(Message::FlushLedShards, self.local.archive()?.flush()).await?;
         if let Some(member) = &self.member {
-            // The answers say how far the others have closed.
+            // The peers' status carries their new closed timestamps.
             member.exchange.run_once().await;
         }
         Ok(())

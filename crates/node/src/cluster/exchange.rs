@@ -16,20 +16,20 @@ use super::self_check::SelfCheck;
 use crate::corruption::Corruption;
 use crate::local::LocalNode;
 
-/// A node that has no replica and is silent for so long is greeted no more.
+/// A node that has no replica is forgotten after this much silence.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
-/// Begins a greeting's `unfit` field if that only reports corruption which the archive covers, and the sender may still lead.
+/// The prefix of a status's `unfit` field if that only reports corruption which the archive covers, so the sender may still lead.
 ///
 /// Release 0.2.0 doesn't know the prefix, and just hands the sender no shards.
 const COVERED_CORRUPTION: &str = "corruption covered by the archive: ";
 
-/// Why the sender of `greeting` should lead nothing.
+/// Why the sender of a status should lead no shard.
 pub(super) fn ineligibility(greeting: &Greeting) -> Option<&str> {
     greeting.unfit.as_deref().filter(|reason| !reason.starts_with(COVERED_CORRUPTION))
 }
 
-/// The corruption that the sender of `greeting` has, and that costs it nothing.
+/// The corruption that the sender of a status has, if the archive covers it.
 pub(super) fn covered_corruption(greeting: &Greeting) -> Option<&str> {
     greeting.unfit.as_deref()?.strip_prefix(COVERED_CORRUPTION)
 }
@@ -155,7 +155,7 @@ impl StatusExchange {
             self.self_check.record_responses(&responses.into_inner());
             self.update_clock_bounds();
             let (removal, meta) = (removal_message(peers.me.replica), self.local.shards.meta());
-            // A deposed leader doesn't know the members that joined after its time, so only the current one is believed.
+            // A deposed leader doesn't know the members that joined after its term, so only the current leader is believed.
             let (leader, known) = (self.roster.leader_of(meta), peers.all());
             let is_believed = |address: &String| {
                 leader.is_none_or(|leader| known.get(&leader).is_some_and(|peer| peer.address == *address))
@@ -165,7 +165,7 @@ impl StatusExchange {
                 .flatten()
                 .any(|(address, reason)| *reason == removal && is_believed(address));
             self.self_check.set_removed(is_removed);
-            // Just after a start, the others may still take this node for the process before it.
+            // Just after a restart, peers may still reject this process because they heard from the previous one recently.
             if self.local.uptime() < AWAY_AFTER {
                 return;
             }
@@ -200,7 +200,7 @@ impl StatusExchange {
         Ok(self.greeting())
     }
 
-    /// Takes the greeting of another node of this cluster, which came from it or was its response from an address after a round trip.
+    /// Processes a peer's status. If it was a response, `response` has the peer's address and the round-trip time.
     fn meet(&self, other: Greeting, response: Option<(&str, Duration)>) -> Result<(), Rejection> {
         let (this, (at, round_trip)) = (self.local.number(), response.unzip());
         if let Some((ours, theirs)) =

@@ -14,7 +14,7 @@ use super::exchange::{StatusExchange, ineligibility};
 use super::self_check::SelfCheck;
 use crate::local::LocalNode;
 
-/// A node that has run for less gets no shards to even things out: it may be crashing again and again.
+/// A node with less uptime gets no shards from rebalancing, because it may be in a crash loop.
 const STEADY_AFTER: Duration = Duration::from_secs(3);
 
 /// How many data shards each node leads.
@@ -54,11 +54,11 @@ impl Leadership {
         self.local.shards.data().iter().filter(|shard| shard.leader() == Some(node)).count()
     }
 
-    /// The other voters that are fit, could win an election, and have been up for so long.
+    /// The other voters that are eligible, could win an election, and have at least this uptime.
     fn candidates(&self, uptime: Duration) -> Loads {
         let (peers, voters) = (&self.peers, self.local.shards.meta().members().voters);
         let is_able = |said: Arc<Greeting>| {
-            // Just after its start it has greeted nobody yet.
+            // A node that has just started has not reached any peer yet.
             let is_heard = said.uptime < STEADY_AFTER || said.reaches.len() >= voters.len() / 2;
             ineligibility(&said).is_none() && said.uptime >= uptime && is_heard
         };
@@ -68,7 +68,7 @@ impl Leadership {
         able.map(|voter| (*voter, self.load(*voter))).collect()
     }
 
-    /// Whether no shard is about to be handed over to even things out.
+    /// Whether leadership is balanced, so that no shard is about to be handed over.
     pub(super) fn is_spread(&self) -> bool {
         if !self.spreads {
             return true;
@@ -78,7 +78,8 @@ impl Leadership {
         loads.iter().all(|one| loads.iter().all(|other| *one <= other + 1))
     }
 
-    /// The shards to hand over, each with its next leader. Only the node with the most gives any, or two would pick the same one.
+    /// The shards to hand over, each with its next leader. Only the node that leads the most hands any over, because two nodes would pick
+    /// the same target.
     fn surplus(&self) -> Vec<(&Shard, u64)> {
         let me = self.peers.me.replica;
         let (mut own, mut others) = (self.load(me), self.candidates(STEADY_AFTER));
@@ -120,14 +121,14 @@ impl Leadership {
                 .filter(|shard| self.self_check.unarchived_corruption(shard).is_some());
             join_all(corrupt.map(|shard| shard.step_back(|_| true))).await;
         } else if !self.surplus().is_empty() {
-            // One of them may have been told to stop since its last greeting.
+            // A target may have begun to shut down since its last status.
             self.exchange.run_once().await;
             let moves = self.surplus().into_iter();
             join_all(moves.map(|(shard, next)| shard.step_back(move |node| node == next))).await;
         }
     }
 
-    /// From now on the others hand this node no shards, and it answers nothing ahead. What it archives last says so.
+    /// Tells peers to hand this node no more shards, and closes its provisional windows. The last upload then includes the closing entries.
     pub(super) async fn begin_to_stop(&self) {
         self.self_check.set_stopping();
         join_all(self.local.shards.all().iter().map(|shard| shard.close_window_for_good())).await;
@@ -136,7 +137,7 @@ impl Leadership {
     /// Transfers the leadership of all shards, and stops proposing entries permanently.
     pub(super) async fn hand_over(&self) {
         let mut others = self.candidates(Duration::ZERO);
-        // Shard 0 last, since it doesn't count.
+        // Shard 0 comes last, because it doesn't count towards a node's load.
         join_all(self.local.shards.all().iter().rev().map(|shard| {
             shard.hand_over(shard.is_leader().then(|| take_one(&mut others, usize::MAX)).flatten())
         }))

@@ -13,7 +13,7 @@ use super::roster::Roster;
 use super::self_check::SelfCheck;
 use crate::local::LocalNode;
 
-/// The place of a node that is away for so long is given to a new one at its address.
+/// A new node at the address of a member replaces that member once it has been unreachable for this long.
 const REPLACED_AFTER: Duration = Duration::from_secs(15);
 
 /// Adds, promotes and replaces the replicas of the shards that this node leads.
@@ -35,7 +35,8 @@ impl Membership {
         Self { local, peers, roster, self_check }
     }
 
-    /// Brings the replicas of each shard that is led here in line: of shard 0 with who is there, of the others with shard 0.
+    /// Updates the membership of the shards that this node leads. Shard 0 follows the nodes that are present, and the others follow shard
+    /// 0.
     pub(super) async fn reconcile(&self) {
         let meta = self.local.shards.meta();
         self.update_single_node_flag().await;
@@ -94,14 +95,14 @@ impl Membership {
         }
     }
 
-    /// The replicas that shard 0 should have, where they are others than now.
+    /// The membership that shard 0 should have, if it differs from the current one.
     ///
-    /// New nodes learn the log first. Of those that have it, as many become voters in one change as leave an odd number, or a majority
-    /// of those that are to be and no more than all of them: two voters are worse than one, and four than three.
+    /// New nodes start as learners. Caught-up learners are promoted together, as many as give an odd number of voters, or a number between
+    /// a majority of `cluster.join` and all of it. Two voters are worse than one, and four are worse than three.
     fn wanted(&self, now: &Members, near: &BTreeSet<u64>) -> Option<Members> {
         let mut target = Members { is_changing: false, ..now.clone() };
         if now.is_changing {
-            // The leader before began it.
+            // Finish the change that the previous leader began.
             return Some(target);
         }
         let peers = self.peers.all();
@@ -119,7 +120,7 @@ impl Membership {
         let (mut voters, mut replaced, mut further) = (now.voters.clone(), BTreeSet::new(), Vec::new());
         let address = |replica: &u64| peers.get(replica).map(|peer| &peer.address);
         for replica in ready {
-            // A new node at the address of another takes its place, once that is away for long.
+            // A new node at the address of another replaces it, once that node has been unreachable for long enough.
             let before = || {
                 now.replicas.iter().filter(|other| **other != replica && address(other) == address(&replica))
             };
@@ -170,8 +171,8 @@ impl Membership {
         Ok(())
     }
 
-    /// Before the first other replica is added: from now on a start takes the replicas from the checkpoints and the log, and never takes
-    /// this node for the only one.
+    /// Marks the directory as a member's before the first other replica is added. From then on, startup reads the membership from the
+    /// checkpoints and the Raft log, and never assumes that this node is the only voter.
     async fn become_member(&self) -> std::io::Result<()> {
         if self.local.directory.lock().as_ref().is_none_or(|directory| directory.is_member().unwrap_or(true))
         {

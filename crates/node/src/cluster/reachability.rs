@@ -1,21 +1,21 @@
-//! Whom this node reaches, and whom only others do.
+//! Which peers this node reaches, and which are only reached by others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_replication::peers::{AWAY_AFTER, shown};
 
-/// What the rounds of greetings have shown.
+/// The results of the status exchanges.
 #[derive(Debug, Default)]
 pub(super) struct Reach {
-    /// The nodes that answered the last one.
+    /// The nodes that responded in the last exchange.
     pub(super) answered: Vec<u64>,
-    /// Voters that answer others and not this node, each with the uptime when that began.
+    /// The voters that respond to others but not to this node, each with the uptime at which that began.
     apart: BTreeMap<u64, Duration>,
 }
 
 impl Reach {
-    /// `answers` has each node that answered, with those that it reaches; `others` are the other voters.
+    /// Records an exchange. `answers` has each node that responded, with the nodes that it reaches. `others` are the other voters.
     pub(super) fn after_round(
         &mut self,
         answers: &BTreeMap<u64, Vec<u64>>,
@@ -31,7 +31,8 @@ impl Reach {
         self.answered = answers.keys().copied().collect();
     }
 
-    /// A node that is up, and whose clients this one could not serve as a leader. For a moment one that dies or starts looks the same.
+    /// A node that is up but unreachable from here, so that this node could not serve its clients as a leader. It is reported after a
+    /// delay, because a node that is crashing or starting briefly looks the same.
     pub(super) fn broken_link(&self, now: Duration) -> Option<u64> {
         self.apart.iter().find(|(_, since)| now >= **since + AWAY_AFTER).map(|(node, _)| shown(*node))
     }

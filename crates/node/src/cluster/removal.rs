@@ -57,7 +57,7 @@ impl Cluster {
                 let advice = format!("start node {}, or take that off first", away.join(", "));
                 return Err(rejected(format!("without node {number} no majority would be up: {advice}")));
             }
-            // If it died a moment ago, this waits for the next leaders, which report what it may have.
+            // If the node has just crashed, this waits for the new leaders, which report the records that only it may have.
             let windows = self.rescued().await?;
             if windows.iter().any(|window| window.node == number && window.fate == WindowFate::PossiblyLost) {
                 return Err(rejected(format!(
@@ -93,7 +93,7 @@ impl Cluster {
                 } else {
                     meta.drop_learners([replica].into()).await?;
                 }
-                // Until the other shards have followed, they may need it for their majority.
+                // Until the other shards have followed, they may need the node for their majority.
                 let counts_on_it = |node: &u64| match member.peers.greeting(*node) {
                     Some(greeting) => greeting.known.iter().any(|known| known.replica == replica),
                     None => self.local.shards.replica_holders().contains(&replica),

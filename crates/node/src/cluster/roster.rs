@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 use super::bootstrap::{VoterTarget, join_addresses};
 use crate::local::LocalNode;
 
-/// How often the file is written while nothing changes except how far the others are.
+/// How often the file is written if only the peers' positions have changed.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
@@ -28,7 +28,7 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 struct File {
     cluster: ClusterId,
     replica: u64,
-    /// The node has been in a committed list of replicas: if it is in none now, it was taken off.
+    /// The node has been in a committed membership. If it is in none now, it was removed.
     joined: bool,
     barred: Option<String>,
     /// The other members, followed by removed ones that `cluster.join` may still name. The latter have no positions.
@@ -106,8 +106,8 @@ impl StoredRoster {
             return Err(Fenced(reason));
         }
         file.peers.iter().for_each(|known| peers.heard_of(known));
-        // The file must exist before the first checkpoint does, or a founder would look like a former single node after a crash. A
-        // disk that can't take it takes no checkpoint either.
+        // The file must exist before the first checkpoint does. Otherwise, after a crash, a bootstrapping node would look like a former
+        // single node. A disk that can't store this file can't store a checkpoint either.
         let is_stored = File::read(directory).as_ref() == Some(&file) || file.write(directory).is_ok();
         Ok(Self {
             joined: AtomicBool::new(file.joined),
@@ -182,13 +182,13 @@ impl Roster {
         peers.map(|(replica, peer)| Known { replica, address: peer.address, kept: peer.kept }).collect()
     }
 
-    /// The node that leads the shard with a majority, as far as this one hears.
+    /// The node that leads the shard with a majority, as far as this node can tell.
     ///
-    /// Where a majority is lost, the shard's group still names the leader that it had last.
+    /// After the loss of a majority, the Raft group still names its last leader.
     pub(super) fn leader_of(&self, shard: &Shard) -> Option<u64> {
         let leader = shard.leader()?;
-        // Among more than three voters, a follower may hear from a leader that has no majority. Just after its start, a leader
-        // has greeted nobody yet.
+        // Among more than three voters, a follower may hear from a leader that has no majority. A leader that has just started has not
+        // reached any peer yet.
         let lacks_majority = self.peers.greeting(leader).is_some_and(|said| {
             let voters = shard.members().voters;
             let reached = voters.iter().filter(|voter| **voter == leader || said.reaches.contains(voter));

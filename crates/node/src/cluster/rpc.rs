@@ -132,7 +132,8 @@ impl Handler {
         response
     }
 
-    /// The id for a new replica: the index of an entry, which is never used again. One that is displayed like the founder's is skipped.
+    /// The id for a new replica: the index of an entry, which is never reused. An id that would be displayed like an existing one is
+    /// skipped.
     async fn enrol(&self) -> Result<u64, Rejection> {
         let meta = self.local.shards.meta();
         loop {

@@ -128,7 +128,7 @@ impl SelfCheck {
         if of_me.clone().any(Known::is_excluded) {
             return Err(self.fence(Fence::Excluded));
         }
-        // A node that was ignored then knows of the lost entries when it returns. Leaving the cluster would not bring them back.
+        // A node that was ignored by `accept-tail-loss` still knows of the lost entries. Leaving the cluster would not bring them back.
         if self.tail.has_accepted_loss() {
             return Ok(());
         }
@@ -143,7 +143,7 @@ impl SelfCheck {
         Ok(())
     }
 
-    /// A node with this one's number has responded: of a directory and its copy, the one that started later is fenced.
+    /// Handles a node with this node's id. Of a directory and its copy, the one that started later is fenced.
     pub(super) fn check_original(&self, twin: &Greeting, at: &str) -> Result<(), Rejection> {
         if twin.process == self.peers.me.process {
             return Ok(());
@@ -160,7 +160,7 @@ impl SelfCheck {
         Rejection::Text(self.peers.fence(fence))
     }
 
-    /// Rejects a second log where a cluster's node was: a wiped founder starts one, if it has no archive to stop it.
+    /// Rejects requests if this node has started a new log at a member's address. A wiped bootstrap node does that if no archive stops it.
     pub(super) fn check_not_missed(&self) -> api::Result<()> {
         let missed = self.state.lock().missed.filter(|(_, until)| self.local.uptime() < *until);
         match missed.filter(|_| !self.local.has_archive() && self.local.shards.meta().voters() == 1) {
@@ -185,11 +185,11 @@ impl SelfCheck {
         }
     }
 
-    /// Seconds by which this node's clock is ahead of those of a majority, or behind if negative, where that is too far.
+    /// Seconds by which this node's clock is ahead of those of a majority, or behind if negative, if that exceeds the limit.
     pub(super) fn clock_error(&self) -> Option<f64> {
         let voters = self.local.shards.meta().members().voters;
         let clocks = self.state.lock().clocks.clone();
-        // A voter that is away counts as agreeing, as this node does.
+        // An unreachable voter counts as agreeing, and so does this node.
         let lead =
             |voter: &u64| clocks.get(voter).copied().filter(|_| !self.peers.is_silent(*voter, AWAY_AFTER));
         rules::clock_error(voters.iter().map(|voter| lead(voter).unwrap_or_default()).collect())
@@ -223,7 +223,7 @@ impl SelfCheck {
         (entry.id.index >= *shard.archived.borrow()).then(|| describe_corruption(&entry.error))
     }
 
-    /// Why this node should leave the leading to others, and what to do about it.
+    /// Why this node should lead no shard, and what to do about it.
     pub(super) fn ineligibility(&self) -> Option<String> {
         if self.state.lock().is_removed {
             return Some("it was taken off the cluster: stop it".to_owned());
@@ -259,7 +259,7 @@ impl SelfCheck {
         if self.local.archive.as_ref().is_some_and(crate::archiving::ArchiveTask::fails_to_open) {
             return Some("it can't open the archive: see `duramenctl archive status` there".to_owned());
         }
-        // The first takes a fresh look at the disk.
+        // `shortage` refreshes the free space that `check_space` uses.
         let is_full = self.local.wal.shortage() > 0
             && self.local.wal.check_space().is_err_and(|error| error.is_disk_full());
         let state = self.state.lock();

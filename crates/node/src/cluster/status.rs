@@ -16,7 +16,7 @@ use super::exchange::{covered_corruption, ineligibility};
 use super::findings::{self, Facts};
 use super::{Cluster, GREETED_WITHIN, Member};
 
-/// How far a replica is, and in which history: whoever has applied an entry has the same history before it.
+/// A replica's position and history. Replicas that have applied the same entry have the same chain value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Position {
     pub shard: ShardId,
@@ -24,14 +24,14 @@ pub struct Position {
     pub leads: bool,
     pub applied: Option<EntryId>,
     pub chain: ChainValue,
-    /// The end of what it knows to be archived.
+    /// The end of the entries that the replica knows to be archived.
     pub archived: Index,
-    /// Its log: where it begins, and the end of what is synced.
+    /// The first index of the replica's Raft log. `synced` is the end of its synced entries.
     pub first: Index,
     pub synced: Index,
 }
 
-/// A node that was silent for so long is down.
+/// A node that has been silent for this long is shown as down.
 const DOWN_AFTER: Duration = Duration::from_secs(15);
 
 impl Cluster {
@@ -125,7 +125,7 @@ impl Cluster {
         let now = self.local.clock.wall().monotonic();
         let responded = self.member.as_ref().map(|member| member.self_check.responded());
         let nodes = members.replicas.iter().map(|replica| {
-            // A node that has missed the last greeting is unreachable as soon as its own greeting is overdue too.
+            // A node that missed the last exchange counts as unreachable as soon as its own status request is overdue too.
             let has_responded = responded.as_ref().is_some_and(|responded| responded.contains(replica));
             let away_after = if has_responded { AWAY_AFTER } else { GREETED_WITHIN };
             let peer = peers.get(replica);
@@ -194,7 +194,7 @@ impl Cluster {
             }
             let greeting = peers.get(replica).and_then(|peer| peer.greeting.as_ref());
             let report = greeting.and_then(|greeting| greeting.reports.get(usize::from(shard.id.get())));
-            // A leader knows better than a greeting, which is up to a second old.
+            // A leader's replication progress is fresher than a status, which is up to a second old.
             let least = acknowledged.get(replica).copied().unwrap_or_default();
             report.map_or((least, least), |report| (report.received.max(least), report.synced.max(least)))
         };
@@ -220,7 +220,7 @@ impl Cluster {
         }
     }
 
-    /// Bytes of these entries and the age of the first, of those that the log here has.
+    /// The size of the entries in `from..end` and the age of the first one, as far as the local Raft log has them.
     fn lag(&self, shard: &Shard, from: u64, end: u64) -> Option<(u64, f64)> {
         let range = Index::new(from).max(self.local.wal.log_state(shard.id).first)..Index::new(end);
         if range.is_empty() {
@@ -237,11 +237,12 @@ impl Cluster {
         Some((self.local.wal.payload_bytes(shard.id, range).ok()?, age))
     }
 
-    /// What the metrics say of the other nodes; nothing of a lone one.
+    /// The cluster metrics; `None` on a single node.
     pub(crate) fn metrics(&self) -> Option<ClusterUse> {
         let member = self.member.as_ref()?;
         let status = self.status();
-        // A replica that has not answered this leader yet lacks everything for the group, and a greeting is a second old: less is true.
+        // Both sources overestimate, so take the smaller. Raft counts everything for a replica that has not responded to this leader yet,
+        // and a status is up to a second old.
         let mut behind: BTreeMap<u64, u64> = BTreeMap::new();
         for (shard, group) in
             self.local.shards.all().iter().zip(&status.shards).filter(|(shard, _)| shard.is_leader())

@@ -47,7 +47,7 @@ pub(super) struct TailRecovery {
     lease: Duration,
     /// The nodes whose responses were missing in the last round of probes.
     awaited: Mutex<BTreeSet<u64>>,
-    /// When each node last responded to a greeting, as this node's uptime.
+    /// When each node last responded in a status exchange, as this node's uptime.
     responded: Mutex<BTreeMap<u64, Duration>>,
     /// What the sync mark was last set to.
     is_exact: Mutex<Option<bool>>,
@@ -167,7 +167,7 @@ impl TailRecovery {
         self.has_accepted_loss.load(Ordering::Relaxed)
     }
 
-    /// After a round of greetings: syncs the mark before every acknowledgement while another replica is unreachable.
+    /// After a status exchange: syncs the mark before every acknowledgement while another replica is unreachable.
     ///
     /// A write that tears then leaves no suspicion, which only that replica could have cleared.
     pub(super) async fn update_sync_mark(&self, responded_now: &[u64], uptime: Duration) {

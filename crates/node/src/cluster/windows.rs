@@ -35,7 +35,7 @@ impl Cluster {
         Ok(self.windows(|_| true))
     }
 
-    /// As far as the replicas here know.
+    /// The possibly lost windows that this node's replicas know.
     pub(super) fn possibly_lost(&self) -> Vec<WindowStatus> {
         self.windows(|fate| fate == WindowFate::PossiblyLost)
     }
@@ -49,7 +49,7 @@ impl Cluster {
                     WindowState::Open if window.scope.cluster == self.local.description.cluster => {
                         WindowFate::PossiblyLost
                     }
-                    // No node comes back from before a restore.
+                    // A node of the cluster before a restore never returns.
                     WindowState::Open | WindowState::GivenUp => WindowFate::GivenUp,
                 };
                 all.extend(is_wanted(fate).then(|| status(shard.id, *term, window, fate)).flatten());
@@ -82,7 +82,7 @@ impl Cluster {
     }
 }
 
-/// `None` while its term lasts.
+/// The status of a window, or `None` while its term lasts.
 fn status(shard: ShardId, term: Term, window: &Window, fate: WindowFate) -> Option<WindowStatus> {
     let streams = window.rescued.values().map(|rescued| RescuedStream {
         tenant: rescued.tenant.to_string(),

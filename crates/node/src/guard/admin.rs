@@ -91,7 +91,7 @@ impl Guard {
         self.administer(Entry::of("archive_check"), self.node().archive_check()).await
     }
 
-    /// Runs what takes a profile of the process.
+    /// Authorises and audits `take`, which profiles the process.
     pub async fn profile(&self, take: impl Future<Output = Result<String>>) -> Result<String> {
         self.administer(Entry::of("profile"), take).await
     }
@@ -109,7 +109,7 @@ impl Guard {
         Ok(self.node().access().tokens().await)
     }
 
-    /// The requests that `require` would have refused.
+    /// The requests that `require` would have rejected.
     pub fn missing(&self) -> Result<Value> {
         let node = self.observe()?;
         let row = |(labels, count): (Vec<String>, f64)| json!({ "reason": labels[0], "tenant": labels[1], "host": labels[2], "count": count as u64 });

@@ -23,7 +23,7 @@ impl Guard {
         self.act(entry, Some(&stream.tenant), self.check_stream(rights, stream), run).await
     }
 
-    /// `append` may do what an append would do, and learn that the stream exists.
+    /// The `append` right allows what an append could do too: create a stream with the default configuration, and learn that it exists.
     pub async fn create_stream(&self, stream: &StreamRef, config: StreamConfig) -> Result<StreamInfo> {
         let node = self.node();
         let is_as_by_append =
@@ -50,7 +50,7 @@ impl Guard {
         }
     }
 
-    /// The streams that fit both `prefix` and the token. Not even the name of the next page lies outside.
+    /// The streams that match both `prefix` and the token. Even the name for the next page is one that the token may see.
     pub async fn list_streams(
         &self,
         tenant: &TenantName,
@@ -67,7 +67,7 @@ impl Guard {
             self.count_call(tenant)?
         }
         let scope = self.enforced().and_then(|token| token.streams.as_ref());
-        // Two may be reserved, and one more tells whether there is a further page.
+        // Two streams may be reserved, and one extra item shows whether there is a further page.
         let enough = limit.saturating_add(3);
         let ranges = match scope {
             None => vec![(String::new(), enough)],
@@ -172,7 +172,7 @@ impl Guard {
         self.change(entry, &[Admin], stream, self.node().delete_cursor(stream, cursor)).await
     }
 
-    /// A token that may append there learns that the tenant exists: an import asks.
+    /// A token that may append in the tenant learns that the tenant exists, because an import tries to create it.
     pub async fn create_tenant(&self, tenant: TenantName) -> Result<TenantInfo> {
         let imports = self.token().is_some_and(|token| {
             !token.is_full_admin() && token.has_any(&[Append]) && token.has_tenant(&tenant)

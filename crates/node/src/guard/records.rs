@@ -9,10 +9,10 @@ use crate::access_control::Pace;
 use crate::append::PendingAppend;
 use crate::read::ReadSession;
 
-/// An append counts as at least this: a small one costs the node about as much.
+/// The minimum size for which an append is charged. A smaller one costs the node about as much.
 const LEAST_BYTES: u64 = 1 << 10;
 
-/// The appends of one session. They are slowed and never refused for a rate: a refusal among them would change their order.
+/// The appends of one session. A rate limit throttles them and never rejects one, because a rejection would break their order.
 #[derive(Debug)]
 pub struct Session {
     guard: Guard,
@@ -24,7 +24,7 @@ impl Guard {
         self.node().encoder(stream)
     }
 
-    /// Whether an append to the stream would be allowed: worth knowing before its records are received.
+    /// Checks whether an append to the stream would be allowed, before its records are received.
     pub fn may_append(&self, stream: &StreamRef) -> Result<()> {
         if self.enforced().is_some() {
             self.check_stream(&[Right::Append], stream)?;
@@ -32,7 +32,7 @@ impl Guard {
         Ok(())
     }
 
-    /// A single append, which is refused where it would have to wait.
+    /// A single append. It is rejected if it would have to wait.
     pub async fn append(&self, request: AppendRequest) -> Result<Appended> {
         self.check_stream(&[Right::Append], &request.stream)?;
         self.count_call(&request.stream.tenant)?;
@@ -87,7 +87,7 @@ impl Session {
         }
     }
 
-    /// Gives an append its place in its stream's order; the result waits for the acknowledgement.
+    /// Admits an append, which fixes its order in the stream. The returned future waits for the acknowledgement.
     pub async fn admit(
         &mut self,
         request: AppendRequest,
@@ -115,7 +115,7 @@ fn cost(request: &AppendRequest) -> u64 {
     (request.payload.bytes() as u64).max(LEAST_BYTES)
 }
 
-/// Half of a repetition is paid back: it is no fault of its producer, but the log stores it all the same.
+/// Waits for the acknowledgement. A duplicate gets half of its cost refunded: it is not the producer's fault, but the log stores it anyway.
 async fn acknowledged(pending: PendingAppend, pace: Pace, bytes: u64) -> Result<Appended> {
     let appended = pending.acknowledged().await?;
     if appended.duplicate {

@@ -1,4 +1,4 @@
-//! Whether the data directory takes a file, asked by many and found out seldom.
+//! Checks that the data directory is writable. The result is cached, because many clients ask for it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,25 +13,25 @@ use super::timed;
 use crate::errors::is_full;
 use crate::local::LocalNode;
 
-/// How long an answer stands: each costs the log's disk two fsyncs.
+/// How long a result is reused. Each probe costs the WAL's disk two fsyncs.
 const AGE: Duration = Duration::from_secs(1);
-/// How long the disk has to answer.
+/// How long the disk may take for the write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The last look at the data directory.
+/// The latest probe of the data directory.
 #[derive(Debug, Default)]
 pub(super) struct Probe(Mutex<Look>);
 
 #[derive(Debug, Default)]
 struct Look {
-    /// When it ended (monotonic), and what it found.
+    /// When the last probe ended (on the monotonic clock), and its result.
     last: Option<(Duration, Check)>,
-    /// One that takes long; no other is begun beside it.
+    /// A slow probe that is still running. No other probe starts in the meantime.
     under_way: Option<JoinHandle<(Condition, String)>>,
 }
 
 impl Probe {
-    /// Writes a file to the data directory, unless that was done a moment ago: then everybody gets the same answer.
+    /// Writes a file to the data directory, or returns the result of a recent write.
     pub(super) async fn check(&self, local: &LocalNode) -> Check {
         let clock = local.clock.wall();
         let mut look = self.0.lock().await;
@@ -99,7 +99,7 @@ mod tests {
         for _ in 0..1000 {
             node.health().await;
         }
-        // Each file takes some operations, and the log may have a few of its own.
+        // Each write takes several operations, and the WAL may add a few of its own.
         let seconds = 1 + start.elapsed().as_secs();
         let operations = disk.operations() - before;
         assert!(operations < 50 * seconds + 50, "{operations} operations in {seconds} seconds");

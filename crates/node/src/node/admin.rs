@@ -1,4 +1,4 @@
-//! The operations for operators: status, cluster changes and work on the archive.
+//! The administrative operations: status, membership changes and archive operations.
 
 use duramen_api::Result;
 use duramen_api::status::{
@@ -10,24 +10,24 @@ use super::Node;
 use crate::cluster::Position;
 
 impl Node {
-    /// Removes a node that doesn't come back from the cluster; its number is never used again.
+    /// Removes a node from the cluster permanently. Its number is never used again.
     ///
     /// Once the removal may have begun, a failure is [`Code::UnknownOutcome`](duramen_api::Code::UnknownOutcome): the cluster may still complete it.
     pub async fn remove_node(&self, number: u64) -> Result<ClusterStatus> {
         self.0.cluster.remove_node(number).await
     }
 
-    /// Every window that its leader did not close, unless it turned out that nothing was displaced.
+    /// Every provisional window that its leader did not close, except those that turned out to have displaced nothing.
     pub async fn rescued(&self) -> Result<Vec<WindowStatus>> {
         self.0.cluster.rescued().await
     }
 
-    /// Stops waiting for a node whose disk is gone. If it comes back all the same, it still rescues what it has.
+    /// Stops waiting for a node whose disk is lost. If the node does return, it still rescues its records.
     pub async fn give_up_on(&self, node: u64) -> Result<Vec<WindowStatus>> {
         self.0.cluster.give_up_on(node).await
     }
 
-    /// How far the replicas here are.
+    /// The position of each replica on this node.
     pub fn positions(&self) -> Vec<Position> {
         self.0.cluster.positions()
     }
@@ -42,7 +42,7 @@ impl Node {
         self.0.cluster.report()
     }
 
-    /// Writes a snapshot of every shard at its archived end now; gives the shards and indexes.
+    /// Writes a snapshot of every shard at its archived end, and returns the shards and indexes.
     pub async fn snapshot(&self) -> Result<Value> {
         self.0.cluster.snapshot().await
     }
@@ -52,38 +52,38 @@ impl Node {
         self.0.cluster.accept_tail_loss().await
     }
 
-    /// Takes snapshots on another schedule from now on; nothing without an archive.
+    /// Replaces the snapshot schedule. It does nothing without an archive.
     pub fn reschedule_snapshots(&self, schedule: &str) {
         if let Some(archive) = &self.0.local.archive {
             archive.reschedule_snapshots(schedule);
         }
     }
 
-    /// Archives everything committed until now and closes every shard through it, so that `--latest` restores to here;
-    /// gives the archive's status afterwards.
+    /// Archives everything that is committed, and advances every shard's closed timestamp past it, so that `--latest` restores to this
+    /// point. Returns the archive's status afterwards.
     pub async fn archive_flush(&self) -> Result<ArchiveStatus> {
         self.0.cluster.flush_everywhere().await?;
         Ok(self.0.local.archive()?.status())
     }
 
-    /// How far the archive is, and whether its store answers.
+    /// The archive's progress, and whether its store responds.
     pub async fn archive_status(&self) -> Result<ArchiveStatus> {
         let archive = self.0.local.archive()?;
         archive.probe().await;
         Ok(archive.status())
     }
 
-    /// Proves what the store can do; the report has a line for each probe.
+    /// Checks which operations the store supports. The report has one item per probe.
     pub async fn archive_check(&self) -> Result<Value> {
         self.0.local.archive()?.check().await
     }
 
-    /// Checks the parts that the node depends on; each with how long it took.
+    /// Runs the health checks, and reports how long each took.
     pub async fn health(&self) -> Health {
         self.0.monitor.health().await
     }
 
-    /// The node in one page.
+    /// The node's status.
     pub async fn status(&self) -> Status {
         self.0.monitor.status().await
     }

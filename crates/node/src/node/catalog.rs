@@ -45,18 +45,19 @@ impl Node {
         self.0.catalog.configure_stream(stream, patch).await
     }
 
-    /// Makes `to` the first readable offset, unless a later one is; gives the first readable offset and when this was
-    /// committed.
+    /// Makes `to` the first readable offset, unless the stream is trimmed further already. Returns the first readable offset and the time
+    /// of the commit.
     pub async fn trim_stream(&self, stream: &StreamRef, to: Offset) -> Result<(Offset, HybridTime)> {
         self.0.catalog.trim_stream(stream, to).await
     }
 
-    /// Gives when the deletion was committed: `as_of` an earlier time, the stream is there.
+    /// Returns the time of the commit. The stream can still be read `as_of` an earlier time.
     pub async fn delete_stream(&self, stream: &StreamRef) -> Result<HybridTime> {
         self.0.catalog.delete_stream(stream).await
     }
 
-    /// Compare-and-set: fails with [`Code::Fenced`](duramen_api::Code::Fenced) unless the stream's token is `expected`. Gives when it was committed.
+    /// Compare-and-set: fails with [`Code::Fenced`](duramen_api::Code::Fenced) unless the stream's token is `expected`. Returns the time of
+    /// the commit.
     pub async fn set_fencing_token(
         &self,
         stream: &StreamRef,
@@ -71,7 +72,7 @@ impl Node {
         self.0.catalog.allocate_producer().await
     }
 
-    /// Names the present instant: everything acknowledged before the call lies before it.
+    /// Names the current point in time. It is later than everything that was acknowledged before the call.
     pub async fn create_restore_point(&self, name: RestorePointName) -> Result<RestorePointInfo> {
         self.0.catalog.create_restore_point(name).await
     }
@@ -80,7 +81,7 @@ impl Node {
         self.0.catalog.restore_points().await
     }
 
-    /// Commits an entry whose only effect is its time; gives the time.
+    /// Commits an entry whose only effect is to advance the time, and returns that time.
     pub async fn tick(&self, shard: &Shard) -> Result<HybridTime> {
         self.0.catalog.tick(shard).await
     }
@@ -113,12 +114,12 @@ impl Node {
         self.0.cursors.cursors_after(stream, after, limit).await
     }
 
-    /// Gives when the deletion was committed.
+    /// Returns the time of the commit.
     pub async fn delete_cursor(&self, stream: &StreamRef, cursor: &CursorName) -> Result<HybridTime> {
         self.0.cursors.delete_cursor(stream, cursor).await
     }
 
-    /// [`cursor`](Self::cursor) at an instant.
+    /// [`cursor`](Self::cursor) at a point in time.
     pub async fn cursor_as_of(
         &self,
         stream: &StreamRef,
@@ -128,7 +129,7 @@ impl Node {
         self.0.cursors.cursor_as_of(stream, cursor, time).await
     }
 
-    /// [`cursors_after`](Self::cursors_after) at an instant.
+    /// [`cursors_after`](Self::cursors_after) at a point in time.
     pub async fn cursors_as_of(
         &self,
         stream: &StreamRef,
@@ -139,12 +140,12 @@ impl Node {
         self.0.cursors.cursors_as_of(stream, after, limit, time).await
     }
 
-    /// [`describe_stream`](Self::describe_stream) at an instant.
+    /// [`describe_stream`](Self::describe_stream) at a point in time.
     pub async fn describe_stream_as_of(&self, stream: &StreamRef, time: HybridTime) -> Result<StreamInfo> {
         self.0.reads.as_of.describe_stream_as_of(stream, time).await
     }
 
-    /// [`list_streams`](Self::list_streams) at an instant.
+    /// [`list_streams`](Self::list_streams) at a point in time.
     pub async fn list_streams_as_of(
         &self,
         tenant: &TenantName,

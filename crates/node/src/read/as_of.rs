@@ -16,7 +16,7 @@ use crate::local::LocalNode;
 /// Bytes of entries that a replay of the local log reads at once.
 const REPLAY_BYTES: u64 = 4 << 20;
 
-/// A stream in the state that its shard had.
+/// A stream in a past state of its shard.
 pub(crate) struct Recalled {
     state: Arc<ShardState>,
     pub(crate) id: StreamId,
@@ -83,7 +83,7 @@ impl AsOf {
         let shards = self.local.shards.data();
         let states = try_join_all(shards.iter().map(|shard| self.state_as_of(shard, time))).await?;
         let found = shards.iter().zip(&states).flat_map(|(shard, state)| {
-            // One more than asked for tells whether there is a further page.
+            // One extra item shows whether there is a further page.
             let found = state.list(tenant, prefix, after).take(limit.saturating_add(1));
             found.map(|(id, stream)| self.catalog.info(shard.id, id, stream))
         });
@@ -92,8 +92,8 @@ impl AsOf {
 
     /// The shard's state after every entry with a time of at most `time`.
     ///
-    /// The instant must lie in the past and inside the recovery window. The shard's log first gets an entry later
-    /// than `time`, so that nothing can be added before it any more.
+    /// The time must be in the past and inside the recovery window. The shard first commits an entry later than `time`, so that no entry
+    /// can be added before it any more.
     fn state_as_of<'a>(
         &'a self,
         shard: &'a Arc<Shard>,
@@ -184,7 +184,7 @@ impl AsOf {
                 return Ok(state);
             }
             let base = match self.archive_boundary(shard.id).await? {
-                // A cut may have moved the boundary beyond `time` just now: then the archive has the answer.
+                // An upload may have just moved the archived end beyond `time`. The archive has the state then.
                 Some(state) if state.time() > time => continue,
                 Some(state) => state,
                 None => Arc::new(self.local_base(shard, time)?),
@@ -214,7 +214,7 @@ impl AsOf {
         }
     }
 
-    /// Without an archive the whole log is local: replay from the checkpoint where that is early enough.
+    /// Without an archive the whole Raft log is local. The replay starts at the checkpoint if that is early enough.
     fn local_base(&self, shard: &Shard, time: HybridTime) -> Result<ShardState> {
         let checkpoint = Checkpoint::load(&*self.local.disk, &self.local.checkpoints, shard.id)
             .map_err(|error| Error::new(Code::Corruption, error.to_string()))?;
@@ -224,7 +224,8 @@ impl AsOf {
         })
     }
 
-    /// `None` where the log was archived and purged beyond `state` meanwhile: there is a later one to begin with.
+    /// Replays the WAL from `state` up to `time`. `None` if those entries were archived and purged in the meantime, so the caller must
+    /// retry.
     fn replay(
         &self,
         shard: &Shard,

@@ -1,4 +1,4 @@
-//! Opening a read: which stream is meant, and where in it the read begins.
+//! Opens a read: finds the stream, and the offset at which the read starts.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -159,7 +159,7 @@ impl Reads {
         first_time(self.live(name, &ReadFrom::Offset(offset)).await?).await
     }
 
-    /// The same of a stream as it was.
+    /// Like [`Self::time_of`], for a past state of the stream.
     pub(crate) async fn time_recalled(
         self: &Arc<Self>,
         name: &StreamRef,
@@ -223,7 +223,7 @@ async fn first_time(mut session: ReadSession) -> Result<Option<HybridTime>> {
 }
 
 impl ReadSession {
-    /// Moves to where the read begins.
+    /// Positions the read at its start.
     async fn start(
         &mut self,
         from: &ReadFrom,
@@ -237,7 +237,7 @@ impl ReadSession {
             ReadFrom::Offset(offset) => *offset,
             ReadFrom::Timestamp(timestamp) => self.at_timestamp(*timestamp, first, tail).await?,
             ReadFrom::Cursor(name) => match cursor {
-                // A trim may have passed the cursor: its reader goes on with what is left.
+                // If a trim has passed the cursor, the read starts at the first remaining record.
                 Some(offset) => offset.max(first),
                 None => {
                     return Err(Error::new(
@@ -290,7 +290,7 @@ impl ReadSession {
                 }
             }
             let Some(candidate) = candidate else { return Ok(tail) };
-            // The batch reaches the timestamp somewhere: find the record.
+            // Some record of this batch has the timestamp or a later one. Find the first.
             self.next = candidate;
             while self.next < tail {
                 let found = attended(self.fetch(tail)).await?;

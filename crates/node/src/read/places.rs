@@ -1,10 +1,11 @@
-//! Places for reads that serve a client: only so many at once.
+//! Permits that limit the number of concurrent client reads, and so their memory.
 //!
-//! Each holds a part of the log in memory, and a client may stop taking at any time, for as long as it likes. So a read has a place
-//! from before it fetches something until its connection has that, and none while it waits at the tail. Where all places are taken
-//! and another read needs one, calls that have not gone on for a while are ended. A place that comes free goes to the tenant (without tokens: the host), and of its
-//! connections to the one, that has fewest, so that a client with a thousand reads holds up others little; but now and then one goes to
-//! whoever has waited for longest, so that each has its turn.
+//! A read holds records in memory, and its client may stop consuming at any time. So a read holds a permit from before it fetches records
+//! until its connection has taken them. It holds none while it waits at the tail. If all permits are taken and another read needs one,
+//! stalled calls are ended.
+//!
+//! A released permit goes to the tenant with the fewest (without tokens, to the host), and there to the connection with the fewest. So a
+//! client with a thousand reads barely delays others. Occasionally a permit goes to the longest waiter, so that no read starves.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -18,17 +19,17 @@ use tokio::time::Instant;
 
 use crate::call::Call;
 
-/// How long calls that are ended may take to give their places back, before others are ended.
+/// How long ended calls may take to release their permits, before more calls are ended.
 const CLEARING: Duration = Duration::from_millis(100);
 
-/// The places for reads of one kind.
+/// The permits for reads from one source.
 #[derive(Debug)]
 pub(super) struct Places {
     patience: Duration,
     reads: Mutex<Reads>,
 }
 
-/// The reads that have a place or wait for one.
+/// The reads that hold a permit or wait for one.
 #[derive(Debug)]
 struct Reads {
     free: usize,
@@ -36,16 +37,16 @@ struct Reads {
     by_number: HashMap<u64, Read>,
     by_client: HashMap<SocketAddr, Client>,
     waiting: usize,
-    /// When stalled ones were last looked for.
+    /// When stalled calls were last searched for.
     looked: Instant,
-    /// When a place last went to whoever had waited for longest.
+    /// When a permit last went to the longest waiter.
     turn: Instant,
 }
 
 #[derive(Debug)]
 struct Read {
     call: Arc<Call>,
-    /// Told when it has a place; none from then on.
+    /// Notified when the read gets a permit, and `None` afterwards.
     waits: Option<oneshot::Sender<()>>,
     is_ended: bool,
 }
@@ -55,11 +56,11 @@ struct Read {
 struct Client {
     tenant: Option<TenantName>,
     places: usize,
-    /// Their numbers.
+    /// The numbers of its waiting reads.
     waiting: BTreeSet<u64>,
 }
 
-/// A place, or a claim to one.
+/// A permit, or a position in the queue for one.
 #[derive(Debug)]
 pub(super) struct Place {
     places: Arc<Places>,
@@ -68,7 +69,7 @@ pub(super) struct Place {
 }
 
 impl Places {
-    /// So many; a call that does not go on for `patience` loses its place when others wait.
+    /// Creates `count` permits. A call that makes no progress for `patience` loses its permit if others are waiting.
     pub(super) fn new(count: usize, patience: Duration) -> Arc<Self> {
         let reads = Reads {
             free: count,
@@ -82,7 +83,7 @@ impl Places {
         Arc::new(Self { patience, reads: Mutex::new(reads) })
     }
 
-    /// A place, or a claim to one where none is free.
+    /// Takes a free permit, or queues for one.
     pub(super) fn claim(self: &Arc<Self>, call: &Arc<Call>) -> Place {
         Call::goes_on();
         let mut reads = self.reads.lock();
@@ -106,8 +107,7 @@ impl Places {
         Place { places: Arc::clone(self), number, given }
     }
 
-    /// Ends as many stalled calls as wait, first the one that has stood still for longest. Their places are free when what they held
-    /// is gone.
+    /// Ends one stalled call per waiter, starting with the longest stall. A permit becomes free when its call has been dropped.
     fn end_stalled(&self) {
         let mut reads = self.reads.lock();
         if reads.looked.elapsed() < CLEARING {
@@ -132,7 +132,7 @@ impl Places {
 }
 
 impl Reads {
-    /// Gives free places to those who are to go on next; once in `patience` that is whoever has waited for longest.
+    /// Grants the free permits to waiters. Once per `patience`, the longest waiter goes first.
     fn pass_on(&mut self, patience: Duration) {
         while self.free > 0 && self.waiting > 0 {
             let is_turn = self.turn.elapsed() >= patience;
@@ -145,7 +145,7 @@ impl Reads {
             else {
                 return;
             };
-            // Whoever goes away meanwhile gives it back.
+            // A waiter that has left in the meantime releases the permit when it is dropped.
             let _ = read.waits.take().map(|waits| waits.send(()));
             let client = self.by_client.entry(read.call.client()).or_default();
             client.waiting.remove(&number);
@@ -160,7 +160,7 @@ impl Reads {
         self.by_client.values().filter_map(|client| client.waiting.first().copied()).min()
     }
 
-    /// The one that has waited for longest of the tenant or host, and its connection, with the fewest places.
+    /// The longest waiter of the tenant or host, and then the connection, with the fewest permits.
     fn of_fewest(&self) -> Option<u64> {
         let mut of_host = HashMap::new();
         for (address, client) in &self.by_client {
@@ -178,20 +178,20 @@ impl Reads {
 }
 
 impl Place {
-    /// Whether it is one of `places`.
+    /// Whether it belongs to this pool.
     pub(super) fn is_of(&self, places: &Arc<Places>) -> bool {
         Arc::ptr_eq(&self.places, places)
     }
 
-    /// Whether it is a place, and no claim any more.
+    /// Whether the permit has been granted.
     pub(super) fn is_given(&mut self) -> bool {
         self.given = self.given.take().filter(|given| given.is_empty());
         self.given.is_none()
     }
 
-    /// Waits until the place is given.
+    /// Waits until the permit is granted.
     pub(super) async fn given(&mut self) {
-        // Also who waits may be given one and not notice, while its client takes nothing of what was sent before.
+        // Report progress while waiting. A waiter that isn't polled, because its client consumes nothing, counts as stalled.
         while let Some(given) = &mut self.given {
             Call::goes_on();
             match tokio::time::timeout(self.places.patience / 8, given).await {
@@ -290,7 +290,7 @@ mod tests {
         });
         let stalled = call(async move {
             tokio::task::yield_now().await;
-            // As a server does that has room for no more of the answer.
+            // Poll once and then stop, as a server does when the client's window is full.
             let mut place = std::pin::pin!(place(&waiting));
             assert!(futures::poll!(place.as_mut()).is_pending());
             pending::<()>().await;

@@ -1,4 +1,4 @@
-//! Whose a data directory is, and which archive and branch it is bound to.
+//! Binds a data directory to its cluster, archive and branch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,11 +21,11 @@ pub(super) struct Binding {
     pub(super) store: Store,
     pub(super) description: NodeDescription,
     pub(super) branch: BranchName,
-    /// Why the archive can't be used for now, if it can't.
+    /// Why the archive is currently unavailable, if it is.
     pub(super) away: Option<String>,
 }
 
-/// Makes sure whose the data directory is, and that its archive and branch are ours to write.
+/// Establishes the data directory's identity, and checks that this cluster owns its archive branch.
 pub(super) async fn bind(
     config: &Config,
     directory: &DataDir,
@@ -34,7 +34,7 @@ pub(super) async fn bind(
     random: &Random,
 ) -> Result<(NodeDescription, Option<Binding>), StartError> {
     let known = directory.node()?;
-    // The number of a member of a cluster is its own.
+    // A member's id is assigned by its cluster, so `node.id` doesn't apply.
     let member = known.as_ref().filter(|known| known.format_version == MEMBER_VERSION);
     let node = member.map_or_else(|| NodeId::new(config.node.id), |member| member.node);
     let fresh = || NodeDescription {
@@ -51,7 +51,7 @@ pub(super) async fn bind(
     wanted.node = node;
     wanted.shards = config.cluster.shards.unwrap_or(wanted.shards);
     if known.as_ref().is_some_and(|known| known.shards != wanted.shards) {
-        // Refused before an archive is made with the wrong number.
+        // Fail before an archive is created with the wrong number of shards.
         directory.bind(&wanted)?;
     }
     let Some(url) = &config.archive.url else {
@@ -81,7 +81,7 @@ pub(super) async fn bind(
         let mut away = None;
         match archiving::claim(&store, archive, &branch, description.cluster).await {
             Ok(()) => note_url(directory, url),
-            // A log whose disk is fine is not down for a store that is away, or for a key, a permission or a clock that is wrong.
+            // A node with a healthy disk must start despite an unreachable store, or a wrong key, permission or clock.
             Err(error) if !error.is_proof() && has_claimed(directory)? => {
                 tracing::warn!(%error, "starting without the archive: appends are taken, and archived once it can be used");
                 away = Some(match error {
@@ -121,7 +121,7 @@ pub(super) async fn bind(
     if branch == BranchName::default() {
         Branch::open_or_create_root(&store, &branch, &format!("node {node}")).await?;
     } else {
-        // Kept here, because a later start may have to do without the store.
+        // Store the restore position locally, because a later start may not reach the store.
         let found = Branch::open(&store, &branch).await.map_err(|error| match error {
             duramen_archive::Error::UnknownBranch { .. } => StartError::NoBranch(error),
             error => error.into(),
@@ -131,10 +131,10 @@ pub(super) async fn bind(
     wanted.archive = Some(identity.archive);
     wanted.branch = Some(branch.to_string());
     if Owner::read(&store, &branch).await?.is_some() {
-        // Refused before anything is written here: an empty directory stays free for what the refusal advises.
+        // Fail before writing anything locally, so that the directory stays empty for the restore that the error advises.
         Owner::claim(&store, &branch, wanted.cluster).await?;
     }
-    // Kept here durably before the branch is claimed: after a crash the same cluster comes again.
+    // Durable before the branch is claimed, so that the node has the same cluster id after a crash.
     let description = directory.bind(&wanted)?;
     duramen_failpoint::reached(Point::ClaimKept);
     Owner::claim(&store, &branch, description.cluster).await?;
@@ -143,25 +143,24 @@ pub(super) async fn bind(
     Ok((description.clone(), Some(Binding { store, description, branch, away: None })))
 }
 
-/// Keeps the archive's URL for the start that lacks it.
+/// Stores the archive's URL, for the error message of a later start without `archive.url`.
 fn note_url(directory: &DataDir, url: &str) {
     if let Err(error) = directory.note_archive_url(&duramen_archive::without_secrets(url)) {
         tracing::debug!(%error, "where the archive is can't be noted");
     }
 }
 
-/// Whether the node has taken its branch for certain: it has logged something since, or a restore took the branch for it.
+/// Whether the node certainly owns its branch: it has written to its WAL since the claim, or a restore claimed the branch for it.
 ///
-/// One that was stopped between writing down its branch and taking it may find it taken by another. What it logged without
-/// asking could never be archived.
+/// A node that crashed between storing its branch and claiming it may find that another cluster owns it. Records that it accepted without
+/// checking could never be archived.
 fn has_claimed(directory: &DataDir) -> Result<bool, StartError> {
     Ok(directory.is_activated()?
         || directory.is_member()?
         || !directory.disk().list(&directory.wal())?.is_empty())
 }
 
-/// The branch that the directory is bound to, which the configuration need not name; the configuration's where it is
-/// bound to none.
+/// The branch that the directory is bound to, which the configuration need not name. For an unbound directory, the configured branch.
 fn branch_of(description: &NodeDescription, configured: &config::Archive) -> Result<BranchName, StartError> {
     let Some(bound) = &description.branch else { return Ok(configured.branch.clone().unwrap_or_default()) };
     let bound = BranchName::parse(bound).map_err(|error| StartError::Other(format!("node.json: {error}")))?;
@@ -171,10 +170,10 @@ fn branch_of(description: &NodeDescription, configured: &config::Archive) -> Res
     }
 }
 
-/// Gives every shard whose log does not begin at its first entry the state that it begins with, from the archive: where
-/// the branch continues another one, and where a repair left no checkpoint. Returns what had to be read for it.
+/// Loads the initial state from the archive for each shard whose Raft log doesn't start at the first entry and has no checkpoint. That
+/// happens on a branch that continues another, and after a repair. Returns what was read from the archive.
 ///
-/// Safe to repeat after a crash: a shard counts as entered once its log says so, and its checkpoint was durable then.
+/// It is safe to repeat after a crash: a shard counts as seeded once its Raft log says so, and its checkpoint is durable before that.
 pub(super) async fn enter_history(
     binding: &Binding,
     around: &Surroundings,
@@ -197,7 +196,7 @@ pub(super) async fn enter_history(
         let restored =
             archiving::open_restored(&folders, id, branch, config, clock, store, around.blocking).await;
         if let Some(restored) = restored {
-            // The archive would say if the node had written more than its log has now; its own note says nearly that.
+            // Only the archive could prove that the node has lost entries. Without it, the cached archived ends are the best evidence.
             let archived = archiving::archived_ends(&directory.archived(), &binding.description);
             let states = enter_all(lacking, &restored.view, &restored.history, &archived, around).await?;
             return Ok(Some(archiving::Entered { view: None, states }));
@@ -246,7 +245,7 @@ async fn enter(
         }
     };
     let state = match history.state_at(&shard_view, end).await {
-        // The local log reaches back beyond the floor. Any archived state within it will do.
+        // The local Raft log starts before the retention horizon. Any archived state within that log is a valid start.
         Err(error) if log.purged.is_some() && history.has_expired(&error).await? => {
             let state = history.state_at(&shard_view, shard_view.tip().end.min(log.end)).await?;
             let is_own =
@@ -263,7 +262,7 @@ async fn enter(
     around.wal.submit(
         records,
         Box::new(move |result| {
-            // Nobody waits any more when the start was given up.
+            // The receiver is gone if the start was cancelled.
             let _ = done.send(result);
         }),
     );
@@ -271,13 +270,13 @@ async fn enter(
     Ok((shard, state))
 }
 
-/// Whether the shard's log begins later than what its checkpoint, if any, reaches.
+/// Whether the shard's Raft log is empty, or starts after the end of its checkpoint.
 fn lacks_state(around: &Surroundings, shard: ShardId) -> bool {
     let log = around.wal.log_state(shard);
     let Some(purged) = log.purged else { return log.last.is_none() };
     let checkpoint = Checkpoint::load(&*around.disk, &around.checkpoints, shard);
     if let Err(error) = &checkpoint {
-        // As good as none: the archive has what it held.
+        // Treat the checkpoint as missing. The archive has the same state.
         tracing::warn!(%shard, %error, "the checkpoint is not used: the archive has what it held");
     }
     !matches!(checkpoint, Ok(Some(checkpoint)) if checkpoint.state.end() > purged.index)

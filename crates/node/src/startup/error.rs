@@ -11,7 +11,7 @@ use duramen_wal::{Disk, datadir};
 use crate::archiving;
 use crate::errors::{is_full, unread};
 
-/// Why a node could not start; nothing that was there before is lost.
+/// Why a node could not start. No existing data is lost.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
@@ -31,7 +31,7 @@ pub enum StartError {
     )]
     NeedsArchive {
         archive: duramen_types::ArchiveId,
-        /// Where it was when the node last used it.
+        /// The archive's URL when the node last used it.
         url: Option<String>,
     },
     #[error(
@@ -68,7 +68,7 @@ impl StartError {
     pub(super) fn corruption(&self) -> Option<String> {
         match self {
             Self::Log(error) if is_corruption(error) => Some(describe_corruption(error)),
-            // The first sentence says what is wrong, and the others what a single node does about it.
+            // The first sentence says what is wrong. The rest is advice for a single node.
             Self::Io(error) if error.kind() == std::io::ErrorKind::InvalidData => {
                 error.to_string().split(". ").next().map(str::to_owned)
             }
@@ -99,7 +99,7 @@ impl StartError {
         }
     }
 
-    /// Says what to do where the disk is full, however deep below that was found.
+    /// Adds advice to the error, in particular if any of its causes is a full disk.
     pub(super) fn explained(self, disk: &dyn Disk, config: &Config) -> Self {
         let dir = config.node.data.as_path();
         let full = match &self {
@@ -110,7 +110,7 @@ impl StartError {
         };
         if !full {
             return match &self {
-                // Most often the directory was lost, and this is the node that the branch is waiting for.
+                // Usually the data directory was lost, and this node is meant to replace it.
                 Self::Archive(duramen_archive::Error::Owned { url, branch, owner, .. })
                     if disk.open_read(&dir.join(datadir::NODE)).is_err() =>
                 {

@@ -1,7 +1,7 @@
-//! How a new directory comes to its cluster: it founds one, or it joins the one that is there.
+//! How a new data directory gets its cluster: it bootstraps one, or joins an existing one.
 //!
-//! All machines start with the same command. Whoever creates the branch's `owner.json` founds; everybody else finds a node that belongs to
-//! the cluster by then, and is given a number. Without an archive nobody can tell two founders apart, so one node is started alone first.
+//! All machines start with the same command. The node that creates the branch's `owner.json` bootstraps the cluster. Each other node finds
+//! a member and gets an id from it. Without an archive nothing prevents two bootstraps, so one node is started alone first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +20,13 @@ use crate::cluster::join_addresses;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
-/// How long a node may take to say who it is, and to give a number.
+/// The timeouts for a member's status, and for the assignment of an id.
 const GREETED: Duration = Duration::from_secs(1);
 const ENROLLED: Duration = Duration::from_secs(5);
-/// How often it is said what is waited for.
+/// The minimum time between two warnings about waiting for a cluster.
 const SAY_AGAIN: Duration = Duration::from_secs(30);
 
-/// Makes a new directory one of a cluster's, if there is a cluster to join; returns where it is to found one.
+/// Binds a new directory to an existing cluster. Returns without doing so if this node should bootstrap one.
 pub(super) async fn join(
     config: &Config,
     directory: &DataDir,
@@ -101,7 +101,7 @@ pub(super) async fn join(
     }
 }
 
-/// Whether a directory that was to found a cluster may forget it: another one was faster, and nothing is written here yet.
+/// Whether another node has won the race to bootstrap, and this directory can be reset because it has no data yet.
 pub(super) fn is_beaten(error: &StartError, config: &Config, directory: &DataDir) -> bool {
     let is_owned = matches!(
         error,
@@ -178,7 +178,7 @@ async fn enrol(transport: &dyn Transport, address: &str) -> Result<u64, Failed> 
     peers::decode_number(&response).map_err(|error| Failed::Lost(error.to_string()))
 }
 
-/// Makes the directory the replica's, durably: from now on it is never another one.
+/// Durably binds the directory to the replica's id, which never changes afterwards.
 fn write(
     directory: &DataDir,
     member: &Greeting,

@@ -65,7 +65,7 @@ pub(super) struct Quarantine<'a> {
     proven: BTreeSet<ShardId>,
 }
 
-/// What one round of greetings has shown.
+/// The result of one status exchange.
 #[derive(Default)]
 struct Round {
     /// The nodes that accept this one as their member, each with its number of data shards.
@@ -147,7 +147,8 @@ impl<'a> Quarantine<'a> {
         }
     }
 
-    /// Greets the other nodes, so that their `cluster status` shows `trouble` and their leaders accept a tick from this node.
+    /// Sends this node's status to the others, so that their `cluster status` shows `problem` and their leaders accept a tick from this
+    /// node.
     async fn greet(&self, trouble: String) -> Round {
         let (peers, me) = (&self.peers, &self.peers.me);
         let greeting = Greeting {

@@ -1,6 +1,6 @@
 //! The first half of a start: from a locked data directory to a recovered WAL that the node may use.
 //!
-//! A member whose files are corrupt doesn't get further. It waits in [`Quarantine`], and begins again as a new node.
+//! A member whose files are corrupt gets no further. It waits in [`Quarantine`], and then starts again as a new node.
 
 use std::io;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
-//! One chunk of the hot index in memory: where the batches of a range of a shard's entries are, by stream and offset.
+//! One chunk of the hot index in memory: the locations of the batches in a range of entries, by stream and offset.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use duramen_types::{HybridTime, Index, Offset, ShardId, StreamId};
 
-/// Where one batch is and what it holds.
+/// The location and extent of one batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Row {
     /// The offset of the batch's first record.
@@ -13,13 +13,13 @@ pub struct Row {
     pub records: u32,
     /// The log entry that carries the batch.
     pub index: Index,
-    /// The batch's place among the entry's batches.
+    /// The batch's position among the entry's batches.
     pub item: u32,
     /// The entry's hybrid time.
     pub time: HybridTime,
     /// The largest record timestamp, milliseconds since 1970.
     pub max_timestamp: i64,
-    /// Bytes of all batches that the stream was given before this one.
+    /// Total bytes of the stream's earlier batches.
     pub before: u64,
 }
 
@@ -30,33 +30,32 @@ impl Row {
     }
 }
 
-/// How far a stream is at the end of a chunk, whether the chunk has rows of it or not.
+/// The end of a stream at the end of a chunk, even if the chunk has no rows of that stream.
 ///
-/// It is what makes a search among many chunks possible: one without rows of a stream says all the same on which side
-/// of it an offset lies.
+/// This allows a binary search over chunks: a chunk without rows of a stream still shows on which side an offset lies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamEnd {
     /// The offset that the next record gets.
     pub next: Offset,
-    /// Bytes of all batches that the stream was given.
+    /// Total bytes of the stream's batches.
     pub bytes: u64,
     /// When the last batch was appended, or the stream created.
     pub last: HybridTime,
 }
 
 impl StreamEnd {
-    /// The end of a stream that was deleted before the end of the chunk: nothing of it follows.
+    /// The end of a stream that was deleted before the end of the chunk.
     pub const DELETED: Self = Self { next: Offset::MAX, bytes: u64::MAX, last: HybridTime::MAX };
 }
 
-/// What a sealed chunk has of one stream.
+/// The summary of one stream in a sealed chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamItem {
     pub stream: StreamId,
     pub end: StreamEnd,
     /// The largest record timestamp of its rows here, milliseconds since 1970.
     pub max_timestamp: i64,
-    /// Its rows here: the first one's place among all rows of the chunk, and how many there are.
+    /// The position of the stream's first row among all rows of the chunk. `rows` is their number.
     pub first: u32,
     pub rows: u32,
 }
@@ -68,7 +67,7 @@ pub struct Chunk {
     pub entries: Range<Index>,
     streams: BTreeMap<StreamId, Vec<Row>>,
     rows: usize,
-    /// Every stream alive at the chunk's end, and every one with rows here; by stream. Empty while the chunk is open.
+    /// All streams that are live at the chunk's end or have rows in it, ordered by id. Empty while the chunk is open.
     items: Vec<StreamItem>,
 }
 
@@ -77,7 +76,7 @@ impl Chunk {
         Self { shard, entries: first..first, streams: BTreeMap::new(), rows: 0, items: Vec::new() }
     }
 
-    /// Adds a batch that follows everything that the chunk has of its stream.
+    /// Adds a batch, which must follow the stream's other batches in this chunk.
     pub fn push(&mut self, stream: StreamId, row: Row) {
         self.streams.entry(stream).or_default().push(row);
         self.rows += 1;
@@ -87,7 +86,7 @@ impl Chunk {
         self.rows
     }
 
-    /// Closes the chunk; `ends` are those of every stream alive now, by stream.
+    /// Seals the chunk. `ends` has the end of every live stream, ordered by stream.
     pub fn seal(&mut self, ends: impl Iterator<Item = (StreamId, StreamEnd)>) {
         let mut items = BTreeMap::new();
         let mut first = 0;

@@ -1,4 +1,4 @@
-//! The file of a sealed chunk, read page by page: finding a row takes a few pages, however large the file is.
+//! The file format of a sealed chunk. It is paged, so finding a row takes a few reads however large the file is.
 //!
 //! `{shard:04}-{first:020}-{end:020}.index`, little-endian:
 //!
@@ -13,10 +13,9 @@
 //! stream = stream u64 | next u64 | bytes u64 | last time u64 | max timestamp i64 | first row u32 | rows u32
 //! ```
 //!
-//! Rows are grouped by stream, in the order of the streams' ids, and by offset within a stream. There is a stream for
-//! each one with rows here and for each one alive at the end; `next`, `bytes` and `last time` are all ones where it was
-//! deleted before. Every page but the last of its kind is full. A page's CRC is seeded with its place: first entry, kind
-//! (0 rows, 1 streams) and number. A damaged page is never believed.
+//! Rows are ordered by stream id and then by offset. There is a stream item for each stream that has rows here or is live at the end. For a
+//! deleted stream, `next`, `bytes` and `last time` have all bits set. Every page except the last of its kind is full. A page's CRC is
+//! seeded with its position: the first entry, the kind (0 rows, 1 streams) and the page number. So misplaced pages are detected too.
 
 use std::io;
 use std::sync::Arc;
@@ -31,19 +30,19 @@ const MAGIC: &[u8; 8] = b"DURINDEX";
 const VERSION: u32 = 2;
 const HEADER: usize = 32;
 const TRAILER: usize = 12;
-/// Rows and streams have the same size, and so have their pages.
+/// The size of a row, and also of a stream item.
 const ITEM: usize = 48;
 const CRC: usize = 4;
 pub const ITEMS_PER_PAGE: usize = 256;
 
-/// What a page holds.
+/// The type of a page's items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     Rows,
     Streams,
 }
 
-/// Where everything in a file is.
+/// The layout of one file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Directory {
     shard: ShardId,
@@ -55,7 +54,7 @@ pub struct Directory {
     streams: u32,
 }
 
-/// Why a part of a file could not be had.
+/// Why part of a file could not be read.
 #[derive(Debug)]
 pub enum Unread {
     Io(io::Error),
@@ -64,7 +63,7 @@ pub enum Unread {
 
 impl From<io::Error> for Unread {
     fn from(error: io::Error) -> Self {
-        // A file that ends where its own counts say that there is more was cut off.
+        // A file that is shorter than its own counts imply was truncated.
         if error.kind() == io::ErrorKind::UnexpectedEof {
             return Self::Damaged(DecodeError::Truncated { what: WHAT, at: 0, needed: 1 });
         }
@@ -78,7 +77,7 @@ impl From<DecodeError> for Unread {
     }
 }
 
-/// The file of a sealed chunk.
+/// Encodes a sealed chunk as a file.
 pub fn encode(chunk: &Chunk) -> Vec<u8> {
     let items = chunk.items();
     let mut out = Writer::with_capacity((chunk.len() + items.len()) * (ITEM + 1) + 256);
@@ -153,7 +152,7 @@ const fn pages(items: u32) -> u32 {
     items.div_ceil(ITEMS_PER_PAGE as u32)
 }
 
-/// What the pages of so many items take in the file.
+/// The bytes that the pages of this many items take in the file.
 const fn length(items: u32) -> u64 {
     items as u64 * ITEM as u64 + pages(items) as u64 * CRC as u64
 }
@@ -185,7 +184,7 @@ impl Directory {
         if start + listed + TRAILER as u64 != len {
             return Err(invalid(format!("its {len} bytes can't hold {rows} rows and {streams} streams")));
         }
-        // As long as the file says, which was just compared with what it is.
+        // The size was just checked against the file's length, so the allocation is bounded.
         let mut directory = vec![0; usize::try_from(listed).unwrap_or(usize::MAX)];
         file.read_exact_at(&mut directory, start)?;
         directory.extend_from_slice(trailer.get(..8).unwrap_or_default());
@@ -206,7 +205,7 @@ impl Directory {
         size_of::<Self>() + self.pages.len() * 8
     }
 
-    /// The page of streams that has `stream`, if any has.
+    /// The only page of stream items that can contain `stream`.
     pub fn page_of(&self, stream: StreamId) -> Option<u32> {
         let after = self.pages.partition_point(|first| *first <= stream);
         after.checked_sub(1).and_then(|page| u32::try_from(page).ok())
@@ -298,7 +297,7 @@ mod tests {
     const SHARD: ShardId = ShardId::new(3);
     const FIRST: Index = Index::new(10);
 
-    /// Rows of two streams, in turns.
+    /// A chunk with alternating rows of two streams.
     fn unsealed_chunk(rows: u64) -> Chunk {
         let mut chunk = Chunk::new(SHARD, FIRST);
         for n in 0..rows {
@@ -324,7 +323,7 @@ mod tests {
         chunk
     }
 
-    /// All that a file says, read page by page.
+    /// Decodes a whole file, page by page.
     fn decode(bytes: &[u8]) -> Result<(Index, Vec<Row>, Vec<StreamItem>), Unread> {
         let disk = SimDisk::new(1);
         let path = Path::new("/i/file");

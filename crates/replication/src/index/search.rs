@@ -1,8 +1,8 @@
-//! Look-ups that go beyond memory. All of them are blocking.
+//! Lookups that read index files. All of them block.
 //!
-//! Chunks are sealed and files are purged meanwhile. A look-up goes by one list of chunks, then looks whether the open one
-//! still continues it; where a purge took a file away under it, it begins again. So it sees every row that the index had
-//! when it began and was not purged, and none twice.
+//! Chunks can be sealed and files purged during a lookup. A lookup works on one snapshot of the list of chunks, and then checks that the
+//! open chunk still continues that list. If a purge removed one of its files, the lookup restarts. So it sees each row that existed at its
+//! start exactly once, unless the row was purged.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -14,24 +14,24 @@ use duramen_types::{HybridTime, Index, Offset, StreamId};
 use super::chunk::{StreamEnd, StreamItem};
 use super::{Error, HotIndex, Part, Parts, ROWS_PER_LOOKUP, Row};
 
-/// How many files a sequential reader looks at, from the one that it is in, before it searches.
+/// The number of files, starting with the current one, that a sequential reader tries before a binary search.
 const FILES_AHEAD: usize = 2;
 
-/// What [`HotIndex::locate_timestamp`] finds.
+/// The result of [`HotIndex::locate_timestamp`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimestampHit {
-    /// The first row that reaches beyond the offset asked for; what lies between is not in the index.
+    /// The first row that ends after the requested offset. Any records between the two are not in the index.
     pub first: Option<Row>,
     /// The first row that reaches the timestamp.
     pub found: Option<Row>,
 }
 
-/// Which rows of a stream are kept: all from some row on.
+/// A retention limit. It keeps a suffix of a stream's rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Limit {
-    /// Those before which the stream was given at least so many bytes.
+    /// Keeps rows that are preceded by at least this many bytes of the stream.
     Bytes(u64),
-    /// Those that were appended later than this.
+    /// Keeps rows that were appended after this time.
     Later(HybridTime),
 }
 
@@ -43,7 +43,7 @@ impl Limit {
         }
     }
 
-    /// Whether a stream that is so far may have a row that is kept; if not, all that it has is before the limit.
+    /// Whether a stream that ends at `end` can have a row that is kept.
     const fn may_keep(&self, end: &StreamEnd) -> bool {
         match self {
             Self::Bytes(bytes) => end.bytes > *bytes,
@@ -52,24 +52,23 @@ impl Limit {
     }
 }
 
-/// What [`HotIndex::first_kept`] finds.
+/// The result of [`HotIndex::first_kept`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kept {
     /// Everything from this row on, and nothing before it.
     From(Row),
-    /// Nothing; the last row, where the index has it.
+    /// No row is kept. `last` is the stream's last row, if the index has it.
     Nothing { last: Option<Row> },
-    /// Everything that the index has, of which this is the first row; what lies before it, or all where there is none,
-    /// the index can't tell.
+    /// All indexed rows are kept, starting with `first`. The index doesn't cover earlier rows, so it can't tell whether those are kept.
     NotCovered { first: Option<Row> },
 }
 
 impl HotIndex {
-    /// Appends the rows of `stream` from the one that holds `offset` on to `rows`, at most 512 of them and all of one
-    /// chunk; false where the index does not reach back to it.
+    /// Appends up to 512 rows of `stream` from one chunk to `rows`, starting with the row that holds `offset`. Returns false if the index
+    /// doesn't cover that offset.
     ///
-    /// `hint` is an entry at or before the wanted one, as a sequential reader knows it. Without one, and where it does not
-    /// help, it takes a few pages for each halving of the number of files.
+    /// `hint` is an entry at or before the wanted one, which a sequential reader knows. Without a useful hint, the files are searched in
+    /// binary, reading a few pages per step.
     pub fn locate(
         &self,
         stream: StreamId,
@@ -100,7 +99,7 @@ impl HotIndex {
         })
     }
 
-    /// The same within one part.
+    /// Like [`Self::locate`], within one sealed chunk.
     fn rows_at(
         &self,
         part: &Part,
@@ -122,10 +121,10 @@ impl HotIndex {
         Ok(rows.len() > before)
     }
 
-    /// The first row of `stream`, at or after `from`, with a record timestamp of at least `timestamp` (milliseconds); and
-    /// the first row at or after `from` at all.
+    /// Finds the first row of `stream` at or after `from` with a record timestamp of at least `timestamp` (milliseconds). Also returns the
+    /// first row at or after `from`, whatever its timestamp.
     ///
-    /// Timestamps need no order: every file from the one that holds `from` on is looked at, a page of most.
+    /// Timestamps are unordered, so every file from the one that holds `from` is visited. For most files that takes one page.
     pub fn locate_timestamp(
         &self,
         stream: StreamId,
@@ -143,7 +142,7 @@ impl HotIndex {
                 found.is_none()
             };
             let part = |part: &Part, item: &StreamItem, look: &mut dyn FnMut(&[Row]) -> bool| {
-                // Behind the first row everything is.
+                // Once the first row is found, all later rows are past `from`.
                 let skip = match first.get() {
                     Some(_) => 0,
                     None => self.partition(part, item, |row| row.end() <= from)?,
@@ -173,7 +172,7 @@ impl HotIndex {
                 let begin = inner.sealed.front().map_or(inner.open.entries.start, |part| part.first);
                 (Arc::clone(&inner.sealed), begin)
             };
-            // Where the stream began within the index, or the search passes over a part, all before is known.
+            // All earlier rows are known to be dropped if the search skipped a chunk, or if the stream was created within the index.
             let passed = self.search(&parts, stream, |end| limit.may_keep(end))? > 0;
             let mut known = passed || stream.get() >= begin.get();
             let mut kept: Option<(Row, bool)> = None;
@@ -203,7 +202,7 @@ impl HotIndex {
         })
     }
 
-    /// The first of `parts` at whose end the stream is `beyond`; a stream that was deleted before is beyond everything.
+    /// The first of `parts` at whose end `beyond` is true of the stream. It counts as true for a deleted stream.
     fn search(
         &self,
         parts: &Parts,
@@ -216,7 +215,7 @@ impl HotIndex {
             let Some(part) = parts.get(middle) else { break };
             let is_beyond = match self.item(part, stream)? {
                 Some(item) => beyond(&item.end),
-                // It is created later, or was deleted before: its id is the index of the entry that created it.
+                // The stream is either deleted or not yet created. Its id is the index of the entry that created it.
                 None => stream.get() < part.end.get(),
             };
             if is_beyond {
@@ -228,9 +227,8 @@ impl HotIndex {
         Ok(low)
     }
 
-    /// Goes over what the index has of the stream, from the first of `parts` at whose end it is `beyond`: `part` for each
-    /// sealed chunk with rows, which passes what matters of them on to `look`, then `look` for the open one. Ends when
-    /// either returns false.
+    /// Visits the stream's rows, starting with the first of `parts` at whose end `beyond` is true. Calls `part` for each sealed chunk with
+    /// rows, which passes the relevant ones to `look`. Then calls `look` for the open chunk. Stops when either returns false.
     fn walk(
         &self,
         mut parts: Parts,
@@ -256,7 +254,7 @@ impl HotIndex {
                 look(inner.open.stream(stream));
                 return Ok(());
             }
-            // What was open is sealed now: it is among the parts that the list has more.
+            // The open chunk was sealed in the meantime, so continue with the new list.
             parts = Arc::clone(&inner.sealed);
             let continued = parts.front().map_or(inner.open.entries.start, |part| part.first);
             drop(inner);
@@ -268,7 +266,7 @@ impl HotIndex {
         }
     }
 
-    /// Repeats a look-up that came upon a file which a purge was just removing.
+    /// Retries a lookup that failed because a concurrent purge removed a file.
     fn unless_purged<T>(&self, mut look: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
         let first = || self.inner.read().sealed.front().map(|part| part.first);
         loop {

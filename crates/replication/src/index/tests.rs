@@ -15,7 +15,7 @@ const DIR: &str = "/index";
 
 type Hook = Box<dyn FnOnce() + Send>;
 
-/// A disk that counts reads, and does something just before a file is opened.
+/// A disk that counts reads, and runs a hook just before a file is opened.
 #[derive(Clone)]
 struct Watched {
     disk: SimDisk,
@@ -118,7 +118,7 @@ impl DiskFile for WatchedFile {
     }
 }
 
-/// What was pushed, kept simply.
+/// A simple model of the pushed rows.
 #[derive(Default)]
 struct Model {
     rows: BTreeMap<StreamId, Vec<Row>>,
@@ -287,7 +287,7 @@ fn an_offset_among_thousands_of_files_takes_a_few_pages_and_a_restart_takes_none
             let row = locate(&index, stream, offset, None).unwrap();
             assert!(row.base.get() <= offset && offset < row.end().get());
             let reads = disk.reads();
-            // Of each file looked at: header, trailer, directory and one page; then the row.
+            // Each visited file costs a header, a trailer, a directory and one page. Then the row is read.
             assert!(reads <= 4 * 13 + 2, "{reads} reads to find offset {offset} of stream {stream}");
         }
     }
@@ -377,7 +377,7 @@ fn a_file_that_is_purged_during_a_look_up_is_not_missing_but_gone() {
     let hit = index.locate_timestamp(stream, Offset::ZERO, 0).unwrap();
     assert_eq!(hit.first.map(|row| row.base), Some(Offset::new(3)));
 
-    // The first row that is left would be kept, but so might one that is gone: it must not be taken for the first of all.
+    // The first remaining row is kept, but a purged row might be too, so the result must not claim to be the first kept row.
     let disk = Watched::new();
     let (index, _, stream) = in_all_places(&disk);
     purge(&disk, &index);

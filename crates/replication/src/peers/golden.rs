@@ -1,4 +1,4 @@
-//! The bytes that nodes of release 0.2.0 exchange: the envelope of every request kind, the greeting and the heartbeat bundle.
+//! The bytes that nodes of release 0.2.0 exchange: the envelope of every request kind, the peer status and the heartbeat bundle.
 //!
 //! Nodes of different releases run in one cluster during an upgrade, so these files never change. The bodies of the Raft messages
 //! are in `shard/golden.rs`, and those of the restrictions in the node's `access_control/golden.rs`.

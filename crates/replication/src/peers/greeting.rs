@@ -1,4 +1,4 @@
-//! What nodes tell each other of themselves once a second. A greeting is answered with a greeting.
+//! The status that nodes exchange once a second. Both the request and the response carry one.
 
 use std::time::Duration;
 
@@ -6,64 +6,64 @@ use bytes::Bytes;
 use duramen_types::{ArchiveId, ChainValue, ClusterId, DecodeError, HybridTime, Index, Reader, Writer};
 use serde::{Deserialize, Serialize};
 
-/// Both ends must have the same. Raise it with each change of what nodes send each other, entries and archived states included.
+/// Both peers must have the same version. Raise it whenever anything that nodes exchange changes, including entries and archived states.
 const PROTOCOL: u32 = 2;
 
-/// Who a node is, and how it is. The default is a node that belongs to no cluster yet.
+/// A node's identity and state. The default describes a node that belongs to no cluster yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Greeting {
     pub cluster: Option<ClusterId>,
-    /// Its replicas' number; 0 while it has none.
+    /// The id of the node's replicas, or 0 while it has none.
     pub replica: u64,
-    /// Where others reach it.
+    /// The address at which peers reach the node.
     pub address: String,
-    /// Another one in each process.
+    /// A random number that identifies the process.
     pub process: u64,
     pub uptime: Duration,
-    /// What its machine's clock shows.
+    /// The machine's wall clock.
     pub wall: HybridTime,
     pub shards: u16,
     pub archive: Option<ArchiveId>,
     pub branch: String,
-    /// The cut at which the branch begins: nothing is stamped before it.
+    /// The restore position at which the branch begins. No entry gets an earlier time.
     pub cut: Option<HybridTime>,
     pub version: String,
     /// Its `node.zone`, or empty.
     pub zone: String,
-    /// It has never been in the cluster, and would like to be.
+    /// The node has never been a member, and wants to join.
     pub is_new: bool,
     /// Free bytes on its disk.
     pub available: u64,
-    /// Why it should lead nothing now.
+    /// Why the node is currently ineligible to lead.
     pub unfit: Option<String>,
     /// Its `cluster.lease`.
     pub lease: Duration,
-    /// The voters without which it takes no appends.
+    /// The number of voters that the node needs before it accepts appends.
     pub majority: u64,
-    /// By shard: through which time the archive has it.
+    /// By shard: the closed timestamp in the archive.
     pub closed: Vec<HybridTime>,
     /// By shard.
     pub reports: Vec<Report>,
     /// The other nodes that have a replica of one of its shards.
     pub known: Vec<Known>,
-    /// The nodes that answered its last greeting.
+    /// The nodes that responded to its last status request.
     pub reaches: Vec<u64>,
 }
 
-/// How far one replica is.
+/// The progress of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
     /// The end of its log.
     pub received: u64,
-    /// The end of what it has synced.
+    /// The end of the synced entries.
     pub synced: u64,
-    /// Entries before this index are committed and synced: its log never ends earlier again.
+    /// Entries before this index are committed and synced, so the Raft log never ends earlier again.
     pub kept: u64,
     /// Chain values of its history, by the end of the entries that they cover.
     pub marks: Vec<(Index, ChainValue)>,
 }
 
-/// What is known of another node.
+/// What one node knows about another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Known {
     pub replica: u64,
@@ -165,7 +165,7 @@ impl Greeting {
     }
 }
 
-/// A count, and so many items of 8 bytes or more.
+/// Reads a count, and then that many items of at least 8 bytes each.
 fn list<'a, T>(
     reader: &mut Reader<'a>,
     item: impl Fn(&mut Reader<'a>) -> Result<T, DecodeError>,

@@ -1,6 +1,6 @@
 //! One message for the heartbeats of all shards.
 //!
-//! Request and answer are `count u32 | (length u32 | bytes)…`, in the same order. An empty part of an answer is no answer.
+//! Request and response are `count u32 | (length u32 | bytes)…`, in the same order. An empty part means that the shard didn't respond.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use tokio::sync::oneshot;
 
 use super::{Failed, Kind, Peers};
 
-/// How long the first heartbeat waits for the others, which are sent at the same moment.
+/// How long the first heartbeat waits for those of the other shards, which the same timer triggers.
 const GATHERED: Duration = Duration::from_millis(1);
 
 type Heartbeat = (Bytes, oneshot::Sender<Bytes>);
 
-/// Heartbeats that wait to be sent, by the node that they are for.
+/// Heartbeats that wait to be sent, by recipient.
 #[derive(Debug, Default)]
 pub(super) struct Gathered(Mutex<BTreeMap<u64, Vec<Heartbeat>>>);
 
@@ -41,7 +41,7 @@ impl Peers {
         let (bodies, waiting): (Vec<_>, Vec<_>) = gathered.into_iter().unzip();
         let Ok(answers) = self.ask(replica, Kind::Heartbeats, bundle(&bodies), limit).await else { return };
         for (tell, answer) in waiting.into_iter().zip(unbundle(&answers).unwrap_or_default()) {
-            // The shard may have given up.
+            // The shard may have stopped waiting.
             let _ = tell.send(answer);
         }
     }

@@ -4,8 +4,8 @@
 //! frame = length u32 | number u64 | limit u32 | body
 //! ```
 //!
-//! Big-endian. Requests are numbered from 1, and an answer has its request's number. `limit` is how many milliseconds the asker waits.
-//! A node that reads no further says so by a frame without a body, with the number of the last request that it took.
+//! Big-endian. Requests are numbered from 1, and a response has the number of its request. `limit` is the caller's timeout in milliseconds.
+//! A node that stops reading announces it with an empty frame, which has the number of the last request that it accepted.
 
 mod asking;
 mod handshake;
@@ -32,9 +32,9 @@ use super::{Failed, Network, Port, Transport};
 
 /// Larger requests have a connection of their own, so that no heartbeat or vote waits behind them.
 const SMALL: usize = 64 << 10;
-/// No node sends more: the largest entry, and those that were read with it.
+/// The largest valid frame: the largest entry, plus the entries that were read with it.
 const LARGEST: usize = duramen_wal::MAX_PAYLOAD_BYTES + (16 << 20);
-/// A connection on which nothing comes for so long is closed.
+/// A connection that receives nothing for this long is closed.
 const IDLE: Duration = Duration::from_secs(60);
 
 struct Frame {
@@ -104,7 +104,7 @@ impl Transport for Tcp {
             tokio::spawn(asking::run(address.to_owned(), Arc::clone(&self.1), queue, dead.clone()));
             calls
         };
-        // The second time on a new connection.
+        // The second attempt uses a new connection.
         for _ in 0..2 {
             let Err(closed) = connection.get_or_insert_with(connect).send(call) else {
                 return answered(address.to_owned(), limit, answer).boxed();

@@ -1,12 +1,12 @@
-//! What nodes say to each other, as bytes.
+//! The envelopes of peer requests and responses.
 //!
 //! ```text
 //! request = kind u8 | cluster 16 | to u64 | from u64 | time u64 | body | crc32 u32
 //! answer  = refused u8 | time u64 | body, or the refusal as text | crc32 u32
 //! ```
 //!
-//! Little-endian. `time` is the sender's latest hybrid time, which the receiver takes over. The checksum covers what is before it, so an
-//! entry that the network damaged never reaches a log.
+//! Little-endian. `time` is the sender's latest hybrid time, which the receiver adopts. The checksum covers all preceding bytes, so an
+//! entry that the network corrupted never reaches a Raft log.
 
 use bytes::Bytes;
 use duramen_types::{ClusterId, DecodeError, HybridTime, Reader, Writer};
@@ -14,31 +14,31 @@ use duramen_types::{ClusterId, DecodeError, HybridTime, Reader, Writer};
 const WHAT: &str = "message between nodes";
 const CRC: usize = 4;
 
-/// What a request is about.
+/// The type of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Who are you, and whom do you know? Also asked by who belongs to no cluster yet.
+    /// The status exchange. Nodes that belong to no cluster yet send it too.
     Greet,
-    /// A number for a new replica.
+    /// Requests an id for a new replica.
     Enrol,
-    /// Entries from a shard's leader.
+    /// Raft's `AppendEntries`.
     Append,
     Vote,
     PreVote,
     TransferLeader,
-    /// The leader's log begins later than what the replica has: it goes on from a state in the archive.
+    /// Raft's `InstallSnapshot`. The replica loads the state from the archive.
     GoOnFrom,
-    /// How far a shard's log is committed.
+    /// Raft's `ReadIndex`: asks a shard's leader for its commit index.
     Committed,
-    /// An entry for a shard's log, from a node that doesn't lead it.
+    /// A proposal that a follower forwards to the shard's leader.
     Propose,
-    /// Archive what you lead.
+    /// Archive the shards that you lead.
     Flush,
-    /// Take a node off the cluster.
+    /// Remove a node from the cluster.
     Leave,
     /// The heartbeats of several shards.
     Heartbeats,
-    /// Write snapshots of what you lead.
+    /// Write snapshots of the shards that you lead.
     Snapshot,
     /// Revocations and limits, which don't wait for the log.
     Restrict,
@@ -87,9 +87,9 @@ impl Kind {
 #[derive(Debug)]
 pub struct Request {
     pub kind: Kind,
-    /// `None` from who belongs to no cluster yet.
+    /// `None` if the sender belongs to no cluster yet.
     pub cluster: Option<ClusterId>,
-    /// The replica that it is for; 0 where the sender doesn't know.
+    /// The id of the recipient, or 0 if the sender doesn't know it.
     pub to: u64,
     pub from: u64,
     pub time: HybridTime,
@@ -119,7 +119,7 @@ impl Request {
     }
 }
 
-/// What is answered: a body, or why there is none.
+/// A response: a body, or the reason for the rejection.
 pub type Answer = Result<Bytes, String>;
 
 pub fn encode_answer(time: HybridTime, answer: &Answer) -> Bytes {

@@ -103,9 +103,9 @@ impl Checkpoint {
     }
 }
 
-/// How many chunks' rows the hot index may gather in memory while another file is written: 24 MiB.
+/// The number of chunks (24 MiB) that the hot index may hold in memory while another file is being written.
 const MOST_CHUNKS: usize = 8;
-/// Applied bytes after which one that failed is tried again.
+/// A failed checkpoint is retried after this many applied bytes.
 const RETRY_AFTER_BYTES: u64 = 16 << 20;
 
 /// Takes a shard's checkpoints when they are due.
@@ -115,30 +115,30 @@ pub struct Checkpoints {
     wal: Wal,
     directory: PathBuf,
     blocking: Blocking,
-    /// Applied bytes after which another one is due.
+    /// The applied bytes between two checkpoints.
     due_after: u64,
     /// The applied bytes at which the next one is due.
     due_at: u64,
-    /// The end of the latest checkpoint that is durable, of those taken since the start.
+    /// The end of the latest durable checkpoint that this process has taken.
     saved_end: Index,
     writing: Option<Writing>,
 }
 
-/// What is on its way to the disk.
+/// A write in progress.
 #[derive(Debug)]
 struct Writing {
     work: Work<io::Result<()>>,
-    /// Changes never, and is closed at the end of the work.
+    /// Never changes, and closes when the write ends.
     done: Done,
-    /// The end of the checkpoint; `None` for an index file alone.
+    /// The end of the checkpoint, or `None` if only an index file is written.
     end: Option<Index>,
 }
 
-/// Lets others than the one who applies wait for a write: [`watch::Receiver::changed`] returns when it is done.
+/// Lets other tasks wait for a write: [`watch::Receiver::changed`] returns when it is done.
 pub type Done = watch::Receiver<()>;
 
 impl Checkpoints {
-    /// One is due after every `due_after` bytes of applied entries.
+    /// A checkpoint is due after every `due_after` bytes of applied entries.
     pub fn new(
         disk: Arc<dyn Disk>,
         wal: Wal,
@@ -160,8 +160,8 @@ impl Checkpoints {
 
     /// Starts a checkpoint in the background if one is due, or else puts a full chunk of the hot index on disk.
     ///
-    /// A slow fsync holds up no entry: what is due has its turn after it. Only where the index grows by [`MOST_CHUNKS`] meanwhile is
-    /// it waited for, which bounds what waits in memory.
+    /// A slow fsync delays no entry, because a write that becomes due in the meantime starts afterwards. This call waits only if the index
+    /// has grown by [`MOST_CHUNKS`], which bounds its memory.
     pub async fn save_if_due(&mut self, view: &Arc<View>, membership: &RaftMembership) -> io::Result<()> {
         if self.under_way().is_some() && view.full_chunks() < MOST_CHUNKS {
             return Ok(());
@@ -183,10 +183,10 @@ impl Checkpoints {
         Ok(())
     }
 
-    /// Makes sure that a checkpoint at or beyond `end` is durable: then the log before it may go. Refused where that is not applied yet.
+    /// Ensures that a checkpoint at or beyond `end` is durable, so that earlier entries can be purged. Fails if `end` is not applied yet.
     ///
-    /// `None` when it is. Else something is being written: entries can be applied until that is done, and then this is to be asked
-    /// again.
+    /// Returns `None` once the checkpoint is durable. Otherwise a write is in progress: wait for it, and then call this again. Entries can
+    /// be applied in the meantime.
     pub async fn save_beyond(
         &mut self,
         view: &Arc<View>,
@@ -218,26 +218,26 @@ impl Checkpoints {
         self.finish().await
     }
 
-    /// Notes in the log, durably, that a state from the archive is about to become the checkpoint, and which of the entries from `applied`
-    /// on it displaces.
+    /// Records durably in the WAL that a state from the archive is about to become the checkpoint, and which of the entries from `applied`
+    /// onwards it displaces.
     pub async fn announce(&mut self, state: &ShardState, applied: Index) -> io::Result<()> {
-        // Its index files are about to go. Whether it could be written matters no more.
+        // The index files of a pending write are about to be removed, so its result doesn't matter.
         let _ = self.finish().await;
         let Some(id) = state.applied() else { return Ok(()) };
-        // Those behind it stay in the log, until they are committed or truncated.
+        // Entries after the state stay in the Raft log until they are committed or truncated.
         let stays = |entry: EntryId| state.term_at(entry.index).is_none_or(|term| term == entry.term);
         let mut records = super::rescue::displace(&self.wal, state.shard(), applied, stays);
         records.push(Record::Committed { shard: state.shard(), id });
         write(&self.wal, records).await
     }
 
-    /// The last entry that the shard's log has forgotten.
+    /// The last entry that was purged from the shard's Raft log.
     pub fn purged(&self, shard: ShardId) -> Option<EntryId> {
         self.wal.log_state(shard).purged
     }
 
     fn start(&self, view: &Arc<View>, membership: &RaftMembership) -> Writing {
-        // The caller is the only one who applies, so the index is sealed exactly at the state's end.
+        // Only the caller applies entries, so the index is sealed exactly at the state's end.
         view.seal_index();
         let checkpoint = Checkpoint { state: view.state.read().clone(), membership: membership.clone() };
         let (shard, end) = (checkpoint.state.shard(), checkpoint.state.end());
@@ -260,13 +260,13 @@ impl Checkpoints {
         Writing { work, done, end }
     }
 
-    /// What is being written, if it is not done.
+    /// The write in progress, if any.
     fn under_way(&self) -> Option<Done> {
         let writing = self.writing.as_ref().filter(|writing| !writing.work.is_finished())?;
         Some(writing.done.clone())
     }
 
-    /// After one that failed: makes the next one due before long.
+    /// Schedules an early retry after a failed checkpoint.
     pub fn retry_soon(&mut self, view: &View) {
         self.due_at = self.due_at.min(view.progress().bytes.saturating_add(RETRY_AFTER_BYTES));
     }
@@ -283,7 +283,7 @@ impl Checkpoints {
     }
 }
 
-/// Makes the log's entries before `end` survive a power cut: no log continues a checkpoint that is ahead of it.
+/// Makes the entries before `end` survive a power cut. Recovery would fail if the checkpoint were ahead of the Raft log.
 ///
 /// With `fsync = "interval"` applied entries may be unsynced. In a cluster they may not even be written, because others have them.
 fn flush(wal: &Wal, shard: ShardId, end: Index) -> io::Result<()> {

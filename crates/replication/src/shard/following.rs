@@ -1,4 +1,4 @@
-//! A replica that follows: it takes entries and references from its leader, and notices when none come.
+//! The follower's side of a replica: it accepts entries and snapshots from the leader, and notices when the leader is silent.
 
 use std::time::Duration;
 
@@ -20,31 +20,31 @@ use crate::peers::Fence;
 /// The shortest silence that counts as a lost leader or quorum in health checks, so that a short lease doesn't make them flap.
 const MIN_CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Between a replica and its leader.
+/// When a replica last had contact with its leader or its majority.
 #[derive(Debug, Default)]
 pub struct Contact {
     heard: Option<Instant>,
-    /// Whether the consensus library's timer runs, once that was set.
+    /// Whether the Raft library's timer is enabled; `None` until it is first set.
     ticks: Option<bool>,
     /// When this replica last led with a lease.
     led: Option<Instant>,
-    /// At the last beat.
+    /// This and the next field hold the state at the previous heartbeat.
     was_leader: bool,
     was_cut_off: bool,
-    /// The end of what is synced, and for how many beats it has stayed there while entries waited.
+    /// The end of the synced entries, and the number of heartbeats for which it hasn't advanced although entries were waiting.
     stuck: (Index, u32),
 }
 
 impl Shard {
-    /// Sends heartbeats if this replica leads; else makes sure that it notices a leader that is gone. Notes whether it is cut off,
-    /// and whether its disk stalls.
+    /// Sends heartbeats if this replica leads, and otherwise enables the election timer if the leader is silent. Also tracks whether the
+    /// replica is partitioned and whether its disk has stalled.
     ///
     /// The node calls this for all shards at once. The library's own timers would wake each shard a hundred times a second, so they run
-    /// only where an election may come.
+    /// only while an election may be needed.
     pub async fn beat(&self) {
         let leads = self.is_leader();
         if leads {
-            // A group that has stopped ends the node.
+            // If the group has stopped, the node exits anyway.
             let _ = self.raft.trigger().heartbeat().await;
         }
         let mut contact = self.contact.lock();
@@ -57,7 +57,7 @@ impl Shard {
         }
         let is_cut_off = self.is_silent(&contact);
         if !std::mem::replace(&mut contact.was_cut_off, is_cut_off) && is_cut_off {
-            // Its clients had better ask another node.
+            // Fail waiting requests, so that their clients try another node.
             if let Some(unapplied) = self.unapplied.upgrade() {
                 unapplied.abandon();
             }
@@ -108,7 +108,7 @@ impl Shard {
         self.contact.lock().stuck.1 >= 2 * BEATS
     }
 
-    /// Takes a leader's entries, if the disk has a place for them.
+    /// Handles `AppendEntries`. Rejects the request if the disk has no space for its entries.
     pub(super) async fn take_entries(&self, body: &Bytes) -> Result<Bytes, Rejection> {
         let request = read_append(&mut Reader::new("entries of a leader", body), body)?;
         if self.tail_guard.is_suspect() {
@@ -117,7 +117,7 @@ impl Shard {
         if let Some(peers) = self.peers.as_ref().filter(|_| self.is_contradicted_by(&request)) {
             return Err(Rejection::Fenced(peers.fence(Fence::Contradicted { shard: self.id })));
         }
-        // A leader's appends leave all of its reserve. A follower with a disk like that must be able to take them.
+        // A leader's appends leave its whole reserve free. A follower with an equally full disk must be able to accept them.
         let has_batches = request.entries.iter().any(|entry| !to_log(entry).body().batches().is_empty());
         let keep = if has_batches { Keep::Half } else { Keep::Eighth };
         let _place = if request.entries.is_empty() {
@@ -134,7 +134,7 @@ impl Shard {
         Ok(out.into_bytes().into())
     }
 
-    /// Has this replica go on from what a leader's reference stands for; `state` finds that in the archive.
+    /// Installs the leader's snapshot. `state` loads the snapshot's state from the archive.
     pub async fn go_on_from<F>(&self, body: &[u8], state: impl FnOnce(Index) -> F) -> Result<Bytes, String>
     where
         F: Future<Output = Result<ShardState, String>>,

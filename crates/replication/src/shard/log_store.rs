@@ -1,7 +1,7 @@
-//! A shard's log for the consensus library, on the node's one WAL.
+//! A shard's Raft log, stored in the node's shared WAL.
 //!
-//! The library's core task awaits these calls inline, so none of them blocks on the disk: they hand records to the
-//! WAL's writer. Only what must be durable before the library may go on (a vote, a truncation) is waited for.
+//! The Raft library's core task awaits these calls inline, so none of them blocks on the disk: they hand records to the WAL's writer. They
+//! wait only for records that must be durable before Raft continues, such as a vote or a truncation.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -32,11 +32,10 @@ use super::window::Window;
 
 /// The pause before a corrupt entry is looked for in the archive again.
 const CORRUPT_ENTRY_RETRY: Duration = Duration::from_millis(500);
-/// A follower keeps so many unapplied entries in memory, and reads older ones from the WAL.
+/// A follower keeps this many unapplied entries in memory, and reads older ones from the WAL.
 const UNAWAITED: usize = 8;
 
-/// Entries that are not yet applied, as they were proposed: with those who wait for them,
-/// and without being decoded again.
+/// A cache of the entries that are not applied yet. It keeps their waiters, and saves decoding them again.
 #[derive(Debug, Default)]
 pub struct Unapplied(Mutex<VecDeque<RaftEntry>>);
 
@@ -70,7 +69,7 @@ impl Unapplied {
         }
     }
 
-    /// The entries from `start` to before `end`, if the first of them is here: at most `max_bytes`, but always one.
+    /// The entries in `start..end`, if the first one is cached. Returns at most `max_bytes`, but at least one entry.
     fn range(&self, start: u64, end: u64, max_bytes: u64) -> Option<Vec<RaftEntry>> {
         let entries = self.0.lock();
         let first = entries.front()?.log_id.index();
@@ -93,7 +92,7 @@ impl Unapplied {
 pub async fn write(wal: &Wal, records: Vec<Record>) -> io::Result<()> {
     let (done, written) = oneshot::channel();
     let completion = Box::new(move |result| {
-        // The library may have given the shard up meanwhile.
+        // The library may have stopped the shard in the meantime.
         let _ = done.send(result);
     });
     wal.submit(records, completion);
@@ -106,9 +105,9 @@ pub struct LogStore {
     shard: ShardId,
     wal: Wal,
     unapplied: Arc<Unapplied>,
-    /// An entry that the log calls committed and lacks: a crash came before its state from the archive was saved.
+    /// A committed entry that the Raft log lacks, because a crash interrupted the installation of a snapshot.
     pub announced: Option<EntryId>,
-    /// `None` for a lone node.
+    /// `None` on a single node.
     pub window: Option<Arc<Window>>,
     reader: EntryReader,
 }
@@ -164,9 +163,9 @@ impl RaftLogReader<ShardRaft> for LogStore {
             Bound::Unbounded => u64::MAX,
         };
         let mut entries = Vec::new();
-        // What is purged is left out, as the library has it.
+        // The library expects purged entries to be skipped.
         let mut next = start.max(first_of(self.wal.log_state(self.shard).purged).get());
-        // The library wants the whole range; the WAL gives it in bounded reads.
+        // The library wants the whole range, and the WAL returns it in bounded reads.
         while next < end {
             let more = match self.read(next, end).await? {
                 Err(error) if error.is_transient() => {
@@ -201,8 +200,8 @@ impl RaftLogReader<ShardRaft> for LogStore {
         }
     }
 
-    /// The last entry of each term, by the WAL's index. Left to itself, the library reads whole entries to learn their
-    /// terms: at every start, and more of them with every term that the log holds.
+    /// The last entry of each term, found through the WAL's index. The default implementation would read whole entries at every start, and
+    /// more of them with every term in the Raft log.
     async fn get_key_log_ids(
         &mut self,
         range: RangeInclusive<RaftLogId>,
@@ -216,7 +215,7 @@ impl RaftLogReader<ShardRaft> for LogStore {
         let mut ids = Vec::new();
         let mut begin = entry_id(range.start());
         while begin.term < last.term {
-            // `low` is of the term that begins there, `high` of a later one.
+            // Invariant: `low` is in the term of `begin`, and `high` is in a later term.
             let (mut low, mut high) = (begin.index.get(), last.index.get());
             while high - low > 1 {
                 let middle = low + (high - low) / 2;
@@ -248,12 +247,12 @@ impl RaftLogStorage<ShardRaft> for LogStore {
         self.clone()
     }
 
-    /// Durable when it returns: a vote that a crash takes back could elect two leaders in one term.
+    /// Durable on return. A vote that is lost in a crash could elect two leaders in one term.
     async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), io::Error> {
         write(&self.wal, vec![Record::Vote { shard: self.shard, bytes: encode_vote(vote) }]).await
     }
 
-    /// Rides with the next frame: losing it only makes a restart learn the commit index again from an election.
+    /// Written with the next WAL frame. If it is lost, a restart only has to learn the commit index from an election.
     async fn save_committed(&mut self, committed: Option<RaftLogId>) -> Result<(), io::Error> {
         let Some(committed) = committed else { return Ok(()) };
         let record = Record::Committed { shard: self.shard, id: entry_id(&committed) };
@@ -284,7 +283,7 @@ impl RaftLogStorage<ShardRaft> for LogStore {
             self.unapplied.push(entry);
         }
         let completion = Box::new(move |result: Result<(), duramen_wal::Error>| {
-            // These answers survive a power cut here: the entry is committed afterwards, or displaced and rescued.
+            // These acknowledgements survive a power cut of this node: the entry is either committed later, or displaced and rescued.
             for (id, proposal, within) in ahead {
                 if result.is_ok() && Instant::now() <= within.until {
                     proposal.answer_ahead(id, within.bases);

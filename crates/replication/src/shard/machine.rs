@@ -1,4 +1,4 @@
-//! Applies committed entries, and shares what comes of it with readers.
+//! The state machine: it applies committed entries, and shares the resulting state with readers.
 
 use std::collections::HashMap;
 use std::io;
@@ -21,7 +21,7 @@ use super::outcomes::Outcomes;
 use super::raft::{RaftEntry, RaftLogId, RaftMembership, ShardRaft, entry_id, io_error, log_id, to_log};
 use crate::index::{HotIndex, Row, StreamEnd};
 
-/// How far a shard is; what the archiver and the operators' pages watch.
+/// The progress of a shard, which the archiver and the admin endpoints watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
     /// The end of the applied log.
@@ -30,7 +30,7 @@ pub struct Progress {
     pub user_end: Index,
     /// The effective time of the last applied entry.
     pub time: HybridTime,
-    /// Its term.
+    /// The term of the last applied entry.
     pub term: Term,
     /// Bytes of entries applied since the node started.
     pub bytes: u64,
@@ -48,14 +48,14 @@ impl Progress {
     }
 }
 
-/// A shard's committed and applied side, shared by everyone who reads.
+/// The applied state of a shard, shared by all readers.
 #[derive(Debug)]
 pub struct View {
     pub state: RwLock<ShardState>,
     pub index: HotIndex,
     progress: watch::Sender<Progress>,
     followers: Mutex<HashMap<StreamId, Arc<Notify>>>,
-    /// Of entries that other nodes proposed.
+    /// The outcomes of entries that other nodes proposed.
     pub outcomes: Outcomes,
     pub marks: Marks,
 }
@@ -81,12 +81,12 @@ impl View {
         self.progress.subscribe()
     }
 
-    /// For how many files the hot index has rows that were not put into one.
+    /// The size of the hot index's open chunk, in full chunks.
     pub fn full_chunks(&self) -> usize {
         self.index.full_chunks(self.state.read().streams().len())
     }
 
-    /// Closes the open chunk of the hot index at the state's end; for the one who applies.
+    /// Seals the open chunk of the hot index at the state's end. Only the task that applies entries may call this.
     pub fn seal_index(&self) {
         let state = self.state.read();
         let ends = state.streams().map(|(id, stream)| {
@@ -96,10 +96,10 @@ impl View {
         self.index.seal(ends);
     }
 
-    /// Wakes those who hold it whenever the stream changes. Hold it, look at the state, then wait.
+    /// Subscribes to changes of a stream. To miss none, subscribe first, then read the state, then wait.
     pub fn follow(&self, stream: StreamId) -> Arc<Notify> {
         let mut followers = self.followers.lock();
-        // Followers that went away left their entry behind; drop such entries as the map grows.
+        // Readers that have left keep their entry. Remove such entries as the map grows.
         if followers.len() >= 64 && followers.len().is_power_of_two() {
             followers.retain(|_, notify| Arc::strong_count(notify) > 1);
         }
@@ -118,12 +118,12 @@ impl View {
         }
     }
 
-    /// Wakes every follower: a control entry may have changed any stream.
+    /// Wakes every tailing reader, because a control entry may have changed any stream.
     pub(super) fn wake_all(&self) {
         self.followers.lock().values().for_each(|notify| notify.notify_waiters());
     }
 
-    /// Takes another state in place of what was applied here.
+    /// Replaces the applied state with that of a snapshot.
     fn go_on_from(&self, state: ShardState) -> Result<(), crate::index::Error> {
         self.index.begin_at(state.end())?;
         self.progress.send_modify(|progress| {
@@ -138,7 +138,7 @@ impl View {
         let applied = {
             let mut state = self.state.write();
             let applied = state.apply(id, entry.head(), &entry.head_bytes()).map_err(io_error)?;
-            // Before the new tail is visible: who sees the tail finds what lies before it.
+            // Index the entry before the new tail is visible, so that a reader who sees the tail finds all records before it.
             self.index.push(id.index, rows(id, entry, &applied, &state));
             self.marks.applied(&state);
             applied
@@ -163,7 +163,7 @@ impl View {
     }
 }
 
-/// Where the batches went that the entry appended, in their order.
+/// The index rows of the batches that the entry appended, in order.
 fn rows(id: EntryId, entry: &Entry, applied: &Applied, state: &ShardState) -> Vec<(StreamId, Row)> {
     let batches = entry.body().batches().iter().zip(&applied.batches).enumerate();
     // The state has each stream's bytes after the entry; going backwards gives them before each batch.
@@ -189,10 +189,10 @@ fn rows(id: EntryId, entry: &Entry, applied: &Applied, state: &ShardState) -> Ve
     rows
 }
 
-/// The state that a reference stands for: the replica that gets one reads it from the archive.
+/// The state of a snapshot. It is never sent: the receiving replica loads it from the archive.
 pub type Referred = Option<Box<ShardState>>;
 
-/// The consensus library's state machine of a shard.
+/// A shard's state machine for the Raft library.
 #[derive(Debug)]
 pub struct Machine {
     view: Arc<View>,
@@ -201,7 +201,7 @@ pub struct Machine {
     checkpoints: Checkpoints,
     metrics: Arc<Metrics>,
     snapshot: Option<SnapshotMetaOf<ShardRaft>>,
-    /// Set where the shard has other replicas: their entries have outcomes that somebody here may wait for, and say what is archived.
+    /// The end of the archived log, which `Archived` entries advance. It is `None` on a single node.
     others: Option<watch::Sender<Index>>,
     /// The entry that the log is about to be purged through.
     purging: Option<EntryId>,
@@ -227,12 +227,12 @@ impl Machine {
         }
     }
 
-    /// Follows what other replicas propose; `archived` is told what they archived.
+    /// Tracks entries that other replicas propose, and publishes the end of the archived log to `archived`.
     pub fn follow(&mut self, archived: watch::Sender<Index>) {
         self.others = Some(archived);
     }
 
-    /// After an entry that another node may have proposed.
+    /// Handles an applied entry that another node may have proposed.
     fn applied_of_others(&self, id: EntryId, entry: &RaftEntry, applied: &Arc<Applied>) {
         let Some(archived) = &self.others else { return };
         let EntryPayload::Normal(proposal) = &entry.payload else { return };
@@ -253,8 +253,8 @@ impl Machine {
         }
     }
 
-    /// A checkpoint and index files only shorten a restart: the log has everything. So a full disk must not stop the
-    /// shard; until one succeeds, nothing is purged that a restart needs.
+    /// Checkpoints and index files only shorten a restart, so a full disk must not stop the shard. Until a checkpoint succeeds, no entry
+    /// that a restart needs is purged.
     fn checkpoint_failed(&mut self, error: &io::Error) {
         let shard = self.view.state.read().shard();
         tracing::error!(%shard, %error, "no checkpoint could be written, the next restart takes longer; it is tried again");
@@ -276,17 +276,17 @@ impl Machine {
         self.purging = Some(id);
     }
 
-    /// A snapshot of this system is a reference, its content is in the archive. For a lone node it is the applied position. Others may have
-    /// to go on from it, so there it is the last entry that was purged, which is archived for certain.
+    /// A snapshot here is only a reference to a position, whose state is in the archive. On a single node it is the applied position. In a
+    /// cluster a follower may have to install it, so it is the last purged entry, which is certainly archived.
     fn reference(&self) -> SnapshotMetaOf<ShardRaft> {
         let purged = self.purging.or_else(|| self.checkpoints.purged(self.view.state.read().shard()));
         let last = purged.filter(|_| self.others.is_some()).map(log_id).or_else(|| self.applied());
         self.reference_to(last)
     }
 
-    /// A reference to the state after an entry that is applied.
+    /// A snapshot reference to the state after an applied entry.
     pub fn reference_to(&self, last: Option<RaftLogId>) -> SnapshotMetaOf<ShardRaft> {
-        // Replicas that came later are in the log behind it too; until those entries are read, the newest list is the one to go by.
+        // Later membership changes are also in the Raft log after `last`. Until those entries are read, the newest membership applies.
         let is_later = self.membership.log_id().as_ref() > last.as_ref();
         let since = if is_later { last } else { *self.membership.log_id() };
         let last_membership = StoredMembership::new(since, self.membership.membership().clone());
@@ -353,8 +353,8 @@ impl RaftStateMachine<ShardRaft> for Machine {
         };
         tracing::info!(shard = %state.shard(), end = %state.end(), "the replica goes on from the archive");
         self.membership = meta.last_membership.clone();
-        // Three durable steps: this note, the checkpoint, and the purge of the log, which the library does next. By the note a start tells
-        // a crash before the purge from a log that has lost its end.
+        // There are three durable steps: this WAL record, the checkpoint, and the purge of the Raft log, which the library does next. The
+        // record lets recovery distinguish a crash before the purge from a Raft log that has lost its tail.
         self.checkpoints.announce(&state, self.view.progress().end).await?;
         self.view.go_on_from(*state).map_err(io_error)?;
         self.checkpoints.save_now(&self.view, &self.membership).await?;
@@ -367,7 +367,7 @@ impl RaftStateMachine<ShardRaft> for Machine {
     }
 }
 
-/// Gives the reference that [`Machine`] took.
+/// A snapshot builder that returns the reference that [`Machine`] took.
 #[derive(Debug)]
 pub struct Reference(SnapshotMetaOf<ShardRaft>);
 

@@ -6,7 +6,7 @@ use duramen_state::ShardState;
 use duramen_types::{ChainValue, Index};
 use parking_lot::Mutex;
 
-/// Busy replicas are never at the same entry, but all of them pass the multiples of this.
+/// Busy replicas are rarely at the same entry, but all of them pass the multiples of this interval.
 const EVERY: u64 = 1024;
 const REMEMBERED: usize = 64;
 
@@ -15,7 +15,7 @@ const REMEMBERED: usize = 64;
 pub struct Marks(Mutex<VecDeque<(Index, ChainValue)>>);
 
 impl Marks {
-    /// After each entry.
+    /// Called after each applied entry.
     pub fn applied(&self, state: &ShardState) {
         if state.end().get().is_multiple_of(EVERY) {
             let mut marks = self.0.lock();
@@ -24,7 +24,7 @@ impl Marks {
         }
     }
 
-    /// The state's own value, then the marks; newest first.
+    /// The state's current chain value, followed by the marks, newest first.
     pub fn of(&self, state: &ShardState) -> Vec<(Index, ChainValue)> {
         std::iter::once((state.end(), state.chain())).chain(self.0.lock().iter().copied()).collect()
     }

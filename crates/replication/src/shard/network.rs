@@ -1,7 +1,6 @@
-//! How the replicas of a shard reach each other.
+//! Raft's RPCs between the replicas of a shard, and their encodings.
 //!
-//! A lone node has nobody to reach: the consensus library never sends anything for a group with one voter, and would it try, it is
-//! told that the peer cannot be reached.
+//! A single node has no peers. The Raft library sends nothing for a group with one voter, and any attempt fails as unreachable.
 
 mod pace;
 
@@ -34,18 +33,18 @@ use super::rejection::Rejection;
 use super::tail_guard::{PROBE_TERM, TailGuard};
 use crate::peers::{Kind, Peers};
 
-/// How long a follower may take for entries: it writes and syncs them.
+/// The timeout of `AppendEntries`, which includes the follower's write and fsync.
 const APPEND_LIMIT: Duration = Duration::from_secs(10);
-/// How long it may take to find out from the archive what a reference stands for.
+/// The timeout of `InstallSnapshot`, which includes replaying the state from the archive.
 const REPLAY_LIMIT: Duration = Duration::from_secs(600);
 
 /// A follower that lacks more committed entries than this is catching up.
 const FAR: u64 = 64;
 
-/// How long who could not take a reference is left alone.
+/// The pause after a failed `InstallSnapshot`.
 const REFERENCE_PAUSE: Duration = Duration::from_millis(500);
 
-/// The way to the other replicas of one shard; `None` for a lone node.
+/// Creates the Raft clients of one shard. `peers` is `None` on a single node.
 #[derive(Debug, Clone)]
 pub struct Ways {
     pub shard: ShardId,
@@ -54,7 +53,7 @@ pub struct Ways {
     pub(super) wal: Option<Wal>,
 }
 
-/// The way to one of them.
+/// The Raft client for one other replica.
 #[derive(Debug)]
 pub struct Way {
     ways: Ways,
@@ -213,14 +212,14 @@ impl RaftNetworkV2<ShardRaft> for Way {
         let write = |out: &mut Writer| Reference::write(&vote, &snapshot.meta, out);
         let vote = self.ask(Kind::GoOnFrom, write, get_vote, REPLAY_LIMIT).await;
         if vote.is_err() {
-            // The consensus library asks again at once.
+            // The Raft library retries immediately.
             tokio::time::sleep(REFERENCE_PAUSE).await;
         }
         vote.map(SnapshotResponse::new).map_err(StreamingError::Unreachable)
     }
 }
 
-/// A reference to a state in the archive, which stands for the entries that the leader's log has no more.
+/// The `InstallSnapshot` request. It refers to a state in the archive, which replaces entries that the leader has purged.
 #[derive(Debug)]
 pub struct Reference {
     pub vote: RaftVote,
@@ -312,7 +311,7 @@ pub fn write_vote(request: &VoteRequest<ShardRaft>, out: &mut Writer) {
     out.bool(request.leadership_transfer);
 }
 
-/// Whether who asks for a vote was told to lead by the leader itself.
+/// Whether a vote request is part of a leadership transfer.
 pub fn is_handed_over(request: &[u8]) -> bool {
     request.last() == Some(&1)
 }
@@ -365,7 +364,7 @@ fn read_transferred(reader: &mut Reader<'_>) -> Result<TransferLeaderResponse<Sh
     })
 }
 
-/// What another node asks of this one's replica about an election.
+/// Handles a peer's `Vote`, `PreVote` or `TransferLeader` request.
 pub(super) async fn answer(
     raft: &openraft::Raft<ShardRaft, super::Machine>,
     guard: &TailGuard,

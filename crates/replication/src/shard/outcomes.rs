@@ -1,7 +1,7 @@
-//! What became of entries that another node proposed, for those here who sent them there.
+//! Delivers the outcomes of forwarded proposals to their waiters on this node.
 //!
-//! A node that doesn't lead a shard sends what it is asked to the leader, and is told only which entry it is in. It answers from its own
-//! replica, which comes to the same outcome: so who asks the same node again finds what was done.
+//! A follower forwards a proposal to the leader, and learns only which entry it became. It responds from its own replica, which computes
+//! the same outcome. So a client that asks the same node again sees its own write.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::proposal::Share;
 
-/// An entry is applied here soon before or after its leader says that it is.
+/// The number of outcomes that are cached, because an entry may be applied here shortly before the leader's response arrives.
 const REMEMBERED: usize = 1024;
 
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ struct Inner {
 }
 
 impl Outcomes {
-    /// The entry is applied here, and was not proposed here.
+    /// Records an applied entry that another node proposed.
     pub fn applied(&self, id: EntryId, applied: &Arc<Applied>) {
         let mut inner = self.0.lock();
         if inner.recent.len() >= REMEMBERED {
@@ -35,7 +35,7 @@ impl Outcomes {
         while let Some(first) = inner.waiting.first_entry().filter(|first| *first.key() <= id.index) {
             let (index, shares) = first.remove_entry();
             for (term, share) in shares {
-                // Who waits for another entry at this index learns by what is dropped that nobody knows.
+                // A waiter for a different entry at this index is dropped, which it takes as an unknown outcome.
                 if (EntryId { index, term }) == id {
                     share.waiting.tell(id, applied, share.first);
                 }
@@ -43,7 +43,7 @@ impl Outcomes {
         }
     }
 
-    /// Tells `share` what comes of the entry, which is committed.
+    /// Sends the outcome of a committed entry to `share`, now or when the entry is applied.
     pub fn expect(&self, id: EntryId, share: Share) {
         let mut inner = self.0.lock();
         if let Some((_, applied)) = inner.recent.iter().rev().find(|(recent, _)| *recent == id) {

@@ -1,4 +1,4 @@
-//! An entry on its way through consensus, and those who wait for it.
+//! A proposed entry, and the requests that wait for its outcome.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,22 +11,22 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
-/// Who waits for an entry's outcome, and what is given back when it is there.
+/// A request that waits for an entry's outcome, and the resources that it holds until then.
 #[derive(Debug)]
 pub struct Waiting {
-    /// Told when the entry is applied, or ahead of that; dropped, which means "unknown outcome", if it never is by this leader.
+    /// Receives the outcome when the entry is applied, or earlier if it is provisional. If it is dropped instead, the outcome is unknown.
     pub outcome: oneshot::Sender<Result<Outcome, NotProposed>>,
-    /// The share of the node's byte budget that the batch takes until then.
+    /// The batch's share of the node's byte budget.
     pub budget: Option<OwnedSemaphorePermit>,
-    /// A batch's own place on the disk, where that was promised before it came here.
+    /// Disk space that was reserved for the batch before it was submitted.
     pub place: Option<Reservation>,
-    /// Its batches are plain and ask for `local`: it may be told before the commit.
+    /// The batches are plain and ask for `local`, so they may be acknowledged before the commit.
     pub is_local: bool,
     pub since: Instant,
 }
 
 impl Waiting {
-    /// Tells who waits that the entry is applied, in which his batches begin at `item`.
+    /// Sends the outcome of the applied entry, in which the request's batches begin at `item`.
     pub fn tell(self, id: EntryId, applied: &Arc<Applied>, item: usize) {
         drop(self.budget);
         // The receiver may be gone: its client went away or its deadline passed.
@@ -34,7 +34,7 @@ impl Waiting {
             self.outcome.send(Ok(Outcome { id, applied: Arc::clone(applied), item, is_provisional: false }));
     }
 
-    /// Tells who waits at which offsets his batches will be if the entry is committed.
+    /// Sends a provisional outcome: the offsets that the request's batches get if the entry is committed.
     pub fn tell_ahead(self, id: EntryId, time: HybridTime, bases: &[Offset]) {
         drop(self.budget);
         let batches = bases.iter().map(|base| BatchOutcome::Appended { base: *base }).collect();
@@ -44,11 +44,11 @@ impl Waiting {
     }
 
     pub fn refuse(self, reason: NotProposed) {
-        // So here, and then nobody needs to know.
+        // The receiver may be gone.
         let _ = self.outcome.send(Err(reason));
     }
 
-    /// Somebody who waits, and brings nothing.
+    /// A waiter that holds no resources.
     pub fn for_outcome(outcome: oneshot::Sender<Result<Outcome, NotProposed>>) -> Self {
         Self { outcome, budget: None, place: None, is_local: false, since: Instant::now() }
     }
@@ -65,34 +65,34 @@ pub enum NotProposed {
     Behind(ShardId),
     #[error("the node is shutting down: try again after its restart")]
     ShuttingDown,
-    /// The shard's leader said so.
+    /// The shard's leader rejected the operation.
     #[error("{0}")]
     Refused(String),
     #[error(transparent)]
     Log(Arc<duramen_wal::Error>),
 }
 
-/// An applied entry, as those who proposed it are told.
+/// The outcome of a proposed entry.
 #[derive(Debug, Clone)]
 pub struct Outcome {
     pub id: EntryId,
     pub applied: Arc<Applied>,
     /// Which of the entry's batches the waiter proposed.
     pub item: usize,
-    /// The entry is not committed yet. `applied` foretells the waiter's own batches, and has no chain value.
+    /// The entry is not committed yet. `applied` predicts the waiter's own batches, and has no chain value.
     pub is_provisional: bool,
 }
 
-/// Somebody who waits for an entry, and which of its batches are his.
+/// A waiter, and the position of its first batch in the entry.
 #[derive(Debug)]
 pub struct Share {
     pub first: usize,
     pub waiting: Waiting,
-    /// Another node sent them here.
+    /// Another node forwarded the batches.
     pub is_foreign: bool,
 }
 
-/// Each share with its part of what there is for each batch of the entry.
+/// Pairs each share with its slice of `all`, which has one item per batch of the entry.
 pub fn parts<T>(shares: Vec<Share>, all: &[T]) -> impl Iterator<Item = (Share, &[T])> {
     let mut shares = shares.into_iter().peekable();
     std::iter::from_fn(move || {
@@ -102,38 +102,38 @@ pub fn parts<T>(shares: Vec<Share>, all: &[T]) -> impl Iterator<Item = (Share, &
     })
 }
 
-/// An entry on its way through consensus, with those who wait for it on the node that proposed it.
+/// An entry in the Raft log. On the node that proposed it, it also carries its waiters.
 #[derive(Clone)]
 pub struct Proposal {
     pub entry: Entry,
     here: Option<Arc<Here>>,
 }
 
-/// What the node that proposed an entry keeps for it.
+/// The part of a proposal that exists only on the node that proposed it.
 #[derive(Debug)]
 struct Here {
     shard: ShardId,
     held: Mutex<Held>,
-    /// Set once the log has the entry, which may then be committed whatever becomes of this node.
+    /// Set once the entry is in the Raft log. From then on it may be committed, whatever happens to this node.
     is_logged: AtomicBool,
-    /// All who wait ask for `local`.
+    /// All waiters ask for `local`.
     is_local: bool,
 }
 
 #[derive(Debug)]
 struct Held {
     shares: Vec<Share>,
-    /// The sequencer's.
+    /// The sequencer's in-flight permit.
     permit: Option<OwnedSemaphorePermit>,
-    /// The entry's place on the disk, until the log has the entry.
+    /// The entry's reserved disk space, held until the entry is in the Raft log.
     place: Option<Reservation>,
-    /// The offsets that were foretold, by batch.
+    /// The predicted offsets, by batch.
     foretold: Vec<Option<Offset>>,
 }
 
 impl Drop for Here {
     fn drop(&mut self) {
-        // Else those who wait learn from what is dropped that nobody knows.
+        // If the entry was logged, its waiters are just dropped, which they take as an unknown outcome.
         if !*self.is_logged.get_mut() {
             for share in std::mem::take(&mut self.held.get_mut().shares) {
                 share.waiting.refuse(NotProposed::NotLeader(self.shard));
@@ -160,7 +160,7 @@ impl Proposal {
         }
     }
 
-    /// An entry read back from the log, for which nobody waits.
+    /// An entry that was read from a Raft log. It has no waiters.
     pub const fn stored(entry: Entry) -> Self {
         Self { entry, here: None }
     }
@@ -170,7 +170,7 @@ impl Proposal {
         self.here.is_some()
     }
 
-    /// The log has the entry: from here on it counts its place itself.
+    /// Notes that the entry is in the Raft log. The WAL now accounts for its space, so the reservation is released.
     pub fn logged(&self) {
         if let Some(here) = &self.here {
             here.is_logged.store(true, Ordering::Release);
@@ -178,13 +178,13 @@ impl Proposal {
         }
     }
 
-    /// Whether all who wait for it here ask for `local`.
+    /// Whether all of its waiters on this node ask for `local`.
     pub fn is_local(&self) -> bool {
         self.here.as_ref().is_some_and(|here| here.is_local)
     }
 
-    /// The entry is synced here, within the window. Tells those who ask for no more, if `bases` has the offsets of their batches, and
-    /// lets the sequencer go on.
+    /// Called when the entry is synced within the provisional window. Acknowledges the `local` waiters whose offsets are all in `bases`,
+    /// and releases the sequencer's permit.
     pub fn answer_ahead(&self, id: EntryId, bases: Vec<Option<Offset>>) {
         let Some(here) = &self.here else { return };
         let mut held = here.held.lock();
@@ -197,7 +197,7 @@ impl Proposal {
         (held.foretold, held.permit) = (bases, None);
     }
 
-    /// Whether each batch got the offset that was foretold.
+    /// Whether each batch got its predicted offset.
     pub fn came_true(&self, applied: &Applied) -> bool {
         self.here.as_ref().is_none_or(|here| {
             let held = here.held.lock();
@@ -206,14 +206,14 @@ impl Proposal {
         })
     }
 
-    /// Lets those who wait know that nobody knows.
+    /// Drops the waiters, which they take as an unknown outcome.
     pub fn abandon(&self) {
         if let Some(here) = &self.here {
             here.held.lock().shares.clear();
         }
     }
 
-    /// Tells everyone who waits; a second call tells nobody. False where it is not this node's proposal.
+    /// Sends the outcome to all waiters, at most once. Returns false if another node proposed the entry.
     pub fn resolve(&self, id: EntryId, applied: &Arc<Applied>) -> bool {
         let Some(here) = &self.here else { return false };
         let (shares, permit) = {
@@ -223,8 +223,8 @@ impl Proposal {
         for Share { first, waiting, .. } in shares {
             waiting.tell(id, applied, first);
         }
-        // Behind them, so that what they append next goes together. Whoever still sends the entry to a slow replica has a copy of it, and
-        // holds up no other one.
+        // Release the permit after notifying the waiters, so that their next appends share an entry. Replication to a slow replica may
+        // still hold a clone of this proposal, and must not delay later entries.
         drop(permit);
         true
     }

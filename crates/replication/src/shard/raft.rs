@@ -1,4 +1,4 @@
-//! How a shard's log speaks the consensus library's language: its types, and the conversions to ours.
+//! The Raft library's types for a shard, and their conversions to ours.
 //!
 //! The library's positions are inclusive; ours are half-open. The conversion happens here and nowhere else.
 
@@ -16,7 +16,7 @@ use openraft::{EntryPayload, Membership, StoredMembership};
 use super::proposal::Proposal;
 
 openraft::declare_raft_types!(
-    /// The consensus library's view of a shard.
+    /// The Raft library's type configuration for a shard.
     pub ShardRaft:
         D = Proposal,
         R = (),
@@ -53,7 +53,7 @@ pub fn read_id(reader: &mut Reader<'_>) -> Result<Option<RaftLogId>, DecodeError
     Ok(id.map(log_id))
 }
 
-/// What the WAL stores for an entry of the library.
+/// Converts an entry of the library to its stored form.
 pub fn to_log(entry: &RaftEntry) -> Entry {
     let untimed = |body| Entry::new(EntryHead { time: HybridTime::ZERO, body });
     match &entry.payload {
@@ -65,7 +65,7 @@ pub fn to_log(entry: &RaftEntry) -> Entry {
     }
 }
 
-/// The library's entry for what the WAL stored.
+/// Converts a stored entry to the library's form.
 pub fn from_log(id: EntryId, payload: Bytes) -> Result<RaftEntry, DecodeError> {
     let entry = Entry::decode(payload)?;
     let payload = match entry.body() {
@@ -158,7 +158,7 @@ pub fn seeded_vote(node: u64, term: Term) -> Bytes {
     })
 }
 
-/// An I/O error for the consensus library, which stops the shard.
+/// Wraps an error for the Raft library, which stops the shard when it gets one.
 pub fn io_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::other(error)
 }

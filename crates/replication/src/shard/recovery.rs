@@ -1,4 +1,4 @@
-//! What a replica begins with after a start: its checkpoint and its log, which have to meet.
+//! Recovers a replica at startup from its checkpoint and its Raft log, which must leave no gap between them.
 
 use std::io;
 use std::path::Path;
@@ -16,7 +16,7 @@ use super::window::Window;
 use super::{Machine, Surroundings, View};
 use crate::index::HotIndex;
 
-/// The last entry of a state from the archive that the log has announced, and doesn't reach.
+/// The last entry of a snapshot whose installation the WAL has announced, if the Raft log doesn't reach that entry.
 fn announced(shard: ShardId, around: &Surroundings) -> Option<EntryId> {
     announced_in(&around.wal, shard).filter(|_| around.peers.is_some())
 }
@@ -42,7 +42,7 @@ pub async fn check_member_replica(
     };
     let state = checkpoint.map_or_else(|| ShardState::new(shard), |checkpoint| checkpoint.state);
     let mut next = state.end();
-    // Otherwise `finish_going_on` makes the log meet the checkpoint.
+    // Otherwise `finish_going_on` purges the Raft log up to the checkpoint.
     if state.applied().is_none() || state.applied() != announced_in(&reader.wal, shard) {
         check_recoverable(&state, log.purged, log.last)?;
         check_terms(&state, &log)?;
@@ -66,7 +66,7 @@ pub async fn check_member_replica(
     Ok(())
 }
 
-/// Purges the log where a crash came between the checkpoint of a state from the archive and that purge.
+/// Completes a snapshot installation that crashed after writing the checkpoint and before purging the Raft log.
 pub async fn finish_going_on(shard: ShardId, around: &Surroundings) -> io::Result<()> {
     let Some(id) = announced(shard, around) else { return Ok(()) };
     match Checkpoint::load(&*around.disk, &around.checkpoints, shard) {
@@ -77,8 +77,8 @@ pub async fn finish_going_on(shard: ShardId, around: &Surroundings) -> io::Resul
     }
 }
 
-/// The shard's log, and its state from the checkpoint and the hot index; entries after them are applied once the group says that they
-/// are committed.
+/// Opens the shard's Raft log, and loads its state and hot index from the checkpoint. Later entries are applied once the group reports them
+/// as committed.
 pub fn recover(
     id: ShardId,
     around: &Surroundings,
@@ -149,9 +149,9 @@ pub fn recover(
     Ok((store, machine, view))
 }
 
-/// Gives a shard a checkpoint of `state`, and the records that its log lacks so that it begins after it, in a later term.
+/// Writes a checkpoint of `state`, and returns the WAL records that make the Raft log start after it, in a later term.
 ///
-/// The checkpoint is durable when it returns; the records are the caller's to submit.
+/// The checkpoint is durable on return. The caller must submit the records.
 pub fn seed(around: &Surroundings, state: ShardState, log: &LogState) -> io::Result<Vec<Record>> {
     let Some(last) = state.applied() else { return Ok(Vec::new()) };
     let shard = state.shard();
@@ -161,7 +161,7 @@ pub fn seed(around: &Surroundings, state: ShardState, log: &LogState) -> io::Res
     if log.purged.is_none() {
         records.push(Record::Purged { shard, id: last });
     }
-    // What a repair saved of the votes may be older than what it saved of the entries.
+    // After a repair, the stored vote may be older than the last entry.
     let term = log.last.map_or(last.term, |entry| entry.term);
     let voted = log.vote.as_deref().map(decode_vote).transpose().map_err(io_error)?;
     if voted.is_none_or(|vote| vote.leader_id.term < term.get()) {
@@ -170,12 +170,12 @@ pub fn seed(around: &Surroundings, state: ShardState, log: &LogState) -> io::Res
     Ok(records)
 }
 
-/// Where a log begins.
+/// The first index of a Raft log.
 pub fn first_of(purged: Option<EntryId>) -> Index {
     purged.map_or(Index::ZERO, |id| id.index.next())
 }
 
-/// Refuses a checkpoint and a log that do not meet.
+/// Fails if the checkpoint is ahead of the Raft log, or if there is a gap between them.
 pub fn check_recoverable(
     state: &ShardState,
     purged: Option<EntryId>,
@@ -213,8 +213,7 @@ pub fn check_recoverable(
     Ok(())
 }
 
-/// Refuses a log that nobody can continue: where terms run backwards, from what was purged to the one that comes next, the
-/// consensus library would panic.
+/// Fails if the terms decrease anywhere from the purged entry to the next election. The Raft library would panic on such a log.
 pub fn check_terms(state: &ShardState, log: &LogState) -> io::Result<()> {
     let vote = log.vote.as_deref().map(decode_vote).transpose().map_err(io_error)?;
     let vote = vote.map_or(0, |vote| vote.leader_id.term);

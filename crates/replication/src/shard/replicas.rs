@@ -1,4 +1,4 @@
-//! A shard and its other replicas: what they ask, who they are, and how far this one is behind.
+//! A shard's interaction with its other replicas: read barriers, peer requests, membership changes and leadership transfer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,26 +18,26 @@ use super::sequencer::{IN_FLIGHT, held_for, read_foreign, write_sent};
 use super::{Duration, Index, Job, Kind, Machine, NotProposed, Shard, Waiting, io, io_error, network};
 use crate::peers::{Answer, Message, Report, ShardMessage, decode_number, encode_number};
 
-/// How long the leader may take to say how far it is.
+/// The timeout of a `ReadIndex` request to the leader.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(500);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// A replica that lacks no more entries than this will have them in a moment.
+/// A replica that lacks at most this many entries counts as caught up.
 const NEAR: u64 = 256;
-/// How long a new replica may take to read its state from the archive, before it is sent the log instead.
+/// How long a new replica may take to load a snapshot from the archive. After that, it is sent the Raft log instead.
 const REFERRED: Duration = Duration::from_secs(60);
-/// A stop waits no longer for another leader, whatever the lease is.
+/// The longest that a leadership transfer waits for a new leader, however long the lease is.
 const HANDED_OVER: Duration = Duration::from_secs(10);
-/// Chain values in a greeting: the latest, and two marks.
+/// The number of chain values in a status report: the latest one and two marks.
 const MARKS: usize = 3;
 
 /// The replicas of a shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Members {
-    /// During a change, those that there will be.
+    /// The voters. During a membership change, these are the new voters.
     pub voters: BTreeSet<u64>,
-    /// All of them: those that only learn too.
+    /// All replicas, including learners.
     pub replicas: BTreeSet<u64>,
-    /// A change of voters has not come to its end.
+    /// A change of voters is in progress (joint consensus).
     pub is_changing: bool,
 }
 
@@ -47,16 +47,17 @@ impl Shard {
         self.peers.is_some()
     }
 
-    /// Tells the other replicas what is archived, which they may forget then.
+    /// Tells the other replicas how far the shard is archived, so that they may purge those entries.
     pub fn note_archived(&self, manifest: Option<ManifestNumber>, end: Index) {
         if let Some(manifest) = manifest.filter(|_| self.has_others()) {
-            // Nobody waits for it: the next one says more.
+            // The outcome is ignored, because the next such entry supersedes this one.
             let (sender, _) = oneshot::channel();
             self.submit(Job::Own(EntryBody::Archived { manifest, end }, Waiting::for_outcome(sender)));
         }
     }
 
-    /// Waits until this replica shows all that was committed before the call: at once where it is the only one.
+    /// The read barrier: waits until this replica has applied everything that was committed before the call. On a single node it returns at
+    /// once.
     pub async fn settle(&self) -> Result<(), NotProposed> {
         let Some(peers) = &self.peers else { return Ok(()) };
         let until = Instant::now() + held_for(self.lease);
@@ -82,18 +83,18 @@ impl Shard {
         }
     }
 
-    /// Whether this node has everything that was committed before the call: it is the only one, or leads for certain.
+    /// Whether this node has applied everything that was committed before the call, because it is a single node or the confirmed leader.
     pub async fn has_all(&self) -> bool {
         !self.has_others() || self.committed().await.is_some()
     }
 
-    /// Where this node leads: the end of what is committed, all of it applied here.
+    /// If this node is the confirmed leader: the end of the committed entries, all of which it has applied.
     fn committed(&self) -> BoxFuture<'_, Option<Index>> {
         Box::pin(async move {
             if !self.is_leader() {
                 return None;
             }
-            // While `cluster.lease` is changed node by node, the longer one proves nothing.
+            // While `cluster.lease` is being changed node by node, a peer with a shorter lease may elect another leader during ours.
             let is_unsure = self.peers.as_ref().is_some_and(|peers| peers.has_shorter_lease(self.lease));
             let policy = if is_unsure { ReadPolicy::ReadIndex } else { ReadPolicy::LeaseRead };
             self.raft.ensure_linearizable(policy).await.ok()?;
@@ -129,7 +130,7 @@ impl Shard {
         }
     }
 
-    /// The replicas, as this one knows.
+    /// The latest membership that this replica knows.
     pub fn members(&self) -> Members {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -141,31 +142,31 @@ impl Shard {
         }
     }
 
-    /// The replicas in the last list that is committed, as this one knows.
+    /// The replicas in the latest committed membership that this replica knows.
     pub fn committed_replicas(&self) -> BTreeSet<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.committed_membership_config.membership().nodes().map(|(node, _)| *node).collect()
     }
 
-    /// How far this replica is, for the others.
+    /// This replica's progress, for the status exchange.
     pub fn report(&self) -> Report {
         let mut marks = self.view.marks.of(&self.view.state.read());
         marks.truncate(MARKS);
-        // In this order: entries that were synced before they were applied may have been replaced in between.
+        // Read `applied` first. Entries that were synced but not yet applied could be replaced between the two reads.
         let applied = self.view.progress().end.get();
         let log = self.wal.log_state(self.id);
         let synced = log.flushed.get();
         Report { received: log.end.get(), synced, kept: if applied <= synced { applied } else { 0 }, marks }
     }
 
-    /// Whether another replica has the same history; `None` where the two have no chain value of the same entry.
+    /// Whether another replica has the same history. `None` if the two have no chain value for a common entry.
     pub fn agrees(&self, other: &Report) -> Option<bool> {
         let ours = self.view.marks.of(&self.view.state.read());
         other.marks.iter().find_map(|(end, theirs)| Some(ours.iter().find(|(at, _)| at == end)?.1 == *theirs))
     }
 
-    /// Where this node leads: by replica, the end of the committed entries that it has acknowledged.
+    /// On the leader: for each replica, the end of the committed entries that it has acknowledged.
     pub fn acknowledged(&self) -> Vec<(u64, u64)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -175,12 +176,12 @@ impl Shard {
             .collect()
     }
 
-    /// How many replicas have a vote, as this one knows.
+    /// The number of voters that this replica knows.
     pub fn voters(&self) -> usize {
         self.raft.voter_ids().count()
     }
 
-    /// Where this node leads: by replica, how many entries it lacks.
+    /// On the leader: for each replica, the number of entries that it lacks.
     pub fn behind(&self) -> BTreeMap<u64, u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -191,7 +192,7 @@ impl Shard {
             .collect()
     }
 
-    /// The replicas that will have the whole log in a moment.
+    /// On the leader: the replicas that are responsive and nearly caught up.
     pub fn near(&self) -> BTreeSet<u64> {
         let (behind, answering) = (self.behind(), self.answering(held_for(self.lease)));
         let is_near =
@@ -199,7 +200,7 @@ impl Shard {
         self.acknowledged().into_iter().map(|(node, _)| node).filter(is_near).collect()
     }
 
-    /// Where this node leads: itself, and the replicas that have answered within `age`.
+    /// On the leader: this node, and the replicas that have responded within `age`.
     pub fn answering(&self, age: Duration) -> BTreeSet<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -211,7 +212,7 @@ impl Shard {
         heard.map(|(node, _)| *node).chain([metrics.id]).collect()
     }
 
-    /// Has a new replica take what is archived from the archive, so that the leader only sends it the rest.
+    /// Sends a new replica a snapshot at the archive's end, so that the leader only has to replicate the later entries.
     pub async fn refer(&self, replica: u64) -> io::Result<()> {
         let end = (*self.archived.borrow()).min(self.view.progress().end);
         let last =
@@ -238,25 +239,24 @@ impl Shard {
         Ok(())
     }
 
-    /// Has a new replica learn the log; it has no vote yet.
+    /// Adds a replica as a learner.
     pub async fn add(&self, replica: u64) -> io::Result<()> {
         self.raft.add_learner(replica, EmptyNode::default(), false).await.map(drop).map_err(io_error)
     }
 
-    /// Makes these the voters; who was one and isn't any more is no replica either.
+    /// Changes the voters. A former voter is removed from the group, and doesn't become a learner.
     pub async fn vote_by(&self, voters: BTreeSet<u64>) -> io::Result<()> {
         let _closed = if voters.contains(self.raft.node_id()) { None } else { self.close_window().await };
         self.raft.change_membership(voters, false).await.map(drop).map_err(io_error)
     }
 
-    /// Takes away replicas that have no vote.
+    /// Removes learners from the group.
     pub async fn drop_learners(&self, learners: BTreeSet<u64>) -> io::Result<()> {
         let change = openraft::ChangeMembers::RemoveNodes(learners);
         self.raft.change_membership(change, false).await.map(drop).map_err(io_error)
     }
 
-    /// Gives the leadership away before a stop: this node never proposes anything again.
-    /// It goes to an `heir` if one is able.
+    /// Transfers the leadership before a shutdown, to `heir` if it is caught up. This node never proposes anything afterwards.
     pub async fn hand_over(&self, heir: Option<u64>) {
         let is_heir = |node| Some(node) == heir;
         if let Some(places) =
@@ -266,17 +266,17 @@ impl Shard {
         }
     }
 
-    /// Gives the leadership to a replica that is fit for it, if there is one.
+    /// Transfers the leadership to a replica for which `is_fit` is true, if there is one.
     pub async fn step_back(&self, is_fit: impl Fn(u64) -> bool + Sync) {
         if self.is_leader() && self.next_leader(&is_fit).is_some() {
             self.pass_lead(&is_fit).await;
         }
     }
 
-    /// Gives the leadership to the replica that is furthest, and waits until another leads; for a moment only.
+    /// Transfers the leadership to the most up-to-date eligible replica, and waits a bounded time for a new leader.
     ///
-    /// What is in flight is committed before, so no append is left without an answer. Nothing is proposed while the places are held
-    /// that this gives: what comes meanwhile goes to the next leader.
+    /// Entries in flight are committed first, so no append is left without an outcome. Nothing is proposed while the returned permits are
+    /// held, so jobs that arrive in the meantime go to the next leader.
     async fn pass_lead(&self, is_fit: impl Fn(u64) -> bool) -> Option<SemaphorePermit<'_>> {
         let _closed = self.close_window().await;
         let until = Instant::now() + HANDED_OVER.min(self.lease * 4);
@@ -289,7 +289,7 @@ impl Shard {
                 let Some(next) = self.next_leader(&is_fit) else { break };
                 let _ = self.raft.trigger().transfer_leader(next).await;
             }
-            // Who is asked twice begins its election anew.
+            // A second request would restart the target's election, so wait for one lease.
             while self.is_leader() && asked.elapsed() < self.lease {
                 tokio::time::sleep(LOOK_AGAIN).await;
             }
@@ -298,7 +298,7 @@ impl Shard {
         Some(places)
     }
 
-    /// Of the other voters that answer and are nearly as far, the one that lacks the fewest entries.
+    /// The eligible voter that lacks the fewest entries, among those that are responsive and nearly caught up.
     fn next_leader(&self, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
         let able = &self.members().voters & &self.answering(self.lease);
         let others = self.behind().into_iter().filter(|(node, lacks)| {

@@ -1,4 +1,4 @@
-//! Displaced entries: the WAL keeps them when they leave the log, until their plain batches are in it again.
+//! Rescues displaced entries. The WAL keeps an entry that is truncated from the Raft log, until its plain batches are committed again.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,11 +14,11 @@ use tokio::sync::oneshot;
 use super::raft::io_error;
 use super::{Job, Outcome, Shard, Waiting};
 
-/// After this time a step is tried again. Taking one twice does no harm.
+/// A step is retried after this time. Each step is idempotent.
 const APPLIED: Duration = Duration::from_secs(5);
 
-/// The records that keep the log's entries from `from` on, but for those that stay in the history. Written before the entries leave,
-/// they let a crash find each either in the log or displaced.
+/// The WAL records that mark the entries from `from` onwards as displaced, except those that stay in the history. They are written before
+/// the truncation, so after a crash each entry is either in the Raft log or displaced.
 pub fn displace(wal: &Wal, shard: ShardId, from: Index, stays: impl Fn(EntryId) -> bool) -> Vec<Record> {
     let log = wal.log_state(shard);
     let indexes = (from.max(log.first).get()..log.end.get()).map(Index::new);
@@ -27,12 +27,13 @@ pub fn displace(wal: &Wal, shard: ShardId, from: Index, stays: impl Fn(EntryId) 
 }
 
 impl Shard {
-    /// Rescues what is displaced here, and then settles this node's windows. What fails is left for the next call.
+    /// Rescues this node's displaced entries, and then settles its provisional windows. The next call retries a failed step.
     pub async fn rescue(&self) -> io::Result<()> {
         let Some(me) = self.window.as_ref().map(|window| (window.scope.cluster, window.scope.node)) else {
             return Ok(());
         };
-        // In this order. Once a later term is applied, each entry of an earlier one is in the history or displaced, for good.
+        // Read the term first. Once a later term is applied, each entry of an earlier term is permanently either in the history or
+        // displaced.
         let now = self.view.progress().term;
         let mut displaced = self.wal.displaced(self.id);
         displaced.sort_by_key(|id| (id.term, id.index));
@@ -69,12 +70,12 @@ impl Shard {
         Ok(())
     }
 
-    /// Settles the window of an earlier term, or gives it up.
+    /// Settles or gives up the provisional window of an earlier term.
     pub async fn conclude_window(&self, op: WindowOp) -> io::Result<()> {
         self.applied(|waiting| Job::Control(ControlOp::Window(op), waiting)).await.map(drop)
     }
 
-    /// Whether the history lacks the entry, and somebody may have been told of it.
+    /// Whether the history lacks the entry although it may have been acknowledged.
     fn may_be_missed(&self, id: EntryId) -> bool {
         let state = self.view.state.read();
         state.term_at(id.index) != Some(id.term)
@@ -90,7 +91,7 @@ impl Shard {
             payload => payload.map_err(io_error)?,
         };
         let entry = Entry::decode(payload).map_err(io_error)?;
-        // A displaced rescue is made again by the node that still has its origin.
+        // A displaced rescue entry is repeated by the node that still has the original.
         let EntryBody::Append(_) = entry.body() else { return Ok(()) };
         let mut streams: BTreeMap<StreamId, Vec<AppendItem>> = BTreeMap::new();
         for (header, batch) in entry.batches().filter(|(header, _)| header.is_plain()) {

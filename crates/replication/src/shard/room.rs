@@ -1,4 +1,4 @@
-//! Room on the disk: sequencers ask for it where the log's runs out, and the archive gives back what it holds itself.
+//! Coordinates free disk space: sequencers request it when the WAL runs low, and local retention frees archived segments.
 
 use std::time::Duration;
 
@@ -6,41 +6,42 @@ use duramen_wal::{Error, Keep, Reservation, Wal};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-/// How long an entry waits for room before it is refused: well below the time that an append may take.
+/// How long an entry waits for space before it is rejected. It is well below the timeout of an append.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Between those who need room and the one who makes it.
+/// Connects the tasks that need disk space with the task that frees it.
 #[derive(Debug, Default)]
 pub struct Room {
-    /// Some would be good, and nobody waits for it.
+    /// Space is getting low, but no task is waiting for it.
     soon: Notify,
-    /// How many have ever waited for room.
+    /// The total number of waits for space, which also numbers them.
     waiting: watch::Sender<u64>,
     answered: watch::Sender<Answer>,
 }
 
-/// The latest answer to those who wait.
+/// The result of the latest attempt to free space.
 #[derive(Debug, Clone, Copy, Default)]
 struct Answer {
-    /// It is for the first so many.
+    /// It applies to the waits up to this number.
     waiting: u64,
     freed: Freed,
 }
 
-/// What an attempt to make room came to.
+/// The result of an attempt to free space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Freed {
-    /// The log has more room than before.
+    /// The WAL has more free space than before.
     Some,
-    /// What could go is gone.
+    /// No more space can be freed.
     Nothing,
-    /// It fails, or takes long; or nobody makes room. Then nobody waits for it before an attempt has succeeded.
+    /// Freeing space fails or is slow, or no task does it. Entries don't wait for space until an attempt has succeeded.
     #[default]
     Unknown,
 }
 
 impl Room {
-    /// Disk space for an entry that leaves so much of the reserve; waits for what can be freed before it refuses.
+    /// Reserves disk space for an entry, leaving `keep` of the reserve. If the disk is full, it waits for space to be freed before it
+    /// fails.
     pub async fn reserve(&self, wal: &Wal, bytes: usize, keep: Keep) -> Result<Reservation, Error> {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         let deadline = Instant::now() + PATIENCE;
@@ -58,12 +59,12 @@ impl Room {
         }
     }
 
-    /// Asks for room soon.
+    /// Requests space without waiting for it.
     pub fn request(&self) {
         self.soon.notify_one();
     }
 
-    /// Asks for room now, and waits for it, at most until `deadline`; false where there is none to be had.
+    /// Requests space and waits for it until `deadline`. Returns false if none was freed.
     async fn made(&self, deadline: Instant) -> bool {
         let mut answers = self.answered.subscribe();
         if answers.borrow().freed == Freed::Unknown {
@@ -83,8 +84,8 @@ impl Room {
         false
     }
 
-    /// For the one who makes room: waits until somebody waits for it, or for at least `pause` and until some would be good. Gives
-    /// for whom the next answer is.
+    /// For the task that frees space: waits until an entry is waiting, or until space is requested and `pause` has passed. Returns the
+    /// number to pass to [`Self::answer`].
     pub async fn wanted(&self, pause: Duration) -> u64 {
         let answered = self.answered.borrow().waiting;
         let mut waiting = self.waiting.subscribe();
@@ -101,7 +102,7 @@ impl Room {
         *self.waiting.borrow()
     }
 
-    /// Tells the first `waiting` what came of it.
+    /// Reports the result to the waits up to number `waiting`.
     pub fn answer(&self, waiting: u64, freed: Freed) {
         self.answered.send_replace(Answer { waiting, freed });
     }

@@ -1,8 +1,8 @@
 //! The one place where a shard's entries get their order and their hybrid time.
 //!
-//! The sequencer of the shard's leader coalesces the appends that wait into one entry (no timer: what arrives while earlier entries are on
-//! their way to the disk goes together), stamps it and proposes it for the leader's own term only, so that an entry of an older
-//! leadership can never slip in behind a newer one. That of another replica sends the same to the leader, one after the other.
+//! On the leader, the sequencer coalesces the waiting appends into one entry. There is no timer: appends that arrive while earlier entries
+//! are being written share the next entry. The sequencer stamps the entry and proposes it for its own term only, so an entry of an older
+//! term can never follow a newer one. On a follower, it forwards such entries to the leader, one at a time.
 
 mod forward;
 
@@ -29,37 +29,37 @@ use super::{Machine, View};
 use crate::peers::Peers;
 use crate::time::HybridClock;
 
-/// Entries of one shard that are proposed and not yet applied, or within the window not yet synced.
-/// Two keep the disk busy: one is being synced while the next one fills; more would only make entries smaller.
+/// The number of a shard's entries that may be proposed and not yet applied (or not yet synced, within the provisional window). Two keep
+/// the disk busy: one is synced while the next one fills. More would only make entries smaller.
 pub(super) const IN_FLIGHT: u32 = 2;
-/// How often who waits for the log looks whether that waits for space on the disk.
+/// How often waiters check whether the WAL is blocked on disk space.
 const LOOK_AT_SPACE: Duration = Duration::from_millis(100);
-/// How often it is looked who leads.
+/// How often the sequencer checks which node leads.
 const LOOK_AT_LEADER: Duration = Duration::from_millis(20);
-/// How long jobs are held while nobody leads, at least.
+/// The minimum time for which jobs are held while there is no leader.
 const HELD: Duration = Duration::from_secs(2);
-/// An entry takes no further batch once it has this many bytes. A start-up re-applies 64 entries at a time.
+/// An entry takes no further batch once it has this many bytes. Recovery applies 64 entries at a time.
 const ENTRY_BYTES: usize = 4 << 20;
-/// Or this many batches.
+/// An entry takes no further batch once it has this many.
 const ENTRY_BATCHES: usize = 4096;
-/// Room for the head of an entry, which states each of its batches.
+/// The allowance for an entry's head, which describes each of its batches.
 const HEAD_BYTES: usize = 8 << 20;
-/// The consensus library stops a shard for good when its log refuses an entry, so none is too large for it: what another node gathered
-/// comes on top of what waits here.
+/// The Raft library stops a shard permanently if the WAL rejects an entry, so no entry may be too large. In the worst case, a forwarded
+/// entry is added to a nearly full local one.
 const _: () = assert!(ENTRY_BYTES + ENTRY_BYTES + MAX_BATCH_BYTES + HEAD_BYTES <= MAX_PAYLOAD_BYTES);
 
-/// What a shard is asked to put into its log.
+/// A request to add something to a shard's Raft log.
 #[derive(Debug)]
 pub enum Job {
     Append(AppendItem, Waiting),
     Control(ControlOp, Waiting),
-    /// An entry whose only effect is its time, later than every time seen before, and what it leaves of the disk's reserve.
+    /// An entry whose only effect is to advance the time. `Keep` is the part of the disk's reserve that it must leave.
     Tick(Keep, Waiting),
-    /// What only counts as this leader's own word, like how much is archived. It isn't passed on to another one.
+    /// An entry that is valid only from this leader, such as the archive's progress. It is never forwarded.
     Own(EntryBody, Waiting),
     /// Displaced batches of one stream.
     Rescue(RescueOrigin, Vec<AppendItem>, Waiting),
-    /// What another node was asked, as an entry without its time. It is refused where this one doesn't lead either.
+    /// An unstamped entry that another node forwarded. It is rejected if this node doesn't lead either.
     Foreign(Entry, Keep, Waiting),
 }
 
@@ -86,10 +86,10 @@ impl Job {
     }
 }
 
-/// What an operation leaves of the disk's reserve. docs/RECOVERY.md has the table.
+/// The part of the disk's reserve that an operation must leave. docs/RECOVERY.md has the table.
 ///
-/// Appends leave all of it, and so does what only prepares them. Of the rest a consumer's commits are the most numerous: they end
-/// first, so that what frees space, shuts a writer out or marks an instant still finds a place.
+/// Appends leave all of it, and so do the operations that prepare them. Cursor commits are the most frequent of the others, so they are
+/// rejected next. That leaves space for operations that free space, fence a writer or create a restore point.
 const fn kept(op: &ControlOp) -> Keep {
     match op {
         ControlOp::CreateStream { .. } | ControlOp::CreateTenant { .. } | ControlOp::AllocateProducer => {
@@ -107,7 +107,7 @@ const fn kept(op: &ControlOp) -> Keep {
     }
 }
 
-/// Waits until the log can't go on for want of disk space.
+/// Waits until the WAL is blocked on disk space.
 pub async fn blocked(wal: &Wal) -> duramen_wal::Error {
     loop {
         if let Some(error) = wal.blocked() {
@@ -126,22 +126,22 @@ pub(super) struct Sequencer {
     pub wal: Wal,
     pub room: Arc<Room>,
     pub jobs: mpsc::UnboundedReceiver<Job>,
-    /// The other end of that queue.
+    /// The sending end of `jobs`.
     pub own_jobs: mpsc::WeakUnboundedSender<Job>,
     pub window: Option<Arc<Window>>,
-    /// `None` for a lone node.
+    /// `None` on a single node.
     pub peers: Option<Arc<Peers>>,
     pub lease: Duration,
-    /// Places for entries in flight.
+    /// Permits for entries in flight.
     pub in_flight: Arc<Semaphore>,
 }
 
-/// How long jobs are held while nobody leads: an election takes less.
+/// How long jobs are held while there is no leader. An election takes less time.
 pub(super) fn held_for(lease: Duration) -> Duration {
     HELD.max(lease * 4)
 }
 
-/// Whether this replica leads, and a majority has heard it lately. Alone it is its own majority.
+/// Whether this replica leads and a majority has acknowledged it within `lease`. A sole voter is its own majority.
 pub(super) fn has_lease(raft: &openraft::Raft<ShardRaft, Machine>, lease: Duration) -> bool {
     raft.as_leader().is_ok_and(|leader| {
         leader.last_quorum_acked().is_some_and(|at| at.elapsed() < lease)
@@ -149,7 +149,7 @@ pub(super) fn has_lease(raft: &openraft::Raft<ShardRaft, Machine>, lease: Durati
     })
 }
 
-/// What goes into one entry, and who waits for it.
+/// The content of one future entry, and its waiters.
 struct Filled {
     body: Body,
     shares: Vec<Share>,
@@ -179,7 +179,7 @@ impl Filled {
         Self { body: Body::Other(body), shares: vec![share], keep }
     }
 
-    /// The entry at `time`, if it is of a kind that has one.
+    /// Builds the entry, stamped with `time` if its kind has a time.
     fn entry(body: Body, time: HybridTime) -> Entry {
         match body {
             Body::Appends(items) => Entry::append(time, items),
@@ -195,7 +195,8 @@ impl Filled {
         }
     }
 
-    /// Takes an entry apart again, which was gathered and not proposed; leaves those out whom `stays` does not want.
+    /// Turns an entry that was not proposed back into a draft, with only the shares for which `stays` is true. Also returns the other
+    /// shares.
     fn again(
         entry: &Entry,
         shares: Vec<Share>,
@@ -220,12 +221,12 @@ impl Filled {
     }
 }
 
-/// What a replica is to its shard.
+/// A replica's current role in its shard.
 enum Role {
     Leads(Term),
-    /// The number of the one that leads.
+    /// The id of the leader.
     Follows(u64),
-    /// Nobody leads, for as long as is waited for that, or this node is stopping.
+    /// No leader appeared in time, or this node is stopping.
     Alone,
 }
 
@@ -242,7 +243,7 @@ impl Sequencer {
                     None => return,
                 },
             };
-            // Waiting here, not before the job came, is what lets later appends join it.
+            // Waiting for the permit after the job has arrived lets later appends join its entry.
             let permit = match self.place().await {
                 Ok(permit) => permit,
                 Err(error) => {
@@ -267,10 +268,10 @@ impl Sequencer {
         }
     }
 
-    /// What this replica is now; waits until `until` for somebody to lead.
+    /// This replica's current role. Waits until `until` for a leader to appear.
     ///
-    /// The first entry of a term stands for all that earlier leaders left behind. Before it is applied, nobody knows their latest
-    /// time, and an entry that was stamped earlier could not be applied.
+    /// A leader proposes nothing before the first entry of its term is applied. Until then it doesn't know the latest time of earlier
+    /// leaders, and an entry with an earlier stamp could not be applied.
     async fn role(&self, until: Instant) -> Role {
         let mut applied = self.view.watch();
         loop {
@@ -285,7 +286,7 @@ impl Sequencer {
                         return Role::Leads(term);
                     }
                 }
-                // One that nobody hears any more: it holds what it is asked.
+                // A leader without a lease holds its jobs.
                 Ok(_) => {}
                 Err(_) if self.peers.is_none() => return Role::Alone,
                 Err(_) => {
@@ -300,16 +301,16 @@ impl Sequencer {
             }
             tokio::select! {
                 _ = applied.changed() => {}
-                // Another may lead by now.
+                // Another node may lead by now.
                 () = tokio::time::sleep(LOOK_AT_LEADER) => {}
             }
         }
     }
 
-    /// Proposes the entry if the disk has a place for it, and else only those of its batches that were promised one.
+    /// Proposes the entry if disk space can be reserved for it. Otherwise proposes only the batches that have their own reservation.
     ///
-    /// The consensus library stops a shard for good when its log refuses an entry. So nothing is proposed that has no place, whatever
-    /// the other shards propose meanwhile.
+    /// The Raft library stops a shard permanently if the WAL rejects an entry. So nothing is proposed without a reservation, whatever the
+    /// other shards propose in the meantime.
     async fn log(&self, term: Term, filled: Filled, last: &mut HybridTime, permit: OwnedSemaphorePermit) {
         // Applied entries of an earlier leader may be later than what this sequencer stamped.
         *last = self.clock.stamp((*last).max(self.view.progress().time));
@@ -339,8 +340,8 @@ impl Sequencer {
         }
     }
 
-    /// A place among the entries in flight, which only a leader with a lease needs; the refusal where those wait for space on the disk, which may take
-    /// forever.
+    /// Waits for an in-flight permit. Returns `None` if this replica has no lease, and so needs none. Fails if the entries in flight are
+    /// blocked on disk space, which could last forever.
     async fn place(&self) -> Result<Option<OwnedSemaphorePermit>, duramen_wal::Error> {
         let others_lead = async {
             if self.peers.is_none() {
@@ -358,7 +359,7 @@ impl Sequencer {
         }
     }
 
-    /// Gathers `job` and the appends that wait behind it.
+    /// Coalesces `job` and the appends that are queued after it.
     fn fill(&mut self, job: Job, held_back: &mut Option<Job>) -> Filled {
         let (mut items, mut shares, mut bytes) = (Vec::new(), Vec::new(), 0);
         let mut next = Some(job);
@@ -422,7 +423,7 @@ impl Sequencer {
             openraft::impls::leader_id_std::LeaderId { term: term.get(), voted_for: *self.raft.node_id() };
         let request =
             self.raft.write(proposal).with_leader(openraft::vote::RaftLeaderId::to_committed(&leader));
-        // A proposal that is refused or lost drops its waiters, which then answer "unknown outcome".
+        // A proposal that is rejected or lost drops its waiters, which then report an unknown outcome.
         if let Err(error) = request.await {
             tracing::error!(shard = %self.shard, %error, "the shard has stopped");
         }

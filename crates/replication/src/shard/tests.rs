@@ -1,4 +1,4 @@
-//! The shard beside its library, and with others of its group.
+//! Tests of a shard against the Raft library, and in a group of replicas.
 
 mod failover;
 mod library;
@@ -15,7 +15,7 @@ use super::recovery::check_terms;
 use super::*;
 use crate::index::page_cache;
 
-/// A node's surroundings on a disk of its own, as far as a shard needs them.
+/// What a shard needs of its node, on the given disk.
 fn around(node: u64, disk: &SimDisk) -> Surroundings {
     let node = NodeId::new(node);
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());

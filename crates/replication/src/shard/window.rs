@@ -1,7 +1,7 @@
-//! The window: how far a leader answers `local` ahead of the commit, and with which offsets.
+//! The provisional window: how far a leader acknowledges `local` appends ahead of the commit, and with which offsets.
 //!
-//! There is no second state machine. A plain batch goes to its stream's committed end plus the plain batches before it. Where the
-//! uncommitted tail holds anything else that could move or refuse it, it waits for the commit.
+//! There is no second state machine. A plain batch's offset is its stream's committed end plus the uncommitted plain batches before it. If
+//! any other uncommitted entry could move or reject the batch, its acknowledgement waits for the commit.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use tokio::time::Instant;
 
 use super::{Job, Shard, View, Waiting};
 
-/// How long an opening may take before it is proposed again, and how long a closing is waited for.
+/// How long to wait for the commit of an entry that opens or closes the window. An opening is proposed again after this time.
 const COMMITTED: Duration = Duration::from_secs(1);
-/// A window that nobody uses for so long is closed, so that its leader's death alarms nobody.
+/// A window that is unused for this long is closed, so that a crash of its leader raises no alarm.
 const UNUSED: Duration = Duration::from_secs(60);
 
 /// The leader's side of a shard's window.
@@ -30,10 +30,10 @@ pub struct Window {
 
 #[derive(Debug, Default)]
 struct Demand {
-    /// When an opening was last proposed, unless a closing was since.
+    /// When an opening was last proposed. Closing the window resets it.
     opened: Option<Instant>,
     used: Option<Instant>,
-    /// How many keep it closed.
+    /// The number of guards that keep the window closed.
     closers: usize,
 }
 
@@ -53,17 +53,17 @@ struct Pending {
     effects: Vec<(Effect, u64)>,
 }
 
-/// What an entry means for the offsets behind it.
+/// How an uncommitted entry affects the offsets of later batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Effect {
-    /// So many records of a plain batch.
+    /// A plain batch adds records to the stream.
     Adds(StreamId),
-    /// Only applying tells what becomes of the stream.
+    /// The stream's end is unknown until the entry is applied.
     Obscures(StreamId),
     Closes,
 }
 
-/// Of an entry with batches, one for each of them.
+/// The effects of an entry. An entry with batches has one effect per batch.
 fn effects(body: &EntryBody) -> Vec<(Effect, u64)> {
     match body {
         EntryBody::Control(
@@ -103,9 +103,9 @@ impl Tail {
 /// An entry within the window.
 #[derive(Debug)]
 pub struct Ahead {
-    /// By batch: its offset, where that is certain.
+    /// By batch: its offset, if that is certain.
     pub bases: Vec<Option<Offset>>,
-    /// If it is synced later, the window is too old.
+    /// If the entry is synced after this time, the window has exceeded its age limit.
     pub until: Instant,
 }
 
@@ -114,7 +114,7 @@ impl Window {
         Self { scope, view, tail: Mutex::default(), demand: Mutex::default() }
     }
 
-    /// Takes note of each entry that this node proposed, in the order of the log. All of earlier terms is applied by then.
+    /// Records an entry that this node proposed. Called in log order, after all entries of earlier terms are applied.
     pub fn logged(&self, id: EntryId, entry: &Entry) -> Option<Ahead> {
         let mut tail = self.tail.lock();
         let state = self.view.state.read();
@@ -137,7 +137,7 @@ impl Window {
         (is_open && tail.bytes <= self.scope.bytes).then_some(Ahead { bases, until })
     }
 
-    /// Somebody asks this leader for `local`: has the window opened, unless it is open or of no use.
+    /// Notes a `local` append, and proposes to open the window unless it is open or useless.
     pub fn want(&self, term: Term, jobs: &mpsc::WeakUnboundedSender<Job>, is_of_use: impl FnOnce() -> bool) {
         let is_open = self.view.state.read().windows().contains_key(&term);
         let mut demand = self.demand.lock();
@@ -150,7 +150,7 @@ impl Window {
             && let Some(jobs) = jobs.upgrade()
         {
             demand.opened = demand.used;
-            // Under the lock, so that a closing comes behind it. Nobody waits: until it is applied, answers come at the commit.
+            // Sent under the lock, so that any closing is queued after it. Until it is applied, appends are acknowledged at the commit.
             let open = EntryBody::Control(ControlOp::Window(WindowOp::Open(self.scope)));
             let _ = jobs.send(Job::Own(open, Waiting::for_outcome(oneshot::channel().0)));
         }
@@ -173,7 +173,7 @@ impl Shard {
         self.view.state.read().windows().contains_key(&term)
     }
 
-    /// Stops answering ahead, and waits a moment for the commit of all that was answered so.
+    /// Stops provisional acknowledgements, and waits briefly until all earlier ones are committed.
     pub(super) async fn close_window(&self) -> Option<Closed<'_>> {
         let window = self.window.as_deref()?;
         let opened = {
@@ -186,7 +186,7 @@ impl Shard {
             let (sender, outcome) = oneshot::channel();
             let close = EntryBody::Control(ControlOp::Window(WindowOp::Close));
             self.submit(Job::Own(close, Waiting::for_outcome(sender)));
-            // One that stays open is reported, and settled as after a crash.
+            // A window that stays open is reported, and is settled as after a crash.
             let _ = tokio::time::timeout(COMMITTED, outcome).await;
         }
         Some(closed)

@@ -1,4 +1,4 @@
-//! Clocks that leap, and clients that push.
+//! Tests of clock jumps, and of clients that push the clock forward.
 
 use parking_lot::Mutex;
 
@@ -7,7 +7,7 @@ use super::*;
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// What the wall clock and the monotonic one show.
+/// A wall clock and a monotonic clock that the test sets.
 #[derive(Debug)]
 struct SetClocks(Mutex<(HybridTime, Duration)>);
 
@@ -94,7 +94,7 @@ fn a_log_follows_a_large_leap_ahead_only_after_a_minute() {
     stamp();
     clock.pass(60 * SECOND);
     assert_eq!(stamp(), clock.now(), "it has stood for a minute");
-    // A node with nothing to do for days, and a small leap, are nothing special.
+    // Neither days of idleness nor a small jump cause a delay.
     clock.pass(9 * DAY);
     assert_eq!(stamp(), clock.now());
     clock.leap(HOUR);
@@ -111,7 +111,7 @@ fn nobody_leads_the_clock_into_the_future_step_by_step() {
         hybrid.stamp(HybridTime::ZERO);
     }
     assert!(hybrid.latest().since(begin) <= LARGEST_SKEW + Duration::from_millis(1));
-    // A log that is ahead since its clock was wrong: what it says itself is taken back.
+    // The limit also holds for a log that is ahead because its clock was wrong.
     hybrid.recover(begin.after(DAY));
     let recovered = hybrid.latest();
     for _ in 0..100 {

@@ -1,4 +1,4 @@
-//! The end of a connection that asks.
+//! The client side of a peer connection.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,10 +15,10 @@ use tokio::time::{Instant, timeout};
 use super::{Failed, Frame, Handshakes, IDLE, Incoming, Outgoing};
 
 const CONNECTED: Duration = Duration::from_secs(1);
-/// A connection is given up when nothing has come since a request, for as long as that may take and at least for this time.
+/// A connection counts as dead if nothing arrives within a request's timeout, or within this time if that is longer.
 const SILENT: Duration = Duration::from_secs(3);
 /// A connection that got a response this recently is kept when its sibling is found dead: the peer is slow then, not unreachable, and
-/// dropping the connection would leave the outcome of its requests unknown. Peers greet each other once a second.
+/// dropping the connection would leave the outcome of its requests unknown. Peers exchange their status once a second.
 const RECENTLY_HEARD: Duration = Duration::from_secs(2);
 
 type Tell = oneshot::Sender<Result<Bytes, Failed>>;
@@ -30,7 +30,7 @@ pub(super) struct Call {
     pub(super) tell: Tell,
 }
 
-/// Requests that were sent and not answered.
+/// Requests that were sent and have no response yet.
 #[derive(Default)]
 struct Open {
     calls: BTreeMap<u64, Tell>,
@@ -43,7 +43,7 @@ pub(super) fn unreached(address: &str) -> Failed {
     Failed::Unsent(format!("{address} can't be reached"))
 }
 
-/// Carries calls over one connection, and closes their queue when that ends.
+/// Sends calls over one connection, and closes their queue when the connection ends.
 ///
 /// `dead` is shared with the other connection to the same peer. A failure is signalled there. A close that the peer announced is
 /// not, because the peer still sends the responses that it owes.
@@ -54,7 +54,7 @@ pub(super) async fn run(
     dead: watch::Sender<()>,
 ) {
     let open = Mutex::new(Open::default());
-    // Here and below, the caller may have given up.
+    // Here and below, the caller may have stopped waiting.
     let refuse = |tell: Tell| drop(tell.send(Err(unreached(&address))));
     let mut ending = None;
     if let Ok(Ok(connection)) = timeout(CONNECTED, TcpStream::connect(&address)).await
@@ -64,7 +64,7 @@ pub(super) async fn run(
         let taken = tokio::select! {
             biased;
             taken = receive(&mut from, &open) => taken.ok(),
-            // After a failure there may still be answers to read.
+            // After a failed write there may still be responses to read.
             Ok(()) = send(to, &mut queue, &open) => None,
             () = watch(&open) => None,
             () = watch_sibling(dead.subscribe(), &open) => None,
@@ -107,7 +107,7 @@ async fn send(
     Ok(())
 }
 
-/// Passes answers on until the other node reads no further; gives the last request that it took.
+/// Delivers responses until the peer stops reading. Returns the number of the last request that the peer accepted.
 async fn receive(from: &mut Incoming, open: &Mutex<Open>) -> io::Result<u64> {
     loop {
         let Frame { number, body, .. } = Frame::read(from).await?;
@@ -122,7 +122,7 @@ async fn receive(from: &mut Incoming, open: &Mutex<Open>) -> io::Result<u64> {
     }
 }
 
-/// Returns when the other node is silent. A connection whose packets are dropped says nothing by itself for minutes.
+/// Returns when the peer is silent. TCP takes minutes to report a connection whose packets are dropped.
 async fn watch(open: &Mutex<Open>) {
     loop {
         tokio::time::sleep(SILENT / 3).await;
@@ -130,7 +130,7 @@ async fn watch(open: &Mutex<Open>) {
         if open.dead_at.is_some_and(|at| at < Instant::now()) {
             return;
         }
-        // A write that is stuck sets no time of its own.
+        // A blocked write sets no deadline of its own.
         if !open.calls.is_empty() {
             open.dead_at.get_or_insert(Instant::now() + IDLE);
         }

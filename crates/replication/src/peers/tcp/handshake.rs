@@ -1,4 +1,4 @@
-//! The beginning of a connection between nodes: mutual TLS, where they have certificates.
+//! Sets up a peer connection, with mutual TLS if the nodes have certificates.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,9 +16,9 @@ use tokio::time::{Instant, timeout};
 use super::SMALL;
 
 const PATIENCE: Duration = Duration::from_secs(2);
-/// With more handshakes under way, the oldest is given up: strangers must not use up the process's files.
+/// Beyond this many concurrent handshakes the oldest is dropped, so that unauthenticated clients can't exhaust file descriptors.
 const UNDER_WAY: usize = 128;
-/// How often a failure is logged.
+/// The minimum time between two warnings about failed handshakes.
 const SAY_AGAIN: Duration = Duration::from_secs(30);
 
 pub(super) type Incoming = BufReader<ReadHalf<Connection>>;
@@ -27,7 +27,7 @@ pub(super) type Outgoing = BufWriter<WriteHalf<Connection>>;
 #[derive(Debug, Default)]
 pub(super) struct Handshakes {
     certificate: Option<Arc<Certificate>>,
-    /// Dropping one ends its handshake.
+    /// Dropping a sender cancels its handshake.
     under_way: Mutex<VecDeque<oneshot::Sender<()>>>,
     said: Mutex<Option<Instant>>,
 }

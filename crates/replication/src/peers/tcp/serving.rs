@@ -1,4 +1,4 @@
-//! The end of a connection that answers.
+//! The server side of a peer connection.
 
 use std::io;
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use tokio_util::sync::CancellationToken;
 use super::{Frame, Handshakes, IDLE};
 use crate::peers::{Answers, Port};
 
-/// Requests of one connection whose answers are not written yet. With so many, no further one is read.
+/// The number of requests per connection whose responses are not written yet. At this limit, reading pauses.
 const UNANSWERED: usize = 4096;
-/// After a connection could not be taken, as when the process has too many files open.
+/// The pause after a failed `accept`, for example when the process is out of file descriptors.
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) struct Listener(pub(super) TcpListener, pub(super) Arc<Handshakes>);
@@ -44,7 +44,7 @@ impl Port for Listener {
                 }
                 while connections.try_join_next().is_some() {}
             }
-            // Those that the kernel has accepted are told too that nothing was read.
+            // Connections in the kernel's backlog also learn that none of their requests was read.
             while let Some(Ok((connection, _))) = self.0.accept().now_or_never() {
                 connections.spawn(serve(connection, Arc::clone(&self.1), Arc::clone(&answers), stop.clone()));
             }
@@ -74,7 +74,7 @@ async fn serve(
         }
         owe.send((taken, Bytes::new())).await.map_err(io::Error::other)?;
         drop(owe);
-        // Closing with unread bytes would reset the connection, and the last answers with it.
+        // Closing with unread bytes would reset the connection and lose the last responses.
         timeout(IDLE, tokio::io::copy(&mut from, &mut tokio::io::sink())).await?
     };
     let writing = async {

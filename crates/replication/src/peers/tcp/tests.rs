@@ -11,7 +11,7 @@ const LONG: Duration = Duration::from_secs(60);
 const HELD: Bytes = Bytes::from_static(b"held");
 const OTHER: Bytes = Bytes::from_static(b"other");
 
-/// Gives each request back; one that starts with [`HELD`] only once it is told to.
+/// Echoes each request. A request that starts with [`HELD`] is held until the test releases it.
 struct Echo(Arc<Notify>);
 
 impl Answers for Echo {

@@ -18,7 +18,7 @@ use crate::index::page_cache;
 const SHARD: ShardId = ShardId::new(1);
 const CHECKPOINT: &str = "/checkpoint/0001.checkpoint";
 
-/// As many rows as fill a chunk of the hot index, of entries from `n` on.
+/// Pushes rows for the entries from `n` onwards, until they fill a chunk of the hot index.
 fn fill_index(view: &View, mut n: u64) {
     while view.full_chunks() == 0 {
         let row = Row {
@@ -35,7 +35,7 @@ fn fill_index(view: &View, mut n: u64) {
     }
 }
 
-/// A shard that has applied nothing, and what it does so with.
+/// The view and the state machine of an empty shard.
 fn machine(disk: &SimDisk, blocking: Blocking) -> (Arc<View>, Machine) {
     let (index, checkpoints) = (Path::new("/index"), Path::new("/checkpoint"));
     disk.create_dir(index).unwrap();
@@ -52,7 +52,7 @@ fn machine(disk: &SimDisk, blocking: Blocking) -> (Arc<View>, Machine) {
     (view, machine)
 }
 
-/// Applies the first entry; gives the end of the log.
+/// Applies the first entry, and returns the end of the Raft log.
 fn apply_tick(view: &View) -> Index {
     let id = EntryId { index: Index::ZERO, term: Term::new(1) };
     let head = EntryHead { time: HybridTime::from_micros(1), body: EntryBody::Tick };
@@ -60,7 +60,7 @@ fn apply_tick(view: &View) -> Index {
     id.index.next()
 }
 
-/// Waits until the log before `end` may go.
+/// Waits until the Raft log before `end` may be purged.
 async fn beyond(machine: &mut Machine, end: Index) -> io::Result<()> {
     while let Some(mut done) = machine.checkpoint_beyond(end).await? {
         let _ = done.changed().await;
@@ -79,7 +79,7 @@ async fn a_disk_too_full_for_a_checkpoint_leaves_the_shard_alone_and_keeps_it_fr
     let failed = || metrics.render().contains("duramen_checkpoint_failures_total 1");
     let wait = async {
         while !failed() {
-            // What the consensus library would take for the end of the shard.
+            // An error here would make the Raft library stop the shard.
             machine.apply(stream::empty()).await.expect("applying goes on");
             tokio::task::yield_now().await;
         }

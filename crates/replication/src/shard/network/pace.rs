@@ -1,4 +1,4 @@
-//! Fewer messages to a follower, where nobody waits for them.
+//! Reduces the number of `AppendEntries` requests when no client is waiting for them.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ const LINGER: Duration = Duration::from_millis(2);
 
 type Request = AppendEntriesRequest<ShardRaft>;
 
-/// Lets news of a commit ride with the next entries, unless the follower `is_eager` for it; and lets entries gather behind `local`
-/// ones, so that the follower syncs several at once.
+/// Delays a commit notification until the next entries, unless the follower `is_eager` for it. Also pauses after `local` entries, so that
+/// the follower syncs several at once.
 pub fn paced(
     requests: impl Stream<Item = Request> + Send + Unpin + 'static,
     is_eager: impl Fn() -> bool + Send + 'static,

@@ -1,4 +1,4 @@
-//! What a replica does that doesn't lead: it has the leader put into the log what was asked here.
+//! The sequencer of a follower: it forwards entries to the shard's leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,14 +16,14 @@ use super::super::proposal::{NotProposed, Outcome, Share, Waiting, parts};
 use super::{Filled, Job, LOOK_AT_LEADER, Role, Sequencer};
 use crate::peers::{Failed, Kind, Peers};
 
-/// How long a leader may take for what another node sent. Who asked gives up before.
+/// The timeout of a forwarded proposal. The client's own timeout expires earlier.
 const ANSWERED: Duration = Duration::from_secs(60);
 
-/// What came of what was sent to the leader.
+/// The result of forwarding an entry.
 enum Sent {
-    /// It is in this entry, from this batch on.
+    /// The batches are in this committed entry, starting at this position.
     Done(EntryId, usize),
-    /// The leader has synced it in this entry of this time; its batches will get these offsets.
+    /// The leader has synced the batches in this entry, with this time. They will get these offsets.
     Ahead(EntryId, HybridTime, Vec<Offset>),
     /// It had no effect, and may be sent again.
     Again,
@@ -33,13 +33,13 @@ enum Sent {
 }
 
 impl Sequencer {
-    /// Has the leader put it into the log, or does it itself where it leads by then.
+    /// Forwards the draft to the leader, or proposes it if this node has become the leader.
     pub(super) async fn pass_on(&self, filled: Filled, last: &mut HybridTime, until: Instant) {
         let Filled { body, shares, keep } = filled;
         let entry = Filled::entry(body, UNSTAMPED);
         let (mut filled, foreign) = Filled::again(&entry, shares, keep, |share| !share.is_foreign);
         foreign.into_iter().for_each(|share| share.waiting.refuse(NotProposed::NotLeader(self.shard)));
-        // Once an answer is lost, nobody can say any more that there was no effect: who waits learns that by what is dropped.
+        // Once a response is lost, no error may claim that there was no effect. The waiters are dropped, which means an unknown outcome.
         let mut may_be_done = false;
         let give_up = |shares: Vec<Share>, refusal: NotProposed, may_be_done: bool| {
             for share in shares.into_iter().filter(|_| !may_be_done) {
@@ -76,7 +76,7 @@ impl Sequencer {
                     filled = Filled::again(&entry, shares, keep, |_| true).0;
                     tokio::time::sleep(LOOK_AT_LEADER).await;
                 }
-                // What an idempotent producer repeats stays one record. The others learn by what is dropped that nobody knows.
+                // Only the batches of idempotent producers can be resent, because they are deduplicated. The other waiters are dropped.
                 Sent::Lost => {
                     may_be_done = true;
                     let headers = entry.body().batches();
@@ -91,7 +91,7 @@ impl Sequencer {
         }
     }
 
-    /// Sends an entry to the leader, and waits for it as long as that one leads.
+    /// Sends an entry to the leader, and waits for the response while that node leads.
     async fn send(&self, leader: u64, entry: &Entry, keep: Keep, shares: &[Share]) -> Sent {
         let Some(peers) = &self.peers else { return Sent::Again };
         let is_local = shares.iter().all(|share| share.waiting.is_local);
@@ -100,7 +100,7 @@ impl Sequencer {
             while self.raft.metrics().borrow_watched().current_leader == Some(leader) {
                 tokio::time::sleep(LOOK_AT_LEADER).await;
             }
-            // Its answer may be on its way: it was told to stop, and has done what it was asked.
+            // The response may still be in flight: a leader that hands over finishes its proposals first.
             tokio::time::sleep(self.lease).await;
         };
         let answer = tokio::select! {
@@ -110,7 +110,7 @@ impl Sequencer {
         };
         match answer {
             Ok(answer) => read_sent(&answer, self.shard).unwrap_or(Sent::Lost),
-            // Refused before it came to the log: that one is stopping, or is no more what it was.
+            // The entry never reached the Raft log: the peer is stopping, or is no longer the same replica.
             Err(Failed::Unsent(_) | Failed::Refused(_)) => Sent::Again,
             Err(Failed::Lost(reason)) => {
                 tracing::debug!(shard = %self.shard, reason, "what the leader did is not known");
@@ -143,10 +143,10 @@ fn code(keep: Keep) -> u8 {
     KEEPS.iter().position(|one| *one == keep).and_then(|at| u8::try_from(at).ok()).unwrap_or_default()
 }
 
-/// The time of an entry on its way to the leader, which gives it one.
+/// The placeholder time of a forwarded entry. The leader stamps it.
 const UNSTAMPED: HybridTime = HybridTime::from_micros(1);
 
-/// What another node wants in this log, after the shard's number.
+/// Decodes a forwarded entry. `body` starts after the shard's number.
 pub fn read_foreign(body: Bytes, waiting: Waiting) -> Result<Job, duramen_types::DecodeError> {
     let mut reader = Reader::new("job of a peer", &body);
     let code = reader.u8()?;
@@ -157,9 +157,14 @@ pub fn read_foreign(body: Bytes, waiting: Waiting) -> Result<Job, duramen_types:
     Ok(Job::Foreign(Entry::decode(body.slice(reader.position()..))?, keep, waiting))
 }
 
-/// `0 | index u64 | term u64 | item u32`, `1` where this node doesn't lead or is stopping, `2 | text` where the log refuses, `3` where
-/// nobody knows, `4 | available u64 | reserve u64 | directory` where the leader's disk is full,
-/// `5 | index u64 | term u64 | time u64 | base u64…` ahead of the commit.
+/// Encodes the response to a forwarded entry:
+///
+/// - `0 | index u64 | term u64 | item u32`: committed.
+/// - `1`: this node doesn't lead or is stopping.
+/// - `2 | text`: rejected.
+/// - `3`: unknown outcome.
+/// - `4 | available u64 | reserve u64 | directory`: the leader's disk is full.
+/// - `5 | index u64 | term u64 | time u64 | base u64…`: provisional.
 pub fn write_sent(outcome: Option<Result<Outcome, NotProposed>>) -> Bytes {
     let mut out = Writer::new();
     match outcome {

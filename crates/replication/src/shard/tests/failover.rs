@@ -1,4 +1,4 @@
-//! Three replicas of one shard: one leads, the others follow, and any of them can be gone.
+//! Failover among three replicas of one shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -22,7 +22,7 @@ use super::*;
 
 type Raft = openraft::Raft<ShardRaft, Machine>;
 
-/// Carries the replicas' messages, except from and to those that are cut off.
+/// An in-memory network that drops the messages from and to partitioned replicas.
 #[derive(Clone, Default)]
 struct Wires(Arc<Mutex<Ends>>);
 
@@ -32,7 +32,7 @@ struct Ends {
     cut_off: BTreeSet<u64>,
 }
 
-/// One replica's end of the wires, or its connection to another one.
+/// One replica's network factory, or its connection to another replica.
 #[derive(Clone)]
 struct Wire {
     wires: Wires,
@@ -48,7 +48,7 @@ impl Wire {
         replica.ok_or_else(|| away(format!("{} can't reach {}", self.from, self.to)))
     }
 
-    /// Carries a request there and its answer back, each of which may be lost.
+    /// Delivers a request and its response. Either may be lost.
     async fn carry<T, E, F>(&self, call: impl FnOnce(Raft) -> F) -> Result<T, RPCError<ShardRaft>>
     where
         F: Future<Output = Result<T, E>>,
@@ -80,7 +80,7 @@ impl RaftNetworkV2<ShardRaft> for Wire {
         mut request: AppendEntriesRequest<ShardRaft>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<ShardRaft>, RPCError<ShardRaft>> {
-        // Bytes travel, and nobody who waits for them.
+        // Only bytes cross a network, so strip the waiters.
         for entry in &mut request.entries {
             *entry = from_log(entry_id(&entry.log_id), to_log(entry).payload().clone()).unwrap();
         }
@@ -122,7 +122,7 @@ struct Group {
 }
 
 impl Group {
-    /// One founds the group, the others join it.
+    /// Node 1 bootstraps the group, and the others join it.
     async fn of_three() -> Self {
         let mut group = Self { wires: Wires::default(), replicas: BTreeMap::new(), disks: BTreeMap::new() };
         group.start(1, sole_voter(1, None)).await;
@@ -149,12 +149,12 @@ impl Group {
         self.replicas.insert(node, shard);
     }
 
-    /// Ends a replica as a power cut does, and starts it again on what its disk has kept.
+    /// Cuts a replica's power, and restarts it from its disk.
     async fn power_cut(&mut self, node: u64) {
         self.wires.0.lock().replicas.remove(&node);
         let shard = self.replicas.remove(&node).unwrap();
         self.disks[&node].power_cut();
-        // Of itself it would go on as long as it writes nothing.
+        // It would otherwise keep running until its next write.
         let _ = shard.raft.shutdown().await;
         self.start(node, StoredMembership::default()).await;
     }
@@ -163,7 +163,7 @@ impl Group {
         self.wires.0.lock().cut_off = nodes.iter().copied().collect();
     }
 
-    /// Creates a tenant, whoever leads among `nodes`; asks again while nobody does.
+    /// Creates a tenant through whichever of `nodes` leads, retrying while none does.
     async fn create(&self, nodes: &[u64], name: &str) -> (u64, Outcome) {
         let created = async {
             loop {
@@ -215,7 +215,7 @@ async fn a_leader_that_is_cut_off_is_replaced_and_follows_once_it_is_back() {
     group.agree(first.id.index.next()).await;
 
     group.cut_off(&[1]);
-    // It still thinks that it leads, and commits nothing any more.
+    // The old leader still believes that it leads, but can't commit.
     let displaced = group.replicas[&1].create("displaced");
     let (leader, second) = group.create(&[2, 3], "second").await;
     assert!(second.id.term > first.id.term);

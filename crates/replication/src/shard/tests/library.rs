@@ -1,4 +1,4 @@
-//! The consensus library's own suite for storage, on the shard's log and state machine.
+//! Runs the Raft library's storage test suite on the shard's Raft log and state machine.
 
 use std::fmt::Debug;
 use std::ops::{RangeBounds, RangeInclusive};
@@ -16,7 +16,7 @@ use super::super::machine::Referred;
 use super::super::raft::{RaftEntry, RaftLogId, RaftVote, log_id};
 use super::*;
 
-/// The suite begins logs somewhere and leaves entries out, which never happens and is refused here: blank entries take their place.
+/// Fills gaps with blank entries. The suite skips indexes, which a real node never does and the WAL rejects.
 struct Dense<T>(T);
 
 /// Entries of the same term for the indexes from `next` to before `entry`.
@@ -120,7 +120,7 @@ impl RaftStateMachine<ShardRaft> for Dense<Machine> {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<ShardRaft>, data: Referred) -> io::Result<()> {
-        // A node reads the state that a reference stands for from the archive. The suite's entries change nothing in it.
+        // A node would load the snapshot's state from the archive. The suite's entries don't change the state.
         let mut state = duramen_state::ShardState::new(ShardId::new(1));
         let last = super::super::raft::entry_id(&meta.last_log_id.unwrap());
         let blank = duramen_types::EntryHead {
