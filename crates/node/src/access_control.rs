@@ -33,7 +33,7 @@ use self::broadcast::Broadcast;
 pub(crate) use self::log::{ReservedLog, Tail, first_value};
 pub use self::manage::{LimitChange, NewToken};
 use self::quotas::Quotas;
-pub(crate) use self::quotas::{LOOK_AGAIN, Pace, Ticket};
+pub(crate) use self::quotas::{CallPermit, LIMIT_POLL_INTERVAL, Throttle};
 pub(crate) use self::store::{Invalid, TokenStore};
 use self::sync::TableSync;
 pub use self::table::Limit;
@@ -44,7 +44,7 @@ use crate::cluster::Cluster;
 use crate::local::LocalNode;
 
 /// How often expired tokens are swept, and failed steps are retried.
-const PERIOD: Duration = Duration::from_secs(1);
+const JOB_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Access {
@@ -95,29 +95,29 @@ impl Access {
             self.trail.run(),
             self.repeat(|| async {
                 self.quotas.sweep();
-                self.trail.sum_up_rejections();
+                self.trail.summarise_rejections();
             }),
             self.repeat(|| self.broadcast.save()),
             self.repeat(|| async {
                 if self.store.known.read().stored.restrictions != Restrictions::default() {
-                    self.broadcast.tell_others().await;
+                    self.broadcast.send_to_peers().await;
                 }
             }),
             self.repeat(|| self.complete_table()),
-            self.repeat(|| self.look_at_parent()),
+            self.repeat(|| self.load_parent_tokens()),
         );
     }
 
     async fn repeat<F: Future>(&self, job: impl Fn() -> F) {
         while !self.local.closing.is_cancelled() {
             job().await;
-            tokio::time::sleep(PERIOD).await;
+            tokio::time::sleep(JOB_INTERVAL).await;
         }
     }
 
     /// A problem that an operator has to fix.
     pub(crate) fn problem(&self) -> Option<&'static str> {
-        self.store.known.read().trouble(self.store.config.load().access.tokens)
+        self.store.known.read().problem(self.store.config.load().access.tokens)
     }
 
     /// Handles a peer's `Restrict` request.
@@ -131,7 +131,7 @@ impl Access {
             self.store.config.store(Arc::new(config.clone()));
         }
         match self.store.files.first_token() {
-            Ok(hash) => self.store.known.write().set_own(hash),
+            Ok(hash) => self.store.known.write().set_bootstrap_token(hash),
             Err(error) => tracing::error!(reason = error.to_string(), "the first token stays as it is"),
         }
         self.quotas.sweep();

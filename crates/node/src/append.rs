@@ -25,14 +25,14 @@ use tracing::{Instrument as _, Span, field};
 
 use crate::catalog::{Catalog, producer_id};
 use crate::cluster::Cluster;
-use crate::errors::{not_proposed, rejected, unknown_stream, users_only};
+use crate::errors::{not_proposed, reject_system_stream, rejected, unknown_stream};
 use crate::local::LocalNode;
 
 /// The maximum overhead of a batch in the WAL: an entry with its header and its fencing token.
 const HEADER_BYTES: usize = 4 << 10;
 
 /// The target of an append: the shard, the stream, and the stream's configuration.
-type ForAppend = (Arc<Shard>, StreamId, StreamConfig);
+type AppendTarget = (Arc<Shard>, StreamId, StreamConfig);
 
 /// An admitted append. Its position in the stream's order is fixed.
 #[derive(Debug)]
@@ -153,7 +153,7 @@ impl Appends {
     ) -> Result<PendingAppend> {
         self.cluster.merge_client_time(request.seen).await?;
         let admitted = self.local.clock.wall().monotonic();
-        users_only(&request.stream)?;
+        reject_system_stream(&request.stream)?;
         self.cluster.check_replicated(self.local.shards.of_stream(&request.stream))?;
         // Don't await anything before the batch is counted in the budget, because the decoded request may take much more memory.
         let batch = self.encode(&request.stream, request.payload, request.producer)?;
@@ -250,7 +250,7 @@ impl Appends {
     }
 
     /// The target of an append to the stream, if the stream exists.
-    async fn stream_for_append(&self, stream: &StreamRef) -> Result<Option<ForAppend>> {
+    async fn stream_for_append(&self, stream: &StreamRef) -> Result<Option<AppendTarget>> {
         let shard = self.local.shards.of_stream(stream);
         let find = || {
             let state = shard.view.state.read();
@@ -273,7 +273,7 @@ impl Appends {
         stream: &'a StreamRef,
         first: &'a BatchHeader,
         level: Option<Acknowledgement>,
-    ) -> BoxFuture<'a, Result<(ForAppend, Reservation)>> {
+    ) -> BoxFuture<'a, Result<(AppendTarget, Reservation)>> {
         Box::pin(async move {
             self.catalog.check_tenant(&stream.tenant).await?;
             if !self.local.settings.auto_create_streams {

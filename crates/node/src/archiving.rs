@@ -1,20 +1,20 @@
 //! The node's archiver. It uploads the shards in the background, and serves reads of data that is no longer local.
 
 mod cold;
-mod cuts;
+mod cycles;
+mod errors;
 mod floor;
 mod lag;
 mod log_throttle;
 mod open;
-mod remembered;
 mod restored;
 mod retention;
-mod rounds;
 mod schedule;
 mod status;
 #[cfg(test)]
 mod tests;
-mod trouble;
+mod uploads;
+mod watermarks;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 
 use cold::STORE_TIMEOUT;
 
-pub use remembered::archived_ends;
+pub use watermarks::archived_ends;
 
 pub use cold::ColdReader;
 pub(crate) use cold::archive_error;
@@ -83,30 +83,30 @@ pub struct Settings {
 
 /// An opened archive.
 #[derive(Debug)]
-struct Opened {
+struct OpenArchive {
     view: BranchView,
     history: History,
     /// By shard. An archiver is locked while it works.
-    archivers: Vec<tokio::sync::Mutex<Held>>,
+    archivers: Vec<tokio::sync::Mutex<ArchiverSlot>>,
     /// The settings for each shard's archiver.
-    recipe: duramen_tiering::Settings,
+    tiering: duramen_tiering::Settings,
     /// By shard: the state at the end of its archived history, for readers, who must not wait for the archiver.
     boundaries: Vec<ArcSwapOption<ShardState>>,
 }
 
 /// The archiver of a shard, while this node leads the shard.
 #[derive(Debug, Default)]
-struct Held {
+struct ArchiverSlot {
     archiver: Option<ShardArchiver>,
     /// The term in which the archiver was opened. In any other term, another node may have archived.
     term: u64,
 }
 
-impl Opened {
+impl OpenArchive {
     /// Publishes a shard's new archived end.
     fn reached(&self, shard: &Shard, boundary: &Arc<ShardState>) {
-        if let Some(held) = self.boundaries.get(usize::from(shard.id.get())) {
-            held.store(Some(Arc::clone(boundary)));
+        if let Some(slot) = self.boundaries.get(usize::from(shard.id.get())) {
+            slot.store(Some(Arc::clone(boundary)));
         }
         // Publish the end after the state, so that a task which sees the end also finds its state.
         shard.archived.send_replace(boundary.end());
@@ -116,7 +116,7 @@ impl Opened {
 /// The pending archive work of one shard.
 #[derive(Debug, Default)]
 struct Pending {
-    requests: cuts::Requests,
+    requests: uploads::Requests,
     /// The latest count; `None` before the first.
     backlog: Mutex<Option<lag::Backlog>>,
 }
@@ -137,12 +137,12 @@ struct Shared {
     opening: open::Opening,
     /// By shard.
     pending: Vec<Pending>,
-    rival: cuts::Rival,
-    closing: rounds::Closing,
+    rival: uploads::Rival,
+    closing: cycles::Closing,
     purging: retention::Purging,
     schedule: schedule::Schedule,
-    troubles: trouble::Troubles,
-    remembered: remembered::Remembered,
+    troubles: errors::Errors,
+    watermarks: watermarks::WatermarkCache,
     /// The history that a restore put into the data directory.
     restored: OnceCell<Option<restored::Readable>>,
 }
@@ -172,12 +172,12 @@ impl ArchiveTask {
             stopping: CancellationToken::new(),
             opening: open::Opening::new(),
             pending: shards.iter().map(|_| Pending::default()).collect(),
-            rival: cuts::Rival::default(),
-            closing: rounds::Closing::default(),
+            rival: uploads::Rival::default(),
+            closing: cycles::Closing::default(),
             purging: retention::Purging::default(),
             schedule: schedule::Schedule::new(&settings.archive.snapshot_schedule),
-            troubles: trouble::Troubles::new(Arc::clone(&clock)),
-            remembered: remembered::Remembered::load(
+            troubles: errors::Errors::new(Arc::clone(&clock)),
+            watermarks: watermarks::WatermarkCache::load(
                 Arc::clone(&settings.disk),
                 settings.note.clone(),
                 settings.id,
@@ -191,9 +191,9 @@ impl ArchiveTask {
             metrics,
         });
         if let Some(why) = &shared.settings.away {
-            shared.troubles.set(trouble::Part::Opening, why.clone());
+            shared.troubles.set(errors::Activity::Opening, why.clone());
         }
-        let task = tokio::spawn(rounds::run(Arc::clone(&shared), entered));
+        let task = tokio::spawn(cycles::run(Arc::clone(&shared), entered));
         Self { shared, task: Mutex::new(Some(task)) }
     }
 
@@ -242,11 +242,15 @@ impl ArchiveTask {
         if self.shared.led().next().is_none() {
             return Ok(());
         }
-        match tokio::time::timeout(FLUSH_TIMEOUT, self.shared.round(Duration::MAX, rounds::Tried::All)).await
+        match tokio::time::timeout(
+            FLUSH_TIMEOUT,
+            self.shared.run_cycle(Duration::MAX, cycles::CycleScope::All),
+        )
+        .await
         {
             Ok(true) => Ok(()),
             _ => {
-                let why = self.shared.troubles.sentence().unwrap_or_else(|| "it timed out".to_owned());
+                let why = self.shared.troubles.summary().unwrap_or_else(|| "it timed out".to_owned());
                 let message =
                     format!("the archive at {} could not be flushed: {why}; it goes on trying", self.url());
                 Err(Error::new(Code::Unavailable, message))
@@ -257,9 +261,9 @@ impl ArchiveTask {
     /// Archives what is committed, as far as `timeout` allows, and ends the tasks.
     pub async fn stop(&self, timeout: Duration) {
         // Any entries that remain unarchived are logged below.
-        let _ = tokio::time::timeout(timeout, self.shared.final_round(timeout)).await;
-        self.shared.tell_of_rest();
-        self.shared.remember().await;
+        let _ = tokio::time::timeout(timeout, self.shared.run_final_cycle(timeout)).await;
+        self.shared.log_unarchived();
+        self.shared.save_watermarks().await;
         self.shared.stopping.cancel();
         let task = self.task.lock().take();
         if let Some(task) = task {
@@ -288,17 +292,17 @@ impl ArchiveTask {
     pub async fn snapshot(&self) -> Result<serde_json::Value> {
         let opened = self.opened().await?;
         let mut written = Vec::new();
-        for (shard, held) in self.shared.shards.iter().zip(&opened.archivers) {
+        for (shard, slot) in self.shared.shards.iter().zip(&opened.archivers) {
             // An archiver holds its lock for as long as the store is down.
-            let Ok(mut held) = tokio::time::timeout(STORE_TIMEOUT, held.lock()).await else {
-                return Err(self.no_answer());
+            let Ok(mut slot) = tokio::time::timeout(STORE_TIMEOUT, slot.lock()).await else {
+                return Err(self.store_timeout());
             };
             let archiver =
-                self.bounded(async { Ok(self.shared.led_archiver(&opened, shard, &mut held).await) }).await?;
+                self.bounded(async { Ok(self.shared.led_archiver(&opened, shard, &mut slot).await) }).await?;
             let Some(archiver) = archiver.map_err(|_| self.not_open())? else { continue };
             let shard = archiver.shard();
-            if self.shared.has_rival() {
-                let why = self.shared.troubles.sentence().unwrap_or_default();
+            if self.shared.has_competing_writer() {
+                let why = self.shared.troubles.summary().unwrap_or_default();
                 return Err(Error::new(Code::Unavailable, why));
             }
             match self.bounded(async { Ok(archiver.snapshot().await) }).await? {
@@ -310,12 +314,12 @@ impl ArchiveTask {
             }
         }
         // Also do the schedule's other work.
-        let _ = tokio::time::timeout(STORE_TIMEOUT, self.shared.look_around()).await;
+        let _ = tokio::time::timeout(STORE_TIMEOUT, self.shared.refresh_reports()).await;
         Ok(serde_json::json!({ "snapshots": written }))
     }
 
     /// The opened archive. Waits briefly, in case the node has only just started.
-    async fn opened(&self) -> Result<Arc<Opened>> {
+    async fn opened(&self) -> Result<Arc<OpenArchive>> {
         let mut opened = self.shared.opening.subscribe();
         let opened = tokio::time::timeout(OPEN_TIMEOUT, opened.wait_for(Option::is_some)).await;
         if let Ok(Ok(opened)) = opened
@@ -327,7 +331,7 @@ impl ArchiveTask {
     }
 
     fn not_open(&self) -> Error {
-        let why = self.shared.troubles.sentence().unwrap_or_else(|| "it is being opened".to_owned());
+        let why = self.shared.troubles.summary().unwrap_or_else(|| "it is being opened".to_owned());
         Error::new(Code::Unavailable, format!("the archive at {} is not open: {why}", self.url()))
     }
 }

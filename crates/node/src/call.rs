@@ -11,7 +11,7 @@ use tokio::task::futures::TaskLocalFuture;
 use tokio::time::Instant;
 
 /// How often server-side work reports progress.
-const SIGN: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 tokio::task_local! {
     static CURRENT: Arc<Call>;
@@ -40,7 +40,7 @@ pub fn interruptible<F: Future>(client: SocketAddr, serve: F) -> TaskLocalFuture
 pub async fn attended<T>(work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     loop {
-        if let Ok(done) = tokio::time::timeout(SIGN, work.as_mut()).await {
+        if let Ok(done) = tokio::time::timeout(PROGRESS_INTERVAL, work.as_mut()).await {
             return done;
         }
         Call::goes_on();

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use self::producer_id::Allocation;
 use crate::cluster::Cluster;
-use crate::errors::{not_proposed, rejected, rejected_what, unknown_stream, users_only};
+use crate::errors::{not_proposed, reject_system_stream, rejected, rejected_in_meta, unknown_stream};
 use crate::local::LocalNode;
 
 /// The number of attempts for a configuration change that conflicts with concurrent changes.
@@ -72,7 +72,7 @@ impl Catalog {
     }
 
     pub(crate) async fn create_stream(&self, stream: &StreamRef, config: StreamConfig) -> Result<StreamInfo> {
-        users_only(stream)?;
+        reject_system_stream(stream)?;
         self.check_tenant(&stream.tenant).await?;
         let op = ControlOp::CreateStream { tenant: stream.tenant.clone(), name: stream.name.clone(), config };
         self.control(self.local.shards.of_stream(stream), op, stream).await?;
@@ -208,7 +208,7 @@ impl Catalog {
         let outcome = self.outcome(what, outcome).await?;
         match &outcome.applied.control {
             Some(Ok(result)) => Ok((outcome.clone(), result.clone())),
-            Some(Err(rejection)) => Err(rejected_what(what, rejection)),
+            Some(Err(rejection)) => Err(rejected_in_meta(what, rejection)),
             None => Err(Error::new(Code::Internal, format!("{name} gave no result"))),
         }
     }

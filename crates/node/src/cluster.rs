@@ -56,9 +56,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// That pause just after a start, and until a new cluster is complete.
 const STARTUP_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a peer may take to respond with its status.
-pub(crate) const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// A cluster that expects a node at an address has contacted it after this time.
-pub(crate) const GREETED_WITHIN: Duration = INTERVAL.saturating_add(GREETING_TIMEOUT);
+pub(crate) const STATUS_OVERDUE_AFTER: Duration = INTERVAL.saturating_add(STATUS_TIMEOUT);
 
 #[derive(Debug)]
 pub(crate) struct Cluster {

@@ -9,7 +9,7 @@ use duramen_replication::shard::{Shard, describe_corruption};
 use duramen_wal::datadir::{DataDir, LOST};
 use parking_lot::Mutex;
 
-use crate::errors::unread;
+use crate::errors::describe_wal_error;
 use crate::local::LocalNode;
 
 /// How many different findings are kept; one file can have many.
@@ -104,6 +104,6 @@ impl Corruption {
 
     /// Describes a failed read of the WAL, with the advice that suits this node.
     pub(crate) fn describe_read_error(&self, error: &duramen_wal::Error) -> String {
-        if self.has_peers { describe_corruption(error) } else { unread(error) }
+        if self.has_peers { describe_corruption(error) } else { describe_wal_error(error) }
     }
 }

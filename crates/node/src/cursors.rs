@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::catalog::Catalog;
 use crate::local::LocalNode;
-use crate::read::{Reads, Recalled};
+use crate::read::{PastStream, Reads};
 
 /// How long a cursor lookup waits for the archive to provide the age of the cursor's next record.
 const LAG_TIMEOUT: Duration = Duration::from_secs(2);
@@ -132,15 +132,15 @@ impl Cursors {
         cursor: &CursorName,
         time: HybridTime,
     ) -> Result<CursorInfo> {
-        let recalled = self.reads.as_of.recall(stream, time).await?;
-        let position = recalled.stream().cursors.get(cursor).copied().ok_or_else(|| {
+        let past_stream = self.reads.as_of.stream_at(stream, time).await?;
+        let position = past_stream.stream().cursors.get(cursor).copied().ok_or_else(|| {
             let (name, at) = (cursor.as_str(), rfc3339(time));
             let message =
                 format!("stream {stream} had no cursor {name:?} at {at}: choose another instant or name");
             Error::new(Code::UnknownCursor, message)
         })?;
         let deadline = Instant::now() + LAG_TIMEOUT;
-        Ok(self.recalled_cursor(stream, &recalled, cursor.clone(), position, deadline).await)
+        Ok(self.past_cursor(stream, &past_stream, cursor.clone(), position, deadline).await)
     }
 
     pub(crate) async fn cursors_as_of(
@@ -150,28 +150,28 @@ impl Cursors {
         limit: usize,
         time: HybridTime,
     ) -> Result<Vec<CursorInfo>> {
-        let recalled = self.reads.as_of.recall(stream, time).await?;
-        let rest = recalled.stream().cursors.iter().filter(|(cursor, _)| cursor.as_str() > after);
+        let past_stream = self.reads.as_of.stream_at(stream, time).await?;
+        let rest = past_stream.stream().cursors.iter().filter(|(cursor, _)| cursor.as_str() > after);
         let rest: Vec<_> = rest.take(limit).map(|(cursor, position)| (cursor.clone(), *position)).collect();
         let deadline = Instant::now() + LAG_TIMEOUT;
         let infos = rest
             .into_iter()
-            .map(|(cursor, position)| self.recalled_cursor(stream, &recalled, cursor, position, deadline));
+            .map(|(cursor, position)| self.past_cursor(stream, &past_stream, cursor, position, deadline));
         Ok(futures::stream::iter(infos).buffered(LAG_CONCURRENCY).collect().await)
     }
 
-    async fn recalled_cursor(
+    async fn past_cursor(
         &self,
         name: &StreamRef,
-        recalled: &Recalled,
+        past_stream: &PastStream,
         cursor: CursorName,
         position: Cursor,
         deadline: Instant,
     ) -> CursorInfo {
-        let stream = recalled.stream();
+        let stream = past_stream.stream();
         let bounds = (stream.trimmed, stream.next, stream.created);
-        let next = self.reads.time_recalled(name, recalled, position.offset.max(stream.trimmed));
-        with_lag((cursor, position), bounds, recalled.time, next, deadline).await
+        let next = self.reads.past_time_of(name, past_stream, position.offset.max(stream.trimmed));
+        with_lag((cursor, position), bounds, past_stream.time, next, deadline).await
     }
 }
 

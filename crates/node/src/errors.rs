@@ -84,7 +84,7 @@ pub fn rejected(stream: &StreamRef, rejection: &Rejection) -> Error {
 }
 
 /// Rejects a user's attempt to create a system stream or append to one.
-pub fn users_only(stream: &StreamRef) -> Result<()> {
+pub fn reject_system_stream(stream: &StreamRef) -> Result<()> {
     if !stream.name.is_system() {
         return Ok(());
     }
@@ -98,7 +98,7 @@ pub fn users_only(stream: &StreamRef) -> Result<()> {
 }
 
 /// A rejection of an operation on the meta shard.
-pub fn rejected_what(what: &str, rejection: &Rejection) -> Error {
+pub fn rejected_in_meta(what: &str, rejection: &Rejection) -> Error {
     let code = match rejection {
         Rejection::TenantExists => Code::TenantExists,
         Rejection::RestorePointExists(_) => Code::RestorePointExists,
@@ -142,7 +142,7 @@ pub fn not_proposed(what: impl std::fmt::Display, reason: &NotProposed) -> Error
 }
 
 /// Describes a failed read of the WAL, including the I/O error if the disk failed.
-pub fn unread(error: &duramen_wal::Error) -> String {
+pub fn describe_wal_error(error: &duramen_wal::Error) -> String {
     match error {
         duramen_wal::Error::Io { source, .. } => format!(
             "{error}: {source}; check the disk. If it can't read this file any more, stop the node and run \

@@ -17,7 +17,7 @@ use crate::local::LocalNode;
 /// How often the gauges are set.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The number of streams and cursors that are sampled under one lock, which blocks appends to their shard.
-const STEP: usize = 2000;
+const SAMPLES_PER_LOCK: usize = 2000;
 
 /// Samples the node for its metrics.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl Gauges {
                 archive.look_at_room();
             }
             self.set_gauges();
-            self.observe_uses(&mut cursors).await;
+            self.observe_usage(&mut cursors).await;
             tokio::time::sleep(INTERVAL).await;
         }
     }
@@ -78,13 +78,13 @@ impl Gauges {
     }
 
     /// Updates the usage metrics of each tenant, and the lag of the cursors that are furthest behind.
-    async fn observe_uses(&self, cursors: &mut ShownCursors) {
+    async fn observe_usage(&self, cursors: &mut ShownCursors) {
         let mut tenants = BTreeMap::new();
         let mut look = cursors.look();
         for shard in self.local.shards.all() {
             let mut next = Some(StreamId::ZERO);
             while let Some(from) = next {
-                next = look_at_some(shard, from, &mut tenants, &mut look);
+                next = sample_streams(shard, from, &mut tenants, &mut look);
                 tokio::task::yield_now().await;
             }
         }
@@ -106,19 +106,19 @@ impl Gauges {
 }
 
 /// Samples a bounded number of streams starting at `from`, and returns the stream to continue with.
-fn look_at_some(
+fn sample_streams(
     shard: &Shard,
     from: StreamId,
     tenants: &mut BTreeMap<String, TenantUse>,
     look: &mut Look<'_>,
 ) -> Option<StreamId> {
     let state = shard.view.state.read();
-    let mut looked_at = 0;
+    let mut sampled = 0;
     for (id, stream) in state.streams_from(from) {
-        if looked_at >= STEP {
+        if sampled >= SAMPLES_PER_LOCK {
             return Some(id);
         }
-        looked_at += 1 + stream.cursors.len();
+        sampled += 1 + stream.cursors.len();
         if !tenants.contains_key(stream.tenant.as_str()) {
             tenants.insert(stream.tenant.to_string(), TenantUse::default());
         }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use duramen_types::TenantName;
 use duramen_types::access::is_reserved;
 
-use crate::access_control::{Admission, Caller, Entrance, Entry, Invalid, Limit, Right, Ticket, Token};
+use crate::access_control::{Admission, CallPermit, Caller, Entrance, Entry, Invalid, Limit, Right, Token};
 use crate::node::Node;
 
 pub use self::records::Session;
@@ -26,7 +26,7 @@ struct Inner {
     node: Node,
     caller: Caller,
     token: std::result::Result<Arc<Token>, Invalid>,
-    ticket: Option<Ticket>,
+    call_permit: Option<CallPermit>,
     /// The request was already counted as one that `require` would reject.
     is_counted: AtomicBool,
 }
@@ -60,13 +60,13 @@ impl Drop for Inner {
 }
 
 /// An action in progress. It is audited when it ends, even if its request was cancelled.
-struct Act<'a> {
+struct Action<'a> {
     node: &'a Node,
     entry: Entry,
     failure: Option<Code>,
 }
 
-impl Drop for Act<'_> {
+impl Drop for Action<'_> {
     fn drop(&mut self) {
         self.entry.outcome = self.failure.map_or("ok", Code::as_str);
         if self.failure.is_none_or(Code::may_have_had_effect) {
@@ -80,12 +80,12 @@ impl Drop for Act<'_> {
 impl Node {
     /// Admits or rejects a request. `authorization` is its header of that name.
     pub async fn enter(&self, caller: Caller, authorization: Option<&[u8]>) -> Result<Guard> {
-        let Admission { token, ticket } = self.access().authenticate(&caller, authorization).await?;
+        let Admission { token, call_permit } = self.access().authenticate(&caller, authorization).await?;
         Ok(Guard(Arc::new(Inner {
             node: self.clone(),
             caller,
             token,
-            ticket,
+            call_permit,
             is_counted: AtomicBool::new(false),
         })))
     }
@@ -130,19 +130,19 @@ impl Guard {
         self.token().filter(|_| self.node().access().store.mode == Tokens::Require)
     }
 
-    /// Whether the caller's token satisfies `such`, or tokens are not enforced.
-    fn is(&self, such: impl FnOnce(&Token) -> bool) -> bool {
-        self.node().access().store.mode != Tokens::Require || self.token().is_some_and(such)
+    /// Whether the caller's token satisfies `predicate`, or tokens are not enforced.
+    fn is(&self, predicate: impl FnOnce(&Token) -> bool) -> bool {
+        self.node().access().store.mode != Tokens::Require || self.token().is_some_and(predicate)
     }
 
-    /// Rejects the request unless its token satisfies `such`. It doesn't check whether the resource exists.
+    /// Rejects the request unless its token satisfies `predicate`. It doesn't check whether the resource exists.
     fn check(
         &self,
         tenant: Option<&TenantName>,
-        such: impl FnOnce(&Token) -> bool,
+        predicate: impl FnOnce(&Token) -> bool,
         needed: impl FnOnce() -> String,
     ) -> Result<()> {
-        if self.token().is_some_and(such) {
+        if self.token().is_some_and(predicate) {
             return Ok(());
         }
         self.0.would_refuse(tenant);
@@ -173,7 +173,7 @@ impl Guard {
     }
 
     /// Authorises an operation that only reads a stream. With `as_of` it counts as an operation, because it may write a tick.
-    fn may_look<T>(&self, rights: &[Right], stream: &StreamRef, as_of: Option<T>) -> Result<()> {
+    fn check_read<T>(&self, rights: &[Right], stream: &StreamRef, as_of: Option<T>) -> Result<()> {
         if is_reserved(&stream.tenant, &stream.name) {
             return self.check_full_admin();
         }
@@ -187,8 +187,9 @@ impl Guard {
 
     /// Counts the call against the tenant's limit. Full administrators are exempt, so they can reach a tenant that is locked out.
     fn count_call(&self, tenant: &TenantName) -> Result<()> {
-        let ticket = self.0.ticket.as_ref().filter(|_| !self.token().is_some_and(Token::is_full_admin));
-        ticket.map_or(Ok(()), |ticket| ticket.assign(tenant))
+        let call_permit =
+            self.0.call_permit.as_ref().filter(|_| !self.token().is_some_and(Token::is_full_admin));
+        call_permit.map_or(Ok(()), |call_permit| call_permit.assign(tenant))
     }
 
     /// Counts a write other than an append. It is charged to the token's own tenant, whichever tenant the request names.
@@ -198,7 +199,7 @@ impl Guard {
             return Ok(());
         };
         self.count_call(tenant)?;
-        self.node().access().quotas.pace(tenant, Limit::OperationRate).take(1)
+        self.node().access().quotas.throttle(tenant, Limit::OperationRate).take(1)
     }
 
     /// Runs an administrative action if it is `allowed`, and audits it in either case.
@@ -217,10 +218,10 @@ impl Guard {
             ..entry
         };
         // If the request is cancelled, the action may still take effect.
-        let mut act = Act { node: self.node(), entry, failure: Some(Code::UnknownOutcome) };
+        let mut act = Action { node: self.node(), entry, failure: Some(Code::UnknownOutcome) };
         let result = match allowed {
             Ok(()) => run.await,
-            Err(refusal) => Err(refusal),
+            Err(rejection) => Err(rejection),
         };
         act.failure = result.as_ref().err().map(|error| error.code);
         result

@@ -2,7 +2,7 @@
 
 mod as_of;
 mod open;
-mod places;
+mod permits;
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -19,18 +19,18 @@ use duramen_types::{Entry, HybridTime, Index, Offset, StreamId};
 use futures::future::BoxFuture;
 use tokio::sync::Notify;
 
-use crate::access_control::Pace;
+use crate::access_control::Throttle;
 use crate::archiving::ColdReader;
 use crate::call::{Call, attended};
 use crate::errors::{corrupt, not_proposed};
 
-pub(crate) use as_of::Recalled;
+pub(crate) use as_of::PastStream;
 pub(crate) use open::Reads;
 
 /// Bytes of entries fetched from the log at once by a sequential reader.
 const READ_AHEAD: u64 = 1 << 20;
 /// The bytes that a cold read serves before it offers its permit to other reads.
-const TURN: u64 = 16 << 20;
+const COLD_BYTES_PER_PERMIT: u64 = 16 << 20;
 
 /// What a read may see: the live stream, or the stream at a point in time.
 #[derive(Debug, Clone)]
@@ -92,11 +92,11 @@ pub struct ReadSession {
     /// How long opening took. It is cleared when the first records are served.
     opening: Option<Duration>,
     /// The permit for the data that is fetched and not served yet.
-    place: Option<places::Place>,
+    permit: Option<permits::ReadPermit>,
     /// The bytes served since the permit was acquired.
-    turn: u64,
+    bytes_since_permit: u64,
     /// Limits the read to its tenant's rate.
-    pub(crate) pace: Option<Pace>,
+    pub(crate) throttle: Option<Throttle>,
     /// Keeps the node running after its last handle was dropped.
     pub(crate) keep_alive: Option<Arc<dyn Any + Send + Sync>>,
 }
@@ -111,7 +111,7 @@ impl ReadSession {
             Some(Ok(tail)) => tail,
             Some(Err(error)) => return Some(Err(error)),
             None => {
-                self.place = None;
+                self.permit = None;
                 return None;
             }
         };
@@ -166,16 +166,16 @@ impl ReadSession {
                 Err(error) => return Some(Err(error)),
             };
             if self.next < tail {
-                if let Some(pace) = self.pace.as_mut().filter(|pace| pace.is_due()) {
-                    (self.cold, self.place) = (None, None);
+                if let Some(throttle) = self.throttle.as_mut().filter(|throttle| throttle.is_due()) {
+                    (self.cold, self.permit) = (None, None);
                     self.entries.clear();
-                    pace.wait().await;
+                    throttle.wait().await;
                     continue;
                 }
                 return Some(Ok(tail));
             }
             // The wait at the tail may be long, so release the buffers and the permit.
-            (self.cold, self.place) = (None, None);
+            (self.cold, self.permit) = (None, None);
             self.entries.clear();
             match woken {
                 Some(_) if self.follow && self.extent.shard.is_cut_off() => {
@@ -199,7 +199,7 @@ impl ReadSession {
         let mut taken = first.batch.len();
         let mut batches = vec![first];
         while taken < bytes
-            && let Some(batch) = self.at_hand(tail)
+            && let Some(batch) = self.next_in_memory(tail)
         {
             taken = taken.saturating_add(batch.batch.len());
             batches.push(batch);
@@ -208,7 +208,7 @@ impl ReadSession {
     }
 
     /// The next batch, if its entry is already fetched and it is within the read's limits.
-    fn at_hand(&mut self, tail: Offset) -> Option<ReadBatch> {
+    fn next_in_memory(&mut self, tail: Offset) -> Option<ReadBatch> {
         if self.cold.is_some() || self.records_left == 0 || self.next >= tail {
             return None;
         }
@@ -256,36 +256,36 @@ impl ReadSession {
         self.reads.local.metrics.read_served(self.source(), batch.end.since(batch.from), bytes);
         self.records_left = self.records_left.saturating_sub(batch.end.since(batch.from));
         self.bytes_left = self.bytes_left.saturating_sub(bytes);
-        self.turn = self.turn.saturating_add(bytes);
-        self.pace.iter_mut().for_each(|pace| pace.charge(bytes));
+        self.bytes_since_permit = self.bytes_since_permit.saturating_add(bytes);
+        self.throttle.iter_mut().for_each(|throttle| throttle.charge(bytes));
         self.served = true;
         self.next = batch.end;
     }
 
     /// Acquires a permit for the next fetch of a client's read, and releases the current one. The read gets the same permit back unless
     /// another read has priority. An unused permit is kept.
-    async fn take_place(&mut self, source: ReadSource) {
-        let places = self.reads.places(source);
-        if self.turn == 0 && self.place.as_ref().is_some_and(|place| place.is_of(places)) {
+    async fn acquire_permit(&mut self, source: ReadSource) {
+        let permits = self.reads.permits(source);
+        if self.bytes_since_permit == 0 && self.permit.as_ref().is_some_and(|permit| permit.is_of(permits)) {
             return;
         }
-        self.turn = 0;
-        let before = self.place.take();
+        self.bytes_since_permit = 0;
+        let before = self.permit.take();
         let Some(call) = Call::current().filter(|_| self.is_for_client) else { return };
-        let mut place = places.claim(&call);
+        let mut permit = permits.claim(&call);
         drop(before);
-        if !place.is_given() {
+        if !permit.is_granted() {
             self.cold = None;
             self.entries.clear();
-            place.given().await;
+            permit.granted().await;
         }
-        self.place = Some(place);
+        self.permit = Some(permit);
     }
 
     async fn fetch(&mut self, tail: Offset) -> Result<ReadBatch> {
         // A cold read continues to the end of the archive, because it has read ahead.
-        if self.cold.is_some() && self.turn >= TURN {
-            self.take_place(ReadSource::Archive).await;
+        if self.cold.is_some() && self.bytes_since_permit >= COLD_BYTES_PER_PERMIT {
+            self.acquire_permit(ReadSource::Archive).await;
         }
         if let Some(batch) = self.continue_cold(tail).await? {
             return Ok(batch);
@@ -293,7 +293,7 @@ impl ReadSession {
         while self.rows.front().is_some_and(|row| row.end() <= self.next) {
             self.rows.pop_front();
         }
-        let damage = match self.fetch_local(tail).await {
+        let corruption = match self.fetch_local(tail).await {
             Ok(Some(batch)) => return Ok(batch),
             Ok(None) => None,
             Err(error) if error.code == Code::Corruption => Some(error),
@@ -304,13 +304,13 @@ impl ReadSession {
         self.entries.clear();
         // The batch is older than the WAL, in a lost index file, or corrupt. In each case the archive should have it.
         let found = self.fetch_cold(tail).await;
-        let Some(damage) = damage else { return found };
-        self.reads.corruption.record(&damage);
+        let Some(corruption) = corruption else { return found };
+        self.reads.corruption.record(&corruption);
         // Log why the archive failed too, but return the corruption, which is what needs a repair.
         found.map_err(|error| {
             tracing::error!(stream = %self.extent.name, error = %error.message, "the archive can't stand \
                                                                                  in for it");
-            self.reads.corruption.unservable(&self.extent.shard, damage)
+            self.reads.corruption.unservable(&self.extent.shard, corruption)
         })
     }
 
@@ -329,7 +329,7 @@ impl ReadSession {
     fn fetch_cold(&mut self, tail: Offset) -> BoxFuture<'_, Result<ReadBatch>> {
         Box::pin(async move {
             // Cold reads have their own permits, so an unresponsive archive blocks no local reads.
-            self.take_place(ReadSource::Archive).await;
+            self.acquire_permit(ReadSource::Archive).await;
             let reader = self
                 .reads
                 .cold_reader(&self.extent.shard, &self.extent.name, self.extent.stream, self.next, tail)
@@ -339,13 +339,13 @@ impl ReadSession {
             match (self.continue_cold(tail).await?, rest) {
                 (Some(batch), _) => Ok(batch),
                 (None, Some(not_open)) => Err(not_open),
-                (None, None) => Err(self.nowhere()),
+                (None, None) => Err(self.missing_offset_error()),
             }
         })
     }
 
     /// The error for a next offset that neither the WAL nor the archive has.
-    fn nowhere(&self) -> Error {
+    fn missing_offset_error(&self) -> Error {
         if *self.extent.shard.archived.borrow() < self.extent.shard.view.progress().user_end {
             return self.not_indexed(self.next);
         }
@@ -409,7 +409,7 @@ impl ReadSession {
         }
         if self.entries.front().is_none_or(|(index, _)| *index != row.index) {
             self.entries.clear();
-            self.take_place(ReadSource::Local).await;
+            self.acquire_permit(ReadSource::Local).await;
             if !self.read_log(row.index).await? {
                 return Ok(None);
             }
@@ -420,8 +420,8 @@ impl ReadSession {
     /// The row's batch. Its entry must be the first of the fetched entries.
     fn batch_of_fetched(&mut self, row: Row) -> Result<Batch> {
         self.last_entry = Some(row.index);
-        let place = usize::try_from(row.item).unwrap_or(usize::MAX);
-        let found = self.entries.front().and_then(|(_, entry)| entry.batch(place));
+        let permit = usize::try_from(row.item).unwrap_or(usize::MAX);
+        let found = self.entries.front().and_then(|(_, entry)| entry.batch(permit));
         let bytes = found.ok_or_else(|| {
             let reason = format!("entry {} has no batch {}, which the hot index names", row.index, row.item);
             corrupt(&self.extent.name, &reason)

@@ -21,13 +21,13 @@ use crate::errors::corrupt;
 use crate::local::LocalNode;
 
 /// How often the streams are checked.
-const PERIOD: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// For each stream whose size limit falls in the archive: the last position found, from which the next search continues.
-type Found = HashMap<StreamId, BytesBefore>;
+type SearchPositions = HashMap<StreamId, BytesBefore>;
 
 /// A snapshot of a stream that has a retention limit.
-struct Limited {
+struct LimitedStream {
     id: StreamId,
     name: StreamRef,
     policy: RetentionPolicy,
@@ -51,9 +51,9 @@ impl Retention {
 
     /// Checks all streams with a retention limit regularly. It never returns.
     pub(crate) async fn run(self, mut age: Age) {
-        let mut found: HashMap<ShardId, Found> = HashMap::new();
+        let mut found: HashMap<ShardId, SearchPositions> = HashMap::new();
         loop {
-            tokio::time::sleep(PERIOD).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             let now = age.now();
             for shard in self.local.shards.data().iter().filter(|shard| shard.is_leader()) {
                 self.retain_streams(shard, now, found.entry(shard.id).or_default()).await;
@@ -61,15 +61,15 @@ impl Retention {
         }
     }
 
-    async fn retain_streams(&self, shard: &Arc<Shard>, now: HybridTime, found: &mut Found) {
-        let limited: Vec<Limited> = {
+    async fn retain_streams(&self, shard: &Arc<Shard>, now: HybridTime, found: &mut SearchPositions) {
+        let limited: Vec<LimitedStream> = {
             let state = shard.view.state.read();
             found.retain(|stream, _| state.stream(*stream).is_some());
             let limited = state.streams().filter(|(_, stream)| {
                 stream.trimmed < stream.next && stream.config.retention != RetentionPolicy::default()
             });
             limited
-                .map(|(id, stream)| Limited {
+                .map(|(id, stream)| LimitedStream {
                     id,
                     name: StreamRef { tenant: stream.tenant.clone(), name: stream.name.clone() },
                     policy: stream.config.retention,
@@ -92,9 +92,9 @@ impl Retention {
     async fn retain_stream(
         &self,
         shard: &Arc<Shard>,
-        stream: &Limited,
+        stream: &LimitedStream,
         now: HybridTime,
-        found: &mut Found,
+        found: &mut SearchPositions,
     ) -> Result<()> {
         let mut to = stream.trimmed;
         let excess = stream.policy.bytes.map_or(0, |limit| stream.bytes.saturating_sub(limit));
@@ -119,11 +119,11 @@ impl Retention {
     async fn first_kept(
         &self,
         shard: &Arc<Shard>,
-        stream: &Limited,
+        stream: &LimitedStream,
         limit: Limit,
-        found: &mut Found,
+        found: &mut SearchPositions,
     ) -> Result<Offset> {
-        let Limited { id, trimmed, next, .. } = *stream;
+        let LimitedStream { id, trimmed, next, .. } = *stream;
         let (view, name) = (Arc::clone(&shard.view), stream.name.clone());
         let kept = self.local.blocking.run(move || view.index.first_kept(id, limit));
         let kept = kept.await.map_err(|error| corrupt(&name, &error))?;

@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_archive_is_found_by_what_is_printed() {
+    fn archive_url_keeps_its_location_and_drops_secrets() {
         let url = "s3://acme/prod?endpoint=http://127.0.0.1:9000&path_style=true&secret_access_key=x";
         assert_eq!(archive(url), "'s3://acme/prod?endpoint=http://127.0.0.1:9000&path_style=true'");
         assert_eq!(archive("s3://acme/prod"), "s3://acme/prod");

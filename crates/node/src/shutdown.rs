@@ -12,7 +12,7 @@ use crate::startup::StartError;
 use crate::tasks::TaskError;
 
 /// How often the node checks for a failure.
-const FAILURE_CHECK: Duration = Duration::from_millis(100);
+const FAILURE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the last responses to peers may take during a shutdown.
 const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -38,7 +38,7 @@ impl Node {
             if let Some(error) = self.task_failure() {
                 return Failure::Outdated(error.to_string());
             }
-            tokio::time::sleep(FAILURE_CHECK).await;
+            tokio::time::sleep(FAILURE_POLL_INTERVAL).await;
         }
     }
 
@@ -90,7 +90,7 @@ impl Node {
             let stops = try_join_all(self.0.local.shards.all().iter().map(|shard| shard.stop()));
             // A Raft group stops only after its pending writes, which a full disk may block forever.
             let full = async {
-                tokio::time::sleep(FAILURE_CHECK).await;
+                tokio::time::sleep(FAILURE_POLL_INTERVAL).await;
                 blocked(&wal).await
             };
             tokio::select! {

@@ -25,7 +25,7 @@ use duramen_wal::{Disk, Fsync, Wal, WalOptions};
 use futures::future::{BoxFuture, try_join_all};
 use tokio_util::sync::CancellationToken;
 
-use self::binding::enter_history;
+use self::binding::seed_from_archive;
 pub use self::error::StartError;
 pub use self::status::StartupStatus;
 use self::storage::{Opener, PeerPort, Storage};
@@ -38,7 +38,7 @@ use crate::shard_map::ShardMap;
 use crate::tasks::Tasks;
 
 /// The size of the cache for index files.
-const INDEX_CACHE: usize = 32 << 20;
+const INDEX_CACHE_BYTES: usize = 32 << 20;
 
 impl Node {
     /// Recovers the node in its data directory, or creates a new one there. A single node leads all of its shards on return.
@@ -142,14 +142,14 @@ fn start<'a>(
             })?;
         }
         let room = Arc::new(Room::default());
-        let around = Surroundings {
+        let context = Surroundings {
             node: description.node,
             disk: Arc::clone(&disk),
             wal: wal.clone(),
             clock: Arc::clone(&hybrid),
             checkpoints: directory.checkpoint(),
             index: directory.index(),
-            pages: page_cache(INDEX_CACHE),
+            pages: page_cache(INDEX_CACHE_BYTES),
             metrics: Arc::clone(&metrics),
             checkpoint_bytes: config.wal.checkpoint_bytes.as_u64(),
             blocking,
@@ -167,12 +167,12 @@ fn start<'a>(
         };
         let entered = match &binding {
             Some(binding) if !is_member => {
-                unless_full(&wal, enter_history(binding, &around, &directory, config)).await?
+                unless_full(&wal, seed_from_archive(binding, &context, &directory, config)).await?
             }
             _ => None,
         };
         let shards =
-            unless_full(&wal, start_shards(&around, description.shards, is_member, archived_entries))
+            unless_full(&wal, start_shards(&context, description.shards, is_member, archived_entries))
                 .await
                 .map_err(advised)?;
         let age = Age::new(Arc::clone(&clock), hybrid.latest());
@@ -254,16 +254,16 @@ async fn open_directory(
 
 /// Starts shard 0 and all data shards. A single node leads them when this returns.
 async fn start_shards(
-    around: &Surroundings,
+    context: &Surroundings,
     data_shards: u16,
     is_member: bool,
     archive: Option<Arc<ArchivedEntries>>,
 ) -> Result<Vec<Arc<Shard>>, StartError> {
     let shards = try_join_all((0..=data_shards).map(ShardId::new).map(async |id| {
         if is_member {
-            Shard::join_with(id, around, archive.clone()).await
+            Shard::join_with(id, context, archive.clone()).await
         } else {
-            Shard::start_with(id, around, archive.clone()).await
+            Shard::start_with(id, context, archive.clone()).await
         }
     }));
     Ok(shards.await?.into_iter().map(Arc::new).collect())
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_purge_takes_what_it_was_told_and_nothing_of_what_follows() {
+    async fn purge_stops_at_the_requested_entry() {
         let node = node().await;
         let meta = node.0.local.shards.meta();
         for _ in 0..20 {
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_purge_whose_checkpoint_takes_long_to_fsync_holds_up_no_entry() {
+    async fn slow_checkpoint_of_a_purge_blocks_no_entry() {
         let disk = SimDisk::new(1);
         let node = node_on(&disk).await;
         let meta = node.0.local.shards.meta();
@@ -397,14 +397,14 @@ mod tests {
     }
 
     #[test]
-    fn segment_files_hold_whole_blocks_whatever_size_is_configured() {
+    fn segment_size_is_rounded_to_whole_blocks() {
         let wal = config::Wal { segment_size: "100MB".parse().unwrap(), ..Config::default().wal };
         let options = wal_options(&wal, NodeId::new(1), Arc::new(Metrics::new()));
         assert_eq!(options.segment_bytes, 99_999_744);
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_shard_that_stops_ends_the_node() {
+    async fn stopped_shard_fails_the_node() {
         let node = node().await;
         let quiet = tokio::time::timeout(Duration::from_millis(300), node.failed()).await;
         assert!(quiet.is_err(), "a node that is well does not end");

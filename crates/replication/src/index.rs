@@ -21,7 +21,7 @@ use foyer_memory::{Cache, CacheBuilder};
 use parking_lot::RwLock;
 
 use self::chunk::{Chunk, StreamItem};
-use self::file::{Directory, Kind, Unread};
+use self::file::{Directory, PageError, PageKind};
 
 pub use self::chunk::{Row, StreamEnd};
 pub use self::search::{Kept, Limit};
@@ -40,7 +40,7 @@ pub struct PageKey {
     shard: ShardId,
     first: Index,
     /// `None` is the file's directory.
-    page: Option<(Kind, u32)>,
+    page: Option<(PageKind, u32)>,
 }
 
 /// The content of a page.
@@ -81,21 +81,21 @@ pub enum Error {
 
 /// A sealed chunk: in memory until its file is durable.
 #[derive(Debug)]
-struct Part {
+struct SealedChunk {
     first: Index,
     end: Index,
     path: PathBuf,
     memory: RwLock<Option<Arc<Chunk>>>,
 }
 
-impl Part {
+impl SealedChunk {
     fn memory(&self) -> Option<Arc<Chunk>> {
         self.memory.read().clone()
     }
 }
 
 /// The sealed chunks, contiguous and oldest first. Lookups share the list, which is copied only if it changes during one.
-type Parts = Arc<VecDeque<Arc<Part>>>;
+type Parts = Arc<VecDeque<Arc<SealedChunk>>>;
 
 #[derive(Debug)]
 struct Inner {
@@ -143,7 +143,12 @@ impl HotIndex {
         while let Some((first, file_end, path)) = found.pop() {
             if file_end == next {
                 next = first;
-                sealed.push_front(Arc::new(Part { first, end: file_end, path, memory: RwLock::new(None) }));
+                sealed.push_front(Arc::new(SealedChunk {
+                    first,
+                    end: file_end,
+                    path,
+                    memory: RwLock::new(None),
+                }));
             } else {
                 disk.remove(&path).map_err(|e| io(&path, e))?;
             }
@@ -186,7 +191,7 @@ impl HotIndex {
         let first = sealed.entries.start;
         let name = format!("{:04}-{:020}-{:020}.index", self.shard.get(), first.get(), end.get());
         let (path, memory) = (self.directory.join(name), RwLock::new(Some(Arc::new(sealed))));
-        Arc::make_mut(&mut inner.sealed).push_back(Arc::new(Part { first, end, path, memory }));
+        Arc::make_mut(&mut inner.sealed).push_back(Arc::new(SealedChunk { first, end, path, memory }));
     }
 
     /// Writes every sealed chunk to its file. Blocking. On return the files survive a power cut, so a checkpoint that skips their entries
@@ -262,12 +267,14 @@ impl HotIndex {
     }
 
     /// The summary of a stream in a sealed chunk. Blocking.
-    fn item(&self, part: &Part, stream: StreamId) -> Result<Option<StreamItem>, Error> {
+    fn item(&self, part: &SealedChunk, stream: StreamId) -> Result<Option<StreamItem>, Error> {
         if let Some(chunk) = part.memory() {
             return Ok(chunk.item(stream));
         }
         let Some(number) = self.page_directory(part)?.page_of(stream) else { return Ok(None) };
-        let Page::Streams(page) = self.page(part, Some((Kind::Streams, number)))? else { return Ok(None) };
+        let Page::Streams(page) = self.page(part, Some((PageKind::Streams, number)))? else {
+            return Ok(None);
+        };
         let at = page.partition_point(|item| item.stream < stream);
         Ok(page.get(at).filter(|item| item.stream == stream).copied())
     }
@@ -275,7 +282,7 @@ impl HotIndex {
     /// Passes slices of an item's rows to `visit`, starting at row `from`, until it returns false. Blocking.
     fn rows(
         &self,
-        part: &Part,
+        part: &SealedChunk,
         item: &StreamItem,
         from: u32,
         visit: &mut dyn FnMut(&[Row]) -> bool,
@@ -289,11 +296,11 @@ impl HotIndex {
         let (mut next, end) = (item.first.saturating_add(from), item.first.saturating_add(item.rows));
         while next < end {
             let (number, skip) = (next / per_page, next % per_page);
-            let Page::Rows(page) = self.page(part, Some((Kind::Rows, number)))? else { return Ok(()) };
+            let Page::Rows(page) = self.page(part, Some((PageKind::Rows, number)))? else { return Ok(()) };
             let take = (end - next).min(per_page - skip);
             let range = usize::try_from(skip).unwrap_or(usize::MAX)
                 ..usize::try_from(skip.saturating_add(take)).unwrap_or(usize::MAX);
-            let rows = page.get(range).ok_or_else(|| self.contradictory(part, item))?;
+            let rows = page.get(range).ok_or_else(|| self.missing_rows(part, item))?;
             if !visit(rows) {
                 return Ok(());
             }
@@ -303,7 +310,12 @@ impl HotIndex {
     }
 
     /// The number of leading rows of an item for which `before` is true. Blocking: a binary search that reads one page per step.
-    fn partition(&self, part: &Part, item: &StreamItem, before: impl Fn(&Row) -> bool) -> Result<u32, Error> {
+    fn partition(
+        &self,
+        part: &SealedChunk,
+        item: &StreamItem,
+        before: impl Fn(&Row) -> bool,
+    ) -> Result<u32, Error> {
         let (mut low, mut high) = (0, item.rows);
         while low < high {
             let middle = low + (high - low) / 2;
@@ -315,28 +327,28 @@ impl HotIndex {
             match found {
                 Some(true) => low = middle + 1,
                 Some(false) => high = middle,
-                None => return Err(self.contradictory(part, item)),
+                None => return Err(self.missing_rows(part, item)),
             }
         }
         Ok(low)
     }
 
-    fn row(&self, part: &Part, item: &StreamItem, at: u32) -> Result<Row, Error> {
+    fn row(&self, part: &SealedChunk, item: &StreamItem, at: u32) -> Result<Row, Error> {
         let mut found = None;
         self.rows(part, item, at, &mut |rows| {
             found = rows.first().copied();
             false
         })?;
-        found.ok_or_else(|| self.contradictory(part, item))
+        found.ok_or_else(|| self.missing_rows(part, item))
     }
 
-    fn contradictory(&self, part: &Part, item: &StreamItem) -> Error {
+    fn missing_rows(&self, part: &SealedChunk, item: &StreamItem) -> Error {
         let reason = format!("it has no rows {}.. for stream {}", item.first, item.stream);
         let source = duramen_types::DecodeError::invalid("hot index file", reason);
         Error::Damaged { path: part.path.clone(), source }
     }
 
-    fn page_directory(&self, part: &Part) -> Result<Arc<Directory>, Error> {
+    fn page_directory(&self, part: &SealedChunk) -> Result<Arc<Directory>, Error> {
         match self.page(part, None)? {
             Page::Directory(directory) => Ok(directory),
             Page::Rows(_) | Page::Streams(_) => {
@@ -346,7 +358,7 @@ impl HotIndex {
         }
     }
 
-    fn page(&self, part: &Part, page: Option<(Kind, u32)>) -> Result<Page, Error> {
+    fn page(&self, part: &SealedChunk, page: Option<(PageKind, u32)>) -> Result<Page, Error> {
         let key = PageKey { shard: self.shard, first: part.first, page };
         if let Some(hit) = self.cache.get(&key) {
             return Ok(hit.value().clone());
@@ -356,19 +368,21 @@ impl HotIndex {
             None => None,
             Some(_) => Some(self.page_directory(part)?),
         };
-        let read = || -> Result<Page, Unread> {
+        let read = || -> Result<Page, PageError> {
             let file = self.disk.open_read(&part.path)?;
             Ok(match (page, directory) {
-                (Some((Kind::Rows, number)), Some(directory)) => Page::Rows(directory.rows(&file, number)?),
-                (Some((Kind::Streams, number)), Some(directory)) => {
+                (Some((PageKind::Rows, number)), Some(directory)) => {
+                    Page::Rows(directory.rows(&file, number)?)
+                }
+                (Some((PageKind::Streams, number)), Some(directory)) => {
                     Page::Streams(directory.streams(&file, number)?)
                 }
                 _ => Page::Directory(Arc::new(Directory::read(&file, self.shard, part.first)?)),
             })
         };
         let loaded = read().map_err(|unread| match unread {
-            Unread::Io(source) => Error::Io { path: part.path.clone(), source },
-            Unread::Damaged(source) => Error::Damaged { path: part.path.clone(), source },
+            PageError::Io(source) => Error::Io { path: part.path.clone(), source },
+            PageError::Damaged(source) => Error::Damaged { path: part.path.clone(), source },
         })?;
         self.cache.insert(key, loaded.clone());
         Ok(loaded)
@@ -383,8 +397,8 @@ pub fn check_file(disk: &dyn Disk, path: &Path, name: &str) -> Result<(), String
         Directory::read(&file, shard, first)?.check(&file)
     };
     read().map_err(|unread| match unread {
-        Unread::Io(error) => error.to_string(),
-        Unread::Damaged(error) => error.to_string(),
+        PageError::Io(error) => error.to_string(),
+        PageError::Damaged(error) => error.to_string(),
     })
 }
 

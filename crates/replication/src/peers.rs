@@ -35,11 +35,11 @@ pub use wire::{Answer, Kind, Request, decode_answer, encode_answer};
 /// A node that has been silent for this long counts as unreachable.
 pub const AWAY_AFTER: Duration = Duration::from_secs(5);
 /// A node may reappear at another address after it has been silent at its old address for this long.
-const MOVED_AFTER: Duration = Duration::from_millis(2500);
+const ADDRESS_CHANGE_DELAY: Duration = Duration::from_millis(2500);
 /// The number of shards that may send missed entries to one node concurrently.
-const CATCHING_UP: usize = 2;
+const MAX_CATCHING_UP_SHARDS: usize = 2;
 /// A node that has forwarded an append or served a read is likely to do so again within this time.
-const AWAITS: Duration = Duration::from_secs(1);
+const COMMIT_INTEREST_DURATION: Duration = Duration::from_secs(1);
 
 /// Carries requests to other nodes.
 pub trait Transport: fmt::Debug + Send + Sync {
@@ -112,7 +112,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    fn has_kept(&mut self, ends: impl IntoIterator<Item = u64>) {
+    fn advance_kept(&mut self, ends: impl IntoIterator<Item = u64>) {
         for (shard, end) in ends.into_iter().enumerate() {
             match self.kept.get_mut(shard) {
                 Some(kept) => *kept = end.max(*kept),
@@ -134,7 +134,7 @@ pub struct Peers {
     known: RwLock<BTreeMap<u64, Peer>>,
     /// When the node started, on the monotonic clock.
     started: Duration,
-    heartbeats: heartbeats::Gathered,
+    heartbeats: heartbeats::PendingHeartbeats,
     /// The message that says why this node is fenced.
     pub barred: OnceLock<String>,
     /// The cause of `barred`.
@@ -150,7 +150,7 @@ impl Peers {
             transport,
             clock,
             known: RwLock::default(),
-            heartbeats: heartbeats::Gathered::default(),
+            heartbeats: heartbeats::PendingHeartbeats::default(),
             barred: OnceLock::new(),
             fence: OnceLock::new(),
         }
@@ -196,10 +196,10 @@ impl Peers {
             }
             _ => return Err(Failed::Unsent(format!("node {} has not been heard from", shown(replica)))),
         };
-        self.ask_at(&address, replica, kind, body, limit).await
+        self.send_to_address(&address, replica, kind, body, limit).await
     }
 
-    async fn ask_at(
+    async fn send_to_address(
         &self,
         address: &str,
         to: u64,
@@ -219,7 +219,8 @@ impl Peers {
             body,
         };
         let answer = self.transport.send(address, request.encode(), limit).await?;
-        let (time, answer) = wire::decode_answer(&answer).map_err(|error| damaged(address, &error))?;
+        let (time, answer) =
+            wire::decode_answer(&answer).map_err(|error| undecodable_response(address, &error))?;
         self.clock.adopt(time);
         answer.map_err(Failed::Refused)
     }
@@ -232,8 +233,8 @@ impl Peers {
             .iter()
             .find(|(_, peer)| peer.address == address)
             .map_or(0, |(replica, _)| *replica);
-        let answer = self.ask_at(address, expected, Kind::Greet, greeting, limit).await?;
-        let greeting = Greeting::decode(&answer).map_err(|error| damaged(address, &error))?;
+        let answer = self.send_to_address(address, expected, Kind::Greet, greeting, limit).await?;
+        let greeting = Greeting::decode(&answer).map_err(|error| undecodable_response(address, &error))?;
         if greeting.process == self.me.process {
             address.clone_into(&mut self.address.write());
         }
@@ -252,7 +253,7 @@ impl Peers {
         let is_news = peer.greeting.as_ref().is_none_or(|last| last.address != greeting.address);
         let is_other_process = peer.greeting.as_ref().is_some_and(|last| last.process != greeting.process);
         let is_elsewhere = at.unwrap_or(&greeting.address) != peer.address;
-        if is_other_process && is_elsewhere && self.is_near(peer, MOVED_AFTER) {
+        if is_other_process && is_elsewhere && self.is_near(peer, ADDRESS_CHANGE_DELAY) {
             return Err(format!(
                 "node {node} ran at {} a moment ago: it can only move once it is silent there",
                 peer.address
@@ -264,7 +265,7 @@ impl Peers {
         if peer.heard.is_some() && !self.is_near(peer, AWAY_AFTER) {
             tracing::info!(node, address = peer.address, "a node of the cluster is back");
         }
-        peer.has_kept(greeting.reports.iter().map(|report| report.kept));
+        peer.advance_kept(greeting.reports.iter().map(|report| report.kept));
         (peer.heard, peer.greeting) = (Some(self.clock.wall().monotonic()), Some(greeting));
         Ok(())
     }
@@ -277,7 +278,7 @@ impl Peers {
             if peer.address.is_empty() {
                 peer.address.clone_from(&told.address);
             }
-            peer.has_kept(told.kept.iter().copied());
+            peer.advance_kept(told.kept.iter().copied());
         }
     }
 
@@ -293,7 +294,7 @@ impl Peers {
     /// Notes that a node has acknowledged a shard's committed entries before `end`.
     pub fn acknowledged(&self, replica: u64, shard: ShardId, end: u64) {
         if let Some(peer) = self.known.write().get_mut(&replica) {
-            peer.has_kept(std::iter::repeat_n(0, usize::from(shard.get())).chain([end]));
+            peer.advance_kept(std::iter::repeat_n(0, usize::from(shard.get())).chain([end]));
         }
     }
 
@@ -301,7 +302,7 @@ impl Peers {
     ///
     /// Status messages and `peers.json` propagate the exclusion, and the node fences itself when it learns of it.
     pub fn exclude(&self, replica: u64) {
-        self.known.write().entry(replica).or_default().has_kept([greeting::EXCLUDED]);
+        self.known.write().entry(replica).or_default().advance_kept([greeting::EXCLUDED]);
     }
 
     /// Notes that the peer is waiting for its own replica to learn of a commit.
@@ -313,12 +314,12 @@ impl Peers {
 
     pub fn awaits_commits(&self, replica: u64) -> bool {
         let awaited = self.known.read().get(&replica).and_then(|peer| peer.awaited);
-        awaited.is_some_and(|at| self.clock.wall().monotonic() < at + AWAITS)
+        awaited.is_some_and(|at| self.clock.wall().monotonic() < at + COMMIT_INTEREST_DURATION)
     }
 
     /// Waits for a permit to send missed entries of one shard to the peer.
     pub async fn turn_to_catch_up(&self, replica: u64) -> Option<OwnedSemaphorePermit> {
-        let new = || Arc::new(Semaphore::new(CATCHING_UP));
+        let new = || Arc::new(Semaphore::new(MAX_CATCHING_UP_SHARDS));
         let turns = Arc::clone(self.known.write().get_mut(&replica)?.catching_up.get_or_insert_with(new));
         turns.acquire_owned().await.ok()
     }
@@ -358,7 +359,7 @@ impl Peers {
     }
 }
 
-fn damaged(address: &str, error: &DecodeError) -> Failed {
+fn undecodable_response(address: &str, error: &DecodeError) -> Failed {
     Failed::Lost(format!("{address}: its answer can't be read: {error}"))
 }
 
@@ -378,7 +379,7 @@ pub async fn who_is(
         body: Greeting::default().encode(),
     };
     let answer = transport.send(address, request.encode(), limit).await?;
-    let (_, answer) = wire::decode_answer(&answer).map_err(|error| damaged(address, &error))?;
+    let (_, answer) = wire::decode_answer(&answer).map_err(|error| undecodable_response(address, &error))?;
     answer.map_err(Failed::Refused)
 }
 

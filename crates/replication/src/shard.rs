@@ -3,7 +3,7 @@
 mod archived_entries;
 mod checkpoint;
 mod entry_reader;
-mod following;
+mod follower;
 #[cfg(test)]
 mod golden;
 mod log_store;
@@ -52,12 +52,12 @@ pub use tail_guard::Probes;
 
 use duramen_telemetry::Metrics;
 
-use self::following::Contact;
+use self::follower::Contact;
 use self::log_store::Unapplied;
-use self::machine::Referred;
-use self::network::Ways;
+use self::machine::SnapshotState;
+use self::network::RaftNetwork;
 use self::raft::{RaftMembership, ShardRaft, io_error, sole_voter};
-use self::recovery::{finish_going_on, recover};
+use self::recovery::{finish_snapshot_install, recover};
 use self::sequencer::{IN_FLIGHT, Sequencer};
 use self::tail_guard::TailGuard;
 use self::window::Window;
@@ -124,42 +124,42 @@ impl Shard {
     /// Recovers the shard of a single node from its checkpoint and the WAL, and becomes its leader.
     ///
     /// When it returns, the term's first entry is applied: the state holds everything that was ever acknowledged.
-    pub async fn start(id: ShardId, around: &Surroundings) -> io::Result<Self> {
-        Self::start_with(id, around, None).await
+    pub async fn start(id: ShardId, context: &Surroundings) -> io::Result<Self> {
+        Self::start_with(id, context, None).await
     }
 
     /// Like [`Shard::start`]; corrupt entries are read from `archive`.
     pub async fn start_with(
         id: ShardId,
-        around: &Surroundings,
+        context: &Surroundings,
         archive: Option<Arc<ArchivedEntries>>,
     ) -> io::Result<Self> {
         // The group starts with its one voter, so a crash during the first start leaves nothing half initialised.
-        let shard = Self::open(id, around, sole_voter(around.node.get(), None), archive).await?;
+        let shard = Self::open(id, context, sole_voter(context.node.get(), None), archive).await?;
         shard.lead_alone().await?;
-        around.clock.recover(shard.view.progress().time);
+        context.clock.recover(shard.view.progress().time);
         Ok(shard)
     }
 
     /// Recovers this node's replica of a cluster's shard. If it is the only voter it becomes the leader; otherwise the group holds an
     /// election.
-    pub async fn join(id: ShardId, around: &Surroundings) -> io::Result<Self> {
-        Self::join_with(id, around, None).await
+    pub async fn join(id: ShardId, context: &Surroundings) -> io::Result<Self> {
+        Self::join_with(id, context, None).await
     }
 
     /// Like [`Shard::join`]; corrupt entries are read from `archive`.
     pub async fn join_with(
         id: ShardId,
-        around: &Surroundings,
+        context: &Surroundings,
         archive: Option<Arc<ArchivedEntries>>,
     ) -> io::Result<Self> {
-        finish_going_on(id, around).await?;
-        let shard = Self::open(id, around, StoredMembership::default(), archive).await?;
+        finish_snapshot_install(id, context).await?;
+        let shard = Self::open(id, context, StoredMembership::default(), archive).await?;
         // A cut tail may have held the promotion of other voters.
-        if shard.raft.voter_ids().eq([around.node.get()]) && shard.tail_guard.is_trusted() {
+        if shard.raft.voter_ids().eq([context.node.get()]) && shard.tail_guard.is_trusted() {
             shard.lead_alone().await?;
         }
-        around.clock.recover(shard.view.progress().time);
+        context.clock.recover(shard.view.progress().time);
         Ok(shard)
     }
 
@@ -172,41 +172,42 @@ impl Shard {
         Ok(())
     }
 
-    /// Recovers this node's replica from its checkpoint and the WAL, and leaves leadership to the group. `born` is the membership to use if
+    /// Recovers this node's replica from its checkpoint and the WAL, and leaves leadership to the group. `initial_membership` is the membership to use if
     /// the Raft log is empty.
     fn open(
         id: ShardId,
-        around: &Surroundings,
-        born: RaftMembership,
+        context: &Surroundings,
+        initial_membership: RaftMembership,
         archive: Option<Arc<ArchivedEntries>>,
     ) -> BoxFuture<'_, io::Result<Self>> {
         Box::pin(async move {
-            let ways = Ways { shard: id, peers: around.peers.clone(), wal: Some(around.wal.clone()) };
-            Self::open_with(id, around, born, ways, archive).await
+            let network =
+                RaftNetwork { shard: id, peers: context.peers.clone(), wal: Some(context.wal.clone()) };
+            Self::open_with(id, context, initial_membership, network, archive).await
         })
     }
 
     async fn open_with<N>(
         id: ShardId,
-        around: &Surroundings,
-        born: RaftMembership,
+        context: &Surroundings,
+        initial_membership: RaftMembership,
         network: N,
         archive: Option<Arc<ArchivedEntries>>,
     ) -> io::Result<Self>
     where
         N: RaftNetworkFactory<ShardRaft>,
-        N::Network: NetSnapshot<ShardRaft, SnapshotData = Referred>,
+        N::Network: NetSnapshot<ShardRaft, SnapshotData = SnapshotState>,
     {
-        let recovered_end = around.wal.log_state(id).end;
-        let (mut store, mut machine, view) = recover(id, around, born)?;
+        let recovered_end = context.wal.log_state(id).end;
+        let (mut store, mut machine, view) = recover(id, context, initial_membership)?;
         store.fall_back_to(archive);
         let (window, unapplied) = (store.window.clone(), Arc::downgrade(&store.unapplied()));
         let archived = watch::Sender::new(Index::ZERO);
-        if around.peers.is_some() {
+        if context.peers.is_some() {
             machine.follow(archived.clone());
         }
-        let node = around.node.get();
-        let raft = openraft::Raft::new(node, Arc::new(config(around)?), network, store, machine)
+        let node = context.node.get();
+        let raft = openraft::Raft::new(node, Arc::new(config(context)?), network, store, machine)
             .await
             .map_err(io_error)?;
         let (jobs, queue) = mpsc::unbounded_channel();
@@ -215,28 +216,28 @@ impl Shard {
             shard: id,
             raft: raft.clone(),
             view: Arc::clone(&view),
-            clock: Arc::clone(&around.clock),
-            wal: around.wal.clone(),
-            room: Arc::clone(&around.room),
+            clock: Arc::clone(&context.clock),
+            wal: context.wal.clone(),
+            room: Arc::clone(&context.room),
             jobs: queue,
             own_jobs: jobs.downgrade(),
             window: window.clone(),
-            peers: around.peers.clone(),
-            lease: around.lease,
+            peers: context.peers.clone(),
+            lease: context.lease,
             in_flight: Arc::clone(&in_flight),
         };
         tokio::spawn(sequencer.run());
-        let peers = around.peers.clone();
+        let peers = context.peers.clone();
         Ok(Self {
             id,
             view,
-            tail_guard: TailGuard::new(id, raft.clone(), around.wal.clone()),
+            tail_guard: TailGuard::new(id, raft.clone(), context.wal.clone()),
             raft,
             jobs,
             peers,
-            lease: around.lease,
-            wal: around.wal.clone(),
-            room: Arc::clone(&around.room),
+            lease: context.lease,
+            wal: context.wal.clone(),
+            room: Arc::clone(&context.room),
             contact: parking_lot::Mutex::default(),
             in_flight,
             window,
@@ -343,13 +344,13 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn config(around: &Surroundings) -> io::Result<Config> {
-    let lease = around.lease;
+fn config(context: &Surroundings) -> io::Result<Config> {
+    let lease = context.lease;
     Config {
         cluster_name: "duramen".to_owned(),
         heartbeat_interval: millis(lease / BEATS),
         // See `Shard::beat`.
-        enable_heartbeat: around.peers.is_none(),
+        enable_heartbeat: context.peers.is_none(),
         election_timeout_min: millis(lease * 3 / 5),
         // The library uses this value as its lease.
         election_timeout_max: millis(lease),
@@ -362,7 +363,7 @@ fn config(around: &Surroundings) -> io::Result<Config> {
         // A leader that resumed its old term after a crash could give an id that a follower holds to another entry.
         enable_leader_restore: Some(false),
         // See `TailGuard`.
-        enable_elect: !around.wal.is_suspect(),
+        enable_elect: !context.wal.is_suspect(),
         // A suspect follower may come back without entries that it has acknowledged. Its guard keeps that from costing a commit.
         allow_log_reversion: Some(true),
         ..Config::default()

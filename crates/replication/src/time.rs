@@ -19,10 +19,10 @@ pub const LARGEST_SKEW: Duration = Duration::from_millis(500);
 /// A log whose time is further ahead of the wall clock than this has been moved by a clock jump.
 pub const JUMP_THRESHOLD: Duration = Duration::from_secs(5);
 
-/// If the wall clock jumps ahead by more than [`LEAP`] while the node runs, it is followed only after it has stayed there for this long.
+/// If the wall clock jumps ahead by more than [`LARGE_JUMP`] while the node runs, it is followed only after it has stayed there for this long.
 /// The log's time can't go back, and state that is a week older than the log's time is dropped.
-const FOLLOWED_AFTER: Duration = Duration::from_secs(60);
-const LEAP: Duration = Duration::from_secs(24 * 3600);
+const JUMP_FOLLOW_DELAY: Duration = Duration::from_secs(60);
+const LARGE_JUMP: Duration = Duration::from_secs(24 * 3600);
 
 /// The wall clock and the highest hybrid time that this node has stamped or seen.
 #[derive(Debug)]
@@ -32,22 +32,22 @@ pub struct HybridClock {
     /// The highest time that was recovered at startup.
     recovered: AtomicU64,
     /// The wall time at which the monotonic clock was zero, ignoring jumps that are not followed yet.
-    begin: AtomicU64,
+    origin: AtomicU64,
     /// When the current jump was first seen, on the monotonic clock. 0 if there is none.
-    leapt: AtomicU64,
+    jumped_at: AtomicU64,
     /// What the other voters' clocks allow; `None` on a single node.
     bounds: Mutex<Option<ClockBounds>>,
 }
 
 impl HybridClock {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        let begin = clock.now().before(clock.monotonic());
+        let origin = clock.now().before(clock.monotonic());
         Self {
             clock,
             highest: AtomicU64::new(0),
             recovered: AtomicU64::new(0),
-            begin: AtomicU64::new(begin.as_micros()),
-            leapt: AtomicU64::new(0),
+            origin: AtomicU64::new(origin.as_micros()),
+            jumped_at: AtomicU64::new(0),
             bounds: Mutex::new(None),
         }
     }
@@ -80,28 +80,28 @@ impl HybridClock {
     /// The cluster time, ignoring a large forward jump that may be a mistake.
     fn now(&self) -> HybridTime {
         let shown = self.cluster_time();
-        let leapt = self.leapt.load(Ordering::Relaxed);
+        let jumped_at = self.jumped_at.load(Ordering::Relaxed);
         // The common case doesn't read the monotonic clock.
-        if leapt == 0 && shown.since(self.latest()) <= LEAP {
+        if jumped_at == 0 && shown.since(self.latest()) <= LARGE_JUMP {
             return shown;
         }
         let monotonic = self.clock.monotonic();
-        let expected = HybridTime::from_micros(self.begin.load(Ordering::Relaxed)).after(monotonic);
-        if shown.since(expected) <= LEAP {
-            self.leapt.store(0, Ordering::Relaxed);
+        let expected = HybridTime::from_micros(self.origin.load(Ordering::Relaxed)).after(monotonic);
+        if shown.since(expected) <= LARGE_JUMP {
+            self.jumped_at.store(0, Ordering::Relaxed);
             return shown;
         }
         let micros = u64::try_from(monotonic.as_micros()).unwrap_or(u64::MAX).max(1);
-        if leapt == 0 {
+        if jumped_at == 0 {
             tracing::warn!(
                 clock = rfc3339(shown),
                 expected = rfc3339(expected),
                 "the machine's clock has leapt more than a day ahead: it is followed if it stays there for a minute"
             );
-            self.leapt.store(micros, Ordering::Relaxed);
-        } else if Duration::from_micros(micros.saturating_sub(leapt)) >= FOLLOWED_AFTER {
-            self.begin.store(shown.before(monotonic).as_micros(), Ordering::Relaxed);
-            self.leapt.store(0, Ordering::Relaxed);
+            self.jumped_at.store(micros, Ordering::Relaxed);
+        } else if Duration::from_micros(micros.saturating_sub(jumped_at)) >= JUMP_FOLLOW_DELAY {
+            self.origin.store(shown.before(monotonic).as_micros(), Ordering::Relaxed);
+            self.jumped_at.store(0, Ordering::Relaxed);
             return shown;
         }
         expected
@@ -151,7 +151,7 @@ impl HybridClock {
 }
 
 /// How long a forward jump of the clock must last before it counts towards the age of records.
-const BELIEVED_AFTER: Duration = Duration::from_secs(24 * 3600);
+const JUMP_TRUST_DELAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The clock for retention by age: the wall clock, ignoring forward jumps of the last day.
 ///
@@ -161,38 +161,38 @@ pub struct Age {
     clock: Arc<dyn Clock>,
     /// Samples of the monotonic clock, each with the wall time at which that clock was zero. Both values increase, because an older sample
     /// with a later origin can no longer be the minimum.
-    looks: VecDeque<(Duration, HybridTime)>,
+    samples: VecDeque<(Duration, HybridTime)>,
 }
 
 impl Age {
     /// `last` is the latest time in the log, and the only evidence of how long the node was down. It is trusted, so a jump that outlasts a
     /// restart of the node is trusted too.
     pub fn new(clock: Arc<dyn Clock>, last: HybridTime) -> Self {
-        let mut age = Self { clock, looks: VecDeque::new() };
+        let mut age = Self { clock, samples: VecDeque::new() };
         let monotonic = age.clock.monotonic();
         if last > HybridTime::ZERO {
-            age.look(monotonic, last);
+            age.sample(monotonic, last);
         }
         age
     }
 
-    fn look(&mut self, monotonic: Duration, shown: HybridTime) {
-        let begin = shown.before(monotonic);
-        while self.looks.back().is_some_and(|(_, earlier)| *earlier >= begin) {
-            self.looks.pop_back();
+    fn sample(&mut self, monotonic: Duration, shown: HybridTime) {
+        let origin = shown.before(monotonic);
+        while self.samples.back().is_some_and(|(_, earlier)| *earlier >= origin) {
+            self.samples.pop_back();
         }
-        self.looks.push_back((monotonic, begin));
+        self.samples.push_back((monotonic, origin));
     }
 
     /// The current time for the age of records. It increases with each call, unless the clock is set back.
     pub fn now(&mut self) -> HybridTime {
         let (monotonic, shown) = (self.clock.monotonic(), self.clock.now());
-        self.look(monotonic, shown);
-        while let Some((looked, begin)) = self.looks.front() {
-            if monotonic.saturating_sub(*looked) <= BELIEVED_AFTER {
-                return begin.after(monotonic).min(shown);
+        self.sample(monotonic, shown);
+        while let Some((sampled_at, origin)) = self.samples.front() {
+            if monotonic.saturating_sub(*sampled_at) <= JUMP_TRUST_DELAY {
+                return origin.after(monotonic).min(shown);
             }
-            self.looks.pop_front();
+            self.samples.pop_front();
         }
         shown
     }

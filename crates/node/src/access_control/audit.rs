@@ -17,20 +17,20 @@ use serde::Serialize;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::PERIOD;
+use super::JOB_INTERVAL;
 use super::log::{ReservedLog, reserved};
 use super::store::TokenStore;
 use crate::local::LocalNode;
 
 /// The limits for queued records, and for the records of one batch.
-const WAITING: usize = 10_000;
-const BATCH: usize = 200;
+const MAX_QUEUED_RECORDS: usize = 10_000;
+const MAX_BATCH_RECORDS: usize = 200;
 /// Rejected logins are summarised at this interval. Up to `MAX_COUNTED_HOSTS` hosts are counted, and the most frequent are named.
-const SUMMED: Duration = Duration::from_secs(60);
-const HOSTS: usize = 1000;
-const NAMED: usize = 10;
+const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_COUNTED_HOSTS: usize = 1000;
+const MAX_NAMED_HOSTS: usize = 10;
 /// The number of one token's rejected actions per interval that get a record of their own.
-const SINGLY: u64 = 20;
+const MAX_INDIVIDUAL_REJECTIONS: u64 = 20;
 
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Entry {
@@ -74,16 +74,16 @@ pub(crate) struct AuditTrail {
     local: Arc<LocalNode>,
     store: Arc<TokenStore>,
     log: Arc<dyn ReservedLog>,
-    waiting: Mutex<VecDeque<Bytes>>,
-    news: Notify,
+    queue: Mutex<VecDeque<Bytes>>,
+    has_records: Notify,
     writing: tokio::sync::Mutex<()>,
-    refused: Mutex<Refused>,
+    rejected: Mutex<RejectedLogins>,
     /// The node's uptime at the next summary, and the counts of rejected actions by token.
-    refused_acts: Mutex<(Duration, BTreeMap<Option<String>, u64>)>,
+    rejected_actions: Mutex<(Duration, BTreeMap<Option<String>, u64>)>,
 }
 
 #[derive(Debug, Default)]
-struct Refused {
+struct RejectedLogins {
     count: u64,
     hosts: BTreeMap<IpAddr, u64>,
     /// The node's uptime at which the next summary is due.
@@ -96,19 +96,19 @@ impl AuditTrail {
             local,
             store,
             log,
-            waiting: Mutex::default(),
-            news: Notify::new(),
+            queue: Mutex::default(),
+            has_records: Notify::new(),
             writing: tokio::sync::Mutex::default(),
-            refused: Mutex::default(),
-            refused_acts: Mutex::default(),
+            rejected: Mutex::default(),
+            rejected_actions: Mutex::default(),
         }
     }
 
     pub(super) fn count_rejected_login(&self, host: IpAddr) {
-        let mut refused = self.refused.lock();
-        refused.count += 1;
-        if refused.hosts.len() < HOSTS || refused.hosts.contains_key(&host) {
-            *refused.hosts.entry(host).or_default() += 1;
+        let mut rejected = self.rejected.lock();
+        rejected.count += 1;
+        if rejected.hosts.len() < MAX_COUNTED_HOSTS || rejected.hosts.contains_key(&host) {
+            *rejected.hosts.entry(host).or_default() += 1;
         }
     }
 
@@ -118,9 +118,9 @@ impl AuditTrail {
             if let Err(error) = self.write().await {
                 self.local.metrics.access().audit_failed();
                 tracing::debug!(%error, "the audit trail can't be written yet");
-                tokio::time::sleep(PERIOD).await;
+                tokio::time::sleep(JOB_INTERVAL).await;
             } else {
-                let _ = timeout(PERIOD, self.news.notified()).await;
+                let _ = timeout(JOB_INTERVAL, self.has_records.notified()).await;
             }
         }
     }
@@ -151,57 +151,62 @@ impl AuditTrail {
         record["node"] = self.local.number().into();
         record["time"] = duramen_replication::time::rfc3339(self.local.wall_time()).into();
         record.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
-        let mut waiting = self.waiting.lock();
+        let mut queue = self.queue.lock();
         // A flood of rejections must not crowd out successful actions.
-        if waiting.len() >= if *outcome == "ok" { WAITING } else { WAITING / 2 } {
+        if queue.len() >= if *outcome == "ok" { MAX_QUEUED_RECORDS } else { MAX_QUEUED_RECORDS / 2 } {
             return self.local.metrics.access().audit_failed();
         }
-        waiting.push_back(redacted(&record.to_string()).into());
-        self.news.notify_one();
+        queue.push_back(redacted(&record.to_string()).into());
+        self.has_records.notify_one();
     }
 
     /// Audits a rejected action, or only counts it if its token has had many.
     pub(crate) fn record_rejected(&self, entry: &Entry) {
         let count = *self
-            .refused_acts
+            .rejected_actions
             .lock()
             .1
             .entry(entry.actor.clone())
             .and_modify(|count| *count += 1)
             .or_insert(1);
-        if count <= SINGLY {
+        if count <= MAX_INDIVIDUAL_REJECTIONS {
             self.record(entry);
         }
     }
 
-    fn sum_up_refused_acts(&self) {
-        let mut refused = self.refused_acts.lock();
-        if self.local.uptime() < refused.0 {
+    fn summarise_rejected_actions(&self) {
+        let mut rejected = self.rejected_actions.lock();
+        if self.local.uptime() < rejected.0 {
             return;
         }
-        let (_, acts) = std::mem::replace(&mut *refused, (self.local.uptime() + SUMMED, BTreeMap::new()));
-        drop(refused);
-        for (actor, count) in acts.into_iter().filter(|(_, count)| *count > SINGLY) {
-            self.record(&Entry { actor, count: Some(count - SINGLY), ..Entry::of_node("more", "refused") });
+        let (_, acts) =
+            std::mem::replace(&mut *rejected, (self.local.uptime() + SUMMARY_INTERVAL, BTreeMap::new()));
+        drop(rejected);
+        for (actor, count) in acts.into_iter().filter(|(_, count)| *count > MAX_INDIVIDUAL_REJECTIONS) {
+            self.record(&Entry {
+                actor,
+                count: Some(count - MAX_INDIVIDUAL_REJECTIONS),
+                ..Entry::of_node("more", "refused")
+            });
         }
     }
 
     /// Summarises rejected logins and actions, if a summary is due.
-    pub(super) fn sum_up_rejections(&self) {
-        self.sum_up_refused_acts();
-        let mut refused = self.refused.lock();
-        if refused.count == 0 || self.local.uptime() < refused.due {
+    pub(super) fn summarise_rejections(&self) {
+        self.summarise_rejected_actions();
+        let mut rejected = self.rejected.lock();
+        if rejected.count == 0 || self.local.uptime() < rejected.due {
             return;
         }
-        let Refused { count, hosts, .. } = std::mem::replace(
-            &mut *refused,
-            Refused { due: self.local.uptime() + SUMMED, ..Refused::default() },
+        let RejectedLogins { count, hosts, .. } = std::mem::replace(
+            &mut *rejected,
+            RejectedLogins { due: self.local.uptime() + SUMMARY_INTERVAL, ..RejectedLogins::default() },
         );
-        drop(refused);
+        drop(rejected);
         let mut hosts = Vec::from_iter(hosts);
         hosts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         let hosts: Vec<_> =
-            hosts.iter().take(NAMED).map(|(host, count)| format!("{count} from {host}")).collect();
+            hosts.iter().take(MAX_NAMED_HOSTS).map(|(host, count)| format!("{count} from {host}")).collect();
         self.record(&Entry {
             count: Some(count),
             detail: Some(hosts.join(", ")),
@@ -211,25 +216,25 @@ impl AuditTrail {
 
     /// Appends the queued records. After an unknown outcome they may be appended twice.
     async fn write(&self) -> Result<()> {
-        let _alone = self.writing.lock().await;
+        let _lock = self.writing.lock().await;
         loop {
-            let records: Vec<_> = self.waiting.lock().iter().take(BATCH).cloned().collect();
+            let records: Vec<_> = self.queue.lock().iter().take(MAX_BATCH_RECORDS).cloned().collect();
             if records.is_empty() {
                 return Ok(());
             }
             let mut config = StreamConfig::default();
             config.retention.age_seconds = Some(self.store.config.load().access.audit_retention.as_secs());
             self.log.append(&reserved(AUDIT_STREAM), config, &records, None).await?;
-            self.waiting.lock().drain(..records.len());
+            self.queue.lock().drain(..records.len());
         }
     }
 
     /// Writes the last summaries and records at shutdown.
     pub(crate) async fn finish(&self) {
-        self.refused.lock().due = Duration::ZERO;
-        self.refused_acts.lock().0 = Duration::ZERO;
-        self.sum_up_rejections();
-        if !matches!(timeout(PERIOD * 2, self.write()).await, Ok(Ok(()))) {
+        self.rejected.lock().due = Duration::ZERO;
+        self.rejected_actions.lock().0 = Duration::ZERO;
+        self.summarise_rejections();
+        if !matches!(timeout(JOB_INTERVAL * 2, self.write()).await, Ok(Ok(()))) {
             tracing::warn!("the last audit records could not be appended: only their lines remain");
         }
     }

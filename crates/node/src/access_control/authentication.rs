@@ -9,7 +9,7 @@ use duramen_replication::time::rfc3339;
 use duramen_types::access::{NotAToken, Secret, TokenHash};
 
 use super::Access;
-use super::quotas::Ticket;
+use super::quotas::CallPermit;
 use super::store::Invalid;
 use super::table::{Right, Token};
 use crate::call::Call;
@@ -41,7 +41,7 @@ pub(crate) struct Admission {
     /// An error only if tokens are not required.
     pub(crate) token: std::result::Result<Arc<Token>, Invalid>,
     /// Counts the request as an open call; `None` on the admin port.
-    pub(crate) ticket: Option<Ticket>,
+    pub(crate) call_permit: Option<CallPermit>,
 }
 
 impl Access {
@@ -77,14 +77,14 @@ impl Access {
             return Err(self.rejection(invalid, caller));
         }
         let token = found.as_ref().ok().filter(|_| is_required);
-        let mut ticket = None;
+        let mut call_permit = None;
         if caller.entrance == Entrance::Clients {
-            let ticket = ticket.insert(self.quotas.open_call(token.map(|token| token.hash))?);
+            let call_permit = call_permit.insert(self.quotas.open_call(token.map(|token| token.hash))?);
             let tenant = token.and_then(|token| token.tenant.as_ref());
-            tenant.map(|tenant| ticket.assign(tenant)).transpose()?;
+            tenant.map(|tenant| call_permit.assign(tenant)).transpose()?;
             Call::current().iter().for_each(|call| *call.tenant.lock() = tenant.cloned());
         }
-        Ok(Admission { token: found, ticket })
+        Ok(Admission { token: found, call_permit })
     }
 
     /// Whether the token may be newer than this node's table, or may have been revoked while the node was down. Monitoring tokens and the

@@ -22,7 +22,7 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node's response when it has applied restrictions.
 #[derive(Debug, Clone, Copy, serde::Serialize, serde::Deserialize)]
-pub(super) struct Heard {
+pub(super) struct RestrictResponse {
     /// The restrictions would survive a power cut on that node.
     pub(super) saved: bool,
     /// That node's bootstrap token, which it accepts even if it is revoked.
@@ -40,7 +40,7 @@ pub(super) struct Broadcast {
     /// The version in `access.json`.
     saved: Arc<Mutex<u64>>,
     /// By replica: the process that was told, the version, and its response.
-    told: parking_lot::Mutex<BTreeMap<u64, (u64, u64, Heard)>>,
+    told: parking_lot::Mutex<BTreeMap<u64, (u64, u64, RestrictResponse)>>,
 }
 
 impl Broadcast {
@@ -53,13 +53,13 @@ impl Broadcast {
         Self { local, peers, store, quotas, saved: Arc::default(), told: parking_lot::Mutex::default() }
     }
 
-    /// Makes the next [`tell_others`](Self::tell_others) ask every node.
+    /// Makes the next [`send_to_peers`](Self::tell_others) ask every node.
     pub(super) fn forget_responses(&self) {
         self.told.lock().clear();
     }
 
     /// Writes `access.json` if it is behind.
-    pub(super) async fn save(&self) -> Heard {
+    pub(super) async fn save(&self) -> RestrictResponse {
         let write = async {
             let mut saved = Arc::clone(&self.saved).lock_owned().await;
             let news = Some(self.store.known.read())
@@ -70,7 +70,7 @@ impl Broadcast {
             matches!(written.await, Ok(Ok(())))
         };
         let saved = timeout(SAVE_TIMEOUT, write).await.unwrap_or_default();
-        Heard {
+        RestrictResponse {
             saved,
             mode: self.store.mode,
             first_token: self.store.known.read().own.as_ref().map(|own| own.hash),
@@ -78,19 +78,19 @@ impl Broadcast {
     }
 
     /// Sends the restrictions to each peer that may lack some. Returns the peers' numbers and responses.
-    pub(super) async fn tell_others(&self) -> Vec<(u64, Option<Heard>)> {
+    pub(super) async fn send_to_peers(&self) -> Vec<(u64, Option<RestrictResponse>)> {
         let Some(peers) = &self.peers else { return Vec::new() };
         let tell = async |replica| {
             let (process, version) = (peers.greeting(replica)?.process, self.store.known.read().version);
             let last = self.told.lock().get(&replica).copied();
-            if let Some((.., heard)) = last.filter(|last| (last.0, last.1) == (process, version)) {
-                return Some(heard);
+            if let Some((.., response)) = last.filter(|last| (last.0, last.1) == (process, version)) {
+                return Some(response);
             }
             let request = Message::Restrict(encode(&self.store.known.read().stored.restrictions).into());
-            let heard =
+            let response =
                 serde_json::from_slice(&peers.send(replica, &request, SAVE_TIMEOUT * 2).await.ok()?).ok()?;
-            self.told.lock().insert(replica, (process, version, heard));
-            Some(heard)
+            self.told.lock().insert(replica, (process, version, response));
+            Some(response)
         };
         let others = &self.local.shards.meta().members().replicas - &[peers.me.replica].into();
         let answers = join_all(others.clone().into_iter().map(tell)).await;

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ten_mebibytes_at_one_a_second_get_through_and_then_wait() {
+    fn oversized_charge_passes_and_delays_later_calls() {
         let (mut bucket, rate, at) = (Bucket::default(), 1 << 20, Duration::from_secs);
         bucket.fill(rate, at(0));
         assert_eq!(bucket.fill(rate, at(100)).wait(None, rate), None);

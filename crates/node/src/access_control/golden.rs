@@ -4,8 +4,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::broadcast::Heard;
-use super::store::Stored;
+use super::broadcast::RestrictResponse;
+use super::store::AccessFile;
 use super::table::{Restrictions, encode};
 use crate::golden::GOLDEN;
 
@@ -50,7 +50,7 @@ fn access_json_matches_golden_file() {
         },
         "restrictions": restrictions(),
     });
-    assert_golden::<Stored>("access.json", &file);
+    assert_golden::<AccessFile>("access.json", &file);
 }
 
 #[test]
@@ -61,5 +61,5 @@ fn restrict_message_matches_golden_files() {
         { "saved": false, "first_token": "c".repeat(64), "mode": "accept" },
         { "saved": true, "first_token": null, "mode": "off" },
     ]);
-    assert_golden::<Vec<Heard>>("peer-restrict-responses.json", &responses);
+    assert_golden::<Vec<RestrictResponse>>("peer-restrict-responses.json", &responses);
 }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::Access;
 use super::log::reserved;
-use super::table::{Exception, Limit, Restrictions, Right, Token, encode};
+use super::table::{Limit, LimitOverride, Restrictions, Right, Token, encode};
 
 /// No token is created once the table has this size. Revoking a token makes the table smaller.
 const MAX_TABLE_BYTES: u64 = 8 << 20;
@@ -22,8 +22,8 @@ const MAX_TABLE_BYTES: u64 = 8 << 20;
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a response waits for the commit, and then for the archive.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
-const REPEATED_WITHIN: Duration = Duration::from_secs(600);
-const CENTURY: u64 = 36_500 * 24 * 3600;
+const MAX_RETRY_AGE: Duration = Duration::from_secs(600);
+const MAX_LIFETIME_SECONDS: u64 = 36_500 * 24 * 3600;
 
 /// A token to create. The caller keeps the secret, so the request can be repeated if its response is lost.
 #[derive(Debug, Deserialize)]
@@ -40,7 +40,8 @@ pub struct NewToken {
 impl NewToken {
     pub(crate) fn at(self, now: HybridTime) -> Token {
         let Self { name, hash, allow, tenant, streams, expires_in_seconds } = self;
-        let expires = expires_in_seconds.map(|seconds| now.after(Duration::from_secs(seconds.min(CENTURY))));
+        let expires = expires_in_seconds
+            .map(|seconds| now.after(Duration::from_secs(seconds.min(MAX_LIFETIME_SECONDS))));
         Token { name, hash, allow, tenant, streams, expires, node: None }
     }
 }
@@ -63,7 +64,7 @@ fn invalid<T>(message: impl Into<String>) -> Result<T> {
 fn repeats(token: &Token, known: &Token, now: HybridTime) -> bool {
     let expires_alike = match (known.expires, token.expires) {
         (Some(first), Some(second)) => {
-            first > now && first.since(second).max(second.since(first)) < REPEATED_WITHIN
+            first > now && first.since(second).max(second.since(first)) < MAX_RETRY_AGE
         }
         (first, second) => first == second,
     };
@@ -164,7 +165,7 @@ impl Access {
                 "{name} is this node's first token: replace or remove its file, then reload the node (SIGHUP)"
             ));
         }
-        Ok(self.spread(Restrictions { revoked: [hash].into(), ..Restrictions::default() }).await)
+        Ok(self.apply_restrictions(Restrictions { revoked: [hash].into(), ..Restrictions::default() }).await)
     }
 
     pub(crate) fn show_limits(&self, tenant: &TenantName) -> Value {
@@ -191,19 +192,24 @@ impl Access {
                 }
                 (_, LimitChange::To(most)) => Some(most),
             };
-            let last = self.store.known.read().stored.restrictions.exception(tenant, limit);
-            limits
-                .insert(limit, Exception { time: last.map_or(now, |last| now.max(last.time.next())), value });
+            let last = self.store.known.read().stored.restrictions.limit_override(tenant, limit);
+            limits.insert(
+                limit,
+                LimitOverride { time: last.map_or(now, |last| now.max(last.time.next())), value },
+            );
         }
-        let mut answer = self
-            .spread(Restrictions { limits: [(tenant.clone(), limits)].into(), ..Restrictions::default() })
+        let mut response = self
+            .apply_restrictions(Restrictions {
+                limits: [(tenant.clone(), limits)].into(),
+                ..Restrictions::default()
+            })
             .await;
-        answer["limits"] = self.show_limits(tenant)["limits"].take();
-        Ok(answer)
+        response["limits"] = self.show_limits(tenant)["limits"].take();
+        Ok(response)
     }
 
     /// Applies restrictions on all reachable nodes, and reports on which. Background tasks deliver them to the others.
-    async fn spread(&self, restrictions: Restrictions) -> Value {
+    async fn apply_restrictions(&self, restrictions: Restrictions) -> Value {
         self.broadcast.restrict(&restrictions);
         let nodes = self.nodes(&restrictions).await;
         let committed =
@@ -214,18 +220,20 @@ impl Access {
 
     /// The state of `restrictions` on each node.
     async fn nodes(&self, restrictions: &Restrictions) -> Vec<Value> {
-        let (here, mut nodes) = futures::join!(self.broadcast.save(), self.broadcast.tell_others());
+        let (here, mut nodes) = futures::join!(self.broadcast.save(), self.broadcast.send_to_peers());
         nodes.insert(0, (self.local.number(), Some(here)));
-        Vec::from_iter(nodes.into_iter().map(|(node, heard)| {
-            let state = match heard {
+        Vec::from_iter(nodes.into_iter().map(|(node, response)| {
+            let state = match response {
                 None => "unreachable",
-                Some(heard) if heard.first_token.is_some_and(|own| restrictions.revoked.contains(&own)) => {
+                Some(response)
+                    if response.first_token.is_some_and(|own| restrictions.revoked.contains(&own)) =>
+                {
                     "first_token"
                 }
-                Some(heard) if heard.saved => "saved",
+                Some(response) if response.saved => "saved",
                 Some(_) => "in_memory",
             };
-            json!({ "node": node, "state": state, "mode": heard.map(|heard| heard.mode) })
+            json!({ "node": node, "state": state, "mode": response.map(|response| response.mode) })
         }))
     }
 

@@ -19,11 +19,11 @@ use crate::catalog::Catalog;
 use crate::local::LocalNode;
 
 /// The retry delay for a client that is over a limit on open calls.
-const CALL_WAIT: Duration = Duration::from_secs(5);
+const CALL_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How often a throttled call checks whether its limit has changed.
-pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(250);
+pub(crate) const LIMIT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A token that was presented within this time counts as in use.
-const IN_USE: Duration = Duration::from_secs(7 * 24 * 3600);
+const IN_USE_DURATION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 #[derive(Debug)]
 pub(crate) struct Quotas {
@@ -41,12 +41,12 @@ pub(crate) struct Quotas {
 #[derive(Debug, Default)]
 struct Calls {
     next: u64,
-    open: BTreeMap<u64, Open>,
+    open: BTreeMap<u64, OpenCall>,
     by_tenant: HashMap<TenantName, u64>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenCall {
     call: Option<Arc<Call>>,
     /// The call is ended when this token becomes invalid.
     token: Option<TokenHash>,
@@ -63,19 +63,19 @@ struct Tenant {
 
 /// Counts as an open call until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Ticket(Arc<Quotas>, u64);
+pub(crate) struct CallPermit(Arc<Quotas>, u64);
 
-impl Ticket {
+impl CallPermit {
     /// Assigns the call to a tenant, unless it has one already.
     pub(crate) fn assign(&self, tenant: &TenantName) -> Result<()> {
-        let most = self.0.limit(tenant, Limit::Calls);
+        let max = self.0.limit(tenant, Limit::Calls);
         let calls = &mut *self.0.calls.lock();
         let Some(open) = calls.open.get_mut(&self.1).filter(|open| open.tenant.is_none()) else {
             return Ok(());
         };
         let count = calls.by_tenant.entry(tenant.clone()).or_default();
-        if let Some(most) = most.filter(|most| *count >= *most) {
-            return Err(self.0.over(tenant, Limit::Calls, most, Some(CALL_WAIT)));
+        if let Some(max) = max.filter(|max| *count >= *max) {
+            return Err(self.0.limit_error(tenant, Limit::Calls, max, Some(CALL_RETRY_DELAY)));
         }
         *count += 1;
         open.tenant = Some(tenant.clone());
@@ -83,7 +83,7 @@ impl Ticket {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for CallPermit {
     fn drop(&mut self) {
         let mut calls = self.0.calls.lock();
         if let Some(tenant) = calls.open.remove(&self.1).and_then(|open| open.tenant) {
@@ -94,17 +94,17 @@ impl Drop for Ticket {
 
 /// Throttles one call to a rate limit of its tenant.
 #[derive(Debug, Clone)]
-pub(crate) struct Pace {
+pub(crate) struct Throttle {
     quotas: Arc<Quotas>,
     pub(crate) name: TenantName,
     tenant: Arc<Tenant>,
     limit: Limit,
     mark: f64,
     /// The amount that the call may still use before it has to wait again.
-    turn: u64,
+    allowance: u64,
 }
 
-impl Pace {
+impl Throttle {
     /// `None` without a limit.
     fn with<T>(&self, work: impl FnOnce(&mut [Bucket; 2], u64) -> T) -> Option<T> {
         let rate = self.quotas.limit(&self.name, self.limit)?;
@@ -116,7 +116,7 @@ impl Pace {
 
     pub(crate) fn charge(&mut self, amount: u64) {
         self.mark = self.with(|[all, _], _| all.charge(amount)).unwrap_or_default();
-        self.turn = self.turn.saturating_sub(amount);
+        self.allowance = self.allowance.saturating_sub(amount);
     }
 
     /// Charges a call that is rejected rather than throttled.
@@ -127,7 +127,7 @@ impl Pace {
                 all.charge(amount);
                 single.charge(amount);
             }
-            wait.map(|wait| self.quotas.over(&self.name, self.limit, rate, Some(wait)))
+            wait.map(|wait| self.quotas.limit_error(&self.name, self.limit, rate, Some(wait)))
         });
         refused.flatten().map_or(Ok(()), Err)
     }
@@ -142,7 +142,7 @@ impl Pace {
 
     /// Whether a read has to wait now. Waiting discards its read-ahead, so it gets an allowance between two waits.
     pub(crate) fn is_due(&self) -> bool {
-        self.turn == 0 && self.left().is_some()
+        self.allowance == 0 && self.left().is_some()
     }
 
     /// Waits until all that the call has taken is paid. Cancel-safe.
@@ -152,9 +152,9 @@ impl Pace {
         }
         self.quotas.local.metrics.access().limited(self.name.as_str(), self.limit.name());
         while let Some(left) = self.left() {
-            tokio::time::sleep(left.min(LOOK_AGAIN)).await;
+            tokio::time::sleep(left.min(LIMIT_POLL_INTERVAL)).await;
         }
-        self.turn = self.with(|_, rate| (rate / 4).min(1 << 20)).unwrap_or_default();
+        self.allowance = self.with(|_, rate| (rate / 4).min(1 << 20)).unwrap_or_default();
     }
 }
 
@@ -177,7 +177,7 @@ impl Quotas {
     }
 
     pub(super) fn limit(&self, tenant: &TenantName, limit: Limit) -> Option<u64> {
-        let exception = self.store.known.read().stored.restrictions.exception(tenant, limit);
+        let limit_override = self.store.known.read().stored.restrictions.limit_override(tenant, limit);
         let default = || {
             let limits = &self.store.config.load().limits;
             match limit {
@@ -188,7 +188,10 @@ impl Quotas {
                 Limit::Calls => limits.calls,
             }
         };
-        exception.and_then(|exception| exception.value).or_else(default).filter(|most| *most < u64::MAX)
+        limit_override
+            .and_then(|limit_override| limit_override.value)
+            .or_else(default)
+            .filter(|max| *max < u64::MAX)
     }
 
     fn tenant(&self, name: &TenantName) -> Arc<Tenant> {
@@ -196,32 +199,32 @@ impl Quotas {
     }
 
     /// A throttle for a new call, which queues after the tenant's current debt.
-    pub(crate) fn pace(self: &Arc<Self>, name: &TenantName, limit: Limit) -> Pace {
-        let mut pace = Pace {
+    pub(crate) fn throttle(self: &Arc<Self>, name: &TenantName, limit: Limit) -> Throttle {
+        let mut throttle = Throttle {
             quotas: Arc::clone(self),
             name: name.clone(),
             tenant: self.tenant(name),
             limit,
             mark: 0.0,
-            turn: 0,
+            allowance: 0,
         };
-        pace.charge(0);
-        pace
+        throttle.charge(0);
+        throttle
     }
 
     /// Rejects a stream that would exceed its tenant's limit. Hold the returned guard until the stream is created.
-    pub(crate) async fn room_for(&self, stream: &StreamRef) -> Result<Option<OwnedMutexGuard<()>>> {
-        let most =
+    pub(crate) async fn reserve_stream(&self, stream: &StreamRef) -> Result<Option<OwnedMutexGuard<()>>> {
+        let max =
             self.limit(&stream.tenant, Limit::Streams).filter(|_| self.log.local_tail(stream).is_none());
-        let Some(most) = most else { return Ok(None) };
+        let Some(max) = max else { return Ok(None) };
         let alone = Arc::clone(&self.tenant(&stream.tenant).creating).lock_owned().await;
-        if self.catalog.count_streams(&stream.tenant) >= most && self.log.tail(stream).await?.is_none() {
-            return Err(self.over(&stream.tenant, Limit::Streams, most, None));
+        if self.catalog.count_streams(&stream.tenant) >= max && self.log.tail(stream).await?.is_none() {
+            return Err(self.limit_error(&stream.tenant, Limit::Streams, max, None));
         }
         Ok(Some(alone))
     }
 
-    fn over(&self, tenant: &TenantName, limit: Limit, most: u64, wait: Option<Duration>) -> Error {
+    fn limit_error(&self, tenant: &TenantName, limit: Limit, max: u64, wait: Option<Duration>) -> Error {
         self.local.metrics.access().limited(tenant.as_str(), limit.name());
         let unit = match limit {
             Limit::AppendRate => "bytes appended a second",
@@ -236,24 +239,24 @@ impl Quotas {
             None => (Code::LimitReached, "delete one".to_owned()),
         };
         let message = format!(
-            "tenant {tenant} is at its limit of {most} {unit}: {advice}, or have it raised (`duramenctl tenant limit`)"
+            "tenant {tenant} is at its limit of {max} {unit}: {advice}, or have it raised (`duramenctl tenant limit`)"
         );
-        Error::new(code, message).with_more(More { limit: Some(most), retry_after, ..More::default() })
+        Error::new(code, message).with_more(More { limit: Some(max), retry_after, ..More::default() })
     }
 
-    pub(super) fn open_call(self: &Arc<Self>, token: Option<TokenHash>) -> Result<Ticket> {
-        let most = self.store.config.load().listen.calls;
+    pub(super) fn open_call(self: &Arc<Self>, token: Option<TokenHash>) -> Result<CallPermit> {
+        let max = self.store.config.load().listen.calls;
         let mut calls = self.calls.lock();
-        if calls.open.len() >= most {
+        if calls.open.len() >= max {
             let message =
-                format!("the node has {most} open calls (listen.calls): try again in {CALL_WAIT:?}");
+                format!("the node has {max} open calls (listen.calls): try again in {CALL_RETRY_DELAY:?}");
             return Err(Error::new(Code::RateLimited, message)
-                .with_more(More { retry_after: Some(CALL_WAIT), ..More::default() }));
+                .with_more(More { retry_after: Some(CALL_RETRY_DELAY), ..More::default() }));
         }
         calls.next += 1;
         let number = calls.next;
-        calls.open.insert(number, Open { call: Call::current(), token, tenant: None });
-        Ok(Ticket(Arc::clone(self), number))
+        calls.open.insert(number, OpenCall { call: Call::current(), token, tenant: None });
+        Ok(CallPermit(Arc::clone(self), number))
     }
 
     pub(super) fn note_use(&self, token: &Token) {
@@ -295,7 +298,7 @@ impl Quotas {
                 .read()
                 .find(hash, HybridTime::ZERO)
                 .ok()
-                .filter(|_| now.since(*last) < IN_USE);
+                .filter(|_| now.since(*last) < IN_USE_DURATION);
             expiring.extend(token.as_ref().and_then(|token| Some((token.expires?, token.name.to_string()))));
             token.is_some()
         });

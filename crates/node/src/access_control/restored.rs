@@ -18,7 +18,7 @@ use super::trimmed::TrimmedReader;
 use crate::archiving::archive_error;
 
 /// The pause after a failed read of the parent's table. Each attempt takes many requests to the archive.
-const PAUSE: std::time::Duration = std::time::Duration::from_secs(10);
+const RETRY_DELAY: std::time::Duration = std::time::Duration::from_secs(10);
 
 impl Access {
     /// Takes over the parent's tokens and limits.
@@ -36,7 +36,7 @@ impl Access {
     }
 
     /// Loads, once, the parent's tokens that wait for acceptance. Accepts them if the configuration says so.
-    pub(super) async fn look_at_parent(&self) {
+    pub(super) async fn load_parent_tokens(&self) {
         let (known, accepts) = (&self.store.known, self.store.config.load().access.accept_restored);
         let is_settled = || {
             let known = known.read();
@@ -65,7 +65,7 @@ impl Access {
             tracing::warn!(%error, "the tokens of the restored history can't be read or accepted yet");
         }
         if !is_settled() {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 

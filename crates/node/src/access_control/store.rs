@@ -18,11 +18,11 @@ use serde::{Deserialize, Serialize};
 use super::log::Tail;
 use super::table::{Restrictions, Table, Token, encode};
 
-const LARGEST: u64 = 64 << 20;
+const MAX_FILE_BYTES: u64 = 64 << 20;
 
 /// `access.json`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Stored {
+pub(super) struct AccessFile {
     /// The node has required tokens before, and was not told to stop.
     required: bool,
     /// The stream's tail when `table` was its last record.
@@ -52,7 +52,7 @@ pub(crate) struct TokenStore {
     /// The running configuration, which a reload replaces.
     pub(crate) config: ArcSwap<Config>,
     pub(super) files: Files,
-    pub(super) known: RwLock<Known>,
+    pub(super) known: RwLock<TokenState>,
 }
 
 impl TokenStore {
@@ -65,7 +65,7 @@ impl TokenStore {
     ) -> Result<Self, StoreError> {
         let files = Files::new(config, directory, random);
         let mut known = files.load(config.access.tokens, node)?;
-        known.set_own(files.first_token()?);
+        known.set_bootstrap_token(files.first_token()?);
         Ok(Self {
             mode: config.access.tokens.unwrap_or_default(),
             config: ArcSwap::from_pointee(config.clone()),
@@ -97,9 +97,9 @@ pub(crate) enum StoreError {
 }
 
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct TokenState {
     node: u64,
-    pub(super) stored: Stored,
+    pub(super) stored: AccessFile,
     /// Increases with each change of `stored`.
     pub(super) version: u64,
     /// The bootstrap token, which this node always accepts.
@@ -111,7 +111,7 @@ pub(super) struct Known {
     pub(super) of_parent: Option<BTreeSet<TokenHash>>,
 }
 
-impl Known {
+impl TokenState {
     pub(super) fn find(&self, hash: &TokenHash, now: HybridTime) -> Result<Arc<Token>, Invalid> {
         if let Some(own) = self.own.as_ref().filter(|own| own.hash == *hash) {
             return Ok(Arc::clone(own));
@@ -132,7 +132,7 @@ impl Known {
     }
 
     /// A problem that an operator has to fix, given this node's `access.tokens`.
-    pub(super) fn trouble(&self, mode: Option<Tokens>) -> Option<&'static str> {
+    pub(super) fn problem(&self, mode: Option<Tokens>) -> Option<&'static str> {
         let of_others = |token: &Token| token.node.is_some_and(|node| node != self.node);
         if self.own.as_ref().is_some_and(|own| self.stored.restrictions.revoked.contains(&own.hash)) {
             Some(
@@ -148,7 +148,7 @@ impl Known {
     }
 
     /// Sets this node's bootstrap token, and revokes the previous one.
-    pub(super) fn set_own(&mut self, hash: Option<TokenHash>) {
+    pub(super) fn set_bootstrap_token(&mut self, hash: Option<TokenHash>) {
         let Some(new) = hash.map(|hash| Arc::new(Token::first(self.node, hash))) else { return };
         let old = self.own.as_deref().or(self.stored.table.named(&new.name)).map(|old| old.hash);
         let revoked = old.into_iter().filter(|old| *old != new.hash).collect();
@@ -193,7 +193,7 @@ pub(super) struct Files {
     /// `None` with tokens off.
     first_token: Option<PathBuf>,
     /// The operator provides the file, so the node never creates it.
-    is_brought: bool,
+    is_provided: bool,
 }
 
 impl Files {
@@ -204,22 +204,22 @@ impl Files {
             disk: Arc::clone(directory.disk()),
             random: random.clone(),
             stored: directory.root().join(ACCESS),
-            is_brought: brought.is_some(),
+            is_provided: brought.is_some(),
             first_token: is_on.then(|| brought.unwrap_or_else(|| directory.root().join(ADMIN_TOKEN))),
         }
     }
 
     /// Fails if the directory has required tokens before, and the configuration doesn't set a mode.
-    fn load(&self, mode: Option<Tokens>, node: &NodeDescription) -> Result<Known, StoreError> {
+    fn load(&self, mode: Option<Tokens>, node: &NodeDescription) -> Result<TokenState, StoreError> {
         let path = || self.stored.clone();
-        let new = |required| Stored {
+        let new = |required| AccessFile {
             required,
             tail: Tail::default(),
             table: Table::empty(node.cluster),
             restrictions: Restrictions::default(),
         };
-        let read = durable::read_file(&*self.disk, &self.stored, LARGEST);
-        let mut stored = match read.and_then(|bytes| Ok(serde_json::from_slice::<Stored>(&bytes)?)) {
+        let read = durable::read_file(&*self.disk, &self.stored, MAX_FILE_BYTES);
+        let mut stored = match read.and_then(|bytes| Ok(serde_json::from_slice::<AccessFile>(&bytes)?)) {
             Ok(stored) if stored.table.cluster == node.cluster => stored,
             Ok(stored) => new(stored.required),
             Err(error) if error.kind() == io::ErrorKind::NotFound => new(false),
@@ -233,7 +233,7 @@ impl Files {
         if std::mem::replace(&mut stored.required, required) != required {
             self.save(&stored).map_err(|cause| StoreError::Write { path: path(), cause })?;
         }
-        Ok(Known {
+        Ok(TokenState {
             node: duramen_replication::peers::shown(node.node.get()),
             by_hash: by_hash(&stored.table),
             stored,
@@ -245,15 +245,15 @@ impl Files {
     }
 
     /// A power cut leaves the old file or the new one.
-    pub(super) fn save(&self, stored: &Stored) -> io::Result<()> {
+    pub(super) fn save(&self, stored: &AccessFile) -> io::Result<()> {
         durable::write_file(&*self.disk, &self.stored, &encode(stored))
     }
 
     /// Reads the bootstrap token, or creates one.
     pub(super) fn first_token(&self) -> Result<Option<TokenHash>, StoreError> {
         let Some(file) = &self.first_token else { return Ok(None) };
-        let secret = match durable::read_file(&*self.disk, file, LARGEST) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && !self.is_brought => {
+        let secret = match durable::read_file(&*self.disk, file, MAX_FILE_BYTES) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !self.is_provided => {
                 let halves = [self.random.bytes16(), self.random.bytes16()];
                 let secret = Secret::from_random(std::array::from_fn(|at| halves[at / 16][at % 16]));
                 tracing::info!(file = %file.display(), "making the first token");

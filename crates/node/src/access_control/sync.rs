@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::PERIOD;
+use super::JOB_INTERVAL;
 use super::log::{ReservedLog, reserved};
 use super::store::TokenStore;
 use super::table::{Table, encode};
@@ -64,7 +64,7 @@ impl TableSync {
                 // It logs its own failure.
                 let _ = self.refresh().await;
             }
-            let _ = timeout(PERIOD, changed).await;
+            let _ = timeout(JOB_INTERVAL, changed).await;
         }
     }
 
@@ -114,7 +114,7 @@ impl TableSync {
     /// Commits the newest table with `change` applied, together with this node's uncommitted restrictions.
     pub(super) async fn change_table(&self, change: impl Fn(&mut Table) -> Result<()>) -> Result<()> {
         let stream = reserved(ACCESS_STREAM);
-        let _alone = self.changing.lock().await;
+        let _lock = self.changing.lock().await;
         loop {
             self.refresh().await?;
             let (next, record) = {

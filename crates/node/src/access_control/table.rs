@@ -91,7 +91,7 @@ impl Limit {
 
 /// An override of one limit for one tenant. The later of two overrides wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Exception {
+pub(super) struct LimitOverride {
     pub(super) time: HybridTime,
     /// `None` restores the default, and `u64::MAX` means no limit.
     pub(super) value: Option<u64>,
@@ -102,7 +102,7 @@ pub(super) struct Exception {
 #[serde(deny_unknown_fields)]
 pub(super) struct Restrictions {
     pub(super) revoked: BTreeSet<TokenHash>,
-    pub(super) limits: BTreeMap<TenantName, BTreeMap<Limit, Exception>>,
+    pub(super) limits: BTreeMap<TenantName, BTreeMap<Limit, LimitOverride>>,
 }
 
 impl Restrictions {
@@ -116,7 +116,7 @@ impl Restrictions {
         }
     }
 
-    pub(super) fn exception(&self, tenant: &TenantName, limit: Limit) -> Option<Exception> {
+    pub(super) fn limit_override(&self, tenant: &TenantName, limit: Limit) -> Option<LimitOverride> {
         self.limits.get(tenant)?.get(&limit).copied()
     }
 }
@@ -180,7 +180,7 @@ mod tests {
     const STORED: &str = include_str!("../../tests/access-table.json");
 
     #[test]
-    fn a_stored_table_is_read_and_written_unchanged() {
+    fn stored_table_round_trips_unchanged() {
         assert_eq!(encode(&Table::decode(STORED.as_bytes()).unwrap()), STORED.trim().as_bytes());
     }
 

@@ -37,7 +37,7 @@ async fn appended(node: &Node, request: AppendRequest) -> Result<Appended> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refused_append_creates_no_stream_and_brings_none_back() {
+async fn rejected_append_creates_no_stream() {
     let node = node_with(&SimDisk::new(1), |_| {}).await;
     let id = node.allocate_producer().await.unwrap();
     let producer = |sequence| Some(Producer { id, epoch: 0, sequence });
@@ -79,7 +79,7 @@ async fn a_refused_append_creates_no_stream_and_brings_none_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_append_that_finds_no_space_creates_no_stream() {
+async fn append_on_a_full_disk_creates_no_stream() {
     let disk = SimDisk::new(1);
     let node = node_with(&disk, |config| {
         config.log.record_limit = bytesize::ByteSize::mib(10);
@@ -94,7 +94,7 @@ async fn an_append_that_finds_no_space_creates_no_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_append_that_only_the_archive_lacks_names_its_offsets() {
+async fn unarchived_append_reports_its_offsets() {
     let directory = tempfile::tempdir().unwrap();
     let archive = directory.path().join("archive");
     let node = node_with(&SimDisk::new(1), |config| {

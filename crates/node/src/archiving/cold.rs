@@ -179,7 +179,7 @@ impl ArchiveTask {
         // The first search can be long and runs in the background, so only its individual requests have timeouts.
         tokio::select! {
             found = find => found.map_err(|error| archive_error(&error)),
-            () = self.shared.stopping.cancelled() => Err(self.no_answer()),
+            () = self.shared.stopping.cancelled() => Err(self.store_timeout()),
         }
     }
 
@@ -221,7 +221,7 @@ impl ArchiveTask {
         readable: &Readable,
         work: impl Future<Output = std::result::Result<T, HistoryError>>,
     ) -> Result<T> {
-        let done = tokio::time::timeout(STORE_TIMEOUT, work).await.map_err(|_| self.no_answer())?;
+        let done = tokio::time::timeout(STORE_TIMEOUT, work).await.map_err(|_| self.store_timeout())?;
         done.map_err(|error| {
             readable
                 .rest
@@ -238,12 +238,12 @@ impl ArchiveTask {
     ) -> Result<T> {
         match tokio::time::timeout(STORE_TIMEOUT, work).await {
             Ok(done) => done.map_err(|error| archive_error(&error)),
-            Err(_) => Err(self.no_answer()),
+            Err(_) => Err(self.store_timeout()),
         }
     }
 
-    pub(super) fn no_answer(&self) -> Error {
-        no_answer(self.shared.store.url())
+    pub(super) fn store_timeout(&self) -> Error {
+        store_timeout(self.shared.store.url())
     }
 }
 
@@ -271,7 +271,7 @@ impl ColdReader {
     /// The next batch with its base offset and the hybrid time of its append; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<(Offset, Batch, HybridTime)>> {
         let next = tokio::time::timeout(STORE_TIMEOUT, self.reader.next()).await;
-        let found = next.map_err(|_| no_answer(&self.url))?.map_err(|error| {
+        let found = next.map_err(|_| store_timeout(&self.url))?.map_err(|error| {
             if let Some(rest) = self.rest.as_ref().filter(|_| error.missing().is_some()) {
                 return rest.clone();
             }
@@ -290,7 +290,7 @@ impl ColdReader {
     }
 }
 
-fn no_answer(url: &str) -> Error {
+fn store_timeout(url: &str) -> Error {
     let message = format!("the archive at {url} gave no answer within {STORE_TIMEOUT:?}; try again");
     Error::new(Code::Unavailable, message)
 }

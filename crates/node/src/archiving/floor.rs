@@ -12,7 +12,7 @@ use super::cold::STORE_TIMEOUT;
 use super::{ArchiveTask, Shared};
 
 /// A point-in-time read uses a horizon that is at most this old.
-const FRESH: Duration = Duration::from_secs(600);
+const MAX_HORIZON_AGE: Duration = Duration::from_secs(600);
 
 /// The newest retention horizon, as it applies to the node's branch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,12 +28,12 @@ pub(super) struct Expiry {
 
 impl Shared {
     /// Reads the newest horizon, unless that was tried within `fresh`. If the read fails, the previous value stays.
-    pub(super) async fn look_at_floor(&self, fresh: Duration) {
+    pub(super) async fn refresh_horizon(&self, fresh: Duration) {
         let (Some(opened), now) = (self.opening.opened(), self.clock.wall().now()) else { return };
         if self
             .schedule
             .outcome()
-            .looked_at_floor
+            .horizon_read_at
             .is_some_and(|last| (last..last.after(fresh)).contains(&now))
         {
             return;
@@ -56,7 +56,7 @@ impl Shared {
             Ok(Err(error)) => tracing::debug!(%error, "the archive's floor can't be looked up"),
             Ok(Ok(None)) | Err(_) => {}
         }
-        self.schedule.outcome.lock().looked_at_floor = Some(now);
+        self.schedule.outcome.lock().horizon_read_at = Some(now);
         if let Some(detail) = self.trouble_with_expiry().filter(|_| before.is_none()) {
             tracing::warn!(detail, "the archive keeps less than this node relies on");
         }
@@ -91,8 +91,8 @@ impl ArchiveTask {
 
     /// Rejects a point in time that has expired.
     pub(super) async fn check_kept(&self, time: HybridTime) -> Result<()> {
-        if !self.shared.is_known_to_be_away() {
-            Box::pin(self.shared.look_at_floor(FRESH)).await;
+        if !self.shared.is_known_to_be_unreachable() {
+            Box::pin(self.shared.refresh_horizon(MAX_HORIZON_AGE)).await;
         }
         match self.shared.schedule.outcome().expiry {
             Some(Expiry { earliest, .. }) if time < earliest => {

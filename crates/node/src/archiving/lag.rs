@@ -16,7 +16,7 @@ use super::{Pending, Shared, archived};
 use crate::shell;
 
 /// How often the lag of a busy shard is checked.
-const WATCH_PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The size of each read in the search for the first user entry. One read nearly always suffices.
 const READ_BYTES: u64 = 64 << 10;
 
@@ -79,14 +79,14 @@ pub(super) async fn watch(shared: Arc<Shared>, shard: Arc<Shard>) {
             .is_some_and(|backlog| backlog.archived == archived && (backlog.oldest.is_some() || !behind));
         if !counted {
             shared.count(&shard, pending, archived, now).await;
-            shared.remembered.outdate();
+            shared.watermarks.outdate();
         }
         if behind {
             shared.activity.notify_one();
             if shared.lag(&shard, pending).bytes >= shared.settings.archive.segment_size.as_u64() {
                 pending.requests.request();
             }
-            tokio::time::sleep(WATCH_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let changed = tokio::select! {
             changed = progress.changed() => changed,
@@ -108,8 +108,8 @@ impl Shared {
         }
         // Only archived entries are purged.
         let log = self.wal.log_state(shard.id);
-        let remembered = self.remembered.end(shard.id).min(shard.recovered_end);
-        known.max(remembered).max(log.purged.map_or(Index::ZERO, |purged| purged.index.next()))
+        let watermarks = self.watermarks.end(shard.id).min(shard.recovered_end);
+        known.max(watermarks).max(log.purged.map_or(Index::ZERO, |purged| purged.index.next()))
     }
 
     /// The shard's current lag.
@@ -132,7 +132,7 @@ impl Shared {
     }
 
     /// Logs the unarchived entries at shutdown, because machines are often wiped after a stop.
-    pub(super) fn tell_of_rest(&self) {
+    pub(super) fn log_unarchived(&self) {
         let lags = self.shards.iter().zip(&self.pending).map(|(shard, pending)| self.lag(shard, pending));
         let lag = lags.fold(Lag::default(), Lag::and);
         if lag.entries == 0 {

@@ -20,16 +20,16 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
-use super::trouble::Part;
-use super::{Held, Opened, Shared};
+use super::errors::Activity;
+use super::{ArchiverSlot, OpenArchive, Shared};
 
 /// The number of shards whose histories are replayed concurrently at startup. Each replay holds read-ahead pages, which take tens of
 /// megabytes if a segment has tens of thousands of entries.
 pub const SHARDS_AT_ONCE: usize = 4;
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+const FIRST_RETRY: Duration = Duration::from_millis(500);
+const LONGEST_RETRY: Duration = Duration::from_secs(30);
 /// The zstd level of archived blocks. It is low because blocks are written continuously and seldom read.
-const LEVEL: i32 = 1;
+const COMPRESSION_LEVEL: i32 = 1;
 
 /// What startup has already read from the archive.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub struct Entered {
 /// The progress of opening the archive.
 #[derive(Debug)]
 pub(super) struct Opening {
-    opened: watch::Sender<Option<Arc<Opened>>>,
+    opened: watch::Sender<Option<Arc<OpenArchive>>>,
     /// Whether the first attempt has finished.
     attempted: watch::Sender<bool>,
     /// Why this node must exit, if its archive is ahead of it.
@@ -60,11 +60,11 @@ impl Opening {
     }
 
     /// The archive, once it is open.
-    pub(super) fn opened(&self) -> Option<Arc<Opened>> {
+    pub(super) fn opened(&self) -> Option<Arc<OpenArchive>> {
         self.opened.borrow().clone()
     }
 
-    pub(super) fn subscribe(&self) -> watch::Receiver<Option<Arc<Opened>>> {
+    pub(super) fn subscribe(&self) -> watch::Receiver<Option<Arc<OpenArchive>>> {
         self.opened.subscribe()
     }
 
@@ -172,12 +172,12 @@ pub(super) enum OpenError {
 
 impl Shared {
     /// Opens the archive, retrying until it succeeds. Appends continue in the meantime. The first attempt uses what startup has read.
-    pub(super) async fn open(&self, mut entered: Option<Entered>) -> Arc<Opened> {
-        let mut pause = FIRST_PAUSE;
+    pub(super) async fn open(&self, mut entered: Option<Entered>) -> Arc<OpenArchive> {
+        let mut pause = FIRST_RETRY;
         loop {
             match self.try_open(entered.take()).await {
                 Ok(opened) => {
-                    self.troubles.clear(Part::Opening);
+                    self.troubles.clear(Activity::Opening);
                     let opened = Arc::new(opened);
                     self.opening.opened.send_replace(Some(Arc::clone(&opened)));
                     self.opening.attempted.send_replace(true);
@@ -186,15 +186,15 @@ impl Shared {
                 Err(error) => {
                     self.opening.attempted.send_replace(true);
                     tracing::error!(%error, "the archive can't be opened; trying again in {pause:?}");
-                    self.troubles.set(Part::Opening, error.to_string());
+                    self.troubles.set(Activity::Opening, error.to_string());
                     tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(LONGEST_PAUSE);
+                    pause = (pause * 2).min(LONGEST_RETRY);
                 }
             }
         }
     }
 
-    async fn try_open(&self, entered: Option<Entered>) -> Result<Opened, OpenError> {
+    async fn try_open(&self, entered: Option<Entered>) -> Result<OpenArchive, OpenError> {
         let settings = &self.settings;
         let archive = settings.id.ok_or(OpenError::Unbound)?;
         claim(&self.store, archive, &settings.branch, settings.cluster).await?;
@@ -216,7 +216,7 @@ impl Shared {
             committer: Committer { cluster: settings.cluster, node: settings.node },
             segment_bytes: settings.archive.segment_size.as_u64(),
             compression: Compression::Zstd,
-            level: LEVEL,
+            level: COMPRESSION_LEVEL,
             threads: NonZeroUsize::MIN,
             blocking: settings.blocking,
             uploads: Arc::new(Semaphore::new(settings.archive.uploads)),
@@ -226,18 +226,18 @@ impl Shared {
             async {
                 // In a cluster, a shard's leader opens the archiver when it has something to archive.
                 if shard.has_others() {
-                    return Ok(Held::default());
+                    return Ok(ArchiverSlot::default());
                 }
                 let archiver = self.open_shard(shard, replayed, &view, &history, &archiver).await?;
-                Ok::<_, OpenError>(Held { archiver: Some(archiver), term: shard.term() })
+                Ok::<_, OpenError>(ArchiverSlot { archiver: Some(archiver), term: shard.term() })
             }
         });
         // Collected first, because the compiler can't prove that a future which holds the closure is `Send`.
         let opening = stream::iter(opening.collect::<Vec<_>>());
         let archivers: Vec<_> = opening.buffered(SHARDS_AT_ONCE).try_collect().await?;
         let mut boundaries = Vec::new();
-        for (shard, held) in self.shards.iter().zip(&archivers) {
-            let boundary = held.archiver.as_ref().map(|archiver| Arc::clone(archiver.boundary()));
+        for (shard, slot) in self.shards.iter().zip(&archivers) {
+            let boundary = slot.archiver.as_ref().map(|archiver| Arc::clone(archiver.boundary()));
             let end = match &boundary {
                 Some(boundary) => boundary.end(),
                 None => view.log(shard.id).await?.tip().end,
@@ -246,7 +246,7 @@ impl Shared {
             boundaries.push(ArcSwapOption::new(boundary));
         }
         let archivers = archivers.into_iter().map(tokio::sync::Mutex::new).collect();
-        Ok(Opened { view, history, archivers, recipe: archiver, boundaries })
+        Ok(OpenArchive { view, history, archivers, tiering: archiver, boundaries })
     }
 
     /// Opens the archiver of a shard, if its Raft log continues the archived history. The archiver's state is always replayed from the

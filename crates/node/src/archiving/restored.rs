@@ -11,7 +11,7 @@ use duramen_wal::datadir::DataDir;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use super::{ArchiveTask, Opened, Shared, open_history};
+use super::{ArchiveTask, OpenArchive, Shared, open_history};
 
 /// The directories that a restore has filled.
 #[derive(Debug, Clone)]
@@ -39,7 +39,7 @@ pub struct Readable {
 
 impl Readable {
     /// The whole archived history.
-    fn of(opened: &Opened) -> Self {
+    fn of(opened: &OpenArchive) -> Self {
         Self { view: opened.view.clone(), history: opened.history.clone(), rest: None }
     }
 }
@@ -95,7 +95,7 @@ impl ArchiveTask {
     }
 
     async fn find_readable(&self) -> Result<Readable> {
-        let is_away = self.shared.opening.opened().is_none() && self.shared.is_known_to_be_away();
+        let is_away = self.shared.opening.opened().is_none() && self.shared.is_known_to_be_unreachable();
         if is_away && let Some(restored) = self.shared.restored().await {
             return Ok(Readable { rest: Some(self.not_open()), ..restored.clone() });
         }

@@ -12,36 +12,38 @@ use duramen_wal::SegmentInfo;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::cuts::Worth;
-use super::trouble::Part;
-use super::{Opened, Shared};
+use super::errors::Activity;
+use super::uploads::UploadTrigger;
+use super::{OpenArchive, Shared};
 
 /// The pause after an attempt that freed no space, unless an entry is waiting for space.
-const ROOM_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long to wait for the removal of a purged segment, and how often to check for it.
-const GIVING_BACK: Duration = Duration::from_secs(2);
-const LOOK: Duration = Duration::from_millis(5);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The minimum time between two warnings that segments are removed early.
-const SAY_AGAIN: Duration = Duration::from_secs(3600);
+const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Removes archived WAL segments whenever disk space runs low, regardless of `local_retention`.
-pub(super) async fn make_room(shared: Arc<Shared>, opened: Arc<Opened>) {
+pub(super) async fn free_space_on_demand(shared: Arc<Shared>, opened: Arc<OpenArchive>) {
     let room = &shared.settings.room;
     // The first result tells the sequencers that waiting for space is worthwhile.
     let (mut waiting, mut freed) = (0, Freed::Nothing);
-    let mut said: Option<Instant> = None;
+    let mut last_warning: Option<Instant> = None;
     loop {
         room.answer(waiting, freed);
-        let pause = if freed == Freed::Some { Duration::ZERO } else { ROOM_PAUSE };
+        let pause = if freed == Freed::Some { Duration::ZERO } else { RETRY_DELAY };
         waiting = room.wanted(pause).await;
-        if shared.has_rival() {
+        if shared.has_competing_writer() {
             room.answer(waiting, Freed::Unknown);
             return;
         }
         freed = shared.free(&opened).await;
-        if freed == Freed::Some && said.is_none_or(|said| said.elapsed() > SAY_AGAIN) {
-            said = Some(Instant::now());
+        if freed == Freed::Some
+            && last_warning.is_none_or(|last_warning| last_warning.elapsed() > WARNING_INTERVAL)
+        {
+            last_warning = Some(Instant::now());
             tracing::warn!(
                 "the disk is nearly full: archived segments go before local_retention asks for it, and reads of them are cold"
             );
@@ -55,14 +57,14 @@ pub(super) struct Purging(tokio::sync::Mutex<()>);
 
 impl Shared {
     /// Purges the archived WAL segments that exceed `local_retention`, oldest first. Returns false if a retry is needed.
-    pub(super) async fn retain(&self, opened: &Opened) -> bool {
+    pub(super) async fn retain(&self, opened: &OpenArchive) -> bool {
         let _one_at_a_time = self.purging.0.lock().await;
         let done = self.unpin(opened).await;
         self.purge(opened, &self.archived_whole(self.beyond_retention())).await && done
     }
 
     /// Removes enough of the oldest WAL segments to cover the shortage of space. Archives their remaining entries first.
-    async fn free(&self, opened: &Opened) -> Freed {
+    async fn free(&self, opened: &OpenArchive) -> Freed {
         let _one_at_a_time = self.purging.0.lock().await;
         let segments = self.oldest(self.wal.shortage());
         if segments.is_empty() {
@@ -86,9 +88,9 @@ impl Shared {
             // Recently written entries may not be applied yet.
             let mut progress = shard.view.watch();
             let applied = progress.wait_for(|progress| progress.end >= end);
-            let _ = tokio::time::timeout(GIVING_BACK, applied).await;
+            let _ = tokio::time::timeout(REMOVAL_TIMEOUT, applied).await;
             // The upload records its own errors.
-            let _ = self.cut(opened, shard, shard.view.progress().end, Worth::Any).await;
+            let _ = self.cut(opened, shard, shard.view.progress().end, UploadTrigger::AnyEntry).await;
         }))
         .await;
         let segments = self.archived_whole(segments);
@@ -97,12 +99,12 @@ impl Shared {
             return Freed::Unknown;
         }
         // The WAL removes the segments one by one, after it has written the purge record.
-        let deadline = Instant::now() + GIVING_BACK;
+        let deadline = Instant::now() + REMOVAL_TIMEOUT;
         while self.wal.segments().first().is_some_and(|oldest| oldest.sequence == first) {
             if Instant::now() > deadline {
                 return Freed::Unknown;
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(REMOVAL_POLL_INTERVAL).await;
         }
         Freed::Some
     }
@@ -122,11 +124,11 @@ impl Shared {
     /// Purges the entries in `segments`. Returns false if a retry is needed.
     ///
     /// No entry is purged before the manifest that covers it has been read back from the store.
-    async fn purge(&self, opened: &Opened, segments: &[SegmentInfo]) -> bool {
+    async fn purge(&self, opened: &OpenArchive, segments: &[SegmentInfo]) -> bool {
         let mut done = true;
         let disposable = ends(segments);
         for handle in &self.shards {
-            let (shard, part) = (handle.id, Part::Retention(handle.id));
+            let (shard, part) = (handle.id, Activity::Retention(handle.id));
             let Some(end) = disposable.get(&shard).copied() else {
                 self.troubles.clear(part);
                 continue;
@@ -150,11 +152,11 @@ impl Shared {
                 }
             };
             self.troubles.clear(part);
-            self.troubles.clear(Part::Store);
+            self.troubles.clear(Activity::Store);
             match self.purge_shard(handle, end.min(confirmed)).await {
                 Ok(()) => self.troubles.recovered(part),
                 Err(error) => {
-                    if let Some(times) = self.troubles.unsaid(part) {
+                    if let Some(times) = self.troubles.count_failure(part) {
                         tracing::error!(%shard, %error, times, "local segments can't be purged; it is tried again");
                     }
                     done = false;
@@ -180,13 +182,13 @@ impl Shared {
 
     /// Archives the internal entries of otherwise idle shards, whose ticks would pin segments that exceed retention. Returns false if that
     /// failed.
-    async fn unpin(&self, opened: &Opened) -> bool {
+    async fn unpin(&self, opened: &OpenArchive) -> bool {
         let mut done = true;
         for (shard, end) in ends(&self.beyond_retention()) {
             let Some(shard) = self.shards.get(usize::from(shard.get())) else { continue };
             let archived = super::archived(shard);
             if archived < end && shard.view.progress().user_end <= archived {
-                done &= self.cut(opened, shard, end, Worth::Any).await.is_ok();
+                done &= self.cut(opened, shard, end, UploadTrigger::AnyEntry).await.is_ok();
             }
         }
         done

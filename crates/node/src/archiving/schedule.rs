@@ -12,15 +12,15 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::rounds::propagate_panic;
-use super::trouble::Part;
-use super::{Opened, Shared};
+use super::cycles::propagate_panic;
+use super::errors::Activity;
+use super::{OpenArchive, Shared};
 
 /// The longest sleep of the scheduler, because the machine's clock may be set in the meantime.
-const LOOK_AGAIN: Duration = Duration::from_secs(10);
+const MAX_SLEEP: Duration = Duration::from_secs(10);
 
 /// The retry delay for failed snapshots. The next scheduled run may be far away.
-const RETRY: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The schedule, and the results of its runs.
 #[derive(Debug)]
@@ -65,14 +65,14 @@ pub(super) struct Outcome {
     /// The number of objects that were found altered or missing, and that no equally deep verification has cleared since.
     pub(super) findings: u64,
     pub(super) expiry: Option<super::floor::Expiry>,
-    pub(super) looked_at_floor: Option<HybridTime>,
+    pub(super) horizon_read_at: Option<HybridTime>,
 }
 
 /// Runs the scheduled jobs until the archiver stops.
-pub(super) async fn run(shared: Arc<Shared>, opened: Arc<Opened>) {
+pub(super) async fn run(shared: Arc<Shared>, opened: Arc<OpenArchive>) {
     let clock = Arc::clone(shared.clock.wall());
     shared.schedule.outcome.lock().snapshots = Some(clock.now());
-    shared.look_around().await;
+    shared.refresh_reports().await;
     let mut schedule = shared.schedule.cron.subscribe();
     let running = Arc::new(tokio::sync::Mutex::new(()));
     let mut runs = JoinSet::new();
@@ -82,7 +82,7 @@ pub(super) async fn run(shared: Arc<Shared>, opened: Arc<Opened>) {
             tracing::error!(
                 "snapshots can't be scheduled: archive.snapshot_schedule is not a cron expression"
             );
-            shared.troubles.set(Part::Schedule, "it is not a cron expression".to_owned());
+            shared.troubles.set(Activity::Schedule, "it is not a cron expression".to_owned());
             return;
         };
         let now = clock.now();
@@ -95,7 +95,7 @@ pub(super) async fn run(shared: Arc<Shared>, opened: Arc<Opened>) {
             runs.spawn(run_once(Arc::clone(&shared), Arc::clone(&opened), Arc::clone(&running)));
             continue;
         }
-        let wait = next.map_or(LOOK_AGAIN, |next| next.since(now).min(LOOK_AGAIN));
+        let wait = next.map_or(MAX_SLEEP, |next| next.since(now).min(MAX_SLEEP));
         tokio::select! {
             changed = schedule.changed() => match changed {
                 Ok(()) => last = clock.now(),
@@ -109,36 +109,36 @@ pub(super) async fn run(shared: Arc<Shared>, opened: Arc<Opened>) {
 }
 
 /// Runs the jobs once, unless the previous run is still in progress.
-async fn run_once(shared: Arc<Shared>, opened: Arc<Opened>, running: Arc<tokio::sync::Mutex<()>>) {
+async fn run_once(shared: Arc<Shared>, opened: Arc<OpenArchive>, running: Arc<tokio::sync::Mutex<()>>) {
     let Ok(_one_at_a_time) = running.try_lock() else { return };
     let taken = async {
         while !shared.take_snapshots(&opened).await {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     };
     tokio::select! {
-        () = taken => shared.look_around().await,
+        () = taken => shared.refresh_reports().await,
         () = shared.stopping.cancelled() => {}
     }
 }
 
 impl Shared {
     /// Writes a snapshot of each changed shard. Returns false if one failed and should be retried.
-    async fn take_snapshots(&self, opened: &Opened) -> bool {
-        if self.has_rival() {
+    async fn take_snapshots(&self, opened: &OpenArchive) -> bool {
+        if self.has_competing_writer() {
             return true;
         }
         let mut complete = true;
-        for (shard, held) in self.shards.iter().zip(&opened.archivers) {
-            let mut held = held.lock().await;
-            let archiver = self.led_archiver(opened, shard, &mut held).await;
+        for (shard, slot) in self.shards.iter().zip(&opened.archivers) {
+            let mut slot = slot.lock().await;
+            let archiver = self.led_archiver(opened, shard, &mut slot).await;
             complete &= archiver.is_ok();
             let Ok(Some(archiver)) = archiver else { continue };
             let changed = archiver.last_snapshot().is_none_or(|last| last < archiver.boundary().user_end());
             if !changed {
                 continue;
             }
-            let part = Part::Snapshots(archiver.shard());
+            let part = Activity::Snapshots(archiver.shard());
             match archiver.snapshot().await {
                 Ok(_) => self.troubles.succeeded(part),
                 Err(error) => {
@@ -155,15 +155,15 @@ impl Shared {
     }
 
     /// Reads the retention horizon and the verification reports, which other binaries write to the archive.
-    pub(super) fn look_around(&self) -> BoxFuture<'_, ()> {
+    pub(super) fn refresh_reports(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            self.look_at_floor(Duration::ZERO).await;
-            self.look_at_verification().await;
+            self.refresh_horizon(Duration::ZERO).await;
+            self.refresh_verification().await;
         })
     }
 
     /// Updates the branch's verification status, with one listing and a read of each new report since the last full verification.
-    pub(super) async fn look_at_verification(&self) {
+    pub(super) async fn refresh_verification(&self) {
         let mut known = self.schedule.verdicts.lock().await;
         match Verdict::standing(&self.store, &self.settings.branch, &mut known).await {
             Ok(standing) => {

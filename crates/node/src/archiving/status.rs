@@ -18,7 +18,7 @@ impl ArchiveTask {
 
     /// Whether each attempt to open the archive has failed since the start.
     pub fn fails_to_open(&self) -> bool {
-        self.shared.troubles.holds(super::trouble::Part::Opening)
+        self.shared.troubles.holds(super::errors::Activity::Opening)
     }
 
     /// The closed timestamp of each shard, as far as this node knows.
@@ -71,7 +71,7 @@ impl Shared {
             let archiver =
                 opened.as_ref().and_then(|opened| opened.archivers.get(usize::from(shard.id.get())));
             let archiver = archiver.and_then(|archiver| archiver.try_lock().ok());
-            let archiver = archiver.as_ref().and_then(|held| held.archiver.as_ref());
+            let archiver = archiver.as_ref().and_then(|slot| slot.archiver.as_ref());
             shards.push(ArchivedShard {
                 shard: shard.id.get(),
                 archived: opened.as_ref().map(|_| archived(shard).get()),

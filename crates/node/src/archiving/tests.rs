@@ -41,7 +41,7 @@ async fn start_with(shards: u16, segment_age: Duration) -> (Node, StreamRef) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_past_is_read_while_shards_are_being_archived_for_as_long_as_that_takes() {
+async fn point_in_time_read_does_not_wait_for_uploads() {
     let (node, stream) = start().await;
     append(&node, &stream, Acknowledgement::Archived).await;
 
@@ -74,7 +74,7 @@ async fn the_past_is_read_while_shards_are_being_archived_for_as_long_as_that_ta
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_committed_during_a_slow_cut_is_as_old_as_it_is() {
+async fn lag_age_covers_entries_from_a_slow_upload() {
     let (node, stream) = start().await;
     append(&node, &stream, Acknowledgement::Local).await;
     node.archive_flush().await.unwrap();
@@ -89,7 +89,7 @@ async fn what_was_committed_during_a_slow_cut_is_as_old_as_it_is() {
     let during = append(&node, &stream, Acknowledgement::Local).await;
     tokio::time::sleep(Duration::from_millis(1200)).await;
     drop(busy);
-    shared.cut(&opened, shard, through, cuts::Worth::OfUsers).await.unwrap();
+    shared.cut(&opened, shard, through, uploads::UploadTrigger::UserEntries).await.unwrap();
     assert_eq!(archived(shard), through, "the second one is not archived");
 
     let lag = || node.0.local.archive().unwrap().status().lag_seconds;
@@ -104,13 +104,13 @@ async fn what_was_committed_during_a_slow_cut_is_as_old_as_it_is() {
         assert!(shared.clock.wall().monotonic() < deadline, "what is archived counts for ever: {lag} s");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    shared.cut(&opened, shard, shard.view.progress().end, cuts::Worth::OfUsers).await.unwrap();
+    shared.cut(&opened, shard, shard.view.progress().end, uploads::UploadTrigger::UserEntries).await.unwrap();
     assert_eq!(lag(), 0.0);
     node.shutdown(Duration::from_secs(20)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shard_that_takes_long_holds_up_neither_the_others_nor_the_rounds() {
+async fn slow_shard_delays_neither_other_shards_nor_cycles() {
     let (node, stream) = start_with(2, Duration::from_secs(1)).await;
     append(&node, &stream, Acknowledgement::Archived).await;
     let shared = &node.0.local.archive().unwrap().shared;
@@ -136,7 +136,7 @@ async fn a_shard_that_takes_long_holds_up_neither_the_others_nor_the_rounds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quick_verification_takes_back_nothing_that_a_full_one_found() {
+async fn quick_verification_keeps_findings_of_a_full_one() {
     let (node, _) = start().await;
     let shared = &node.0.local.archive().unwrap().shared;
     node.0.local.archive().unwrap().opened().await.unwrap();
@@ -156,7 +156,7 @@ async fn a_quick_verification_takes_back_nothing_that_a_full_one_found() {
             newest: vec![],
         };
         verdict.write(&shared.store).await.unwrap();
-        shared.look_at_verification().await;
+        shared.refresh_verification().await;
         node.0.local.archive().unwrap().observe(node.metrics().observed());
         let page = node.metrics().render();
         let value = |name: &str| {

@@ -12,7 +12,7 @@ use duramen_types::Index;
 use futures::future::{BoxFuture, try_join_all};
 use serde_json::Value;
 
-use super::{Cluster, GREETING_TIMEOUT, Member};
+use super::{Cluster, Member, STATUS_TIMEOUT};
 
 /// How long another node may take to archive the shards that it leads.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(70);
@@ -30,19 +30,19 @@ impl Cluster {
 
     fn request_cut(&self, shard: &Shard) {
         if shard.has_others() && !shard.is_leader() {
-            self.request_cut_elsewhere(shard);
+            self.request_upload_from_leader(shard);
         } else if let Some(archive) = &self.local.archive {
             archive.request_cut(shard.id);
         }
     }
 
     /// Asks the leader of a shard to upload it soon.
-    fn request_cut_elsewhere(&self, shard: &Shard) {
+    fn request_upload_from_leader(&self, shard: &Shard) {
         let Some((member, leader)) = self.member.as_ref().zip(shard.leader()) else { return };
         let (peers, request) = (Arc::clone(&member.peers), Message::RequestUpload(shard.id));
         tokio::spawn(async move {
             // If the request is lost, the leader's next archive cycle uploads the shard.
-            let _ = peers.send(leader, &request, GREETING_TIMEOUT).await;
+            let _ = peers.send(leader, &request, STATUS_TIMEOUT).await;
         });
     }
 
@@ -65,14 +65,14 @@ impl Cluster {
             .filter_map(|(leader, _)| leader.filter(|leader| *leader != peers.me.replica))
             .collect();
         let done = here.await?;
-        let answers =
+        let responses =
             try_join_all(others.into_iter().map(|leader| peers.send(leader, &request, FLUSH_TIMEOUT))).await;
-        let answers = answers
+        let responses = responses
             .map_err(|error| Error::new(Code::Unavailable, format!("another shard's leader: {error}")))?;
         if leaders().await? != before {
             return Err(Error::new(Code::Unavailable, "a shard's leader changed meanwhile: try again"));
         }
-        Ok((done, answers))
+        Ok((done, responses))
     }
 
     /// Archives all shards on their leaders, and advances their closed timestamps.
@@ -87,9 +87,10 @@ impl Cluster {
 
     pub(crate) fn snapshot(&self) -> BoxFuture<'_, Result<Value>> {
         Box::pin(async move {
-            let (here, answers) =
+            let (here, responses) =
                 self.on_all_leaders(Message::SnapshotLedShards, self.local.archive()?.snapshot()).await?;
-            let all = answers.iter().filter_map(|answer| serde_json::from_slice(answer).ok()).chain([here]);
+            let all =
+                responses.iter().filter_map(|response| serde_json::from_slice(response).ok()).chain([here]);
             let mut taken: Vec<Value> =
                 all.flat_map(|one: Value| one["snapshots"].as_array().cloned().unwrap_or_default()).collect();
             taken.sort_by_key(|snapshot| snapshot["shard"].as_u64());

@@ -9,7 +9,7 @@ use duramen_replication::time::PeerClocks;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
-use super::GREETING_TIMEOUT;
+use super::STATUS_TIMEOUT;
 use super::rejection::{Rejection, removal_message};
 use super::roster::Roster;
 use super::self_check::SelfCheck;
@@ -133,7 +133,7 @@ impl StatusExchange {
             let responses = Mutex::new(BTreeMap::new());
             let rejections = addresses.into_iter().map(async |address| {
                 let (sent, sent_at) = (self.local.wall_time(), self.local.uptime());
-                let rejection = match peers.greet(&address, greeting.clone(), GREETING_TIMEOUT).await {
+                let rejection = match peers.greet(&address, greeting.clone(), STATUS_TIMEOUT).await {
                     Ok(other) if other.replica == peers.me.replica => {
                         self.self_check.check_original(&other, &address).err()
                     }

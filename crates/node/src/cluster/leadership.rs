@@ -9,13 +9,13 @@ use duramen_replication::peers::{Greeting, Peers};
 use duramen_replication::shard::Shard;
 use futures::future::join_all;
 
-use super::GREETED_WITHIN;
+use super::STATUS_OVERDUE_AFTER;
 use super::exchange::{StatusExchange, ineligibility};
 use super::self_check::SelfCheck;
 use crate::local::LocalNode;
 
 /// A node with less uptime gets no shards from rebalancing, because it may be in a crash loop.
-const STEADY_AFTER: Duration = Duration::from_secs(3);
+const MIN_UPTIME: Duration = Duration::from_secs(3);
 
 /// How many data shards each node leads.
 type Loads = BTreeMap<u64, usize>;
@@ -57,13 +57,13 @@ impl Leadership {
     /// The other voters that are eligible, could win an election, and have at least this uptime.
     fn candidates(&self, uptime: Duration) -> Loads {
         let (peers, voters) = (&self.peers, self.local.shards.meta().members().voters);
-        let is_able = |said: Arc<Greeting>| {
+        let is_able = |status: Arc<Greeting>| {
             // A node that has just started has not reached any peer yet.
-            let is_heard = said.uptime < STEADY_AFTER || said.reaches.len() >= voters.len() / 2;
-            ineligibility(&said).is_none() && said.uptime >= uptime && is_heard
+            let is_heard = status.uptime < MIN_UPTIME || status.reaches.len() >= voters.len() / 2;
+            ineligibility(&status).is_none() && status.uptime >= uptime && is_heard
         };
         let able = voters.iter().filter(|voter| {
-            !peers.is_silent(**voter, GREETED_WITHIN) && peers.greeting(**voter).is_some_and(is_able)
+            !peers.is_silent(**voter, STATUS_OVERDUE_AFTER) && peers.greeting(**voter).is_some_and(is_able)
         });
         able.map(|voter| (*voter, self.load(*voter))).collect()
     }
@@ -82,7 +82,7 @@ impl Leadership {
     /// the same target.
     fn surplus(&self) -> Vec<(&Shard, u64)> {
         let me = self.peers.me.replica;
-        let (mut own, mut others) = (self.load(me), self.candidates(STEADY_AFTER));
+        let (mut own, mut others) = (self.load(me), self.candidates(MIN_UPTIME));
         // The last status of a node that has just exited may still call it eligible. A hand-over to it would stall the shard for a lease.
         let responded = self.self_check.responded();
         others.retain(|node, _| responded.contains(node));

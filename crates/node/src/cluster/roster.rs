@@ -25,7 +25,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct File {
+struct PeersFile {
     cluster: ClusterId,
     replica: u64,
     /// The node has been in a committed membership. If it is in none now, it was removed.
@@ -35,7 +35,7 @@ struct File {
     peers: Vec<Known>,
 }
 
-impl File {
+impl PeersFile {
     fn read(directory: &DataDir) -> Option<Self> {
         serde_json::from_slice(
             &durable::read_file(&**directory.disk(), &directory.peers(), MAX_FILE_BYTES).ok()?,
@@ -66,7 +66,7 @@ impl File {
 
 /// The cluster and the replica number that `peers.json` names, if the node had peers.
 pub(crate) fn stored_identity(directory: &DataDir) -> Option<(ClusterId, u64)> {
-    File::read(directory).filter(|file| !file.peers.is_empty()).map(|file| (file.cluster, file.replica))
+    PeersFile::read(directory).filter(|file| !file.peers.is_empty()).map(|file| (file.cluster, file.replica))
 }
 
 /// Whether the directory remembers other nodes. That shows a cluster member even if its `node.json` is corrupt.
@@ -75,12 +75,12 @@ pub fn has_had_peers(directory: &DataDir) -> bool {
 }
 
 pub(crate) fn known_peers(directory: &DataDir, me: &Me) -> Vec<Known> {
-    File::of(directory, me).peers
+    PeersFile::of(directory, me).peers
 }
 
 /// Makes every release refuse to start this member again; durable when it returns.
 pub(crate) fn store_fence(directory: &DataDir, me: &Me, reason: String) -> io::Result<()> {
-    File { barred: Some(reason), ..File::of(directory, me) }.write(directory)
+    PeersFile { barred: Some(reason), ..PeersFile::of(directory, me) }.write(directory)
 }
 
 /// The directory was fenced in an earlier run, for the stored reason.
@@ -95,20 +95,20 @@ pub(crate) struct StoredRoster {
     /// The addresses of the nodes that were members at some time, until the cluster has as many as `cluster.join` names.
     former_members: parking_lot::Mutex<BTreeMap<u64, String>>,
     /// The file, and the node's uptime when it was written.
-    written: Mutex<Option<(File, Duration)>>,
+    written: Mutex<Option<(PeersFile, Duration)>>,
 }
 
 impl StoredRoster {
     /// Reads the file, and tells `peers` what it says.
     pub(crate) fn load(directory: &DataDir, peers: &Peers) -> Result<Self, Fenced> {
-        let file = File::of(directory, &peers.me);
+        let file = PeersFile::of(directory, &peers.me);
         if let Some(reason) = file.barred {
             return Err(Fenced(reason));
         }
         file.peers.iter().for_each(|known| peers.heard_of(known));
         // The file must exist before the first checkpoint does. Otherwise, after a crash, a bootstrapping node would look like a former
         // single node. A disk that can't store this file can't store a checkpoint either.
-        let is_stored = File::read(directory).as_ref() == Some(&file) || file.write(directory).is_ok();
+        let is_stored = PeersFile::read(directory).as_ref() == Some(&file) || file.write(directory).is_ok();
         Ok(Self {
             joined: AtomicBool::new(file.joined),
             former_members: parking_lot::Mutex::new(
@@ -189,10 +189,10 @@ impl Roster {
         let leader = shard.leader()?;
         // Among more than three voters, a follower may hear from a leader that has no majority. A leader that has just started has not
         // reached any peer yet.
-        let lacks_majority = self.peers.greeting(leader).is_some_and(|said| {
+        let lacks_majority = self.peers.greeting(leader).is_some_and(|status| {
             let voters = shard.members().voters;
-            let reached = voters.iter().filter(|voter| **voter == leader || said.reaches.contains(voter));
-            said.uptime >= AWAY_AFTER && reached.count() <= voters.len() / 2 && voters.len() > 3
+            let reached = voters.iter().filter(|voter| **voter == leader || status.reaches.contains(voter));
+            status.uptime >= AWAY_AFTER && reached.count() <= voters.len() / 2 && voters.len() > 3
         });
         let leads = shard.has_recent_contact() && !lacks_majority;
         leads.then_some(leader)
@@ -222,7 +222,7 @@ impl Roster {
             address,
             kept: Vec::new(),
         }));
-        let file = File {
+        let file = PeersFile {
             cluster: self.peers.me.cluster,
             replica: self.peers.me.replica,
             joined: self.has_joined(),

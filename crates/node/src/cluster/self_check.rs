@@ -17,7 +17,7 @@ use duramen_types::{ClusterId, HybridTime};
 use parking_lot::Mutex;
 
 use self::rules::{Histories, MAX_CLOCK_LEAD};
-use super::reachability::Reach;
+use super::reachability::Reachability;
 use super::rejection::Rejection;
 use super::tail_recovery::TailRecovery;
 use crate::local::LocalNode;
@@ -27,7 +27,7 @@ pub(super) struct SelfCheck {
     local: Arc<LocalNode>,
     peers: Arc<Peers>,
     tail: Arc<TailRecovery>,
-    reach: Mutex<Reach>,
+    reach: Mutex<Reachability>,
     state: Mutex<State>,
 }
 
@@ -68,12 +68,12 @@ impl SelfCheck {
     /// Records a status exchange. `responses` has each node that responded, with the nodes that it reaches.
     pub(super) fn record_responses(&self, responses: &BTreeMap<u64, Vec<u64>>) {
         let others = &self.local.shards.meta().members().voters - &[self.peers.me.replica].into();
-        self.reach.lock().after_round(responses, &others, self.local.uptime());
+        self.reach.lock().record_exchange(responses, &others, self.local.uptime());
     }
 
     /// The nodes that responded in the last status exchange.
     pub(super) fn responded(&self) -> Vec<u64> {
-        self.reach.lock().answered.clone()
+        self.reach.lock().responded.clone()
     }
 
     /// Records that the disk stalls now. Returns the uptime of the previous stall.
@@ -116,8 +116,8 @@ impl SelfCheck {
                 self.local.number()
             )));
         }
-        match shard.tail_guard.is_suspect().then(|| self.tail.trouble()).flatten() {
-            Some(trouble) => Err(unavailable(format!("node {}: {trouble}", self.local.number()))),
+        match shard.tail_guard.is_suspect().then(|| self.tail.problem()).flatten() {
+            Some(problem) => Err(unavailable(format!("node {}: {problem}", self.local.number()))),
             None => Ok(()),
         }
     }
@@ -228,8 +228,8 @@ impl SelfCheck {
         if self.state.lock().is_removed {
             return Some("it was taken off the cluster: stop it".to_owned());
         }
-        if let Some(trouble) = self.tail.trouble() {
-            return Some(trouble);
+        if let Some(problem) = self.tail.problem() {
+            return Some(problem);
         }
         if let Some(corruption) =
             self.local.shards.all().iter().find_map(|shard| self.unarchived_corruption(shard))

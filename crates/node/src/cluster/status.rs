@@ -14,7 +14,7 @@ use duramen_types::{ChainValue, Entry, EntryId, Index, ShardId};
 
 use super::exchange::{covered_corruption, ineligibility};
 use super::findings::{self, Facts};
-use super::{Cluster, GREETED_WITHIN, Member};
+use super::{Cluster, Member, STATUS_OVERDUE_AFTER};
 
 /// A replica's position and history. Replicas that have applied the same entry have the same chain value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +78,7 @@ impl Cluster {
             facts.rejection = self.append_rejection(member).map(|reason| (self.local.number(), reason));
             let greetings = members.replicas.iter().filter_map(|node| member.peers.greeting(*node));
             let corruption = greetings
-                .filter_map(|said| Some((shown(said.replica), covered_corruption(&said)?.to_owned())));
+                .filter_map(|status| Some((shown(status.replica), covered_corruption(&status)?.to_owned())));
             facts.covered_corruption.extend(corruption);
         }
         let (problems, warnings) = (findings::problems(&status, &facts), findings::warnings(&status, &facts));
@@ -127,7 +127,7 @@ impl Cluster {
         let nodes = members.replicas.iter().map(|replica| {
             // A node that missed the last exchange counts as unreachable as soon as its own status request is overdue too.
             let has_responded = responded.as_ref().is_some_and(|responded| responded.contains(replica));
-            let away_after = if has_responded { AWAY_AFTER } else { GREETED_WITHIN };
+            let away_after = if has_responded { AWAY_AFTER } else { STATUS_OVERDUE_AFTER };
             let peer = peers.get(replica);
             let silent = match peer {
                 _ if *replica == me => Some(Duration::ZERO),
@@ -142,9 +142,11 @@ impl Cluster {
             let of_it =
                 shards.iter().flat_map(|shard| &shard.replicas).filter(|one| one.node == shown(*replica));
             let (version, available_bytes, trouble) = match peer.and_then(|peer| peer.greeting.as_ref()) {
-                Some(said) => {
-                    (Some(said.version.clone()), Some(said.available), ineligibility(said).map(str::to_owned))
-                }
+                Some(status) => (
+                    Some(status.version.clone()),
+                    Some(status.available),
+                    ineligibility(status).map(str::to_owned),
+                ),
                 None if *replica == me => (
                     Some(duramen_telemetry::VERSION.to_owned()),
                     Some(self.local.available()),

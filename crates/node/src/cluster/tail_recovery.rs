@@ -109,7 +109,7 @@ impl TailRecovery {
     }
 
     /// Why this node takes no part in elections, if it doesn't.
-    pub(super) fn trouble(&self) -> Option<String> {
+    pub(super) fn problem(&self) -> Option<String> {
         self.untrusted().next()?;
         let awaited: Vec<String> = self.awaited.lock().iter().map(|node| shown(*node).to_string()).collect();
         if awaited.is_empty() {

@@ -35,7 +35,7 @@ impl Guard {
                 }
                 self.check_stream(&[Admin], stream)?;
             }
-            let _room = node.access().quotas.room_for(stream).await?;
+            let _room = node.access().quotas.reserve_stream(stream).await?;
             node.create_stream(stream, config).await
         };
         self.change(Entry::on("create_stream", stream), &[Admin, Append], stream, create).await
@@ -43,7 +43,7 @@ impl Guard {
 
     /// Producers find a stream's leader this way.
     pub async fn describe_stream(&self, stream: &StreamRef, as_of: Option<HybridTime>) -> Result<StreamInfo> {
-        self.may_look(&[Read, Append, Admin], stream, as_of)?;
+        self.check_read(&[Read, Append, Admin], stream, as_of)?;
         match as_of {
             None => self.node().describe_stream(stream).await,
             Some(time) => self.node().describe_stream_as_of(stream, time).await,
@@ -146,7 +146,7 @@ impl Guard {
         cursor: &CursorName,
         as_of: Option<HybridTime>,
     ) -> Result<CursorInfo> {
-        self.may_look(&[Read, Admin], stream, as_of)?;
+        self.check_read(&[Read, Admin], stream, as_of)?;
         match as_of {
             None => self.node().cursor(stream, cursor).await,
             Some(time) => self.node().cursor_as_of(stream, cursor, time).await,
@@ -160,7 +160,7 @@ impl Guard {
         limit: usize,
         as_of: Option<HybridTime>,
     ) -> Result<Vec<CursorInfo>> {
-        self.may_look(&[Read, Admin], stream, as_of)?;
+        self.check_read(&[Read, Admin], stream, as_of)?;
         match as_of {
             None => self.node().cursors_after(stream, after, limit).await,
             Some(time) => self.node().cursors_as_of(stream, after, limit, time).await,

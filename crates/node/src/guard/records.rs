@@ -4,19 +4,19 @@ use duramen_api::{AppendRequest, Appended, Encoder, ReadRequest, Result, StreamR
 use duramen_types::{ProducerId, TenantName};
 
 use super::{Guard, Limit, Right, named};
-use crate::access_control::LOOK_AGAIN;
-use crate::access_control::Pace;
+use crate::access_control::LIMIT_POLL_INTERVAL;
+use crate::access_control::Throttle;
 use crate::append::PendingAppend;
 use crate::read::ReadSession;
 
 /// The minimum size for which an append is charged. A smaller one costs the node about as much.
-const LEAST_BYTES: u64 = 1 << 10;
+const MIN_CHARGED_BYTES: u64 = 1 << 10;
 
 /// The appends of one session. A rate limit throttles them and never rejects one, because a rejection would break their order.
 #[derive(Debug)]
 pub struct Session {
     guard: Guard,
-    pace: Option<Pace>,
+    throttle: Option<Throttle>,
 }
 
 impl Guard {
@@ -36,13 +36,13 @@ impl Guard {
     pub async fn append(&self, request: AppendRequest) -> Result<Appended> {
         self.check_stream(&[Right::Append], &request.stream)?;
         self.count_call(&request.stream.tenant)?;
-        let (pace, bytes) =
-            (self.node().access().quotas.pace(&request.stream.tenant, Limit::AppendRate), cost(&request));
-        pace.take(bytes)?;
-        let room = self.node().access().quotas.room_for(&request.stream).await?;
+        let (throttle, bytes) =
+            (self.node().access().quotas.throttle(&request.stream.tenant, Limit::AppendRate), cost(&request));
+        throttle.take(bytes)?;
+        let room = self.node().access().quotas.reserve_stream(&request.stream).await?;
         let pending = self.node().admit_or_refuse(request).await?;
         drop(room);
-        acknowledged(pending, pace, bytes).await
+        acknowledged(pending, throttle, bytes).await
     }
 
     pub fn session(&self) -> Result<Session> {
@@ -50,7 +50,7 @@ impl Guard {
         let tenant = self.enforced().and_then(|token| token.tenant.as_ref());
         Ok(Session {
             guard: self.clone(),
-            pace: tenant.map(|tenant| self.node().access().quotas.pace(tenant, Limit::AppendRate)),
+            throttle: tenant.map(|tenant| self.node().access().quotas.throttle(tenant, Limit::AppendRate)),
         })
     }
 
@@ -61,16 +61,16 @@ impl Guard {
             self.token().and_then(|token| token.tenant.clone()).or(TenantName::parse("default").ok());
         let tenant = tenant.filter(|_| !self.token().is_some_and(|token| token.is_full_admin()));
         tenant
-            .map(|tenant| self.node().access().quotas.pace(&tenant, Limit::OperationRate).take(1))
+            .map(|tenant| self.node().access().quotas.throttle(&tenant, Limit::OperationRate).take(1))
             .transpose()?;
         self.node().allocate_producer().await
     }
 
     pub async fn read(&self, request: ReadRequest) -> Result<ReadSession> {
-        self.may_look(&[Right::Read], &request.stream, request.as_of)?;
-        let pace = self.node().access().quotas.pace(&request.stream.tenant, Limit::ReadRate);
+        self.check_read(&[Right::Read], &request.stream, request.as_of)?;
+        let throttle = self.node().access().quotas.throttle(&request.stream.tenant, Limit::ReadRate);
         let mut session = self.node().read(request).await?;
-        session.pace = Some(pace);
+        session.throttle = Some(throttle);
         Ok(session)
     }
 
@@ -82,8 +82,8 @@ impl Guard {
 impl Session {
     /// Waits until the next request may be read. Meanwhile the session holds nothing that other tenants need.
     pub async fn ready(&mut self) {
-        if let Some(pace) = &mut self.pace {
-            pace.wait().await;
+        if let Some(throttle) = &mut self.throttle {
+            throttle.wait().await;
         }
     }
 
@@ -94,32 +94,32 @@ impl Session {
     ) -> Result<impl Future<Output = Result<Appended>> + use<>> {
         let (node, tenant, bytes) = (self.guard.node(), &request.stream.tenant, cost(&request));
         self.guard.check_stream(&[Right::Append], &request.stream)?;
-        let pace = match &mut self.pace {
-            Some(pace) if pace.name == *tenant => pace,
+        let throttle = match &mut self.throttle {
+            Some(throttle) if throttle.name == *tenant => throttle,
             other => {
                 while self.guard.count_call(tenant).is_err() {
-                    tokio::time::sleep(LOOK_AGAIN).await;
+                    tokio::time::sleep(LIMIT_POLL_INTERVAL).await;
                 }
-                let pace = other.insert(node.access().quotas.pace(tenant, Limit::AppendRate));
-                pace.wait().await;
-                pace
+                let throttle = other.insert(node.access().quotas.throttle(tenant, Limit::AppendRate));
+                throttle.wait().await;
+                throttle
             }
         };
-        pace.charge(bytes);
-        let _room = node.access().quotas.room_for(&request.stream).await?;
-        Ok(acknowledged(node.admit(request).await?, pace.clone(), bytes))
+        throttle.charge(bytes);
+        let _room = node.access().quotas.reserve_stream(&request.stream).await?;
+        Ok(acknowledged(node.admit(request).await?, throttle.clone(), bytes))
     }
 }
 
 fn cost(request: &AppendRequest) -> u64 {
-    (request.payload.bytes() as u64).max(LEAST_BYTES)
+    (request.payload.bytes() as u64).max(MIN_CHARGED_BYTES)
 }
 
 /// Waits for the acknowledgement. A duplicate gets half of its cost refunded: it is not the producer's fault, but the log stores it anyway.
-async fn acknowledged(pending: PendingAppend, pace: Pace, bytes: u64) -> Result<Appended> {
+async fn acknowledged(pending: PendingAppend, throttle: Throttle, bytes: u64) -> Result<Appended> {
     let appended = pending.acknowledged().await?;
     if appended.duplicate {
-        pace.refund(bytes / 2);
+        throttle.refund(bytes / 2);
     }
     Ok(appended)
 }

@@ -14,43 +14,43 @@ use crate::errors::is_full;
 use crate::local::LocalNode;
 
 /// How long a result is reused. Each probe costs the WAL's disk two fsyncs.
-const AGE: Duration = Duration::from_secs(1);
+const MAX_RESULT_AGE: Duration = Duration::from_secs(1);
 /// How long the disk may take for the write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The latest probe of the data directory.
 #[derive(Debug, Default)]
-pub(super) struct Probe(Mutex<Look>);
+pub(super) struct Probe(Mutex<ProbeState>);
 
 #[derive(Debug, Default)]
-struct Look {
+struct ProbeState {
     /// When the last probe ended (on the monotonic clock), and its result.
     last: Option<(Duration, Check)>,
     /// A slow probe that is still running. No other probe starts in the meantime.
-    under_way: Option<JoinHandle<(Condition, String)>>,
+    in_progress: Option<JoinHandle<(Condition, String)>>,
 }
 
 impl Probe {
     /// Writes a file to the data directory, or returns the result of a recent write.
     pub(super) async fn check(&self, local: &LocalNode) -> Check {
         let clock = local.clock.wall();
-        let mut look = self.0.lock().await;
+        let mut state = self.0.lock().await;
         let start = clock.monotonic();
-        if let Some((at, check)) = &look.last
-            && start.saturating_sub(*at) < AGE
+        if let Some((at, check)) = &state.last
+            && start.saturating_sub(*at) < MAX_RESULT_AGE
         {
             return check.clone();
         }
-        let under_way = look.under_way.get_or_insert_with(|| {
+        let in_progress = state.in_progress.get_or_insert_with(|| {
             let (disk, data, blocking) = (Arc::clone(&local.disk), local.root.clone(), local.blocking);
             tokio::spawn(async move {
                 let written = blocking.run(move || write(&*disk, data)).await;
                 written.unwrap_or_else(|error| (Condition::Unhealthy, error.to_string()))
             })
         });
-        let (condition, detail) = match tokio::time::timeout(WRITE_TIMEOUT, under_way).await {
+        let (condition, detail) = match tokio::time::timeout(WRITE_TIMEOUT, in_progress).await {
             Ok(done) => {
-                look.under_way = None;
+                state.in_progress = None;
                 done.unwrap_or_else(|error| (Condition::Unhealthy, error.to_string()))
             }
             Err(_) => {
@@ -60,7 +60,7 @@ impl Probe {
             }
         };
         let check = timed(local, "data_directory", start, condition, detail);
-        look.last = Some((clock.monotonic(), check.clone()));
+        state.last = Some((clock.monotonic(), check.clone()));
         check
     }
 }
@@ -86,7 +86,7 @@ mod tests {
     use crate::{Environment, Node};
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn who_asks_for_the_health_again_and_again_costs_the_disk_little() {
+    async fn repeated_health_checks_share_one_write() {
         let disk = SimDisk::new(1);
         let mut config = Config::default();
         config.node.data = PathBuf::from("/data");

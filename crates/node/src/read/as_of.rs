@@ -17,13 +17,13 @@ use crate::local::LocalNode;
 const REPLAY_BYTES: u64 = 4 << 20;
 
 /// A stream in a past state of its shard.
-pub(crate) struct Recalled {
+pub(crate) struct PastStream {
     state: Arc<ShardState>,
     pub(crate) id: StreamId,
     pub(crate) time: HybridTime,
 }
 
-impl Recalled {
+impl PastStream {
     pub(crate) fn stream(&self) -> &Stream {
         self.state.stream(self.id).expect("it was found by its name in this very state")
     }
@@ -47,7 +47,7 @@ impl AsOf {
     }
 
     /// The stream that had this name at `time`.
-    pub(crate) async fn recall(&self, name: &StreamRef, time: HybridTime) -> Result<Recalled> {
+    pub(crate) async fn stream_at(&self, name: &StreamRef, time: HybridTime) -> Result<PastStream> {
         let state = self.state_as_of(self.local.shards.of_stream(name), time).await?;
         let found = state.stream_id(&name.tenant, &name.name).filter(|id| state.stream(*id).is_some());
         let id = found.ok_or_else(|| {
@@ -59,7 +59,7 @@ impl AsOf {
                 ),
             )
         })?;
-        Ok(Recalled { state, id, time })
+        Ok(PastStream { state, id, time })
     }
 
     pub(crate) async fn describe_stream_as_of(
@@ -67,8 +67,8 @@ impl AsOf {
         stream: &StreamRef,
         time: HybridTime,
     ) -> Result<StreamInfo> {
-        let recalled = self.recall(stream, time).await?;
-        Ok(self.catalog.info(self.local.shards.of_stream(stream).id, recalled.id, recalled.stream()))
+        let past_stream = self.stream_at(stream, time).await?;
+        Ok(self.catalog.info(self.local.shards.of_stream(stream).id, past_stream.id, past_stream.stream()))
     }
 
     pub(crate) async fn list_streams_as_of(

@@ -11,8 +11,8 @@ use duramen_types::batch::Batch;
 use duramen_types::{HybridTime, Offset, StreamId};
 use futures::future::BoxFuture;
 
-use super::as_of::{AsOf, Recalled};
-use super::places::Places;
+use super::as_of::{AsOf, PastStream};
+use super::permits::ReadPermits;
 use super::{Extent, ReadSession, Scope, below_trim, blocking};
 use crate::archiving::ColdReader;
 use crate::call::attended;
@@ -31,7 +31,7 @@ pub(crate) struct Reads {
     pub(super) corruption: Arc<Corruption>,
     pub(crate) as_of: AsOf,
     /// The permits for reads of the WAL, and for reads of the archive.
-    places: [Arc<Places>; 2],
+    permits: [Arc<ReadPermits>; 2],
 }
 
 impl Reads {
@@ -43,8 +43,8 @@ impl Reads {
         listen: &Listen,
     ) -> Self {
         let as_of = AsOf::new(Arc::clone(&local), Arc::clone(&catalog), Arc::clone(&corruption));
-        let places = [(); 2].map(|()| Places::new(listen.readers, listen.header_timeout));
-        Self { local, cluster, catalog, corruption, as_of, places }
+        let permits = [(); 2].map(|()| ReadPermits::new(listen.readers, listen.header_timeout));
+        Self { local, cluster, catalog, corruption, as_of, permits }
     }
 
     pub(crate) async fn read(self: &Arc<Self>, request: ReadRequest) -> Result<ReadSession> {
@@ -102,23 +102,28 @@ impl Reads {
         from: &ReadFrom,
         time: HybridTime,
     ) -> Result<ReadSession> {
-        let recalled = self.as_of.recall(name, time).await?;
-        let found = recalled.stream();
+        let past_stream = self.as_of.stream_at(name, time).await?;
+        let found = past_stream.stream();
         let (first, tail) = (found.trimmed, found.next);
         let cursor = match from {
             ReadFrom::Cursor(cursor) => found.cursors.get(cursor).map(|cursor| cursor.offset),
             _ => None,
         };
-        let mut session = self.session_of_past(name, &recalled, first);
+        let mut session = self.session_of_past(name, &past_stream, first);
         session.start(from, first, tail, cursor).await?;
         Ok(session)
     }
 
-    fn session_of_past(self: &Arc<Self>, name: &StreamRef, recalled: &Recalled, next: Offset) -> ReadSession {
+    fn session_of_past(
+        self: &Arc<Self>,
+        name: &StreamRef,
+        past_stream: &PastStream,
+        next: Offset,
+    ) -> ReadSession {
         let shard = Arc::clone(self.local.shards.of_stream(name));
-        let found = recalled.stream();
+        let found = past_stream.stream();
         let scope = Scope::Past { first: found.trimmed, tail: found.next };
-        self.session(shard, name, recalled.id, scope, next)
+        self.session(shard, name, past_stream.id, scope, next)
     }
 
     fn session(
@@ -143,9 +148,9 @@ impl Reads {
             cold: None,
             is_for_client: false,
             opening: None,
-            place: None,
-            turn: 0,
-            pace: None,
+            permit: None,
+            bytes_since_permit: 0,
+            throttle: None,
             keep_alive: None,
         }
     }
@@ -160,17 +165,17 @@ impl Reads {
     }
 
     /// Like [`Self::time_of`], for a past state of the stream.
-    pub(crate) async fn time_recalled(
+    pub(crate) async fn past_time_of(
         self: &Arc<Self>,
         name: &StreamRef,
-        recalled: &Recalled,
+        past_stream: &PastStream,
         offset: Offset,
     ) -> Result<Option<HybridTime>> {
-        first_time(self.session_of_past(name, recalled, offset)).await
+        first_time(self.session_of_past(name, past_stream, offset)).await
     }
 
-    pub(super) fn places(&self, source: ReadSource) -> &Arc<Places> {
-        let [local, archive] = &self.places;
+    pub(super) fn permits(&self, source: ReadSource) -> &Arc<ReadPermits> {
+        let [local, archive] = &self.permits;
         match source {
             ReadSource::Local => local,
             ReadSource::Archive => archive,

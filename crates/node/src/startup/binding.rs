@@ -174,15 +174,15 @@ fn branch_of(description: &NodeDescription, configured: &config::Archive) -> Res
 /// happens on a branch that continues another, and after a repair. Returns what was read from the archive.
 ///
 /// It is safe to repeat after a crash: a shard counts as seeded once its Raft log says so, and its checkpoint is durable before that.
-pub(super) async fn enter_history(
+pub(super) async fn seed_from_archive(
     binding: &Binding,
-    around: &Surroundings,
+    context: &Surroundings,
     directory: &DataDir,
     config: &Config,
 ) -> Result<Option<archiving::Entered>, StartError> {
     let lacking: Vec<ShardId> = (0..=binding.description.shards)
         .map(ShardId::new)
-        .filter(|shard| lacks_state(around, *shard))
+        .filter(|shard| lacks_state(context, *shard))
         .collect();
     if lacking.is_empty() {
         return Ok(None);
@@ -191,49 +191,49 @@ pub(super) async fn enter_history(
     if binding.away.is_some()
         && let Some(id) = binding.description.archive
     {
-        let (branch, clock) = (&binding.branch, around.clock.wall());
+        let (branch, clock) = (&binding.branch, context.clock.wall());
         let (config, store) = (&config.archive, &binding.store);
         let restored =
-            archiving::open_restored(&folders, id, branch, config, clock, store, around.blocking).await;
+            archiving::open_restored(&folders, id, branch, config, clock, store, context.blocking).await;
         if let Some(restored) = restored {
             // Only the archive could prove that the node has lost entries. Without it, the cached archived ends are the best evidence.
             let archived = archiving::archived_ends(&directory.archived(), &binding.description);
-            let states = enter_all(lacking, &restored.view, &restored.history, &archived, around).await?;
+            let states = seed_shards(lacking, &restored.view, &restored.history, &archived, context).await?;
             return Ok(Some(archiving::Entered { view: None, states }));
         }
     }
     let view = BranchView::open(&binding.store, &binding.branch).await?;
-    let history = archiving::open_history(&view, folders.hydrated, &config.archive, around.blocking);
-    let states = enter_all(lacking, &view, &history, &[], around).await?;
+    let history = archiving::open_history(&view, folders.hydrated, &config.archive, context.blocking);
+    let states = seed_shards(lacking, &view, &history, &[], context).await?;
     Ok(Some(archiving::Entered { view: Some(view), states }))
 }
 
-async fn enter_all(
+async fn seed_shards(
     lacking: Vec<ShardId>,
     view: &BranchView,
     history: &History,
     archived: &[Index],
-    around: &Surroundings,
+    context: &Surroundings,
 ) -> Result<BTreeMap<ShardId, ShardState>, StartError> {
     let entering = stream::iter(lacking).map(|shard| {
         let archived = archived.get(usize::from(shard.get())).copied().unwrap_or_default();
-        enter(shard, view, history, archived, around)
+        seed_shard(shard, view, history, archived, context)
     });
     entering.buffer_unordered(archiving::SHARDS_AT_ONCE).try_collect().await
 }
 
 /// `archived` is an index up to which the shard is known to be archived.
-async fn enter(
+async fn seed_shard(
     shard: ShardId,
     view: &BranchView,
     history: &History,
     archived: Index,
-    around: &Surroundings,
+    context: &Surroundings,
 ) -> Result<(ShardId, ShardState), StartError> {
     let shard_view = view.shard(shard).await?;
     let start = view.log(shard).await?.start();
     let archived = archived.max(shard_view.tip().end);
-    let log = around.wal.log_state(shard);
+    let log = context.wal.log_state(shard);
     let end = match log.purged {
         Some(purged) => purged.index.next(),
         None if archived == start.end => start.end,
@@ -249,17 +249,17 @@ async fn enter(
         Err(error) if log.purged.is_some() && history.has_expired(&error).await? => {
             let state = history.state_at(&shard_view, shard_view.tip().end.min(log.end)).await?;
             let is_own =
-                state.applied().is_some_and(|id| around.wal.term_of(shard, id.index) == Some(id.term));
+                state.applied().is_some_and(|id| context.wal.term_of(shard, id.index) == Some(id.term));
             is_own.then_some(state).ok_or(error)?
         }
         state => state?,
     };
-    let records = seed(around, state.clone(), &log)?;
+    let records = seed(context, state.clone(), &log)?;
     if records.is_empty() {
         return Ok((shard, state));
     }
     let (done, written) = oneshot::channel();
-    around.wal.submit(
+    context.wal.submit(
         records,
         Box::new(move |result| {
             // The receiver is gone if the start was cancelled.
@@ -271,10 +271,10 @@ async fn enter(
 }
 
 /// Whether the shard's Raft log is empty, or starts after the end of its checkpoint.
-fn lacks_state(around: &Surroundings, shard: ShardId) -> bool {
-    let log = around.wal.log_state(shard);
+fn lacks_state(context: &Surroundings, shard: ShardId) -> bool {
+    let log = context.wal.log_state(shard);
     let Some(purged) = log.purged else { return log.last.is_none() };
-    let checkpoint = Checkpoint::load(&*around.disk, &around.checkpoints, shard);
+    let checkpoint = Checkpoint::load(&*context.disk, &context.checkpoints, shard);
     if let Err(error) = &checkpoint {
         // Treat the checkpoint as missing. The archive has the same state.
         tracing::warn!(%shard, %error, "the checkpoint is not used: the archive has what it held");

@@ -9,7 +9,7 @@ use duramen_types::BranchName;
 use duramen_wal::{Disk, datadir};
 
 use crate::archiving;
-use crate::errors::{is_full, unread};
+use crate::errors::{describe_wal_error, is_full};
 
 /// Why a node could not start. No existing data is lost.
 #[derive(Debug, thiserror::Error)]
@@ -124,7 +124,7 @@ impl StartError {
                     ))
                 }
                 Self::Log(error @ duramen_wal::Error::Io { action: "read", .. }) => {
-                    Self::Other(unread(error))
+                    Self::Other(describe_wal_error(error))
                 }
                 _ => self,
             };

@@ -18,13 +18,13 @@ use super::{StartError, StartupStatus};
 use crate::archiving;
 use crate::cluster::join_addresses;
 
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+const FIRST_RETRY: Duration = Duration::from_millis(200);
+const LONGEST_RETRY: Duration = Duration::from_secs(2);
 /// The timeouts for a member's status, and for the assignment of an id.
-const GREETED: Duration = Duration::from_secs(1);
-const ENROLLED: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+const ENROL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum time between two warnings about waiting for a cluster.
-const SAY_AGAIN: Duration = Duration::from_secs(30);
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Binds a new directory to an existing cluster. Returns without doing so if this node should bootstrap one.
 pub(super) async fn join(
@@ -48,12 +48,14 @@ pub(super) async fn join(
         }
         (None, None) => None,
     };
-    let (mut pause, mut said) = (FIRST_PAUSE, None);
+    let (mut pause, mut last_warning) = (FIRST_RETRY, None);
     loop {
-        let greeted =
-            addresses.iter().map(|address| greet(transport, address)).collect::<FuturesUnordered<_>>();
+        let greeted = addresses
+            .iter()
+            .map(|address| request_status(transport, address))
+            .collect::<FuturesUnordered<_>>();
         let first = greeted.filter_map(std::future::ready).boxed().next().await;
-        let is_answered = first.is_some();
+        let has_responded = first.is_some();
         if let Some((address, member)) = first {
             let enrolled = match check(config, &address, &member, store.as_ref()).await {
                 Err(StartError::Archive(error)) if error.is_retryable() => Err(error.to_string()),
@@ -66,7 +68,7 @@ pub(super) async fn join(
             }
         }
         let waits_for = match &store {
-            _ if is_answered => Some(
+            _ if has_responded => Some(
                 "the cluster answers, and gives this node no number. That takes a majority of its nodes: start \
                  them. If they are gone, see the runbook, \"Cluster majority lost\""
                     .to_owned(),
@@ -92,17 +94,19 @@ pub(super) async fn join(
             status.report(&format!("it is waiting to join a cluster at {}: {reason}", addresses.join(",")));
         }
         let now = clock.monotonic();
-        if let Some(reason) = waits_for.filter(|_| said.is_none_or(|at| now.saturating_sub(at) > SAY_AGAIN)) {
+        if let Some(reason) =
+            waits_for.filter(|_| last_warning.is_none_or(|at| now.saturating_sub(at) > WARNING_INTERVAL))
+        {
             tracing::warn!(join = addresses.join(","), reason, "waiting for a cluster to join");
-            said = Some(now);
+            last_warning = Some(now);
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        pause = (pause * 2).min(LONGEST_RETRY);
     }
 }
 
 /// Whether another node has won the race to bootstrap, and this directory can be reset because it has no data yet.
-pub(super) fn is_beaten(error: &StartError, config: &Config, directory: &DataDir) -> bool {
+pub(super) fn lost_bootstrap_race(error: &StartError, config: &Config, directory: &DataDir) -> bool {
     let is_owned = matches!(
         error,
         StartError::Archive(ArchiveError::Owned { .. })
@@ -112,9 +116,9 @@ pub(super) fn is_beaten(error: &StartError, config: &Config, directory: &DataDir
     is_owned && !join_addresses(config).is_empty() && is_untouched()
 }
 
-async fn greet(transport: &dyn Transport, address: &str) -> Option<(String, Greeting)> {
-    let greeting = match peers::who_is(transport, address, Kind::Greet, GREETED).await {
-        Ok(answer) => Greeting::decode(&answer).map_err(|error| error.to_string()),
+async fn request_status(transport: &dyn Transport, address: &str) -> Option<(String, Greeting)> {
+    let greeting = match peers::who_is(transport, address, Kind::Greet, STATUS_TIMEOUT).await {
+        Ok(response) => Greeting::decode(&response).map_err(|error| error.to_string()),
         Err(Failed::Refused(reason)) => Err(reason),
         Err(Failed::Unsent(_) | Failed::Lost(_)) => return None,
     };
@@ -130,9 +134,9 @@ async fn check(
     member: &Greeting,
     store: Option<&Store>,
 ) -> Result<(), StartError> {
-    let refuse = |reason: String| Err(StartError::Other(reason));
+    let reject = |reason: String| Err(StartError::Other(reason));
     if let Some(shards) = config.cluster.shards.filter(|shards| *shards != member.shards) {
-        return refuse(format!(
+        return reject(format!(
             "the cluster at {at} has {} shards, and cluster.shards is {shards} here: leave it out",
             member.shards
         ));
@@ -145,19 +149,19 @@ async fn check(
                 Err(error) => return Err(error.into()),
             };
             if let Some(other) = other {
-                return refuse(format!(
+                return reject(format!(
                     "the cluster at {at} writes archive {theirs}, and {} holds {other}: give all nodes the same archive.url",
                     store.url()
                 ));
             }
         }
         (None, Some(theirs)) => {
-            return refuse(format!(
+            return reject(format!(
                 "the cluster at {at} writes archive {theirs}: set archive.url (--archive) here too, as on its other nodes"
             ));
         }
         (Some(_), None) => {
-            return refuse(format!(
+            return reject(format!(
                 "the cluster at {at} has no archive, and this node's archive.url is set: leave it out, or give it to all nodes"
             ));
         }
@@ -165,7 +169,7 @@ async fn check(
     }
     let branch = config.archive.branch.as_ref().map(ToString::to_string);
     if let Some(branch) = branch.filter(|branch| member.archive.is_some() && *branch != member.branch) {
-        return refuse(format!(
+        return reject(format!(
             "the cluster at {at} writes branch {}, and archive.branch is {branch} here: leave it out",
             member.branch
         ));
@@ -174,7 +178,7 @@ async fn check(
 }
 
 async fn enrol(transport: &dyn Transport, address: &str) -> Result<u64, Failed> {
-    let response = peers::who_is(transport, address, Kind::Enrol, ENROLLED).await?;
+    let response = peers::who_is(transport, address, Kind::Enrol, ENROL_TIMEOUT).await?;
     peers::decode_number(&response).map_err(|error| Failed::Lost(error.to_string()))
 }
 

@@ -18,9 +18,9 @@ use duramen_wal::datadir::{DataDir, LOST};
 use futures::future::join_all;
 
 use super::{StartError, StartupStatus};
-use crate::cluster::{GREETING_TIMEOUT, join_addresses, known_peers, removal_message, store_fence};
+use crate::cluster::{STATUS_TIMEOUT, join_addresses, known_peers, removal_message, store_fence};
 
-const ROUND_PAUSE: Duration = Duration::from_millis(250);
+const EXCHANGE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a leader may take to commit a tick, in addition to a lease.
 const TICK_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this time the files are examined again: an operator may have mounted a volume, or the archive may be back.
@@ -67,7 +67,7 @@ pub(super) struct Quarantine<'a> {
 
 /// The result of one status exchange.
 #[derive(Default)]
-struct Round {
+struct Exchange {
     /// The nodes that accept this one as their member, each with its number of data shards.
     members: BTreeMap<u64, u16>,
     objection: Option<Obstacle>,
@@ -99,17 +99,17 @@ impl<'a> Quarantine<'a> {
         }
         let mut obstacle = self.local_obstacle().unwrap_or(Obstacle::NoProof);
         while self.uptime() < RECHECK_AFTER {
-            let trouble = format!("its data directory is corrupt: {}. {obstacle}", self.corruption);
-            if status.report(&trouble) {
-                tracing::error!(reason = trouble, "this node is out of its cluster, and keeps its files");
+            let problem = format!("its data directory is corrupt: {}. {obstacle}", self.corruption);
+            if status.report(&problem) {
+                tracing::error!(reason = problem, "this node is out of its cluster, and keeps its files");
             }
-            let round = self.greet(trouble).await;
-            obstacle = match round.objection.or_else(|| self.local_obstacle()) {
+            let exchange = self.greet(problem).await;
+            obstacle = match exchange.objection.or_else(|| self.local_obstacle()) {
                 Some(obstacle) => obstacle,
-                None if self.prove(&round.members).await => return self.set_aside(),
+                None if self.prove(&exchange.members).await => return self.set_aside(),
                 None => Obstacle::NoProof,
             };
-            tokio::time::sleep(ROUND_PAUSE).await;
+            tokio::time::sleep(EXCHANGE_INTERVAL).await;
         }
         Ok(())
     }
@@ -149,7 +149,7 @@ impl<'a> Quarantine<'a> {
 
     /// Sends this node's status to the others, so that their `cluster status` shows `problem` and their leaders accept a tick from this
     /// node.
-    async fn greet(&self, trouble: String) -> Round {
+    async fn greet(&self, problem: String) -> Exchange {
         let (peers, me) = (&self.peers, &self.peers.me);
         let greeting = Greeting {
             cluster: Some(me.cluster),
@@ -161,7 +161,7 @@ impl<'a> Quarantine<'a> {
             version: duramen_telemetry::VERSION.to_owned(),
             zone: self.config.node.zone.clone().unwrap_or_default(),
             available: self.available(),
-            unfit: Some(trouble),
+            unfit: Some(problem),
             lease: self.config.cluster.lease,
             majority: join_addresses(self.config).len() as u64 / 2 + 1,
             ..Greeting::default()
@@ -170,26 +170,26 @@ impl<'a> Quarantine<'a> {
         let responses = self
             .addresses()
             .into_iter()
-            .map(async |address| (peers.greet(&address, greeting.clone(), GREETING_TIMEOUT).await, address));
-        let mut round = Round::default();
+            .map(async |address| (peers.greet(&address, greeting.clone(), STATUS_TIMEOUT).await, address));
+        let mut exchange = Exchange::default();
         for (response, address) in join_all(responses).await {
             match response {
                 Ok(other) if other.replica == me.replica => {
-                    round.objection = Some(Obstacle::Duplicate(address))
+                    exchange.objection = Some(Obstacle::Duplicate(address))
                 }
                 Ok(other) => {
                     let (node, shards) = (other.replica, other.shards);
-                    round
+                    exchange
                         .members
                         .extend(peers.met(Arc::new(other), Some(&address)).ok().map(|()| (node, shards)));
                 }
                 Err(Failed::Refused(reason)) if reason == removal_message(me.replica) => {
-                    round.objection = Some(Obstacle::Removed)
+                    exchange.objection = Some(Obstacle::Removed)
                 }
                 Err(error) => tracing::debug!(%address, %error, "the greeting failed"),
             }
         }
-        round
+        exchange
     }
 
     /// Whether every shard has committed a tick by now. Each member is asked, and only a shard's leader complies.

@@ -163,7 +163,9 @@ impl Opener<'_> {
                 .await?;
             match bind(config, directory, self.store.clone(), clock, random).await {
                 // Another node bootstraps the cluster.
-                Err(error) if joining::is_beaten(&error, config, directory) => directory.forget()?,
+                Err(error) if joining::lost_bootstrap_race(&error, config, directory) => {
+                    directory.forget()?
+                }
                 bound => return bound,
             }
         }

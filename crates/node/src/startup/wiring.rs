@@ -16,7 +16,7 @@ use super::StartError;
 use crate::access_control::{Access, TokenStore};
 use crate::append::Appends;
 use crate::catalog::Catalog;
-use crate::cluster::{Cluster, GREETED_WITHIN, RpcHandler, StoredRoster, VoterTarget};
+use crate::cluster::{Cluster, RpcHandler, STATUS_OVERDUE_AFTER, StoredRoster, VoterTarget};
 use crate::corruption::Corruption;
 use crate::cursors::Cursors;
 use crate::gauges::Gauges;
@@ -96,7 +96,7 @@ pub(super) async fn activate(
         tasks.spawn("cluster", cluster.clone().run());
         cluster.check_growth_with_peers().await;
         if !is_member && !local.has_archive() {
-            tokio::time::sleep(GREETED_WITHIN).await;
+            tokio::time::sleep(STATUS_OVERDUE_AFTER).await;
         }
     }
     if is_member {

@@ -37,7 +37,7 @@ pub const ITEMS_PER_PAGE: usize = 256;
 
 /// The type of a page's items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
+pub enum PageKind {
     Rows,
     Streams,
 }
@@ -56,12 +56,12 @@ pub struct Directory {
 
 /// Why part of a file could not be read.
 #[derive(Debug)]
-pub enum Unread {
+pub enum PageError {
     Io(io::Error),
     Damaged(DecodeError),
 }
 
-impl From<io::Error> for Unread {
+impl From<io::Error> for PageError {
     fn from(error: io::Error) -> Self {
         // A file that is shorter than its own counts imply was truncated.
         if error.kind() == io::ErrorKind::UnexpectedEof {
@@ -71,7 +71,7 @@ impl From<io::Error> for Unread {
     }
 }
 
-impl From<DecodeError> for Unread {
+impl From<DecodeError> for PageError {
     fn from(error: DecodeError) -> Self {
         Self::Damaged(error)
     }
@@ -91,14 +91,14 @@ pub fn encode(chunk: &Chunk) -> Vec<u8> {
         out.u64(row.time.as_micros()).i64(row.max_timestamp).u64(row.before);
         out.into_bytes()
     });
-    put_pages(&mut bytes, chunk.entries.start, Kind::Rows, rows);
+    put_pages(&mut bytes, chunk.entries.start, PageKind::Rows, rows);
     let streams = items.iter().map(|item| {
         let mut out = Writer::with_capacity(ITEM);
         out.u64(item.stream.get()).u64(item.end.next.get()).u64(item.end.bytes);
         out.u64(item.end.last.as_micros()).i64(item.max_timestamp).u32(item.first).u32(item.rows);
         out.into_bytes()
     });
-    put_pages(&mut bytes, chunk.entries.start, Kind::Streams, streams);
+    put_pages(&mut bytes, chunk.entries.start, PageKind::Streams, streams);
     let mut out = Writer::new();
     for page in items.chunks(ITEMS_PER_PAGE) {
         out.u64(page.first().map_or(0, |item| item.stream.get()));
@@ -110,7 +110,7 @@ pub fn encode(chunk: &Chunk) -> Vec<u8> {
     bytes
 }
 
-fn put_pages(bytes: &mut Vec<u8>, first: Index, kind: Kind, items: impl Iterator<Item = Vec<u8>>) {
+fn put_pages(bytes: &mut Vec<u8>, first: Index, kind: PageKind, items: impl Iterator<Item = Vec<u8>>) {
     let (mut page, mut number) = (Vec::with_capacity(ITEM * ITEMS_PER_PAGE), 0);
     let mut put = |page: &mut Vec<u8>| {
         bytes.extend_from_slice(page);
@@ -129,12 +129,12 @@ fn put_pages(bytes: &mut Vec<u8>, first: Index, kind: Kind, items: impl Iterator
     }
 }
 
-fn page_crc(first: Index, kind: Kind, number: u32, page: &[u8]) -> u32 {
+fn page_crc(first: Index, kind: PageKind, number: u32, page: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     crc.update(&first.get().to_le_bytes());
     crc.update(&[match kind {
-        Kind::Rows => 0,
-        Kind::Streams => 1,
+        PageKind::Rows => 0,
+        PageKind::Streams => 1,
     }]);
     crc.update(&number.to_le_bytes());
     crc.update(page);
@@ -159,9 +159,9 @@ const fn length(items: u32) -> u64 {
 
 impl Directory {
     /// Reads the directory of the file of `shard` that begins with entry `first`.
-    pub fn read(file: &File, shard: ShardId, first: Index) -> Result<Self, Unread> {
+    pub fn read(file: &File, shard: ShardId, first: Index) -> Result<Self, PageError> {
         let len = file.len()?;
-        let invalid = |why: String| Unread::Damaged(DecodeError::invalid(WHAT, why));
+        let invalid = |why: String| PageError::Damaged(DecodeError::invalid(WHAT, why));
         let mut header = [0; HEADER];
         file.read_exact_at(&mut header, 0)?;
         let mut reader = Reader::new(WHAT, &header);
@@ -211,10 +211,10 @@ impl Directory {
         after.checked_sub(1).and_then(|page| u32::try_from(page).ok())
     }
 
-    fn page(&self, file: &File, kind: Kind, number: u32) -> Result<Vec<u8>, Unread> {
+    fn page(&self, file: &File, kind: PageKind, number: u32) -> Result<Vec<u8>, PageError> {
         let (items, start) = match kind {
-            Kind::Rows => (self.rows, HEADER as u64),
-            Kind::Streams => (self.streams, HEADER as u64 + length(self.rows)),
+            PageKind::Rows => (self.rows, HEADER as u64),
+            PageKind::Streams => (self.streams, HEADER as u64 + length(self.rows)),
         };
         let per_page = ITEMS_PER_PAGE as u32;
         let held = items.saturating_sub(number.saturating_mul(per_page)).min(per_page);
@@ -234,14 +234,14 @@ impl Directory {
     }
 
     /// Reads every page.
-    pub fn check(&self, file: &File) -> Result<(), Unread> {
+    pub fn check(&self, file: &File) -> Result<(), PageError> {
         (0..pages(self.rows)).try_for_each(|number| self.rows(file, number).map(drop))?;
         (0..pages(self.streams)).try_for_each(|number| self.streams(file, number).map(drop))
     }
 
     /// Reads one page of rows.
-    pub fn rows(&self, file: &File, number: u32) -> Result<Arc<[Row]>, Unread> {
-        let bytes = self.page(file, Kind::Rows, number)?;
+    pub fn rows(&self, file: &File, number: u32) -> Result<Arc<[Row]>, PageError> {
+        let bytes = self.page(file, PageKind::Rows, number)?;
         let mut reader = Reader::new(WHAT, &bytes);
         let mut rows = Vec::with_capacity(bytes.len() / ITEM);
         while reader.remaining() > 0 {
@@ -259,8 +259,8 @@ impl Directory {
     }
 
     /// Reads one page of streams.
-    pub fn streams(&self, file: &File, number: u32) -> Result<Arc<[StreamItem]>, Unread> {
-        let bytes = self.page(file, Kind::Streams, number)?;
+    pub fn streams(&self, file: &File, number: u32) -> Result<Arc<[StreamItem]>, PageError> {
+        let bytes = self.page(file, PageKind::Streams, number)?;
         let mut reader = Reader::new(WHAT, &bytes);
         let mut streams = Vec::with_capacity(bytes.len() / ITEM);
         while reader.remaining() > 0 {
@@ -324,7 +324,7 @@ mod tests {
     }
 
     /// Decodes a whole file, page by page.
-    fn decode(bytes: &[u8]) -> Result<(Index, Vec<Row>, Vec<StreamItem>), Unread> {
+    fn decode(bytes: &[u8]) -> Result<(Index, Vec<Row>, Vec<StreamItem>), PageError> {
         let disk = SimDisk::new(1);
         let path = Path::new("/i/file");
         disk.create_dir(Path::new("/i"))?;
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_file_is_the_golden_one() {
+    fn index_file_matches_golden_file() {
         let mut chunk = unsealed_chunk(20);
         let end = StreamEnd { next: Offset::new(50), bytes: 2000, last: HybridTime::from_micros(1019) };
         chunk.seal([1, 9].into_iter().map(|id| (StreamId::new(id), end)));
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_survives_its_file() {
+    fn chunk_round_trips_through_its_file() {
         let chunk = chunk();
         let (end, rows, streams) = decode(&encode(&chunk)).unwrap();
         assert_eq!(end, chunk.entries.end);
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_never_believed() {
+    fn truncated_or_corrupt_file_is_rejected() {
         let bytes = encode(&chunk());
         for len in (0..bytes.len()).step_by(7) {
             assert!(decode(&bytes[..len]).is_err(), "truncated to {len}");
@@ -377,11 +377,11 @@ mod tests {
     }
 
     #[test]
-    fn pages_that_changed_places_are_not_believed() {
+    fn swapped_pages_are_rejected() {
         let mut bytes = encode(&chunk());
         let page = ITEM * ITEMS_PER_PAGE + CRC;
         let (one, other) = bytes[HEADER..HEADER + 2 * page].split_at_mut(page);
         one.swap_with_slice(other);
-        assert!(matches!(decode(&bytes), Err(Unread::Damaged(DecodeError::Checksum { .. }))));
+        assert!(matches!(decode(&bytes), Err(PageError::Damaged(DecodeError::Checksum { .. }))));
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use duramen_types::{HybridTime, Index, Offset, StreamId};
 
 use super::chunk::{StreamEnd, StreamItem};
-use super::{Error, HotIndex, Part, Parts, ROWS_PER_LOOKUP, Row};
+use super::{Error, HotIndex, Parts, ROWS_PER_LOOKUP, Row, SealedChunk};
 
 /// The number of files, starting with the current one, that a sequential reader tries before a binary search.
 const FILES_AHEAD: usize = 2;
@@ -77,7 +77,7 @@ impl HotIndex {
         rows: &mut VecDeque<Row>,
     ) -> Result<bool, Error> {
         let given = rows.len();
-        self.unless_purged(|| {
+        self.retry_if_purged(|| {
             rows.truncate(given);
             if self.locate_in_memory(stream, offset, rows) {
                 return Ok(true);
@@ -102,7 +102,7 @@ impl HotIndex {
     /// Like [`Self::locate`], within one sealed chunk.
     fn rows_at(
         &self,
-        part: &Part,
+        part: &SealedChunk,
         stream: StreamId,
         offset: Offset,
         rows: &mut VecDeque<Row>,
@@ -131,7 +131,7 @@ impl HotIndex {
         from: Offset,
         timestamp: i64,
     ) -> Result<TimestampHit, Error> {
-        self.unless_purged(|| {
+        self.retry_if_purged(|| {
             let first: Cell<Option<Row>> = Cell::new(None);
             let mut found = None;
             let mut look = |rows: &[Row]| {
@@ -141,7 +141,7 @@ impl HotIndex {
                 found = rows.iter().find(|row| row.max_timestamp >= timestamp).copied();
                 found.is_none()
             };
-            let part = |part: &Part, item: &StreamItem, look: &mut dyn FnMut(&[Row]) -> bool| {
+            let part = |part: &SealedChunk, item: &StreamItem, look: &mut dyn FnMut(&[Row]) -> bool| {
                 // Once the first row is found, all later rows are past `from`.
                 let skip = match first.get() {
                     Some(_) => 0,
@@ -166,7 +166,7 @@ impl HotIndex {
 
     /// The first row of `stream` that `limit` keeps.
     pub fn first_kept(&self, stream: StreamId, limit: Limit) -> Result<Kept, Error> {
-        self.unless_purged(|| {
+        self.retry_if_purged(|| {
             let (parts, begin) = {
                 let inner = self.inner.read();
                 let begin = inner.sealed.front().map_or(inner.open.entries.start, |part| part.first);
@@ -184,7 +184,7 @@ impl HotIndex {
                 kept = rows.get(refused).map(|row| (*row, known));
                 kept.is_none()
             };
-            let part = |part: &Part, item: &StreamItem, look: &mut dyn FnMut(&[Row]) -> bool| {
+            let part = |part: &SealedChunk, item: &StreamItem, look: &mut dyn FnMut(&[Row]) -> bool| {
                 let refused = self.partition(part, item, |row| !limit.keeps(row))?;
                 let before = match refused.checked_sub(1) {
                     Some(before) => look(&[self.row(part, item, before)?]),
@@ -234,7 +234,7 @@ impl HotIndex {
         mut parts: Parts,
         stream: StreamId,
         beyond: impl Fn(&StreamEnd) -> bool,
-        part: impl Fn(&Part, &StreamItem, &mut dyn FnMut(&[Row]) -> bool) -> Result<bool, Error>,
+        part: impl Fn(&SealedChunk, &StreamItem, &mut dyn FnMut(&[Row]) -> bool) -> Result<bool, Error>,
         look: &mut dyn FnMut(&[Row]) -> bool,
     ) -> Result<(), Error> {
         let mut from = self.search(&parts, stream, &beyond)?;
@@ -267,7 +267,7 @@ impl HotIndex {
     }
 
     /// Retries a lookup that failed because a concurrent purge removed a file.
-    fn unless_purged<T>(&self, mut look: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+    fn retry_if_purged<T>(&self, mut look: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
         let first = || self.inner.read().sealed.front().map(|part| part.first);
         loop {
             let before = first();

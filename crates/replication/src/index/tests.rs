@@ -17,25 +17,25 @@ type Hook = Box<dyn FnOnce() + Send>;
 
 /// A disk that counts reads, and runs a hook just before a file is opened.
 #[derive(Clone)]
-struct Watched {
+struct ObservedDisk {
     disk: SimDisk,
     reads: Arc<AtomicU64>,
     before_open: Arc<Mutex<Option<Hook>>>,
 }
 
-impl std::fmt::Debug for Watched {
+impl std::fmt::Debug for ObservedDisk {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Watched")
     }
 }
 
 #[derive(Debug)]
-struct WatchedFile {
+struct ObservedFile {
     file: File,
     reads: Arc<AtomicU64>,
 }
 
-impl Watched {
+impl ObservedDisk {
     fn new() -> Self {
         let disk = SimDisk::new(1);
         disk.create_dir(Path::new(DIR)).unwrap();
@@ -56,7 +56,7 @@ impl Watched {
     }
 }
 
-impl Disk for Watched {
+impl Disk for ObservedDisk {
     fn create(&self, path: &Path) -> io::Result<File> {
         self.disk.create(path)
     }
@@ -67,7 +67,7 @@ impl Disk for Watched {
         if let Some(hook) = self.before_open.lock().take() {
             hook();
         }
-        Ok(Arc::new(WatchedFile { file: self.disk.open_read(path)?, reads: Arc::clone(&self.reads) }))
+        Ok(Arc::new(ObservedFile { file: self.disk.open_read(path)?, reads: Arc::clone(&self.reads) }))
     }
     fn open_direct(&self, path: &Path) -> io::Result<Option<File>> {
         self.disk.open_direct(path)
@@ -99,7 +99,7 @@ impl Disk for Watched {
     }
 }
 
-impl DiskFile for WatchedFile {
+impl DiskFile for ObservedFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.reads.fetch_add(1, Ordering::Relaxed);
         self.file.read_exact_at(buffer, offset)
@@ -170,10 +170,10 @@ fn locate(index: &HotIndex, stream: StreamId, offset: u64, hint: Option<Index>) 
 }
 
 #[test]
-fn look_ups_agree_with_a_simple_list_whatever_is_sealed_written_purged_or_deleted() {
+fn lookups_match_the_model_in_random_histories() {
     for seed in 0..40 {
         let mut rng = StdRng::seed_from_u64(seed);
-        let disk = Watched::new();
+        let disk = ObservedDisk::new();
         let mut index = disk.index(0);
         let mut model = Model::default();
         let mut purged = Index::ZERO;
@@ -229,13 +229,19 @@ fn look_ups_agree_with_a_simple_list_whatever_is_sealed_written_purged_or_delete
                 assert_eq!(hit.found, from.find(|row| row.max_timestamp >= timestamp).copied());
             }
             if model.ends.contains_key(stream) {
-                kept_agrees(&index, &model, *stream, purged, seed);
+                assert_first_kept_matches_model(&index, &model, *stream, purged, seed);
             }
         }
     }
 }
 
-fn kept_agrees(index: &HotIndex, model: &Model, stream: StreamId, purged: Index, seed: u64) {
+fn assert_first_kept_matches_model(
+    index: &HotIndex,
+    model: &Model,
+    stream: StreamId,
+    purged: Index,
+    seed: u64,
+) {
     let all = model.left(stream, Index::ZERO);
     let left = model.left(stream, purged);
     let last = all.last().map_or(0, |row| row.index.get());
@@ -264,9 +270,9 @@ fn kept_agrees(index: &HotIndex, model: &Model, stream: StreamId, purged: Index,
 }
 
 #[test]
-fn an_offset_among_thousands_of_files_takes_a_few_pages_and_a_restart_takes_none() {
+fn lookup_reads_few_pages_and_restart_reads_none() {
     const FILES: u64 = 3000;
-    let disk = Watched::new();
+    let disk = ObservedDisk::new();
     let index = disk.index(0);
     let mut model = Model::default();
     let streams: Vec<StreamId> = (0..50).map(|_| model.create()).collect();
@@ -294,8 +300,8 @@ fn an_offset_among_thousands_of_files_takes_a_few_pages_and_a_restart_takes_none
 }
 
 #[test]
-fn a_reader_at_the_tail_takes_no_file_and_no_list() {
-    let disk = Watched::new();
+fn lookup_at_the_tail_reads_no_file() {
+    let disk = ObservedDisk::new();
     let index = disk.index(0);
     let mut model = Model::default();
     let stream = model.create();
@@ -316,7 +322,7 @@ fn a_reader_at_the_tail_takes_no_file_and_no_list() {
 }
 
 /// An index with a stream whose rows are in two files, a sealed chunk that isn't written, and the open chunk.
-fn in_all_places(disk: &Watched) -> (Arc<HotIndex>, Arc<Mutex<Model>>, StreamId) {
+fn index_with_every_kind_of_chunk(disk: &ObservedDisk) -> (Arc<HotIndex>, Arc<Mutex<Model>>, StreamId) {
     let index = disk.index(0);
     let mut model = Model::default();
     let stream = model.create();
@@ -334,10 +340,10 @@ fn in_all_places(disk: &Watched) -> (Arc<HotIndex>, Arc<Mutex<Model>>, StreamId)
 }
 
 #[test]
-fn what_is_written_or_sealed_during_a_look_up_is_not_missed() {
+fn lookup_sees_chunks_that_are_sealed_concurrently() {
     for timestamp in 0..4 {
-        let disk = Watched::new();
-        let (index, model, stream) = in_all_places(&disk);
+        let disk = ObservedDisk::new();
+        let (index, model, stream) = index_with_every_kind_of_chunk(&disk);
         let meanwhile = Arc::clone(&index);
         disk.before_open(move || {
             model.lock().seal(&meanwhile);
@@ -348,8 +354,8 @@ fn what_is_written_or_sealed_during_a_look_up_is_not_missed() {
         assert_eq!(hit.first.map(|row| row.base), Some(Offset::ZERO));
     }
     for offset in [0, 3, 6, 9] {
-        let disk = Watched::new();
-        let (index, model, stream) = in_all_places(&disk);
+        let disk = ObservedDisk::new();
+        let (index, model, stream) = index_with_every_kind_of_chunk(&disk);
         let meanwhile = Arc::clone(&index);
         disk.before_open(move || {
             model.lock().seal(&meanwhile);
@@ -360,26 +366,26 @@ fn what_is_written_or_sealed_during_a_look_up_is_not_missed() {
 }
 
 #[test]
-fn a_file_that_is_purged_during_a_look_up_is_not_missing_but_gone() {
-    let purge = |disk: &Watched, index: &Arc<HotIndex>| {
+fn lookup_restarts_after_a_concurrent_purge() {
+    let purge = |disk: &ObservedDisk, index: &Arc<HotIndex>| {
         let meanwhile = Arc::clone(index);
         disk.before_open(move || meanwhile.purge(Index::new(2)).unwrap());
     };
-    let disk = Watched::new();
-    let (index, _, stream) = in_all_places(&disk);
+    let disk = ObservedDisk::new();
+    let (index, _, stream) = index_with_every_kind_of_chunk(&disk);
     purge(&disk, &index);
     assert_eq!(locate(&index, stream, 0, None), None);
     assert_eq!(locate(&index, stream, 3, None).map(|row| row.base), Some(Offset::new(3)));
 
-    let disk = Watched::new();
-    let (index, _, stream) = in_all_places(&disk);
+    let disk = ObservedDisk::new();
+    let (index, _, stream) = index_with_every_kind_of_chunk(&disk);
     purge(&disk, &index);
     let hit = index.locate_timestamp(stream, Offset::ZERO, 0).unwrap();
     assert_eq!(hit.first.map(|row| row.base), Some(Offset::new(3)));
 
     // The first remaining row is kept, but a purged row might be too, so the result must not claim to be the first kept row.
-    let disk = Watched::new();
-    let (index, _, stream) = in_all_places(&disk);
+    let disk = ObservedDisk::new();
+    let (index, _, stream) = index_with_every_kind_of_chunk(&disk);
     purge(&disk, &index);
     let kept = index.first_kept(stream, Limit::Bytes(0)).unwrap();
     assert!(
@@ -389,9 +395,9 @@ fn a_file_that_is_purged_during_a_look_up_is_not_missing_but_gone() {
 }
 
 #[test]
-fn nothing_kept_is_told_from_not_known() {
-    let disk = Watched::new();
-    let (index, model, stream) = in_all_places(&disk);
+fn first_kept_distinguishes_nothing_from_not_covered() {
+    let disk = ObservedDisk::new();
+    let (index, model, stream) = index_with_every_kind_of_chunk(&disk);
     let late = Limit::Later(HybridTime::from_micros(1000));
     assert!(matches!(index.first_kept(stream, late).unwrap(), Kept::Nothing { last: Some(_) }));
     model.lock().seal(&index);

@@ -58,7 +58,7 @@ fn response_envelopes_match_golden_files() {
 }
 
 #[test]
-fn greetings_match_golden_files() {
+fn peer_status_matches_golden_files() {
     // No two numbers are equal, so that swapped fields show.
     let member = Greeting {
         cluster: Some(ClusterId::from_bytes([7; 16])),

@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_greeting_is_understood_and_no_part_of_it() {
+    fn peer_status_round_trips_and_rejects_truncation() {
         let greeting = Greeting {
             cluster: Some(ClusterId::from_bytes([7; 16])),
             replica: 3,
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn another_protocol_is_refused_by_name() {
+    fn other_protocol_version_is_rejected() {
         let mut bytes = Greeting::default().encode().to_vec();
         bytes[0] += 1;
         let error = Greeting::decode(&bytes).unwrap_err().to_string();

@@ -14,35 +14,35 @@ use tokio::sync::oneshot;
 use super::{Failed, Kind, Peers};
 
 /// How long the first heartbeat waits for those of the other shards, which the same timer triggers.
-const GATHERED: Duration = Duration::from_millis(1);
+const BUNDLING_DELAY: Duration = Duration::from_millis(1);
 
 type Heartbeat = (Bytes, oneshot::Sender<Bytes>);
 
 /// Heartbeats that wait to be sent, by recipient.
 #[derive(Debug, Default)]
-pub(super) struct Gathered(Mutex<BTreeMap<u64, Vec<Heartbeat>>>);
+pub(super) struct PendingHeartbeats(Mutex<BTreeMap<u64, Vec<Heartbeat>>>);
 
 impl Peers {
     /// Like [`Self::ask`] with [`Kind::Append`], in one message with the heartbeats of other shards.
     pub async fn beat(self: &Arc<Self>, replica: u64, body: Bytes, limit: Duration) -> Result<Bytes, Failed> {
-        let (tell, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let begin = || {
             tokio::spawn(Arc::clone(self).send_heartbeats(replica, limit));
             Vec::new()
         };
-        self.heartbeats.0.lock().entry(replica).or_insert_with(begin).push((body, tell));
-        let answer = answer.await.ok().filter(|answer| !answer.is_empty());
-        answer.ok_or_else(|| Failed::Lost("the heartbeat got no answer".to_owned()))
+        self.heartbeats.0.lock().entry(replica).or_insert_with(begin).push((body, reply));
+        let response = response.await.ok().filter(|response| !response.is_empty());
+        response.ok_or_else(|| Failed::Lost("the heartbeat got no answer".to_owned()))
     }
 
     async fn send_heartbeats(self: Arc<Self>, replica: u64, limit: Duration) {
-        tokio::time::sleep(GATHERED).await;
+        tokio::time::sleep(BUNDLING_DELAY).await;
         let gathered = self.heartbeats.0.lock().remove(&replica).unwrap_or_default();
         let (bodies, waiting): (Vec<_>, Vec<_>) = gathered.into_iter().unzip();
-        let Ok(answers) = self.ask(replica, Kind::Heartbeats, bundle(&bodies), limit).await else { return };
-        for (tell, answer) in waiting.into_iter().zip(unbundle(&answers).unwrap_or_default()) {
+        let Ok(responses) = self.ask(replica, Kind::Heartbeats, bundle(&bodies), limit).await else { return };
+        for (reply, response) in waiting.into_iter().zip(unbundle(&responses).unwrap_or_default()) {
             // The shard may have stopped waiting.
-            let _ = tell.send(answer);
+            let _ = reply.send(response);
         }
     }
 }

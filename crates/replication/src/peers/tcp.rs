@@ -7,9 +7,9 @@
 //! Big-endian. Requests are numbered from 1, and a response has the number of its request. `limit` is the caller's timeout in milliseconds.
 //! A node that stops reading announces it with an empty frame, which has the number of the last request that it accepted.
 
-mod asking;
+mod client;
 mod handshake;
-mod serving;
+mod server;
 
 use std::collections::HashMap;
 use std::io;
@@ -26,16 +26,16 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use self::asking::Call;
+use self::client::Call;
 use self::handshake::{Handshakes, Incoming, Outgoing};
 use super::{Failed, Network, Port, Transport};
 
 /// Larger requests have a connection of their own, so that no heartbeat or vote waits behind them.
-const SMALL: usize = 64 << 10;
+const MAX_SMALL_REQUEST_BYTES: usize = 64 << 10;
 /// The largest valid frame: the largest entry, plus the entries that were read with it.
-const LARGEST: usize = duramen_wal::MAX_PAYLOAD_BYTES + (16 << 20);
+const MAX_FRAME_BYTES: usize = duramen_wal::MAX_PAYLOAD_BYTES + (16 << 20);
 /// A connection that receives nothing for this long is closed.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Frame {
     number: u64,
@@ -46,7 +46,7 @@ struct Frame {
 impl Frame {
     async fn read(from: &mut Incoming) -> io::Result<Self> {
         let length = from.read_u32().await? as usize;
-        if length > LARGEST {
+        if length > MAX_FRAME_BYTES {
             return Err(io::ErrorKind::InvalidData.into());
         }
         let (number, limit) = (from.read_u64().await?, from.read_u32().await?);
@@ -96,27 +96,27 @@ impl Transport for Tcp {
     ) -> BoxFuture<'static, Result<Bytes, Failed>> {
         let mut links = self.0.lock();
         let Link { small, large, dead } = links.entry(address.to_owned()).or_default();
-        let connection = if request.len() <= SMALL { small } else { large };
-        let (tell, answer) = oneshot::channel();
-        let mut call = Call { request, limit, tell };
+        let connection = if request.len() <= MAX_SMALL_REQUEST_BYTES { small } else { large };
+        let (reply, answer) = oneshot::channel();
+        let mut call = Call { request, limit, reply };
         let connect = || {
             let (calls, queue) = mpsc::unbounded_channel();
-            tokio::spawn(asking::run(address.to_owned(), Arc::clone(&self.1), queue, dead.clone()));
+            tokio::spawn(client::run(address.to_owned(), Arc::clone(&self.1), queue, dead.clone()));
             calls
         };
         // The second attempt uses a new connection.
         for _ in 0..2 {
             let Err(closed) = connection.get_or_insert_with(connect).send(call) else {
-                return answered(address.to_owned(), limit, answer).boxed();
+                return await_response(address.to_owned(), limit, answer).boxed();
             };
             call = closed.0;
             *connection = None;
         }
-        std::future::ready(Err(asking::unreached(address))).boxed()
+        std::future::ready(Err(client::unreachable_error(address))).boxed()
     }
 }
 
-async fn answered(
+async fn await_response(
     address: String,
     limit: Duration,
     answer: oneshot::Receiver<Result<Bytes, Failed>>,
@@ -132,16 +132,16 @@ impl Network for Tcp {
     fn bind(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Port>>> {
         async move {
             let listener = TcpListener::bind(address).await.map_err(|error| {
-                let said = match error.kind() {
+                let problem = match error.kind() {
                     io::ErrorKind::AddrInUse => format!(
                         "{address} (listen.peers) is in use by another process, perhaps by another \
                          node: stop that, or choose"
                     ),
                     _ => format!("can't listen on {address} (listen.peers): {error}: choose"),
                 };
-                io::Error::new(error.kind(), format!("{said} another address with --peer-listen"))
+                io::Error::new(error.kind(), format!("{problem} another address with --peer-listen"))
             })?;
-            Ok(Box::new(serving::Listener(listener, Arc::clone(&self.1))) as Box<dyn Port>)
+            Ok(Box::new(server::Listener(listener, Arc::clone(&self.1))) as Box<dyn Port>)
         }
         .boxed()
     }

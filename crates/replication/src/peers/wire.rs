@@ -101,11 +101,11 @@ impl Request {
         let mut out = Writer::with_capacity(self.body.len() + 48);
         out.u8(self.kind.code()).put(&self.cluster.map_or([0; 16], |cluster| *cluster.as_bytes()));
         out.u64(self.to).u64(self.from).u64(self.time.as_micros()).put(&self.body);
-        sealed(out)
+        append_checksum(out)
     }
 
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        let body = opened(bytes)?;
+        let body = verify_checksum(bytes)?;
         let mut reader = Reader::new(WHAT, &body);
         let code = reader.u8()?;
         let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.code() == code) else {
@@ -129,25 +129,25 @@ pub fn encode_answer(time: HybridTime, answer: &Answer) -> Bytes {
     };
     let mut out = Writer::with_capacity(body.len() + 16);
     out.bool(answer.is_err()).u64(time.as_micros()).put(body);
-    sealed(out)
+    append_checksum(out)
 }
 
 pub fn decode_answer(bytes: &Bytes) -> Result<(HybridTime, Answer), DecodeError> {
-    let body = opened(bytes)?;
+    let body = verify_checksum(bytes)?;
     let mut reader = Reader::new(WHAT, &body);
     let (is_refused, time) = (reader.bool()?, HybridTime::from_micros(reader.u64()?));
     let body = body.slice(reader.position()..);
     Ok((time, if is_refused { Err(String::from_utf8_lossy(&body).into_owned()) } else { Ok(body) }))
 }
 
-fn sealed(out: Writer) -> Bytes {
+fn append_checksum(out: Writer) -> Bytes {
     let mut bytes = out.into_bytes();
     let crc = crc32fast::hash(&bytes);
     bytes.extend_from_slice(&crc.to_le_bytes());
     bytes.into()
 }
 
-fn opened(bytes: &Bytes) -> Result<Bytes, DecodeError> {
+fn verify_checksum(bytes: &Bytes) -> Result<Bytes, DecodeError> {
     let Some((body, crc)) = bytes.split_last_chunk::<CRC>() else {
         return Err(DecodeError::Truncated { what: WHAT, at: 0, needed: CRC });
     };
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_is_understood() {
+    fn envelopes_round_trip() {
         for answer in [Ok(Bytes::from_static(b"body")), Err("no".to_owned())] {
             let time = HybridTime::from_micros(5);
             assert_eq!(decode_answer(&encode_answer(time, &answer)).unwrap(), (time, answer));
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bit_that_flips_on_the_way_is_noticed() {
+    fn flipped_bit_in_a_request_is_detected() {
         let body = Bytes::from_static(b"entry");
         let request =
             Request { kind: Kind::Append, cluster: None, to: 1, from: 2, time: HybridTime::ZERO, body };

@@ -27,7 +27,7 @@ use super::raft::{RaftMembership, decode_stored_membership, encode_stored_member
 const WHAT: &str = "checkpoint";
 const MAGIC: &[u8; 8] = b"DURCHKPT";
 const VERSION: u32 = 1;
-const LARGEST: u64 = 4 << 30;
+const MAX_FILE_BYTES: u64 = 4 << 30;
 
 /// A checkpoint as it is read back.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl Checkpoint {
     /// The checkpoint of `shard`, if there is one.
     pub fn load(disk: &dyn Disk, directory: &Path, shard: ShardId) -> io::Result<Option<Self>> {
         let path = Self::path(directory, shard);
-        let bytes = match durable::read_file(disk, &path, LARGEST) {
+        let bytes = match durable::read_file(disk, &path, MAX_FILE_BYTES) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => {
@@ -104,7 +104,7 @@ impl Checkpoint {
 }
 
 /// The number of chunks (24 MiB) that the hot index may hold in memory while another file is being written.
-const MOST_CHUNKS: usize = 8;
+const MAX_UNWRITTEN_CHUNKS: usize = 8;
 /// A failed checkpoint is retried after this many applied bytes.
 const RETRY_AFTER_BYTES: u64 = 16 << 20;
 
@@ -121,12 +121,12 @@ pub struct Checkpoints {
     due_at: u64,
     /// The end of the latest durable checkpoint that this process has taken.
     saved_end: Index,
-    writing: Option<Writing>,
+    writing: Option<PendingWrite>,
 }
 
 /// A write in progress.
 #[derive(Debug)]
-struct Writing {
+struct PendingWrite {
     work: Work<io::Result<()>>,
     /// Never changes, and closes when the write ends.
     done: Done,
@@ -161,9 +161,9 @@ impl Checkpoints {
     /// Starts a checkpoint in the background if one is due, or else puts a full chunk of the hot index on disk.
     ///
     /// A slow fsync delays no entry, because a write that becomes due in the meantime starts afterwards. This call waits only if the index
-    /// has grown by [`MOST_CHUNKS`], which bounds its memory.
+    /// has grown by [`MAX_UNWRITTEN_CHUNKS`], which bounds its memory.
     pub async fn save_if_due(&mut self, view: &Arc<View>, membership: &RaftMembership) -> io::Result<()> {
-        if self.under_way().is_some() && view.full_chunks() < MOST_CHUNKS {
+        if self.in_progress().is_some() && view.full_chunks() < MAX_UNWRITTEN_CHUNKS {
             return Ok(());
         }
         self.finish().await?;
@@ -200,7 +200,7 @@ impl Checkpoints {
             )));
         }
         loop {
-            if let Some(done) = self.under_way() {
+            if let Some(done) = self.in_progress() {
                 return Ok(Some(done));
             }
             self.finish().await?;
@@ -236,7 +236,7 @@ impl Checkpoints {
         self.wal.log_state(shard).purged
     }
 
-    fn start(&self, view: &Arc<View>, membership: &RaftMembership) -> Writing {
+    fn start(&self, view: &Arc<View>, membership: &RaftMembership) -> PendingWrite {
         // Only the caller applies entries, so the index is sealed exactly at the state's end.
         view.seal_index();
         let checkpoint = Checkpoint { state: view.state.read().clone(), membership: membership.clone() };
@@ -250,18 +250,22 @@ impl Checkpoints {
         })
     }
 
-    fn write(&self, end: Option<Index>, write: impl FnOnce() -> io::Result<()> + Send + 'static) -> Writing {
+    fn write(
+        &self,
+        end: Option<Index>,
+        write: impl FnOnce() -> io::Result<()> + Send + 'static,
+    ) -> PendingWrite {
         let (writing, done) = watch::channel(());
         let work = self.blocking.start(move || {
             let written = write();
             drop(writing);
             written
         });
-        Writing { work, done, end }
+        PendingWrite { work, done, end }
     }
 
     /// The write in progress, if any.
-    fn under_way(&self) -> Option<Done> {
+    fn in_progress(&self) -> Option<Done> {
         let writing = self.writing.as_ref().filter(|writing| !writing.work.is_finished())?;
         Some(writing.done.clone())
     }
@@ -273,7 +277,7 @@ impl Checkpoints {
 
     async fn finish(&mut self) -> io::Result<()> {
         match self.writing.take() {
-            Some(Writing { work, end, .. }) => {
+            Some(PendingWrite { work, end, .. }) => {
                 work.finished().await.map_err(io_error)??;
                 self.saved_end = self.saved_end.max(end.unwrap_or_default());
                 Ok(())
@@ -311,7 +315,7 @@ mod tests {
     use crate::golden::{GOLDEN, fix_checksum};
 
     #[test]
-    fn a_checkpoint_is_the_golden_one() {
+    fn checkpoint_matches_golden_file() {
         let state = concat!(env!("CARGO_MANIFEST_DIR"), "/../state/tests/golden/state-data.bin");
         let state = ShardState::decode(&std::fs::read(state).unwrap()).unwrap();
         let id = EntryId { index: Index::new(0), term: Term::new(1) };

@@ -26,9 +26,9 @@ use openraft::{EntryPayload, Membership, RaftNetworkFactory as _, StoredMembersh
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::network::{self, Reference, Way, Ways};
+use super::network::{self, InstallSnapshot, RaftClient, RaftNetwork};
 use super::raft::{RaftEntry, RaftLogId, RaftVote, encode_vote, from_log, log_id, to_log};
-use super::sequencer::{read_foreign, write_sent};
+use super::sequencer::{read_forwarded, write_forward_result};
 use super::{Job, NotProposed, Outcome, Waiting, is_handed_over};
 use crate::golden::GOLDEN;
 use crate::peers::{Failed, Greeting, Kind, Me, Peers, Request, Transport, encode_answer, joined};
@@ -54,7 +54,7 @@ impl Transport for ScriptedPeer {
 
 impl ScriptedPeer {
     /// Checks the response that `write` encodes against its golden file, and returns a client whose peer gives that response.
-    async fn responding(name: &str, write: impl FnOnce(&mut Writer)) -> (Arc<Self>, Way) {
+    async fn responding(name: &str, write: impl FnOnce(&mut Writer)) -> (Arc<Self>, RaftClient) {
         let mut out = Writer::new();
         write(&mut out);
         let response = GOLDEN.assert_golden(name, &out.into_bytes()).into();
@@ -65,8 +65,8 @@ impl ScriptedPeer {
         peers
             .met(Arc::new(Greeting { replica: FOLLOWER, ..Greeting::default() }), Some("follower:1"))
             .unwrap();
-        let mut ways = Ways { shard: SHARD, peers: Some(Arc::new(peers)), wal: None };
-        (peer, ways.new_client(FOLLOWER, &EmptyNode::default()).await)
+        let mut network = RaftNetwork { shard: SHARD, peers: Some(Arc::new(peers)), wal: None };
+        (peer, network.new_client(FOLLOWER, &EmptyNode::default()).await)
     }
 
     /// Checks the last request against its golden file, and returns the part after the shard's number.
@@ -121,7 +121,7 @@ async fn append_entries_matches_golden_files() {
     ] {
         let name = format!("peer-append-{name}.bin");
         let (peer, mut client) =
-            ScriptedPeer::responding(&name, |out| network::write_appended(&response, out)).await;
+            ScriptedPeer::responding(&name, |out| network::write_append_response(&response, out)).await;
         let request = AppendEntriesRequest {
             vote: vote(5, true),
             prev_log_id: id(10),
@@ -143,7 +143,8 @@ async fn append_entries_matches_golden_files() {
 async fn vote_and_pre_vote_match_golden_files() {
     let granted = VoteResponse::new(vote(5, false), id(8), true);
     let (peer, mut client) =
-        ScriptedPeer::responding("peer-vote-granted.bin", |out| network::write_voted(&granted, out)).await;
+        ScriptedPeer::responding("peer-vote-granted.bin", |out| network::write_vote_response(&granted, out))
+            .await;
     let mut request = VoteRequest::new(vote(5, false), id(10));
     request.leadership_transfer = true;
     assert_eq!(client.vote(request.clone(), option()).await.unwrap(), granted);
@@ -153,7 +154,8 @@ async fn vote_and_pre_vote_match_golden_files() {
 
     let denied = VoteResponse::new(vote(6, true), None, false);
     let (peer, mut client) =
-        ScriptedPeer::responding("peer-vote-denied.bin", |out| network::write_voted(&denied, out)).await;
+        ScriptedPeer::responding("peer-vote-denied.bin", |out| network::write_vote_response(&denied, out))
+            .await;
     let request = VoteRequest::new(vote(5, false), None);
     assert_eq!(client.pre_vote(request.clone(), option()).await.unwrap(), denied);
     let body = peer.assert_request(Kind::PreVote, "peer-pre-vote.bin");
@@ -173,7 +175,7 @@ async fn leadership_transfer_matches_golden_files() {
     ] {
         let name = format!("peer-transfer-{name}.bin");
         let (peer, mut client) =
-            ScriptedPeer::responding(&name, |out| network::write_transferred(&response, out)).await;
+            ScriptedPeer::responding(&name, |out| network::write_transfer_response(&response, out)).await;
         let request = TransferLeaderRequest::new(vote(5, true), FOLLOWER, id(10));
         assert_eq!(client.transfer_leader(request.clone(), option()).await.unwrap(), response);
         let body = peer.assert_request(Kind::TransferLeader, "peer-transfer.bin");
@@ -193,7 +195,7 @@ async fn install_snapshot_matches_golden_files() {
     let response = client.full_snapshot(vote(5, true), snapshot, std::future::pending(), option()).await;
     assert_eq!(response.unwrap().vote, vote(6, false));
     let body = peer.assert_request(Kind::GoOnFrom, "peer-install-snapshot.bin");
-    let decoded = Reference::read(&mut reader(&body)).unwrap();
+    let decoded = InstallSnapshot::read(&mut reader(&body)).unwrap();
     assert_eq!((decoded.vote, decoded.last, decoded.membership), (vote(5, true), entry_id(10), stored));
 }
 
@@ -205,7 +207,7 @@ fn golden_proposal_decodes_with_every_reserve_code() {
     for (code, expected) in (0..).zip([Keep::All, Keep::Half, Keep::Quarter, Keep::Eighth]) {
         let mut body = golden[2..].to_vec();
         body[0] = code;
-        let job = read_foreign(body.into(), Waiting::for_outcome(oneshot::channel().0)).unwrap();
+        let job = read_forwarded(body.into(), Waiting::for_outcome(oneshot::channel().0)).unwrap();
         let Job::Foreign(entry, keep, waiting) = job else { panic!("{job:?}") };
         assert_eq!((keep, waiting.is_local), (expected, false));
         assert!(matches!(entry.body(), EntryBody::Control(ControlOp::CreateTenant { .. })), "{entry:?}");
@@ -228,6 +230,6 @@ fn proposal_responses_match_golden_files() {
         ("disk-full", Some(Err(NotProposed::Log(Arc::new(disk_full))))),
         ("unknown", None),
     ] {
-        GOLDEN.assert_golden(&format!("peer-propose-{name}.bin"), &write_sent(result));
+        GOLDEN.assert_golden(&format!("peer-propose-{name}.bin"), &write_forward_result(result));
     }
 }

@@ -33,7 +33,7 @@ use super::window::Window;
 /// The pause before a corrupt entry is looked for in the archive again.
 const CORRUPT_ENTRY_RETRY: Duration = Duration::from_millis(500);
 /// A follower keeps this many unapplied entries in memory, and reads older ones from the WAL.
-const UNAWAITED: usize = 8;
+const MAX_CACHED_ENTRIES: usize = 8;
 
 /// A cache of the entries that are not applied yet. It keeps their waiters, and saves decoding them again.
 #[derive(Debug, Default)]
@@ -45,7 +45,9 @@ impl Unapplied {
         entries.push_back(entry);
         let is_awaited =
             |entry: &RaftEntry| matches!(&entry.payload, EntryPayload::Normal(proposal) if proposal.is_own());
-        while entries.len() > UNAWAITED && entries.pop_front_if(|entry| !is_awaited(entry)).is_some() {}
+        while entries.len() > MAX_CACHED_ENTRIES && entries.pop_front_if(|entry| !is_awaited(entry)).is_some()
+        {
+        }
     }
 
     fn truncate(&self, from: u64) {
@@ -286,7 +288,7 @@ impl RaftLogStorage<ShardRaft> for LogStore {
             // These acknowledgements survive a power cut of this node: the entry is either committed later, or displaced and rescued.
             for (id, proposal, within) in ahead {
                 if result.is_ok() && Instant::now() <= within.until {
-                    proposal.answer_ahead(id, within.bases);
+                    proposal.acknowledge_provisionally(id, within.bases);
                 }
             }
             callback.io_completed(result.map_err(io_error));

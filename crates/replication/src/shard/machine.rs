@@ -124,7 +124,7 @@ impl View {
     }
 
     /// Replaces the applied state with that of a snapshot.
-    fn go_on_from(&self, state: ShardState) -> Result<(), crate::index::Error> {
+    fn install(&self, state: ShardState) -> Result<(), crate::index::Error> {
         self.index.begin_at(state.end())?;
         self.progress.send_modify(|progress| {
             *progress = Progress { bytes: progress.bytes, ..Progress::of(&state) };
@@ -190,7 +190,7 @@ fn rows(id: EntryId, entry: &Entry, applied: &Applied, state: &ShardState) -> Ve
 }
 
 /// The state of a snapshot. It is never sent: the receiving replica loads it from the archive.
-pub type Referred = Option<Box<ShardState>>;
+pub type SnapshotState = Option<Box<ShardState>>;
 
 /// A shard's state machine for the Raft library.
 #[derive(Debug)]
@@ -233,7 +233,7 @@ impl Machine {
     }
 
     /// Handles an applied entry that another node may have proposed.
-    fn applied_of_others(&self, id: EntryId, entry: &RaftEntry, applied: &Arc<Applied>) {
+    fn applied_remote_proposal(&self, id: EntryId, entry: &RaftEntry, applied: &Arc<Applied>) {
         let Some(archived) = &self.others else { return };
         let EntryPayload::Normal(proposal) = &entry.payload else { return };
         if let EntryBody::Archived { end, .. } = proposal.entry.body() {
@@ -295,8 +295,8 @@ impl Machine {
 }
 
 impl RaftStateMachine<ShardRaft> for Machine {
-    type SnapshotData = Referred;
-    type SnapshotBuilder = Reference;
+    type SnapshotData = SnapshotState;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<RaftLogId>, RaftMembership), io::Error> {
         Ok((self.applied(), self.membership.clone()))
@@ -312,13 +312,13 @@ impl RaftStateMachine<ShardRaft> for Machine {
             self.unapplied.applied(id.index);
             match &entry.payload {
                 EntryPayload::Normal(proposal) => {
-                    if !proposal.came_true(&applied) {
+                    if !proposal.matches_prediction(&applied) {
                         return Err(io::Error::other(format!(
                             "entry {id} was answered with wrong offsets: this is a bug"
                         )));
                     }
                     if !proposal.resolve(id, &applied) {
-                        self.applied_of_others(id, &entry, &applied);
+                        self.applied_remote_proposal(id, &entry, &applied);
                     }
                 }
                 EntryPayload::Membership(membership) => {
@@ -336,16 +336,16 @@ impl RaftStateMachine<ShardRaft> for Machine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Reference {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let reference = self.reference();
         self.snapshot = Some(reference.clone());
-        Reference(reference)
+        SnapshotBuilder(reference)
     }
 
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMetaOf<ShardRaft>,
-        state: Referred,
+        state: SnapshotState,
     ) -> Result<(), io::Error> {
         let at = meta.last_log_id.as_ref().map(entry_id);
         let Some(state) = state.filter(|state| state.applied() == at) else {
@@ -356,25 +356,27 @@ impl RaftStateMachine<ShardRaft> for Machine {
         // There are three durable steps: this WAL record, the checkpoint, and the purge of the Raft log, which the library does next. The
         // record lets recovery distinguish a crash before the purge from a Raft log that has lost its tail.
         self.checkpoints.announce(&state, self.view.progress().end).await?;
-        self.view.go_on_from(*state).map_err(io_error)?;
+        self.view.install(*state).map_err(io_error)?;
         self.checkpoints.save_now(&self.view, &self.membership).await?;
         self.snapshot = Some(meta.clone());
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<ShardRaft, Referred>>, io::Error> {
+    async fn get_current_snapshot(
+        &mut self,
+    ) -> Result<Option<SnapshotOf<ShardRaft, SnapshotState>>, io::Error> {
         Ok(self.snapshot.clone().map(|meta| Snapshot { meta, snapshot: None }))
     }
 }
 
 /// A snapshot builder that returns the reference that [`Machine`] took.
 #[derive(Debug)]
-pub struct Reference(SnapshotMetaOf<ShardRaft>);
+pub struct SnapshotBuilder(SnapshotMetaOf<ShardRaft>);
 
-impl RaftSnapshotBuilder<ShardRaft> for Reference {
-    type SnapshotData = Referred;
+impl RaftSnapshotBuilder<ShardRaft> for SnapshotBuilder {
+    type SnapshotData = SnapshotState;
 
-    async fn build_snapshot(&mut self) -> Result<SnapshotOf<ShardRaft, Referred>, io::Error> {
+    async fn build_snapshot(&mut self) -> Result<SnapshotOf<ShardRaft, SnapshotState>, io::Error> {
         Ok(Snapshot { meta: self.0.clone(), snapshot: None })
     }
 }

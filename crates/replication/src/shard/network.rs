@@ -24,7 +24,7 @@ use openraft::raft::{
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{AnyError, RaftNetworkFactory};
 
-use super::machine::Referred;
+use super::machine::SnapshotState;
 use super::raft::{
     RaftLogId, RaftMembership, RaftVote, ShardRaft, decode_stored_membership, decode_vote,
     encode_stored_membership, encode_vote, entry_id, from_log, read_id, to_log, write_id,
@@ -34,19 +34,19 @@ use super::tail_guard::{PROBE_TERM, TailGuard};
 use crate::peers::{Kind, Peers};
 
 /// The timeout of `AppendEntries`, which includes the follower's write and fsync.
-const APPEND_LIMIT: Duration = Duration::from_secs(10);
+const APPEND_ENTRIES_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of `InstallSnapshot`, which includes replaying the state from the archive.
-const REPLAY_LIMIT: Duration = Duration::from_secs(600);
+const INSTALL_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A follower that lacks more committed entries than this is catching up.
-const FAR: u64 = 64;
+const CATCH_UP_THRESHOLD: u64 = 64;
 
 /// The pause after a failed `InstallSnapshot`.
-const REFERENCE_PAUSE: Duration = Duration::from_millis(500);
+const INSTALL_SNAPSHOT_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Creates the Raft clients of one shard. `peers` is `None` on a single node.
 #[derive(Debug, Clone)]
-pub struct Ways {
+pub struct RaftNetwork {
     pub shard: ShardId,
     pub peers: Option<Arc<Peers>>,
     /// Tells where replication is stalled by a corrupt entry.
@@ -55,31 +55,31 @@ pub struct Ways {
 
 /// The Raft client for one other replica.
 #[derive(Debug)]
-pub struct Way {
-    ways: Ways,
+pub struct RaftClient {
+    network: RaftNetwork,
     to: u64,
     is_for_heartbeats: bool,
     /// The position before a corrupt entry that the follower has confirmed already.
     stalled_at: Option<RaftLogId>,
 }
 
-impl RaftNetworkFactory<ShardRaft> for Ways {
-    type Network = Way;
+impl RaftNetworkFactory<ShardRaft> for RaftNetwork {
+    type Network = RaftClient;
 
-    async fn new_client(&mut self, to: u64, _node: &openraft::impls::EmptyNode) -> Way {
-        Way { ways: self.clone(), to, is_for_heartbeats: false, stalled_at: None }
+    async fn new_client(&mut self, to: u64, _node: &openraft::impls::EmptyNode) -> RaftClient {
+        RaftClient { network: self.clone(), to, is_for_heartbeats: false, stalled_at: None }
     }
 
-    async fn new_heartbeat_client(&mut self, to: u64, _node: &openraft::impls::EmptyNode) -> Way {
-        Way { ways: self.clone(), to, is_for_heartbeats: true, stalled_at: None }
+    async fn new_heartbeat_client(&mut self, to: u64, _node: &openraft::impls::EmptyNode) -> RaftClient {
+        RaftClient { network: self.clone(), to, is_for_heartbeats: true, stalled_at: None }
     }
 }
 
-impl Way {
+impl RaftClient {
     /// The position of an empty request with which replication waits before a corrupt entry; `None` for any other request.
     fn stall_position(&self, request: &AppendEntriesRequest<ShardRaft>) -> Option<RaftLogId> {
         let prev = request.prev_log_id.filter(|_| !self.is_for_heartbeats && request.entries.is_empty())?;
-        let corrupt = self.ways.wal.as_ref()?.unreadable(self.ways.shard)?;
+        let corrupt = self.network.wal.as_ref()?.unreadable(self.network.shard)?;
         (prev.index() < corrupt.id.index.get()).then_some(prev)
     }
 
@@ -90,11 +90,11 @@ impl Way {
         read: impl FnOnce(&mut Reader<'_>) -> Result<T, DecodeError>,
         limit: Duration,
     ) -> Result<T, Unreachable<ShardRaft>> {
-        let Some(peers) = &self.ways.peers else {
+        let Some(peers) = &self.network.peers else {
             return Err(unreachable(format!("node {} is not part of this one-node cluster", self.to)));
         };
         let mut out = Writer::new();
-        out.u16(self.ways.shard.get());
+        out.u16(self.network.shard.get());
         write(&mut out);
         let body = out.into_bytes().into();
         let answer = if self.is_for_heartbeats {
@@ -113,15 +113,15 @@ fn unreachable(why: String) -> Unreachable<ShardRaft> {
     Unreachable::new(&AnyError::error(why))
 }
 
-impl RaftNetworkV2<ShardRaft> for Way {
-    type SnapshotData = Referred;
+impl RaftNetworkV2<ShardRaft> for RaftClient {
+    type SnapshotData = SnapshotState;
 
     async fn append_entries(
         &mut self,
         mut request: AppendEntriesRequest<ShardRaft>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<ShardRaft>, RPCError<ShardRaft>> {
-        let limit = if self.is_for_heartbeats { option.hard_ttl() } else { APPEND_LIMIT };
+        let limit = if self.is_for_heartbeats { option.hard_ttl() } else { APPEND_ENTRIES_TIMEOUT };
         // A leader that hands over stops its heartbeats, so that a follower which has the entry can be elected. Repeating this
         // request would act as a heartbeat.
         let stall = self.stall_position(&request);
@@ -129,21 +129,22 @@ impl RaftNetworkV2<ShardRaft> for Way {
             return Err(unreachable("replication waits at a corrupt entry".to_owned()).into());
         }
         let (original_prev, mut skipped) = (request.prev_log_id, Vec::new());
-        if let Some(peers) = self.ways.peers.as_ref().filter(|_| !request.entries.is_empty()) {
+        if let Some(peers) = self.network.peers.as_ref().filter(|_| !request.entries.is_empty()) {
             // The library searches for the end of a replica's log by sending it megabytes of entries, most of which it has.
-            let kept = peers.kept(self.to, self.ways.shard);
+            let kept = peers.kept(self.to, self.network.shard);
             let had = request.entries.iter().take_while(|entry| entry.log_id.index() < kept).count();
             skipped.extend(request.entries.drain(..had));
             request.prev_log_id = skipped.last().map_or(original_prev, |last| Some(last.log_id));
         }
         let sent = request.entries.last().zip(request.leader_commit);
-        let is_far = sent.is_some_and(|(last, committed)| last.log_id.index() + FAR < committed.index());
-        let _turn = match self.ways.peers.as_ref().filter(|_| is_far) {
+        let is_far = sent
+            .is_some_and(|(last, committed)| last.log_id.index() + CATCH_UP_THRESHOLD < committed.index());
+        let _turn = match self.network.peers.as_ref().filter(|_| is_far) {
             Some(peers) => peers.turn_to_catch_up(self.to).await,
             None => None,
         };
         let response =
-            self.ask(Kind::Append, |out| write_append(&request, out), read_appended, limit).await?;
+            self.ask(Kind::Append, |out| write_append(&request, out), read_append_response, limit).await?;
         self.stalled_at = stall.filter(|_| matches!(response, AppendEntriesResponse::Success));
         if skipped.is_empty() || !matches!(response, AppendEntriesResponse::Conflict) {
             return Ok(response);
@@ -151,7 +152,7 @@ impl RaftNetworkV2<ShardRaft> for Way {
         // The replica lacks entries that it once had, which happens after an operator has accepted their loss.
         skipped.append(&mut request.entries);
         (request.prev_log_id, request.entries) = (original_prev, skipped);
-        Ok(self.ask(Kind::Append, |out| write_append(&request, out), read_appended, limit).await?)
+        Ok(self.ask(Kind::Append, |out| write_append(&request, out), read_append_response, limit).await?)
     }
 
     fn stream_append<'s, S>(
@@ -168,7 +169,7 @@ impl RaftNetworkV2<ShardRaft> for Way {
     where
         S: Stream<Item = AppendEntriesRequest<ShardRaft>> + Send + Unpin + 'static,
     {
-        let (peers, to) = (self.ways.peers.clone(), self.to);
+        let (peers, to) = (self.network.peers.clone(), self.to);
         let is_eager = move || peers.as_ref().is_none_or(|peers| peers.awaits_commits(to));
         stream_append_sequential(self, pace::paced(requests, is_eager), option)
     }
@@ -178,7 +179,9 @@ impl RaftNetworkV2<ShardRaft> for Way {
         request: VoteRequest<ShardRaft>,
         option: RPCOption,
     ) -> Result<VoteResponse<ShardRaft>, RPCError<ShardRaft>> {
-        Ok(self.ask(Kind::Vote, |out| write_vote(&request, out), read_voted, option.hard_ttl()).await?)
+        Ok(self
+            .ask(Kind::Vote, |out| write_vote(&request, out), read_vote_response, option.hard_ttl())
+            .await?)
     }
 
     async fn pre_vote(
@@ -186,7 +189,9 @@ impl RaftNetworkV2<ShardRaft> for Way {
         request: VoteRequest<ShardRaft>,
         option: RPCOption,
     ) -> Result<VoteResponse<ShardRaft>, RPCError<ShardRaft>> {
-        Ok(self.ask(Kind::PreVote, |out| write_vote(&request, out), read_voted, option.hard_ttl()).await?)
+        Ok(self
+            .ask(Kind::PreVote, |out| write_vote(&request, out), read_vote_response, option.hard_ttl())
+            .await?)
     }
 
     async fn transfer_leader(
@@ -199,21 +204,21 @@ impl RaftNetworkV2<ShardRaft> for Way {
             out.u64(*request.to_node_id());
             write_id(request.last_log_id(), out);
         };
-        Ok(self.ask(Kind::TransferLeader, write, read_transferred, option.hard_ttl()).await?)
+        Ok(self.ask(Kind::TransferLeader, write, read_transfer_response, option.hard_ttl()).await?)
     }
 
     async fn full_snapshot(
         &mut self,
         vote: RaftVote,
-        snapshot: SnapshotOf<ShardRaft, Referred>,
+        snapshot: SnapshotOf<ShardRaft, SnapshotState>,
         _cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<ShardRaft>, StreamingError<ShardRaft>> {
-        let write = |out: &mut Writer| Reference::write(&vote, &snapshot.meta, out);
-        let vote = self.ask(Kind::GoOnFrom, write, get_vote, REPLAY_LIMIT).await;
+        let write = |out: &mut Writer| InstallSnapshot::write(&vote, &snapshot.meta, out);
+        let vote = self.ask(Kind::GoOnFrom, write, get_vote, INSTALL_SNAPSHOT_TIMEOUT).await;
         if vote.is_err() {
             // The Raft library retries immediately.
-            tokio::time::sleep(REFERENCE_PAUSE).await;
+            tokio::time::sleep(INSTALL_SNAPSHOT_RETRY_DELAY).await;
         }
         vote.map(SnapshotResponse::new).map_err(StreamingError::Unreachable)
     }
@@ -221,13 +226,13 @@ impl RaftNetworkV2<ShardRaft> for Way {
 
 /// The `InstallSnapshot` request. It refers to a state in the archive, which replaces entries that the leader has purged.
 #[derive(Debug)]
-pub struct Reference {
+pub struct InstallSnapshot {
     pub vote: RaftVote,
     pub last: EntryId,
     pub membership: RaftMembership,
 }
 
-impl Reference {
+impl InstallSnapshot {
     pub fn write(vote: &RaftVote, meta: &SnapshotMetaOf<ShardRaft>, out: &mut Writer) {
         put_vote(vote, out);
         write_id(meta.last_log_id.as_ref(), out);
@@ -282,7 +287,7 @@ fn some_id(reader: &mut Reader<'_>) -> Result<RaftLogId, DecodeError> {
     }
 }
 
-pub fn write_appended(answer: &AppendEntriesResponse<ShardRaft>, out: &mut Writer) {
+pub fn write_append_response(answer: &AppendEntriesResponse<ShardRaft>, out: &mut Writer) {
     match answer {
         AppendEntriesResponse::Success => {
             out.u8(0);
@@ -295,7 +300,7 @@ pub fn write_appended(answer: &AppendEntriesResponse<ShardRaft>, out: &mut Write
     }
 }
 
-fn read_appended(reader: &mut Reader<'_>) -> Result<AppendEntriesResponse<ShardRaft>, DecodeError> {
+fn read_append_response(reader: &mut Reader<'_>) -> Result<AppendEntriesResponse<ShardRaft>, DecodeError> {
     Ok(match reader.u8()? {
         0 => AppendEntriesResponse::Success,
         1 => AppendEntriesResponse::PartialSuccess(read_id(reader)?),
@@ -323,13 +328,13 @@ pub fn read_vote(reader: &mut Reader<'_>) -> Result<VoteRequest<ShardRaft>, Deco
     Ok(request)
 }
 
-pub fn write_voted(answer: &VoteResponse<ShardRaft>, out: &mut Writer) {
+pub fn write_vote_response(answer: &VoteResponse<ShardRaft>, out: &mut Writer) {
     put_vote(&answer.vote, out);
     write_id(answer.last_log_id.as_ref(), out);
     out.bool(answer.vote_granted);
 }
 
-pub fn read_voted(reader: &mut Reader<'_>) -> Result<VoteResponse<ShardRaft>, DecodeError> {
+pub fn read_vote_response(reader: &mut Reader<'_>) -> Result<VoteResponse<ShardRaft>, DecodeError> {
     let (vote, last) = (get_vote(reader)?, read_id(reader)?);
     Ok(VoteResponse::new(vote, last, reader.bool()?))
 }
@@ -339,7 +344,7 @@ pub fn read_transfer(reader: &mut Reader<'_>) -> Result<TransferLeaderRequest<Sh
     Ok(TransferLeaderRequest::new(from, to, last))
 }
 
-pub fn write_transferred(answer: &TransferLeaderResponse<ShardRaft>, out: &mut Writer) {
+pub fn write_transfer_response(answer: &TransferLeaderResponse<ShardRaft>, out: &mut Writer) {
     match answer {
         Ok(()) => {
             out.u8(0);
@@ -355,7 +360,7 @@ pub fn write_transferred(answer: &TransferLeaderResponse<ShardRaft>, out: &mut W
     }
 }
 
-fn read_transferred(reader: &mut Reader<'_>) -> Result<TransferLeaderResponse<ShardRaft>, DecodeError> {
+fn read_transfer_response(reader: &mut Reader<'_>) -> Result<TransferLeaderResponse<ShardRaft>, DecodeError> {
     Ok(match reader.u8()? {
         0 => Ok(()),
         1 => Err(TransferLeaderError::VoteChanged { expected: get_vote(reader)?, actual: get_vote(reader)? }),
@@ -389,14 +394,14 @@ pub(super) async fn answer(
             if is_probe && !raft.voter_ids().any(|voter| voter == *raft.node_id()) {
                 response.last_log_id = None;
             }
-            write_voted(&response, &mut out);
+            write_vote_response(&response, &mut out);
         }
         Kind::TransferLeader => {
             let request = read_transfer(reader)?;
             if request.to_node_id() == raft.node_id() && !guard.is_trusted() {
                 return Err(Rejection::SuspectTail);
             }
-            write_transferred(&raft.handle_transfer_leader(request).await?, &mut out);
+            write_transfer_response(&raft.handle_transfer_leader(request).await?, &mut out);
         }
         _ => return Err(Rejection::WrongKind(kind)),
     }

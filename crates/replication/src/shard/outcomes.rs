@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use super::proposal::Share;
 
 /// The number of outcomes that are cached, because an entry may be applied here shortly before the leader's response arrives.
-const REMEMBERED: usize = 1024;
+const MAX_RECENT_OUTCOMES: usize = 1024;
 
 #[derive(Debug, Default)]
 pub struct Outcomes(Mutex<Inner>);
@@ -28,7 +28,7 @@ impl Outcomes {
     /// Records an applied entry that another node proposed.
     pub fn applied(&self, id: EntryId, applied: &Arc<Applied>) {
         let mut inner = self.0.lock();
-        if inner.recent.len() >= REMEMBERED {
+        if inner.recent.len() >= MAX_RECENT_OUTCOMES {
             inner.recent.pop_front();
         }
         inner.recent.push_back((id, Arc::clone(applied)));

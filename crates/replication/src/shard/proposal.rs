@@ -89,7 +89,7 @@ pub struct Share {
     pub first: usize,
     pub waiting: Waiting,
     /// Another node forwarded the batches.
-    pub is_foreign: bool,
+    pub is_forwarded: bool,
 }
 
 /// Pairs each share with its slice of `all`, which has one item per batch of the entry.
@@ -106,14 +106,14 @@ pub fn parts<T>(shares: Vec<Share>, all: &[T]) -> impl Iterator<Item = (Share, &
 #[derive(Clone)]
 pub struct Proposal {
     pub entry: Entry,
-    here: Option<Arc<Here>>,
+    proposer: Option<Arc<ProposerState>>,
 }
 
 /// The part of a proposal that exists only on the node that proposed it.
 #[derive(Debug)]
-struct Here {
+struct ProposerState {
     shard: ShardId,
-    held: Mutex<Held>,
+    resources: Mutex<Resources>,
     /// Set once the entry is in the Raft log. From then on it may be committed, whatever happens to this node.
     is_logged: AtomicBool,
     /// All waiters ask for `local`.
@@ -121,21 +121,21 @@ struct Here {
 }
 
 #[derive(Debug)]
-struct Held {
+struct Resources {
     shares: Vec<Share>,
     /// The sequencer's in-flight permit.
     permit: Option<OwnedSemaphorePermit>,
     /// The entry's reserved disk space, held until the entry is in the Raft log.
     place: Option<Reservation>,
     /// The predicted offsets, by batch.
-    foretold: Vec<Option<Offset>>,
+    predicted: Vec<Option<Offset>>,
 }
 
-impl Drop for Here {
+impl Drop for ProposerState {
     fn drop(&mut self) {
         // If the entry was logged, its waiters are just dropped, which they take as an unknown outcome.
         if !*self.is_logged.get_mut() {
-            for share in std::mem::take(&mut self.held.get_mut().shares) {
+            for share in std::mem::take(&mut self.resources.get_mut().shares) {
                 share.waiting.refuse(NotProposed::NotLeader(self.shard));
             }
         }
@@ -152,73 +152,78 @@ impl Proposal {
         place: Reservation,
     ) -> Self {
         let is_local = shares.iter().all(|share| share.waiting.is_local);
-        let held =
-            Mutex::new(Held { shares, permit: Some(permit), place: Some(place), foretold: Vec::new() });
+        let resources =
+            Mutex::new(Resources { shares, permit: Some(permit), place: Some(place), predicted: Vec::new() });
         Self {
             entry,
-            here: Some(Arc::new(Here { shard, held, is_logged: AtomicBool::new(false), is_local })),
+            proposer: Some(Arc::new(ProposerState {
+                shard,
+                resources,
+                is_logged: AtomicBool::new(false),
+                is_local,
+            })),
         }
     }
 
     /// An entry that was read from a Raft log. It has no waiters.
     pub const fn stored(entry: Entry) -> Self {
-        Self { entry, here: None }
+        Self { entry, proposer: None }
     }
 
     /// Whether this node proposed it.
     pub const fn is_own(&self) -> bool {
-        self.here.is_some()
+        self.proposer.is_some()
     }
 
     /// Notes that the entry is in the Raft log. The WAL now accounts for its space, so the reservation is released.
     pub fn logged(&self) {
-        if let Some(here) = &self.here {
-            here.is_logged.store(true, Ordering::Release);
-            here.held.lock().place.take();
+        if let Some(proposer) = &self.proposer {
+            proposer.is_logged.store(true, Ordering::Release);
+            proposer.resources.lock().place.take();
         }
     }
 
     /// Whether all of its waiters on this node ask for `local`.
     pub fn is_local(&self) -> bool {
-        self.here.as_ref().is_some_and(|here| here.is_local)
+        self.proposer.as_ref().is_some_and(|proposer| proposer.is_local)
     }
 
     /// Called when the entry is synced within the provisional window. Acknowledges the `local` waiters whose offsets are all in `bases`,
     /// and releases the sequencer's permit.
-    pub fn answer_ahead(&self, id: EntryId, bases: Vec<Option<Offset>>) {
-        let Some(here) = &self.here else { return };
-        let mut held = here.held.lock();
-        for (share, part) in parts(std::mem::take(&mut held.shares), &bases) {
+    pub fn acknowledge_provisionally(&self, id: EntryId, bases: Vec<Option<Offset>>) {
+        let Some(proposer) = &self.proposer else { return };
+        let mut resources = proposer.resources.lock();
+        for (share, part) in parts(std::mem::take(&mut resources.shares), &bases) {
             match part.iter().copied().collect::<Option<Vec<_>>>().filter(|_| share.waiting.is_local) {
                 Some(bases) => share.waiting.tell_ahead(id, self.entry.head().time, &bases),
-                None => held.shares.push(share),
+                None => resources.shares.push(share),
             }
         }
-        (held.foretold, held.permit) = (bases, None);
+        (resources.predicted, resources.permit) = (bases, None);
     }
 
     /// Whether each batch got its predicted offset.
-    pub fn came_true(&self, applied: &Applied) -> bool {
-        self.here.as_ref().is_none_or(|here| {
-            let held = here.held.lock();
-            let mut both = held.foretold.iter().zip(&applied.batches);
+    pub fn matches_prediction(&self, applied: &Applied) -> bool {
+        self.proposer.as_ref().is_none_or(|proposer| {
+            let resources = proposer.resources.lock();
+            let mut both = resources.predicted.iter().zip(&applied.batches);
             both.all(|(base, outcome)| base.is_none_or(|base| *outcome == BatchOutcome::Appended { base }))
         })
     }
 
     /// Drops the waiters, which they take as an unknown outcome.
     pub fn abandon(&self) {
-        if let Some(here) = &self.here {
-            here.held.lock().shares.clear();
+        if let Some(proposer) = &self.proposer {
+            proposer.resources.lock().shares.clear();
         }
     }
 
     /// Sends the outcome to all waiters, at most once. Returns false if another node proposed the entry.
     pub fn resolve(&self, id: EntryId, applied: &Arc<Applied>) -> bool {
-        let Some(here) = &self.here else { return false };
+        let Some(proposer) = &self.proposer else { return false };
         let (shares, permit) = {
-            let mut held = here.held.lock();
-            (std::mem::take(&mut held.shares), held.permit.take())
+            let mut resources = proposer.resources.lock();
+            (std::mem::take(&mut resources.shares), resources.permit.take())
         };
         for Share { first, waiting, .. } in shares {
             waiting.tell(id, applied, first);

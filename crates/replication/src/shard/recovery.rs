@@ -17,8 +17,8 @@ use super::{Machine, Surroundings, View};
 use crate::index::HotIndex;
 
 /// The last entry of a snapshot whose installation the WAL has announced, if the Raft log doesn't reach that entry.
-fn announced(shard: ShardId, around: &Surroundings) -> Option<EntryId> {
-    announced_in(&around.wal, shard).filter(|_| around.peers.is_some())
+fn announced(shard: ShardId, context: &Surroundings) -> Option<EntryId> {
+    announced_in(&context.wal, shard).filter(|_| context.peers.is_some())
 }
 
 fn announced_in(wal: &Wal, shard: ShardId) -> Option<EntryId> {
@@ -42,7 +42,7 @@ pub async fn check_member_replica(
     };
     let state = checkpoint.map_or_else(|| ShardState::new(shard), |checkpoint| checkpoint.state);
     let mut next = state.end();
-    // Otherwise `finish_going_on` purges the Raft log up to the checkpoint.
+    // Otherwise `finish_snapshot_install` purges the Raft log up to the checkpoint.
     if state.applied().is_none() || state.applied() != announced_in(&reader.wal, shard) {
         check_recoverable(&state, log.purged, log.last)?;
         check_terms(&state, &log)?;
@@ -67,11 +67,11 @@ pub async fn check_member_replica(
 }
 
 /// Completes a snapshot installation that crashed after writing the checkpoint and before purging the Raft log.
-pub async fn finish_going_on(shard: ShardId, around: &Surroundings) -> io::Result<()> {
-    let Some(id) = announced(shard, around) else { return Ok(()) };
-    match Checkpoint::load(&*around.disk, &around.checkpoints, shard) {
+pub async fn finish_snapshot_install(shard: ShardId, context: &Surroundings) -> io::Result<()> {
+    let Some(id) = announced(shard, context) else { return Ok(()) };
+    match Checkpoint::load(&*context.disk, &context.checkpoints, shard) {
         Ok(Some(checkpoint)) if checkpoint.state.applied() == Some(id) => {
-            write(&around.wal, vec![Record::Purged { shard, id }]).await
+            write(&context.wal, vec![Record::Purged { shard, id }]).await
         }
         _ => Ok(()),
     }
@@ -81,11 +81,11 @@ pub async fn finish_going_on(shard: ShardId, around: &Surroundings) -> io::Resul
 /// as committed.
 pub fn recover(
     id: ShardId,
-    around: &Surroundings,
-    born: RaftMembership,
+    context: &Surroundings,
+    initial_membership: RaftMembership,
 ) -> io::Result<(LogStore, Machine, Arc<View>)> {
-    let log = around.wal.log_state(id);
-    let checkpoint = match Checkpoint::load(&*around.disk, &around.checkpoints, id) {
+    let log = context.wal.log_state(id);
+    let checkpoint = match Checkpoint::load(&*context.disk, &context.checkpoints, id) {
         Err(error) if log.purged.is_none() => {
             tracing::warn!(
                 shard = %id, %error,
@@ -97,13 +97,13 @@ pub fn recover(
     };
     let (state, membership) = match checkpoint {
         Some(checkpoint) => (checkpoint.state, checkpoint.membership),
-        None => (ShardState::new(id), born.clone()),
+        None => (ShardState::new(id), initial_membership.clone()),
     };
     check_recoverable(&state, log.purged, log.last)?;
     check_terms(&state, &log)?;
 
     let open_index = |end| {
-        HotIndex::open(Arc::clone(&around.disk), &around.index, id, end, around.pages.clone())
+        HotIndex::open(Arc::clone(&context.disk), &context.index, id, end, context.pages.clone())
             .map_err(io_error)
     };
     let mut index = open_index(state.end())?;
@@ -117,7 +117,7 @@ pub fn recover(
                  replayed"
             );
             index = open_index(Index::ZERO)?;
-            (ShardState::new(id), born)
+            (ShardState::new(id), initial_membership)
         }
         covered => {
             tracing::warn!(
@@ -129,22 +129,22 @@ pub fn recover(
         }
     };
     let view = Arc::new(View::new(state, index));
-    let mut store = LogStore::new(id, around.wal.clone(), around.blocking);
-    store.window = around.window.map(|scope| Arc::new(Window::new(scope, Arc::clone(&view))));
-    store.announced = announced(id, around);
+    let mut store = LogStore::new(id, context.wal.clone(), context.blocking);
+    store.window = context.window.map(|scope| Arc::new(Window::new(scope, Arc::clone(&view))));
+    store.announced = announced(id, context);
     let checkpoints = Checkpoints::new(
-        Arc::clone(&around.disk),
-        around.wal.clone(),
-        around.checkpoints.clone(),
-        around.checkpoint_bytes,
-        around.blocking,
+        Arc::clone(&context.disk),
+        context.wal.clone(),
+        context.checkpoints.clone(),
+        context.checkpoint_bytes,
+        context.blocking,
     );
     let machine = Machine::new(
         Arc::clone(&view),
         membership,
         store.unapplied(),
         checkpoints,
-        Arc::clone(&around.metrics),
+        Arc::clone(&context.metrics),
     );
     Ok((store, machine, view))
 }
@@ -152,11 +152,11 @@ pub fn recover(
 /// Writes a checkpoint of `state`, and returns the WAL records that make the Raft log start after it, in a later term.
 ///
 /// The checkpoint is durable on return. The caller must submit the records.
-pub fn seed(around: &Surroundings, state: ShardState, log: &LogState) -> io::Result<Vec<Record>> {
+pub fn seed(context: &Surroundings, state: ShardState, log: &LogState) -> io::Result<Vec<Record>> {
     let Some(last) = state.applied() else { return Ok(Vec::new()) };
     let shard = state.shard();
-    let membership = sole_voter(around.node.get(), Some(last));
-    Checkpoint { state, membership }.save(&*around.disk, &around.checkpoints)?;
+    let membership = sole_voter(context.node.get(), Some(last));
+    Checkpoint { state, membership }.save(&*context.disk, &context.checkpoints)?;
     let mut records = Vec::new();
     if log.purged.is_none() {
         records.push(Record::Purged { shard, id: last });
@@ -165,7 +165,7 @@ pub fn seed(around: &Surroundings, state: ShardState, log: &LogState) -> io::Res
     let term = log.last.map_or(last.term, |entry| entry.term);
     let voted = log.vote.as_deref().map(decode_vote).transpose().map_err(io_error)?;
     if voted.is_none_or(|vote| vote.leader_id.term < term.get()) {
-        records.push(Record::Vote { shard, bytes: seeded_vote(around.node.get(), term) });
+        records.push(Record::Vote { shard, bytes: seeded_vote(context.node.get(), term) });
     }
     Ok(records)
 }

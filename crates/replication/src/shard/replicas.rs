@@ -11,24 +11,24 @@ use openraft::{Instant as _, ReadPolicy};
 use tokio::sync::{SemaphorePermit, oneshot};
 use tokio::time::Instant;
 
-use super::network::{Reference, get_vote};
+use super::network::{InstallSnapshot, get_vote};
 use super::raft::log_id;
 use super::rejection::Rejection;
-use super::sequencer::{IN_FLIGHT, held_for, read_foreign, write_sent};
+use super::sequencer::{IN_FLIGHT, hold_time, read_forwarded, write_forward_result};
 use super::{Duration, Index, Job, Kind, Machine, NotProposed, Shard, Waiting, io, io_error, network};
 use crate::peers::{Answer, Message, Report, ShardMessage, decode_number, encode_number};
 
 /// The timeout of a `ReadIndex` request to the leader.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(500);
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A replica that lacks at most this many entries counts as caught up.
-const NEAR: u64 = 256;
+const CAUGHT_UP_LAG: u64 = 256;
 /// How long a new replica may take to load a snapshot from the archive. After that, it is sent the Raft log instead.
-const REFERRED: Duration = Duration::from_secs(60);
+const INITIAL_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest that a leadership transfer waits for a new leader, however long the lease is.
-const HANDED_OVER: Duration = Duration::from_secs(10);
+const MAX_TRANSFER_WAIT: Duration = Duration::from_secs(10);
 /// The number of chain values in a status report: the latest one and two marks.
-const MARKS: usize = 3;
+const REPORTED_MARKS: usize = 3;
 
 /// The replicas of a shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl Shard {
     /// once.
     pub async fn settle(&self) -> Result<(), NotProposed> {
         let Some(peers) = &self.peers else { return Ok(()) };
-        let until = Instant::now() + held_for(self.lease);
+        let until = Instant::now() + hold_time(self.lease);
         loop {
             if self.committed().await.is_some() {
                 return Ok(());
@@ -79,7 +79,7 @@ impl Shard {
             if Instant::now() >= until {
                 return Err(NotProposed::NoLeader(self.id));
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -114,10 +114,10 @@ impl Shard {
             }
             Kind::Propose => {
                 let (sender, outcome) = oneshot::channel();
-                self.submit(read_foreign(body, Waiting::for_outcome(sender))?);
-                Ok(write_sent(outcome.await.ok()))
+                self.submit(read_forwarded(body, Waiting::for_outcome(sender))?);
+                Ok(write_forward_result(outcome.await.ok()))
             }
-            Kind::Append => self.take_entries(&body).await,
+            Kind::Append => self.handle_append_entries(&body).await,
             _ => {
                 network::answer(
                     &self.raft,
@@ -152,7 +152,7 @@ impl Shard {
     /// This replica's progress, for the status exchange.
     pub fn report(&self) -> Report {
         let mut marks = self.view.marks.of(&self.view.state.read());
-        marks.truncate(MARKS);
+        marks.truncate(REPORTED_MARKS);
         // Read `applied` first. Entries that were synced but not yet applied could be replaced between the two reads.
         let applied = self.view.progress().end.get();
         let log = self.wal.log_state(self.id);
@@ -194,9 +194,10 @@ impl Shard {
 
     /// On the leader: the replicas that are responsive and nearly caught up.
     pub fn near(&self) -> BTreeSet<u64> {
-        let (behind, answering) = (self.behind(), self.answering(held_for(self.lease)));
-        let is_near =
-            |node: &u64| answering.contains(node) && behind.get(node).is_some_and(|lacks| *lacks <= NEAR);
+        let (behind, answering) = (self.behind(), self.answering(hold_time(self.lease)));
+        let is_near = |node: &u64| {
+            answering.contains(node) && behind.get(node).is_some_and(|lacks| *lacks <= CAUGHT_UP_LAG)
+        };
         self.acknowledged().into_iter().map(|(node, _)| node).filter(is_near).collect()
     }
 
@@ -230,9 +231,11 @@ impl Shard {
             return Err(io_error(NotProposed::NotLeader(self.id)));
         }
         let mut out = Writer::new();
-        Reference::write(&vote, &meta, out.u16(self.id.get()));
-        let answer =
-            peers.ask(replica, Kind::GoOnFrom, out.into_bytes().into(), REFERRED).await.map_err(io_error)?;
+        InstallSnapshot::write(&vote, &meta, out.u16(self.id.get()));
+        let answer = peers
+            .ask(replica, Kind::GoOnFrom, out.into_bytes().into(), INITIAL_SNAPSHOT_TIMEOUT)
+            .await
+            .map_err(io_error)?;
         if get_vote(&mut Reader::new("answer of a peer", &answer)).map_err(io_error)? == vote {
             peers.acknowledged(replica, self.id, end.get());
         }
@@ -259,17 +262,17 @@ impl Shard {
     /// Transfers the leadership before a shutdown, to `heir` if it is caught up. This node never proposes anything afterwards.
     pub async fn hand_over(&self, heir: Option<u64>) {
         let is_heir = |node| Some(node) == heir;
-        if let Some(places) =
-            self.pass_lead(|node| is_heir(node) || self.next_leader(is_heir).is_none()).await
+        if let Some(permits) =
+            self.transfer_leadership(|node| is_heir(node) || self.next_leader(is_heir).is_none()).await
         {
-            places.forget();
+            permits.forget();
         }
     }
 
     /// Transfers the leadership to a replica for which `is_fit` is true, if there is one.
     pub async fn step_back(&self, is_fit: impl Fn(u64) -> bool + Sync) {
         if self.is_leader() && self.next_leader(&is_fit).is_some() {
-            self.pass_lead(&is_fit).await;
+            self.transfer_leadership(&is_fit).await;
         }
     }
 
@@ -277,11 +280,11 @@ impl Shard {
     ///
     /// Entries in flight are committed first, so no append is left without an outcome. Nothing is proposed while the returned permits are
     /// held, so jobs that arrive in the meantime go to the next leader.
-    async fn pass_lead(&self, is_fit: impl Fn(u64) -> bool) -> Option<SemaphorePermit<'_>> {
+    async fn transfer_leadership(&self, is_fit: impl Fn(u64) -> bool) -> Option<SemaphorePermit<'_>> {
         let _closed = self.close_window().await;
-        let until = Instant::now() + HANDED_OVER.min(self.lease * 4);
+        let until = Instant::now() + MAX_TRANSFER_WAIT.min(self.lease * 4);
         // Without a majority there is nobody to hand over to.
-        let places =
+        let permits =
             tokio::time::timeout_at(until, self.in_flight.acquire_many(IN_FLIGHT)).await.ok()?.ok()?;
         while self.leader().is_none_or(|leader| leader == *self.raft.node_id()) && Instant::now() < until {
             let asked = Instant::now();
@@ -291,18 +294,18 @@ impl Shard {
             }
             // A second request would restart the target's election, so wait for one lease.
             while self.is_leader() && asked.elapsed() < self.lease {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Some(places)
+        Some(permits)
     }
 
     /// The eligible voter that lacks the fewest entries, among those that are responsive and nearly caught up.
     fn next_leader(&self, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
         let able = &self.members().voters & &self.answering(self.lease);
         let others = self.behind().into_iter().filter(|(node, lacks)| {
-            able.contains(node) && node != self.raft.node_id() && *lacks <= NEAR && is_fit(*node)
+            able.contains(node) && node != self.raft.node_id() && *lacks <= CAUGHT_UP_LAG && is_fit(*node)
         });
         others.min_by_key(|(_, lacks)| *lacks).map(|(node, _)| node)
     }

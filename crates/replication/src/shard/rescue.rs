@@ -15,7 +15,7 @@ use super::raft::io_error;
 use super::{Job, Outcome, Shard, Waiting};
 
 /// A step is retried after this time. Each step is idempotent.
-const APPLIED: Duration = Duration::from_secs(5);
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The WAL records that mark the entries from `from` onwards as displaced, except those that stay in the history. They are written before
 /// the truncation, so after a crash each entry is either in the Raft log or displaced.
@@ -110,7 +110,7 @@ impl Shard {
     async fn applied(&self, job: impl FnOnce(Waiting) -> Job) -> io::Result<Outcome> {
         let (sender, outcome) = oneshot::channel();
         self.submit(job(Waiting::for_outcome(sender)));
-        let outcome = tokio::time::timeout(APPLIED, outcome).await.ok().and_then(Result::ok);
+        let outcome = tokio::time::timeout(STEP_TIMEOUT, outcome).await.ok().and_then(Result::ok);
         outcome.ok_or_else(|| io::Error::other("the shard's leader gave no answer"))?.map_err(io_error)
     }
 }

@@ -7,7 +7,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 /// How long an entry waits for space before it is rejected. It is well below the timeout of an append.
-const PATIENCE: Duration = Duration::from_secs(3);
+const SPACE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Connects the tasks that need disk space with the task that frees it.
 #[derive(Debug, Default)]
@@ -16,12 +16,12 @@ pub struct Room {
     soon: Notify,
     /// The total number of waits for space, which also numbers them.
     waiting: watch::Sender<u64>,
-    answered: watch::Sender<Answer>,
+    last_attempt: watch::Sender<Attempt>,
 }
 
 /// The result of the latest attempt to free space.
 #[derive(Debug, Clone, Copy, Default)]
-struct Answer {
+struct Attempt {
     /// It applies to the waits up to this number.
     waiting: u64,
     freed: Freed,
@@ -44,15 +44,15 @@ impl Room {
     /// fails.
     pub async fn reserve(&self, wal: &Wal, bytes: usize, keep: Keep) -> Result<Reservation, Error> {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + SPACE_TIMEOUT;
         loop {
             match wal.reserve(bytes, keep) {
-                Err(error) if error.is_disk_full() && self.made(deadline).await => {}
-                Ok(place) => {
-                    if place.is_tight() {
+                Err(error) if error.is_disk_full() && self.wait_for_space(deadline).await => {}
+                Ok(reservation) => {
+                    if reservation.is_tight() {
                         self.request();
                     }
-                    return Ok(place);
+                    return Ok(reservation);
                 }
                 refused => return refused,
             }
@@ -65,9 +65,9 @@ impl Room {
     }
 
     /// Requests space and waits for it until `deadline`. Returns false if none was freed.
-    async fn made(&self, deadline: Instant) -> bool {
-        let mut answers = self.answered.subscribe();
-        if answers.borrow().freed == Freed::Unknown {
+    async fn wait_for_space(&self, deadline: Instant) -> bool {
+        let mut attempts = self.last_attempt.subscribe();
+        if attempts.borrow().freed == Freed::Unknown {
             self.request();
             return false;
         }
@@ -76,18 +76,18 @@ impl Room {
             *waiting += 1;
             number = *waiting;
         });
-        let answer = answers.wait_for(|answer| answer.waiting >= number);
+        let answer = attempts.wait_for(|answer| answer.waiting >= number);
         if let Ok(answer) = tokio::time::timeout_at(deadline, answer).await {
             return answer.is_ok_and(|answer| answer.freed == Freed::Some);
         }
-        self.answered.send_modify(|answer| answer.freed = Freed::Unknown);
+        self.last_attempt.send_modify(|answer| answer.freed = Freed::Unknown);
         false
     }
 
     /// For the task that frees space: waits until an entry is waiting, or until space is requested and `pause` has passed. Returns the
     /// number to pass to [`Self::answer`].
     pub async fn wanted(&self, pause: Duration) -> u64 {
-        let answered = self.answered.borrow().waiting;
+        let last_attempt = self.last_attempt.borrow().waiting;
         let mut waiting = self.waiting.subscribe();
         let soon = async {
             tokio::time::sleep(pause).await;
@@ -96,7 +96,7 @@ impl Room {
         tokio::select! {
             biased;
             // The sender is held here.
-            _ = waiting.wait_for(|waiting| *waiting > answered) => {}
+            _ = waiting.wait_for(|waiting| *waiting > last_attempt) => {}
             () = soon => {}
         }
         *self.waiting.borrow()
@@ -104,6 +104,6 @@ impl Room {
 
     /// Reports the result to the waits up to number `waiting`.
     pub fn answer(&self, waiting: u64, freed: Freed) {
-        self.answered.send_replace(Answer { waiting, freed });
+        self.last_attempt.send_replace(Attempt { waiting, freed });
     }
 }

@@ -20,7 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 
 pub use self::forward::commit_tick_at;
-pub(super) use self::forward::{read_foreign, write_sent};
+pub(super) use self::forward::{read_forwarded, write_forward_result};
 use super::proposal::{NotProposed, Proposal, Share, Waiting, parts};
 use super::raft::ShardRaft;
 use super::room::Room;
@@ -33,20 +33,20 @@ use crate::time::HybridClock;
 /// the disk busy: one is synced while the next one fills. More would only make entries smaller.
 pub(super) const IN_FLIGHT: u32 = 2;
 /// How often waiters check whether the WAL is blocked on disk space.
-const LOOK_AT_SPACE: Duration = Duration::from_millis(100);
+const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the sequencer checks which node leads.
-const LOOK_AT_LEADER: Duration = Duration::from_millis(20);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The minimum time for which jobs are held while there is no leader.
-const HELD: Duration = Duration::from_secs(2);
+const MIN_HOLD_TIME: Duration = Duration::from_secs(2);
 /// An entry takes no further batch once it has this many bytes. Recovery applies 64 entries at a time.
-const ENTRY_BYTES: usize = 4 << 20;
+const MAX_ENTRY_BYTES: usize = 4 << 20;
 /// An entry takes no further batch once it has this many.
-const ENTRY_BATCHES: usize = 4096;
+const MAX_ENTRY_BATCHES: usize = 4096;
 /// The allowance for an entry's head, which describes each of its batches.
 const HEAD_BYTES: usize = 8 << 20;
 /// The Raft library stops a shard permanently if the WAL rejects an entry, so no entry may be too large. In the worst case, a forwarded
 /// entry is added to a nearly full local one.
-const _: () = assert!(ENTRY_BYTES + ENTRY_BYTES + MAX_BATCH_BYTES + HEAD_BYTES <= MAX_PAYLOAD_BYTES);
+const _: () = assert!(MAX_ENTRY_BYTES + MAX_ENTRY_BYTES + MAX_BATCH_BYTES + HEAD_BYTES <= MAX_PAYLOAD_BYTES);
 
 /// A request to add something to a shard's Raft log.
 #[derive(Debug)]
@@ -113,7 +113,7 @@ pub async fn blocked(wal: &Wal) -> duramen_wal::Error {
         if let Some(error) = wal.blocked() {
             return error;
         }
-        tokio::time::sleep(LOOK_AT_SPACE).await;
+        tokio::time::sleep(SPACE_POLL_INTERVAL).await;
     }
 }
 
@@ -137,8 +137,8 @@ pub(super) struct Sequencer {
 }
 
 /// How long jobs are held while there is no leader. An election takes less time.
-pub(super) fn held_for(lease: Duration) -> Duration {
-    HELD.max(lease * 4)
+pub(super) fn hold_time(lease: Duration) -> Duration {
+    MIN_HOLD_TIME.max(lease * 4)
 }
 
 /// Whether this replica leads and a majority has acknowledged it within `lease`. A sole voter is its own majority.
@@ -150,7 +150,7 @@ pub(super) fn has_lease(raft: &openraft::Raft<ShardRaft, Machine>, lease: Durati
 }
 
 /// The content of one future entry, and its waiters.
-struct Filled {
+struct Draft {
     body: Body,
     shares: Vec<Share>,
     keep: Keep,
@@ -174,7 +174,7 @@ impl Body {
     }
 }
 
-impl Filled {
+impl Draft {
     fn with(body: EntryBody, keep: Keep, share: Share) -> Self {
         Self { body: Body::Other(body), shares: vec![share], keep }
     }
@@ -197,7 +197,7 @@ impl Filled {
 
     /// Turns an entry that was not proposed back into a draft, with only the shares for which `stays` is true. Also returns the other
     /// shares.
-    fn again(
+    fn from_entry(
         entry: &Entry,
         shares: Vec<Share>,
         keep: Keep,
@@ -223,11 +223,11 @@ impl Filled {
 
 /// A replica's current role in its shard.
 enum Role {
-    Leads(Term),
+    Leader(Term),
     /// The id of the leader.
-    Follows(u64),
+    Follower(u64),
     /// No leader appeared in time, or this node is stopping.
-    Alone,
+    NoLeader,
 }
 
 impl Sequencer {
@@ -251,18 +251,18 @@ impl Sequencer {
                     continue;
                 }
             };
-            let until = job.since() + held_for(self.lease);
+            let until = job.since() + hold_time(self.lease);
             let role = self.role(until).await;
-            let filled = self.fill(job, &mut held_back);
+            let draft = self.coalesce(job, &mut held_back);
             match (role, permit) {
-                (Role::Leads(term), Some(permit)) => self.log(term, filled, &mut last, permit).await,
-                (Role::Alone, _) if self.peers.is_none() => {
-                    let refusal = NotProposed::NotLeader(self.shard);
-                    filled.shares.into_iter().for_each(|share| share.waiting.refuse(refusal.clone()));
+                (Role::Leader(term), Some(permit)) => self.log(term, draft, &mut last, permit).await,
+                (Role::NoLeader, _) if self.peers.is_none() => {
+                    let rejection = NotProposed::NotLeader(self.shard);
+                    draft.shares.into_iter().for_each(|share| share.waiting.refuse(rejection.clone()));
                 }
                 (_, permit) => {
                     drop(permit);
-                    self.pass_on(filled, &mut last, until).await;
+                    self.forward(draft, &mut last, until).await;
                 }
             }
         }
@@ -277,32 +277,32 @@ impl Sequencer {
         loop {
             // A group that has stopped still names its last leader, which may be this node.
             if self.peers.is_some() && self.raft.metrics().borrow_watched().running_state.is_err() {
-                return Role::Alone;
+                return Role::NoLeader;
             }
             match self.raft.as_leader() {
                 Ok(leader) if self.peers.is_none() || has_lease(&self.raft, self.lease) => {
                     let term = Term::new(leader.term());
                     if applied.borrow_and_update().term == term {
-                        return Role::Leads(term);
+                        return Role::Leader(term);
                     }
                 }
                 // A leader without a lease holds its jobs.
                 Ok(_) => {}
-                Err(_) if self.peers.is_none() => return Role::Alone,
+                Err(_) if self.peers.is_none() => return Role::NoLeader,
                 Err(_) => {
                     let leader = self.raft.metrics().borrow_watched().current_leader;
                     if let Some(leader) = leader.filter(|leader| leader != self.raft.node_id()) {
-                        return Role::Follows(leader);
+                        return Role::Follower(leader);
                     }
                 }
             }
             if self.peers.is_some() && Instant::now() >= until {
-                return Role::Alone;
+                return Role::NoLeader;
             }
             tokio::select! {
                 _ = applied.changed() => {}
                 // Another node may lead by now.
-                () = tokio::time::sleep(LOOK_AT_LEADER) => {}
+                () = tokio::time::sleep(LEADER_POLL_INTERVAL) => {}
             }
         }
     }
@@ -311,10 +311,10 @@ impl Sequencer {
     ///
     /// The Raft library stops a shard permanently if the WAL rejects an entry. So nothing is proposed without a reservation, whatever the
     /// other shards propose in the meantime.
-    async fn log(&self, term: Term, filled: Filled, last: &mut HybridTime, permit: OwnedSemaphorePermit) {
+    async fn log(&self, term: Term, draft: Draft, last: &mut HybridTime, permit: OwnedSemaphorePermit) {
         // Applied entries of an earlier leader may be later than what this sequencer stamped.
         *last = self.clock.stamp((*last).max(self.view.progress().time));
-        let Filled { body, mut shares, keep } = filled;
+        let Draft { body, mut shares, keep } = draft;
         if let Some(window) =
             self.window.as_ref().filter(|_| shares.iter().any(|share| share.waiting.is_local))
         {
@@ -323,7 +323,7 @@ impl Sequencer {
                     && self.raft.voter_ids().any(|voter| voter == *self.raft.node_id())
             });
         }
-        let entry = Filled::entry(body, *last);
+        let entry = Draft::entry(body, *last);
         let error = match self.room.reserve(&self.wal, entry.payload().len(), keep).await {
             Ok(place) => {
                 shares.iter_mut().for_each(|share| drop(share.waiting.place.take()));
@@ -331,12 +331,13 @@ impl Sequencer {
             }
             Err(error) => Arc::new(error),
         };
-        let (promised, refused) = Filled::again(&entry, shares, keep, |share| share.waiting.place.is_some());
+        let (promised, refused) =
+            Draft::from_entry(&entry, shares, keep, |share| share.waiting.place.is_some());
         refused.into_iter().for_each(|share| share.waiting.refuse(NotProposed::Log(Arc::clone(&error))));
-        let Filled { body, mut shares, .. } = promised;
+        let Draft { body, mut shares, .. } = promised;
         let places = shares.iter_mut().filter_map(|share| share.waiting.place.take());
         if let Some(place) = places.reduce(Reservation::and) {
-            self.propose(term, Filled::entry(body, *last), shares, permit, place).await;
+            self.propose(term, Draft::entry(body, *last), shares, permit, place).await;
         }
     }
 
@@ -348,7 +349,7 @@ impl Sequencer {
                 return std::future::pending().await;
             }
             while has_lease(&self.raft, self.lease) {
-                tokio::time::sleep(LOOK_AT_LEADER).await;
+                tokio::time::sleep(LEADER_POLL_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -360,40 +361,40 @@ impl Sequencer {
     }
 
     /// Coalesces `job` and the appends that are queued after it.
-    fn fill(&mut self, job: Job, held_back: &mut Option<Job>) -> Filled {
+    fn coalesce(&mut self, job: Job, held_back: &mut Option<Job>) -> Draft {
         let (mut items, mut shares, mut bytes) = (Vec::new(), Vec::new(), 0);
         let mut next = Some(job);
         while let Some(job) = next.take() {
             match job {
                 Job::Append(item, waiting) => {
                     bytes += item.batch.len();
-                    shares.push(Share { first: items.len(), waiting, is_foreign: false });
+                    shares.push(Share { first: items.len(), waiting, is_forwarded: false });
                     items.push(item);
                 }
                 Job::Foreign(entry, _, waiting) if matches!(entry.body(), EntryBody::Append(_)) => {
-                    shares.push(Share { first: items.len(), waiting, is_foreign: true });
+                    shares.push(Share { first: items.len(), waiting, is_forwarded: true });
                     for (header, batch) in entry.batches() {
                         bytes += batch.len();
                         items.push(AppendItem { header: header.clone(), batch });
                     }
                 }
                 other if items.is_empty() => {
-                    let own = |waiting| Share { first: 0, waiting, is_foreign: false };
-                    let foreign = |waiting| Share { first: 0, waiting, is_foreign: true };
+                    let own = |waiting| Share { first: 0, waiting, is_forwarded: false };
+                    let foreign = |waiting| Share { first: 0, waiting, is_forwarded: true };
                     return match other {
                         Job::Control(op, waiting) => {
                             let keep = kept(&op);
-                            Filled::with(EntryBody::Control(op), keep, own(waiting))
+                            Draft::with(EntryBody::Control(op), keep, own(waiting))
                         }
-                        Job::Tick(keep, waiting) => Filled::with(EntryBody::Tick, keep, own(waiting)),
-                        Job::Rescue(origin, items, waiting) => Filled {
+                        Job::Tick(keep, waiting) => Draft::with(EntryBody::Tick, keep, own(waiting)),
+                        Job::Rescue(origin, items, waiting) => Draft {
                             body: Body::Rescue(origin, items),
                             shares: vec![own(waiting)],
                             keep: Keep::All,
                         },
-                        Job::Own(body, waiting) => Filled::with(body, Keep::Eighth, foreign(waiting)),
+                        Job::Own(body, waiting) => Draft::with(body, Keep::Eighth, foreign(waiting)),
                         Job::Foreign(entry, keep, waiting) => {
-                            Filled { body: Body::of(&entry), shares: vec![foreign(waiting)], keep }
+                            Draft { body: Body::of(&entry), shares: vec![foreign(waiting)], keep }
                         }
                         Job::Append(..) => unreachable!("appends are gathered above"),
                     };
@@ -403,11 +404,11 @@ impl Sequencer {
                     break;
                 }
             }
-            if bytes < ENTRY_BYTES && items.len() < ENTRY_BATCHES {
+            if bytes < MAX_ENTRY_BYTES && items.len() < MAX_ENTRY_BATCHES {
                 next = self.jobs.try_recv().ok();
             }
         }
-        Filled { body: Body::Appends(items), shares, keep: Keep::All }
+        Draft { body: Body::Appends(items), shares, keep: Keep::All }
     }
 
     async fn propose(

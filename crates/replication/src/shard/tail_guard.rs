@@ -17,14 +17,14 @@ use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
 
 use super::Machine;
-use super::network::{read_voted, write_vote};
+use super::network::{read_vote_response, write_vote};
 use super::raft::{RaftLogId, RaftVote, ShardRaft, log_id, stored_term};
 use super::sequencer::commit_tick_at;
 use crate::peers::{Kind, Peers};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The candidate of a vote that only records a term. No node has this number.
-const NOBODY: u64 = 0;
+const NO_CANDIDATE: u64 = 0;
 /// The term of a pre-vote that is only a probe. No candidate asks for this term.
 pub(super) const PROBE_TERM: u64 = 0;
 
@@ -130,7 +130,7 @@ impl TailGuard {
         let body = bytes::Bytes::from(out.into_bytes());
         let responses = nodes.into_iter().map(async |node| {
             let response = peers.ask(node, Kind::PreVote, body.clone(), PROBE_TIMEOUT).await.ok()?;
-            let response = read_voted(&mut Reader::new("response to a probe", &response)).ok()?;
+            let response = read_vote_response(&mut Reader::new("response to a probe", &response)).ok()?;
             Some((node, (response.vote, response.last_log_id)))
         });
         Probes(join_all(responses).await.into_iter().flatten().collect())
@@ -148,7 +148,7 @@ impl TailGuard {
     /// A lower bound replaces a higher one, because the only node with the highest id may have lost that uncommitted entry since.
     pub async fn limit_to(&self, bound: Bound) {
         if self.is_suspect() && stored_term(&self.wal, self.shard) < bound.term {
-            let request = VoteRequest::new(RaftVote::new(bound.term, NOBODY), self.last_log_id());
+            let request = VoteRequest::new(RaftVote::new(bound.term, NO_CANDIDATE), self.last_log_id());
             // A granted vote is durable, so the term survives a power cut.
             if !self.raft.vote(request).await.is_ok_and(|response| response.vote_granted) {
                 return;

@@ -1,7 +1,7 @@
 //! Tests of a shard against the Raft library, and in a group of replicas.
 
 mod failover;
-mod library;
+mod storage_suite;
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ use super::*;
 use crate::index::page_cache;
 
 /// What a shard needs of its node, on the given disk.
-fn around(node: u64, disk: &SimDisk) -> Surroundings {
+fn context(node: u64, disk: &SimDisk) -> Surroundings {
     let node = NodeId::new(node);
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let (checkpoints, index) = (PathBuf::from("/checkpoint"), PathBuf::from("/index"));
@@ -57,7 +57,7 @@ fn around(node: u64, disk: &SimDisk) -> Surroundings {
 }
 
 #[test]
-fn a_log_whose_terms_run_backwards_is_refused() {
+fn log_with_decreasing_terms_is_rejected() {
     let id = |index, term| Some(EntryId { index: Index::new(index), term: Term::new(term) });
     let check = |purged, last, vote| {
         let vote = Some(seeded_vote(1, Term::new(vote)));

@@ -15,9 +15,9 @@ use tokio::time::Instant;
 use super::{Job, Shard, View, Waiting};
 
 /// How long to wait for the commit of an entry that opens or closes the window. An opening is proposed again after this time.
-const COMMITTED: Duration = Duration::from_secs(1);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A window that is unused for this long is closed, so that a crash of its leader raises no alarm.
-const UNUSED: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The leader's side of a shard's window.
 #[derive(Debug)]
@@ -102,7 +102,7 @@ impl Tail {
 
 /// An entry within the window.
 #[derive(Debug)]
-pub struct Ahead {
+pub struct Prediction {
     /// By batch: its offset, if that is certain.
     pub bases: Vec<Option<Offset>>,
     /// If the entry is synced after this time, the window has exceeded its age limit.
@@ -115,7 +115,7 @@ impl Window {
     }
 
     /// Records an entry that this node proposed. Called in log order, after all entries of earlier terms are applied.
-    pub fn logged(&self, id: EntryId, entry: &Entry) -> Option<Ahead> {
+    pub fn logged(&self, id: EntryId, entry: &Entry) -> Option<Prediction> {
         let mut tail = self.tail.lock();
         let state = self.view.state.read();
         tail.forget_while(|past| past.term != id.term || past.index < state.end());
@@ -134,7 +134,7 @@ impl Window {
         tail.entries.push_back(Pending { id, since: Instant::now(), bytes, effects });
         let is_open = state.windows().contains_key(&id.term) && tail.sum(Effect::Closes) == 0;
         let until = tail.entries.front()?.since + self.scope.age;
-        (is_open && tail.bytes <= self.scope.bytes).then_some(Ahead { bases, until })
+        (is_open && tail.bytes <= self.scope.bytes).then_some(Prediction { bases, until })
     }
 
     /// Notes a `local` append, and proposes to open the window unless it is open or useless.
@@ -143,7 +143,7 @@ impl Window {
         let mut demand = self.demand.lock();
         demand.used = Some(Instant::now());
         let is_due =
-            !is_open && demand.closers == 0 && demand.opened.is_none_or(|at| at.elapsed() > COMMITTED);
+            !is_open && demand.closers == 0 && demand.opened.is_none_or(|at| at.elapsed() > COMMIT_TIMEOUT);
         if is_due
             && self.scope.bytes > 0
             && is_of_use()
@@ -159,9 +159,9 @@ impl Window {
 
 /// Keeps a window from being opened again.
 #[derive(Debug)]
-pub struct Closed<'a>(&'a Window);
+pub struct ClosedGuard<'a>(&'a Window);
 
-impl Drop for Closed<'_> {
+impl Drop for ClosedGuard<'_> {
     fn drop(&mut self) {
         self.0.demand.lock().closers -= 1;
     }
@@ -174,20 +174,20 @@ impl Shard {
     }
 
     /// Stops provisional acknowledgements, and waits briefly until all earlier ones are committed.
-    pub(super) async fn close_window(&self) -> Option<Closed<'_>> {
+    pub(super) async fn close_window(&self) -> Option<ClosedGuard<'_>> {
         let window = self.window.as_deref()?;
         let opened = {
             let mut demand = window.demand.lock();
             demand.closers += 1;
             demand.opened.take()
         };
-        let closed = Closed(window);
+        let closed = ClosedGuard(window);
         if self.is_leader() && (opened.is_some() || self.has_open_window()) {
             let (sender, outcome) = oneshot::channel();
             let close = EntryBody::Control(ControlOp::Window(WindowOp::Close));
             self.submit(Job::Own(close, Waiting::for_outcome(sender)));
             // A window that stays open is reported, and is settled as after a crash.
-            let _ = tokio::time::timeout(COMMITTED, outcome).await;
+            let _ = tokio::time::timeout(COMMIT_TIMEOUT, outcome).await;
         }
         Some(closed)
     }
@@ -200,7 +200,7 @@ impl Shard {
 
     pub async fn close_unused_window(&self) {
         let used = self.window.as_ref().and_then(|window| window.demand.lock().used);
-        if used.is_some_and(|at| at.elapsed() > UNUSED) && self.has_open_window() {
+        if used.is_some_and(|at| at.elapsed() > IDLE_TIMEOUT) && self.has_open_window() {
             self.close_window().await;
         }
     }

@@ -9,9 +9,9 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// A wall clock and a monotonic clock that the test sets.
 #[derive(Debug)]
-struct SetClocks(Mutex<(HybridTime, Duration)>);
+struct ManualClock(Mutex<(HybridTime, Duration)>);
 
-impl SetClocks {
+impl ManualClock {
     fn new() -> Arc<Self> {
         Arc::new(Self(Mutex::new((HybridTime::ZERO.after(20_000 * DAY), Duration::from_secs(7)))))
     }
@@ -21,7 +21,7 @@ impl SetClocks {
         *clocks = (clocks.0.after(time), clocks.1 + time);
     }
 
-    fn leap(&self, ahead: Duration) {
+    fn jump(&self, ahead: Duration) {
         let mut clocks = self.0.lock();
         clocks.0 = clocks.0.after(ahead);
     }
@@ -32,7 +32,7 @@ impl SetClocks {
     }
 }
 
-impl Clock for SetClocks {
+impl Clock for ManualClock {
     fn now(&self) -> HybridTime {
         self.0.lock().0
     }
@@ -43,12 +43,12 @@ impl Clock for SetClocks {
 }
 
 #[test]
-fn records_grow_older_by_a_leap_only_after_a_day() {
-    let clock = SetClocks::new();
+fn jump_ages_records_only_after_a_day() {
+    let clock = ManualClock::new();
     let mut age = Age::new(Arc::clone(&clock) as _, clock.now());
     clock.pass(HOUR);
     assert_eq!(age.now(), clock.now());
-    clock.leap(60 * DAY);
+    clock.jump(60 * DAY);
     for _ in 0..24 {
         assert_eq!(age.now(), clock.now().before(60 * DAY));
         clock.pass(HOUR);
@@ -60,11 +60,11 @@ fn records_grow_older_by_a_leap_only_after_a_day() {
 }
 
 #[test]
-fn a_leap_while_the_node_was_away_is_one_too() {
-    let clock = SetClocks::new();
+fn jump_during_downtime_does_not_age_records() {
+    let clock = ManualClock::new();
     let last = clock.now();
     clock.pass(HOUR);
-    clock.leap(60 * DAY);
+    clock.jump(60 * DAY);
     let mut age = Age::new(Arc::clone(&clock) as _, last);
     assert_eq!(age.now(), last);
     clock.pass(HOUR);
@@ -74,13 +74,13 @@ fn a_leap_while_the_node_was_away_is_one_too() {
 }
 
 #[test]
-fn a_log_follows_a_large_leap_ahead_only_after_a_minute() {
+fn large_jump_is_followed_only_after_a_minute() {
     const SECOND: Duration = Duration::from_secs(1);
-    let clock = SetClocks::new();
+    let clock = ManualClock::new();
     let hybrid = HybridClock::new(Arc::clone(&clock) as _);
     let stamp = || hybrid.stamp(HybridTime::ZERO);
     for _ in 0..3 {
-        clock.leap(60 * DAY);
+        clock.jump(60 * DAY);
         for _ in 0..59 {
             assert_eq!(stamp(), clock.now().before(60 * DAY));
             assert!(hybrid.observe(clock.now()).is_err(), "nor on the word of others");
@@ -90,20 +90,20 @@ fn a_log_follows_a_large_leap_ahead_only_after_a_minute() {
         assert_eq!(stamp(), clock.now(), "as if nothing had been");
         clock.pass(HOUR);
     }
-    clock.leap(60 * DAY);
+    clock.jump(60 * DAY);
     stamp();
     clock.pass(60 * SECOND);
     assert_eq!(stamp(), clock.now(), "it has stood for a minute");
     // Neither days of idleness nor a small jump cause a delay.
     clock.pass(9 * DAY);
     assert_eq!(stamp(), clock.now());
-    clock.leap(HOUR);
+    clock.jump(HOUR);
     assert_eq!(stamp(), clock.now(), "a small one");
 }
 
 #[test]
-fn nobody_leads_the_clock_into_the_future_step_by_step() {
-    let clock = SetClocks::new();
+fn clients_cannot_push_the_clock_in_small_steps() {
+    let clock = ManualClock::new();
     let hybrid = HybridClock::new(Arc::clone(&clock) as _);
     let begin = clock.now();
     for _ in 0..100 {

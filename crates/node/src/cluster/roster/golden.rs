@@ -8,7 +8,7 @@ use duramen_wal::RealDisk;
 use duramen_wal::datadir::{DataDir, MEMBER_VERSION, NODE, NodeDescription};
 
 use super::super::rejection::removal_message;
-use super::File;
+use super::PeersFile;
 use crate::golden::GOLDEN;
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
@@ -22,11 +22,11 @@ fn removal_text_matches_golden_file() {
 #[test]
 fn peers_json_matches_golden_files() {
     let peers = vec![Known { replica: 1, address: "10.0.0.1:7701".to_owned(), kept: vec![5, 0] }];
-    let member = File { cluster: CLUSTER, replica: joined(3), joined: true, barred: None, peers };
-    let fenced = File { joined: false, barred: Some("the reason".to_owned()), ..member.clone() };
+    let member = PeersFile { cluster: CLUSTER, replica: joined(3), joined: true, barred: None, peers };
+    let fenced = PeersFile { joined: false, barred: Some("the reason".to_owned()), ..member.clone() };
     for (name, file) in [("peers.json", member), ("peers-fenced.json", fenced)] {
         let golden = GOLDEN.assert_golden(name, &serde_json::to_vec(&file).unwrap());
-        assert_eq!(serde_json::from_slice::<File>(&golden).unwrap(), file);
+        assert_eq!(serde_json::from_slice::<PeersFile>(&golden).unwrap(), file);
     }
 }
 

@@ -13,13 +13,13 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::SMALL;
+use super::MAX_SMALL_REQUEST_BYTES;
 
-const PATIENCE: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Beyond this many concurrent handshakes the oldest is dropped, so that unauthenticated clients can't exhaust file descriptors.
-const UNDER_WAY: usize = 128;
+const MAX_HANDSHAKES: usize = 128;
 /// The minimum time between two warnings about failed handshakes.
-const SAY_AGAIN: Duration = Duration::from_secs(30);
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(super) type Incoming = BufReader<ReadHalf<Connection>>;
 pub(super) type Outgoing = BufWriter<WriteHalf<Connection>>;
@@ -28,8 +28,8 @@ pub(super) type Outgoing = BufWriter<WriteHalf<Connection>>;
 pub(super) struct Handshakes {
     certificate: Option<Arc<Certificate>>,
     /// Dropping a sender cancels its handshake.
-    under_way: Mutex<VecDeque<oneshot::Sender<()>>>,
-    said: Mutex<Option<Instant>>,
+    in_progress: Mutex<VecDeque<oneshot::Sender<()>>>,
+    last_warning: Mutex<Option<Instant>>,
 }
 
 impl Handshakes {
@@ -46,12 +46,12 @@ impl Handshakes {
     pub(super) async fn accept(&self, connection: TcpStream) -> io::Result<(Incoming, Outgoing)> {
         connection.set_nodelay(true)?;
         let Some(certificate) = &self.certificate else { return Ok(split(Connection::Left(connection))) };
-        let (place, lost) = oneshot::channel();
+        let (permit, lost) = oneshot::channel();
         {
-            let mut under_way = self.under_way.lock();
-            under_way.retain(|place| !place.is_closed());
-            under_way.push_front(place);
-            under_way.truncate(UNDER_WAY);
+            let mut in_progress = self.in_progress.lock();
+            in_progress.retain(|permit| !permit.is_closed());
+            in_progress.push_front(permit);
+            in_progress.truncate(MAX_HANDSHAKES);
         }
         let address = connection.peer_addr()?;
         tokio::select! {
@@ -65,10 +65,10 @@ impl Handshakes {
         address: SocketAddr,
         handshake: impl Future<Output = io::Result<Connection>>,
     ) -> io::Result<(Incoming, Outgoing)> {
-        timeout(PATIENCE, handshake).await?.map(split).inspect_err(|error| {
-            let mut said = self.said.lock();
-            if said.is_none_or(|at| at.elapsed() > SAY_AGAIN) {
-                *said = Some(Instant::now());
+        timeout(HANDSHAKE_TIMEOUT, handshake).await?.map(split).inspect_err(|error| {
+            let mut last_warning = self.last_warning.lock();
+            if last_warning.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
+                *last_warning = Some(Instant::now());
                 tracing::warn!(
                     %address,
                     %error,
@@ -81,5 +81,8 @@ impl Handshakes {
 
 fn split(connection: Connection) -> (Incoming, Outgoing) {
     let (from, to) = tokio::io::split(connection);
-    (BufReader::with_capacity(SMALL, from), BufWriter::with_capacity(SMALL, to))
+    (
+        BufReader::with_capacity(MAX_SMALL_REQUEST_BYTES, from),
+        BufWriter::with_capacity(MAX_SMALL_REQUEST_BYTES, to),
+    )
 }

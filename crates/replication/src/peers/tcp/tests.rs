@@ -35,7 +35,7 @@ async fn echo() -> (Tcp, String, Arc<Notify>, CancellationToken) {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_answers_what_it_took_and_the_rest_is_known_to_be_unsent() {
+async fn stopping_peer_finishes_accepted_requests_only() {
     let (tcp, address, release, stop) = echo().await;
     let held = tcp.send(&address, HELD, LONG);
     assert_eq!(tcp.send(&address, OTHER, LONG).await, Ok(OTHER));
@@ -46,7 +46,7 @@ async fn a_node_that_stops_answers_what_it_took_and_the_rest_is_known_to_be_unse
 }
 
 #[tokio::test]
-async fn the_largest_entry_passes_and_a_browser_is_sent_away() {
+async fn largest_entry_is_accepted_and_http_is_rejected() {
     let (tcp, address, ..) = echo().await;
     let mut browser = TcpStream::connect(&address).await.unwrap();
     browser.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
@@ -56,7 +56,7 @@ async fn the_largest_entry_passes_and_a_browser_is_sent_away() {
 }
 
 #[tokio::test]
-async fn a_silent_connection_is_given_up_with_all_that_waits_on_it() {
+async fn silent_connection_fails_all_its_requests() {
     let (tcp, address, ..) = echo().await;
     let (patient, hasty) =
         (tcp.send(&address, HELD, LONG), tcp.send(&address, HELD, Duration::from_millis(1)));
@@ -67,7 +67,7 @@ async fn a_silent_connection_is_given_up_with_all_that_waits_on_it() {
 
 /// A held request that goes over the connection for large requests.
 fn large_held() -> Bytes {
-    [&HELD[..], &[0; SMALL]].concat().into()
+    [&HELD[..], &[0; MAX_SMALL_REQUEST_BYTES]].concat().into()
 }
 
 #[tokio::test]
@@ -78,7 +78,7 @@ async fn dead_connection_takes_its_silent_sibling_along() {
         let _hasty = tcp.send(&address, hasty, Duration::from_millis(1));
         let result = tokio::time::timeout(LONG / 2, patient).await.expect("the sibling is still open");
         assert!(matches!(result, Err(Failed::Lost(_))));
-        let large = Bytes::from(vec![7; SMALL + 1]);
+        let large = Bytes::from(vec![7; MAX_SMALL_REQUEST_BYTES + 1]);
         assert!(tcp.send(&address, large.clone(), LONG).await == Ok(large));
         assert_eq!(tcp.send(&address, OTHER, LONG).await, Ok(OTHER));
     }

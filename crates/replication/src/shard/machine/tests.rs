@@ -69,7 +69,7 @@ async fn beyond(machine: &mut Machine, end: Index) -> io::Result<()> {
 }
 
 #[tokio::test]
-async fn a_disk_too_full_for_a_checkpoint_leaves_the_shard_alone_and_keeps_it_from_being_purged() {
+async fn failed_checkpoint_blocks_purge_but_not_apply() {
     let disk = SimDisk::new(1);
     let (view, mut machine) = machine(&disk, Blocking::Threads);
     let end = apply_tick(&view);
@@ -95,7 +95,7 @@ async fn a_disk_too_full_for_a_checkpoint_leaves_the_shard_alone_and_keeps_it_fr
 }
 
 #[tokio::test]
-async fn an_index_file_written_after_a_failed_checkpoint_is_not_taken_for_it() {
+async fn index_file_does_not_count_as_a_checkpoint() {
     let disk = SimDisk::new(1);
     let (view, mut machine) = machine(&disk, Blocking::Inline);
     let end = apply_tick(&view);
@@ -120,7 +120,7 @@ async fn an_index_file_written_after_a_failed_checkpoint_is_not_taken_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_index_file_that_takes_long_to_fsync_holds_up_no_entry() {
+async fn slow_index_fsync_does_not_block_apply() {
     let disk = SimDisk::new(1);
     let (view, mut machine) = machine(&disk, Blocking::Threads);
     disk.hold_syncs(Path::new("/index"));

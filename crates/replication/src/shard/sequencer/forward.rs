@@ -13,20 +13,20 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;
 
 use super::super::proposal::{NotProposed, Outcome, Share, Waiting, parts};
-use super::{Filled, Job, LOOK_AT_LEADER, Role, Sequencer};
+use super::{Draft, Job, LEADER_POLL_INTERVAL, Role, Sequencer};
 use crate::peers::{Failed, Kind, Peers};
 
 /// The timeout of a forwarded proposal. The client's own timeout expires earlier.
-const ANSWERED: Duration = Duration::from_secs(60);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of forwarding an entry.
-enum Sent {
+enum ForwardResult {
     /// The batches are in this committed entry, starting at this position.
     Done(EntryId, usize),
     /// The leader has synced the batches in this entry, with this time. They will get these offsets.
-    Ahead(EntryId, HybridTime, Vec<Offset>),
+    Provisional(EntryId, HybridTime, Vec<Offset>),
     /// It had no effect, and may be sent again.
-    Again,
+    Retry,
     Refused(NotProposed),
     /// It may have had an effect.
     Lost,
@@ -34,87 +34,89 @@ enum Sent {
 
 impl Sequencer {
     /// Forwards the draft to the leader, or proposes it if this node has become the leader.
-    pub(super) async fn pass_on(&self, filled: Filled, last: &mut HybridTime, until: Instant) {
-        let Filled { body, shares, keep } = filled;
-        let entry = Filled::entry(body, UNSTAMPED);
-        let (mut filled, foreign) = Filled::again(&entry, shares, keep, |share| !share.is_foreign);
+    pub(super) async fn forward(&self, draft: Draft, last: &mut HybridTime, until: Instant) {
+        let Draft { body, shares, keep } = draft;
+        let entry = Draft::entry(body, UNSTAMPED);
+        let (mut draft, foreign) = Draft::from_entry(&entry, shares, keep, |share| !share.is_forwarded);
         foreign.into_iter().for_each(|share| share.waiting.refuse(NotProposed::NotLeader(self.shard)));
         // Once a response is lost, no error may claim that there was no effect. The waiters are dropped, which means an unknown outcome.
         let mut may_be_done = false;
-        let give_up = |shares: Vec<Share>, refusal: NotProposed, may_be_done: bool| {
+        let give_up = |shares: Vec<Share>, rejection: NotProposed, may_be_done: bool| {
             for share in shares.into_iter().filter(|_| !may_be_done) {
-                share.waiting.refuse(refusal.clone());
+                share.waiting.refuse(rejection.clone());
             }
         };
-        while !filled.shares.is_empty() {
+        while !draft.shares.is_empty() {
             let leader = match self.role(until).await {
-                Role::Follows(leader) => leader,
-                Role::Leads(term) => match self.place().await {
-                    Ok(Some(permit)) => return self.log(term, filled, last, permit).await,
+                Role::Follower(leader) => leader,
+                Role::Leader(term) => match self.place().await {
+                    Ok(Some(permit)) => return self.log(term, draft, last, permit).await,
                     Ok(None) => continue,
                     Err(error) => {
-                        return give_up(filled.shares, NotProposed::Log(Arc::new(error)), may_be_done);
+                        return give_up(draft.shares, NotProposed::Log(Arc::new(error)), may_be_done);
                     }
                 },
-                Role::Alone => return give_up(filled.shares, NotProposed::NoLeader(self.shard), may_be_done),
+                Role::NoLeader => {
+                    return give_up(draft.shares, NotProposed::NoLeader(self.shard), may_be_done);
+                }
             };
-            let Filled { body, shares, keep } = filled;
-            let entry = Filled::entry(body, UNSTAMPED);
+            let Draft { body, shares, keep } = draft;
+            let entry = Draft::entry(body, UNSTAMPED);
             match self.send(leader, &entry, keep, &shares).await {
-                Sent::Ahead(id, time, bases) => {
+                ForwardResult::Provisional(id, time, bases) => {
                     return parts(shares, &bases)
                         .for_each(|(share, bases)| share.waiting.tell_ahead(id, time, bases));
                 }
-                Sent::Done(id, item) => {
+                ForwardResult::Done(id, item) => {
                     for share in shares {
                         self.view.outcomes.expect(id, Share { first: item + share.first, ..share });
                     }
                     return;
                 }
-                Sent::Refused(refusal) => return give_up(shares, refusal, may_be_done),
-                Sent::Again => {
-                    filled = Filled::again(&entry, shares, keep, |_| true).0;
-                    tokio::time::sleep(LOOK_AT_LEADER).await;
+                ForwardResult::Refused(rejection) => return give_up(shares, rejection, may_be_done),
+                ForwardResult::Retry => {
+                    draft = Draft::from_entry(&entry, shares, keep, |_| true).0;
+                    tokio::time::sleep(LEADER_POLL_INTERVAL).await;
                 }
                 // Only the batches of idempotent producers can be resent, because they are deduplicated. The other waiters are dropped.
-                Sent::Lost => {
+                ForwardResult::Lost => {
                     may_be_done = true;
                     let headers = entry.body().batches();
                     let repeats =
                         |share: &Share| headers.get(share.first).is_some_and(|one| one.producer.is_some());
-                    filled = Filled::again(&entry, shares, keep, repeats).0;
+                    draft = Draft::from_entry(&entry, shares, keep, repeats).0;
                 }
             }
             if Instant::now() >= until {
-                return give_up(filled.shares, NotProposed::NoLeader(self.shard), may_be_done);
+                return give_up(draft.shares, NotProposed::NoLeader(self.shard), may_be_done);
             }
         }
     }
 
     /// Sends an entry to the leader, and waits for the response while that node leads.
-    async fn send(&self, leader: u64, entry: &Entry, keep: Keep, shares: &[Share]) -> Sent {
-        let Some(peers) = &self.peers else { return Sent::Again };
+    async fn send(&self, leader: u64, entry: &Entry, keep: Keep, shares: &[Share]) -> ForwardResult {
+        let Some(peers) = &self.peers else { return ForwardResult::Retry };
         let is_local = shares.iter().all(|share| share.waiting.is_local);
-        let request = write_foreign(self.shard, entry, keep, is_local);
+        let request = write_forwarded(self.shard, entry, keep, is_local);
         let replaced = async {
             while self.raft.metrics().borrow_watched().current_leader == Some(leader) {
-                tokio::time::sleep(LOOK_AT_LEADER).await;
+                tokio::time::sleep(LEADER_POLL_INTERVAL).await;
             }
             // The response may still be in flight: a leader that hands over finishes its proposals first.
             tokio::time::sleep(self.lease).await;
         };
         let answer = tokio::select! {
             biased;
-            answer = peers.ask(leader, Kind::Propose, request, ANSWERED) => answer,
+            answer = peers.ask(leader, Kind::Propose, request, FORWARD_TIMEOUT) => answer,
             () = replaced => Err(Failed::Lost("another node leads by now".to_owned())),
         };
         match answer {
-            Ok(answer) => read_sent(&answer, self.shard).unwrap_or(Sent::Lost),
+            Ok(answer) => read_forward_result(&answer, self.shard).unwrap_or(ForwardResult::Lost),
             // The entry never reached the Raft log: the peer is stopping, or is no longer the same replica.
-            Err(Failed::Unsent(_) | Failed::Refused(_)) => Sent::Again,
+            Err(Failed::Unsent(_) | Failed::Refused(_)) => ForwardResult::Retry,
             Err(Failed::Lost(reason)) => {
                 tracing::debug!(shard = %self.shard, reason, "what the leader did is not known");
-                Sent::Lost
+                ForwardResult::Lost
             }
         }
     }
@@ -123,15 +125,15 @@ impl Sequencer {
 /// Asks `node` to commit a tick, without involving a replica on this node. `None` unless it leads the shard and has done so.
 pub async fn commit_tick_at(peers: &Peers, node: u64, shard: ShardId, timeout: Duration) -> Option<EntryId> {
     let (tick, is_local) = (Entry::new(EntryHead { time: UNSTAMPED, body: EntryBody::Tick }), false);
-    let request = write_foreign(shard, &tick, Keep::Quarter, is_local);
-    match read_sent(&peers.ask(node, Kind::Propose, request, timeout).await.ok()?, shard) {
-        Ok(Sent::Done(id, _)) => Some(id),
+    let request = write_forwarded(shard, &tick, Keep::Quarter, is_local);
+    match read_forward_result(&peers.ask(node, Kind::Propose, request, timeout).await.ok()?, shard) {
+        Ok(ForwardResult::Done(id, _)) => Some(id),
         _ => None,
     }
 }
 
-/// The shard's number, followed by what [`read_foreign`] reads.
-fn write_foreign(shard: ShardId, entry: &Entry, keep: Keep, is_local: bool) -> Bytes {
+/// The shard's number, followed by what [`read_forwarded`] reads.
+fn write_forwarded(shard: ShardId, entry: &Entry, keep: Keep, is_local: bool) -> Bytes {
     let mut out = Writer::with_capacity(entry.payload().len() + 8);
     out.u16(shard.get()).u8(code(keep)).bool(is_local).put(entry.payload());
     out.into_bytes().into()
@@ -147,7 +149,7 @@ fn code(keep: Keep) -> u8 {
 const UNSTAMPED: HybridTime = HybridTime::from_micros(1);
 
 /// Decodes a forwarded entry. `body` starts after the shard's number.
-pub fn read_foreign(body: Bytes, waiting: Waiting) -> Result<Job, duramen_types::DecodeError> {
+pub fn read_forwarded(body: Bytes, waiting: Waiting) -> Result<Job, duramen_types::DecodeError> {
     let mut reader = Reader::new("job of a peer", &body);
     let code = reader.u8()?;
     let Some(keep) = KEEPS.get(usize::from(code)).copied() else {
@@ -165,7 +167,7 @@ pub fn read_foreign(body: Bytes, waiting: Waiting) -> Result<Job, duramen_types:
 /// - `3`: unknown outcome.
 /// - `4 | available u64 | reserve u64 | directory`: the leader's disk is full.
 /// - `5 | index u64 | term u64 | time u64 | base u64…`: provisional.
-pub fn write_sent(outcome: Option<Result<Outcome, NotProposed>>) -> Bytes {
+pub fn write_forward_result(outcome: Option<Result<Outcome, NotProposed>>) -> Bytes {
     let mut out = Writer::new();
     match outcome {
         Some(Ok(Outcome { id, applied, is_provisional: true, .. })) => {
@@ -209,22 +211,22 @@ pub fn write_sent(outcome: Option<Result<Outcome, NotProposed>>) -> Bytes {
     out.into_bytes().into()
 }
 
-fn read_sent(answer: &[u8], shard: ShardId) -> Result<Sent, duramen_types::DecodeError> {
+fn read_forward_result(answer: &[u8], shard: ShardId) -> Result<ForwardResult, duramen_types::DecodeError> {
     let mut reader = Reader::new("answer of a shard's leader", answer);
     Ok(match reader.u8()? {
         0 => {
             let id = EntryId { index: Index::new(reader.u64()?), term: Term::new(reader.u64()?) };
-            Sent::Done(id, usize::try_from(reader.u32()?).unwrap_or(usize::MAX))
+            ForwardResult::Done(id, usize::try_from(reader.u32()?).unwrap_or(usize::MAX))
         }
-        1 => Sent::Again,
+        1 => ForwardResult::Retry,
         2 => {
             let reason = String::from_utf8_lossy(reader.take(reader.remaining())?).into_owned();
-            Sent::Refused(NotProposed::Refused(format!("the leader of shard {shard}: {reason}")))
+            ForwardResult::Refused(NotProposed::Refused(format!("the leader of shard {shard}: {reason}")))
         }
         4 => {
             let (available, reserve) = (reader.u64()?, reader.u64()?);
             let dir = String::from_utf8_lossy(reader.take(reader.remaining())?).into_owned().into();
-            Sent::Refused(NotProposed::Log(Arc::new(duramen_wal::Error::DiskFull {
+            ForwardResult::Refused(NotProposed::Log(Arc::new(duramen_wal::Error::DiskFull {
                 dir,
                 available,
                 reserve,
@@ -233,8 +235,12 @@ fn read_sent(answer: &[u8], shard: ShardId) -> Result<Sent, duramen_types::Decod
         5 => {
             let id = EntryId { index: Index::new(reader.u64()?), term: Term::new(reader.u64()?) };
             let time = HybridTime::from_micros(reader.u64()?);
-            Sent::Ahead(id, time, std::iter::from_fn(|| reader.u64().ok().map(Offset::new)).collect())
+            ForwardResult::Provisional(
+                id,
+                time,
+                std::iter::from_fn(|| reader.u64().ok().map(Offset::new)).collect(),
+            )
         }
-        _ => Sent::Lost,
+        _ => ForwardResult::Lost,
     })
 }

@@ -16,7 +16,7 @@ use openraft::{AnyError, StoredMembership};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::super::machine::Referred;
+use super::super::machine::SnapshotState;
 use super::super::raft::{RaftVote, entry_id, from_log, to_log};
 use super::*;
 
@@ -24,28 +24,28 @@ type Raft = openraft::Raft<ShardRaft, Machine>;
 
 /// An in-memory network that drops the messages from and to partitioned replicas.
 #[derive(Clone, Default)]
-struct Wires(Arc<Mutex<Ends>>);
+struct TestNetwork(Arc<Mutex<Endpoints>>);
 
 #[derive(Default)]
-struct Ends {
+struct Endpoints {
     replicas: BTreeMap<u64, Raft>,
     cut_off: BTreeSet<u64>,
 }
 
 /// One replica's network factory, or its connection to another replica.
 #[derive(Clone)]
-struct Wire {
-    wires: Wires,
+struct Link {
+    network: TestNetwork,
     from: u64,
     to: u64,
 }
 
-impl Wire {
+impl Link {
     fn reach(&self) -> Result<Raft, Unreachable<ShardRaft>> {
-        let ends = self.wires.0.lock();
+        let ends = self.network.0.lock();
         let is_cut = [self.from, self.to].iter().any(|end| ends.cut_off.contains(end));
         let replica = ends.replicas.get(&self.to).filter(|_| !is_cut).cloned();
-        replica.ok_or_else(|| away(format!("{} can't reach {}", self.from, self.to)))
+        replica.ok_or_else(|| unreachable(format!("{} can't reach {}", self.from, self.to)))
     }
 
     /// Delivers a request and its response. Either may be lost.
@@ -54,17 +54,17 @@ impl Wire {
         F: Future<Output = Result<T, E>>,
         E: std::fmt::Display,
     {
-        let answer = call(self.reach()?).await.map_err(|error| away(error.to_string()))?;
+        let answer = call(self.reach()?).await.map_err(|error| unreachable(error.to_string()))?;
         self.reach()?;
         Ok(answer)
     }
 }
 
-fn away(why: String) -> Unreachable<ShardRaft> {
+fn unreachable(why: String) -> Unreachable<ShardRaft> {
     Unreachable::new(&AnyError::error(why))
 }
 
-impl RaftNetworkFactory<ShardRaft> for Wire {
+impl RaftNetworkFactory<ShardRaft> for Link {
     type Network = Self;
 
     async fn new_client(&mut self, to: u64, _node: &openraft::impls::EmptyNode) -> Self {
@@ -72,8 +72,8 @@ impl RaftNetworkFactory<ShardRaft> for Wire {
     }
 }
 
-impl RaftNetworkV2<ShardRaft> for Wire {
-    type SnapshotData = Referred;
+impl RaftNetworkV2<ShardRaft> for Link {
+    type SnapshotData = SnapshotState;
 
     async fn append_entries(
         &mut self,
@@ -106,17 +106,17 @@ impl RaftNetworkV2<ShardRaft> for Wire {
     async fn full_snapshot(
         &mut self,
         _vote: RaftVote,
-        _snapshot: SnapshotOf<ShardRaft, Referred>,
+        _snapshot: SnapshotOf<ShardRaft, SnapshotState>,
         _cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<ShardRaft>, StreamingError<ShardRaft>> {
-        Err(StreamingError::Unreachable(away("no snapshot is needed: logs are whole here".to_owned())))
+        Err(StreamingError::Unreachable(unreachable("no snapshot is needed: logs are whole here".to_owned())))
     }
 }
 
 /// The group of one shard, each replica on a disk of its own.
 struct Group {
-    wires: Wires,
+    network: TestNetwork,
     replicas: BTreeMap<u64, Shard>,
     disks: BTreeMap<u64, SimDisk>,
 }
@@ -124,7 +124,8 @@ struct Group {
 impl Group {
     /// Node 1 bootstraps the group, and the others join it.
     async fn of_three() -> Self {
-        let mut group = Self { wires: Wires::default(), replicas: BTreeMap::new(), disks: BTreeMap::new() };
+        let mut group =
+            Self { network: TestNetwork::default(), replicas: BTreeMap::new(), disks: BTreeMap::new() };
         group.start(1, sole_voter(1, None)).await;
         for node in [2, 3] {
             group.start(node, StoredMembership::default()).await;
@@ -139,19 +140,25 @@ impl Group {
         group
     }
 
-    async fn start(&mut self, node: u64, born: RaftMembership) {
+    async fn start(&mut self, node: u64, initial_membership: RaftMembership) {
         let disk = self.disks.entry(node).or_insert_with(|| SimDisk::new(node)).clone();
-        let wire = Wire { wires: self.wires.clone(), from: node, to: node };
-        let shard = Shard::open_with(ShardId::META, &around(node, &disk.of_process()), born, wire, None)
-            .await
-            .unwrap();
-        self.wires.0.lock().replicas.insert(node, shard.raft.clone());
+        let link = Link { network: self.network.clone(), from: node, to: node };
+        let shard = Shard::open_with(
+            ShardId::META,
+            &context(node, &disk.of_process()),
+            initial_membership,
+            link,
+            None,
+        )
+        .await
+        .unwrap();
+        self.network.0.lock().replicas.insert(node, shard.raft.clone());
         self.replicas.insert(node, shard);
     }
 
     /// Cuts a replica's power, and restarts it from its disk.
     async fn power_cut(&mut self, node: u64) {
-        self.wires.0.lock().replicas.remove(&node);
+        self.network.0.lock().replicas.remove(&node);
         let shard = self.replicas.remove(&node).unwrap();
         self.disks[&node].power_cut();
         // It would otherwise keep running until its next write.
@@ -160,7 +167,7 @@ impl Group {
     }
 
     fn cut_off(&self, nodes: &[u64]) {
-        self.wires.0.lock().cut_off = nodes.iter().copied().collect();
+        self.network.0.lock().cut_off = nodes.iter().copied().collect();
     }
 
     /// Creates a tenant through whichever of `nodes` leads, retrying while none does.
@@ -175,7 +182,7 @@ impl Group {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(PATIENCE, created).await.expect("somebody leads")
+        tokio::time::timeout(TIMEOUT, created).await.expect("somebody leads")
     }
 
     /// Waits until every replica has applied the log to `end`; they must have come to the same history.
@@ -184,7 +191,7 @@ impl Group {
         for (node, shard) in &self.replicas {
             let mut applied = shard.view.watch();
             let applied = applied.wait_for(|progress| progress.end >= end);
-            let reached = tokio::time::timeout(PATIENCE, applied).await;
+            let reached = tokio::time::timeout(TIMEOUT, applied).await;
             reached.unwrap_or_else(|_| panic!("node {node} has not applied the log to {end}")).unwrap();
             chains.insert(shard.view.state.read().chain());
         }
@@ -193,7 +200,7 @@ impl Group {
     }
 }
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Shard {
     fn create(&self, tenant: &str) -> oneshot::Receiver<Result<Outcome, NotProposed>> {
@@ -209,7 +216,7 @@ impl Shard {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_cut_off_is_replaced_and_follows_once_it_is_back() {
+async fn partitioned_leader_is_replaced_and_rejoins() {
     let group = Group::of_three().await;
     let (_, first) = group.create(&[1], "first").await;
     group.agree(first.id.index.next()).await;
@@ -234,7 +241,7 @@ async fn a_leader_that_is_cut_off_is_replaced_and_follows_once_it_is_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_lost_its_power_comes_back_with_all_that_it_had_synced() {
+async fn power_cut_loses_no_acknowledged_entry() {
     let mut group = Group::of_three().await;
     let all = [1, 2, 3];
     let mut tenants = Vec::new();

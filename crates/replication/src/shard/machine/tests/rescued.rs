@@ -19,7 +19,7 @@ fn apply(view: &View, body: EntryBody, batches: &[Bytes]) -> EntryId {
 }
 
 #[test]
-fn what_was_rescued_is_found_and_announced_in_the_stream_that_it_went_to() {
+fn rescued_batches_are_indexed_in_the_rescue_stream() {
     let disk = SimDisk::new(1);
     let directory = std::path::Path::new("/index");
     disk.create_dir(directory).unwrap();

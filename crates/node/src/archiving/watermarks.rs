@@ -17,13 +17,13 @@ use tokio::sync::Notify;
 use super::{Shared, archived};
 
 const FORMAT_VERSION: u32 = 1;
-const LARGEST: u64 = 16 << 20;
+const MAX_FILE_BYTES: u64 = 16 << 20;
 /// The minimum time between two writes of the file.
-const PAUSE: Duration = Duration::from_secs(60);
+const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Note {
+struct WatermarkFile {
     format_version: u32,
     archive: Option<ArchiveId>,
     branch: BranchName,
@@ -33,8 +33,8 @@ struct Note {
 
 /// The cached archived ends of this node's branch, by shard, for read-only tools. Empty if the file is missing or unreadable.
 pub fn archived_ends(path: &std::path::Path, node: &NodeDescription) -> Vec<Index> {
-    let read = durable::read_file(&duramen_wal::RealDisk, path, LARGEST);
-    let note = read.ok().and_then(|bytes| serde_json::from_slice::<Note>(&bytes).ok());
+    let read = durable::read_file(&duramen_wal::RealDisk, path, MAX_FILE_BYTES);
+    let note = read.ok().and_then(|bytes| serde_json::from_slice::<WatermarkFile>(&bytes).ok());
     let of_node = note.filter(|note| {
         let branch = node.branch.as_deref() == Some(note.branch.as_str());
         branch && note.archive == node.archive && note.format_version == FORMAT_VERSION
@@ -44,15 +44,15 @@ pub fn archived_ends(path: &std::path::Path, node: &NodeDescription) -> Vec<Inde
 
 /// The node's cache of archived ends.
 #[derive(Debug)]
-pub(super) struct Remembered {
+pub(super) struct WatermarkCache {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    note: Mutex<Note>,
+    note: Mutex<WatermarkFile>,
     /// Wakes the task that writes the file.
-    news: Notify,
+    changed: Notify,
 }
 
-impl Remembered {
+impl WatermarkCache {
     /// Loads the ends that an earlier run cached for this branch. A missing or unreadable file gives none.
     pub(super) fn load(
         disk: Arc<dyn Disk>,
@@ -60,10 +60,12 @@ impl Remembered {
         archive: Option<ArchiveId>,
         branch: BranchName,
     ) -> Self {
-        let mut note = Note { format_version: FORMAT_VERSION, archive, branch, ends: Vec::new() };
-        let read = durable::read_file(&*disk, &path, LARGEST);
-        match read.and_then(|bytes| Ok(serde_json::from_slice::<Note>(&bytes)?)) {
-            Ok(found) if (Note { ends: Vec::new(), ..found.clone() }) == note => note.ends = found.ends,
+        let mut note = WatermarkFile { format_version: FORMAT_VERSION, archive, branch, ends: Vec::new() };
+        let read = durable::read_file(&*disk, &path, MAX_FILE_BYTES);
+        match read.and_then(|bytes| Ok(serde_json::from_slice::<WatermarkFile>(&bytes)?)) {
+            Ok(found) if (WatermarkFile { ends: Vec::new(), ..found.clone() }) == note => {
+                note.ends = found.ends
+            }
             Ok(_) => {}
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => {
@@ -71,12 +73,12 @@ impl Remembered {
                 tracing::warn!(%path, %error, "it can't be read, and is written anew once the archive is open");
             }
         }
-        Self { disk, path, note: Mutex::new(note), news: Notify::new() }
+        Self { disk, path, note: Mutex::new(note), changed: Notify::new() }
     }
 
     /// Schedules a write of the file.
     pub(super) fn outdate(&self) {
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     /// A lower bound of the shard's archived end.
@@ -86,36 +88,36 @@ impl Remembered {
 }
 
 /// Keeps the file up to date, writing it at most once a minute.
-pub(super) async fn keep(shared: Arc<Shared>) {
+pub(super) async fn run(shared: Arc<Shared>) {
     loop {
-        shared.remembered.news.notified().await;
-        shared.remember().await;
-        tokio::time::sleep(PAUSE).await;
+        shared.watermarks.changed.notified().await;
+        shared.save_watermarks().await;
+        tokio::time::sleep(WRITE_INTERVAL).await;
     }
 }
 
 impl Shared {
     /// Writes the archived ends if they are known and have changed. The file survives a power cut.
-    pub(super) async fn remember(&self) {
+    pub(super) async fn save_watermarks(&self) {
         if self.opening.opened().is_none() {
             return;
         }
         let ends: Vec<_> = self.shards.iter().map(|shard| archived(shard)).collect();
-        let mut note = self.remembered.note.lock().clone();
+        let mut note = self.watermarks.note.lock().clone();
         if note.ends == ends {
             return;
         }
         note.ends = ends;
-        let (disk, path) = (Arc::clone(&self.remembered.disk), self.remembered.path.clone());
+        let (disk, path) = (Arc::clone(&self.watermarks.disk), self.watermarks.path.clone());
         let written = note.clone();
         let write = self.settings.blocking.run(move || {
             let bytes = serde_json::to_vec_pretty(&written)?;
             durable::write_file(&*disk, &path, &bytes)
         });
         match write.await {
-            Ok(Ok(())) => *self.remembered.note.lock() = note,
+            Ok(Ok(())) => *self.watermarks.note.lock() = note,
             Ok(Err(error)) => {
-                tracing::debug!(path = %self.remembered.path.display(), %error, "up to where the shards are archived can't be noted")
+                tracing::debug!(path = %self.watermarks.path.display(), %error, "up to where the shards are archived can't be noted")
             }
             Err(_) => {}
         }
@@ -132,19 +134,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_note_counts_for_its_own_branch_and_only_where_it_can_be_read() {
+    fn cache_ignores_other_branches_and_corrupt_files() {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
         disk.create_dir(std::path::Path::new("/data")).unwrap();
         let path = PathBuf::from("/data/archived.json");
         let archive = Some(ArchiveId::from_bytes([7; 16]));
         let branch = |name: &str| BranchName::parse(name).unwrap();
         let end = |archive, name: &str| {
-            let remembered = Remembered::load(Arc::clone(&disk), path.clone(), archive, branch(name));
-            remembered.end(ShardId::new(1)).get()
+            let watermarks = WatermarkCache::load(Arc::clone(&disk), path.clone(), archive, branch(name));
+            watermarks.end(ShardId::new(1)).get()
         };
         assert_eq!(end(archive, "main"), 0, "there is no note");
         let ends = vec![Index::new(3), Index::new(9)];
-        let note = Note { format_version: FORMAT_VERSION, archive, branch: branch("main"), ends };
+        let note = WatermarkFile { format_version: FORMAT_VERSION, archive, branch: branch("main"), ends };
         durable::write_file(&*disk, &path, &serde_json::to_vec_pretty(&note).unwrap()).unwrap();
         assert_eq!((end(archive, "main"), end(archive, "other"), end(None, "main")), (9, 0, 0));
         durable::write_file(&*disk, &path, b"{").unwrap();

@@ -15,15 +15,15 @@ use duramen_types::{Index, ShardId};
 use tokio::sync::{Notify, watch};
 use tracing::{Instrument as _, field};
 
-use super::trouble::Part;
-use super::{Held, Opened, Shared};
+use super::errors::Activity;
+use super::{ArchiverSlot, OpenArchive, Shared};
 
 /// The minimum time between two requested uploads of one shard.
 const REQUEST_PAUSE: Duration = Duration::from_millis(500);
 const FIRST_RETRY: Duration = Duration::from_millis(200);
 const LONGEST_RETRY: Duration = Duration::from_secs(10);
 /// The longest retry delay for failures that an operator has to fix.
-const LONGEST_HELPLESS_RETRY: Duration = Duration::from_secs(60);
+const LONGEST_PERMANENT_RETRY: Duration = Duration::from_secs(60);
 
 /// Whether another node writes to the branch. That stops this node's archiving until it restarts.
 #[derive(Debug, Default)]
@@ -36,14 +36,14 @@ pub(super) struct Requests {
     soon: Notify,
     /// The total number of waits for an upload, which also numbers them.
     waiting: watch::Sender<u64>,
-    answered: watch::Sender<Answer>,
+    last_result: watch::Sender<UploadResult>,
     /// The last attempt failed.
     failing: AtomicBool,
 }
 
 /// The result of the latest upload that had waiters.
 #[derive(Debug, Clone, Copy, Default)]
-struct Answer {
+struct UploadResult {
     /// It applies to the waits up to this number.
     waiting: u64,
     archived: bool,
@@ -51,16 +51,16 @@ struct Answer {
 
 /// Which unarchived entries justify an upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Worth {
+pub(super) enum UploadTrigger {
     /// Those that users caused.
-    OfUsers,
+    UserEntries,
     /// The node's own as well.
-    Any,
+    AnyEntry,
 }
 
 /// Why a shard was not archived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(super) enum UploadFailure {
     /// A retry is likely to succeed.
     Transient,
     /// An operator has to intervene, unless reopening the archiver clears the error.
@@ -75,14 +75,14 @@ impl Requests {
 
     /// Waits until all committed entries are archived. Returns false if that needs an operator.
     pub(super) async fn cut(&self) -> bool {
-        let mut answers = self.answered.subscribe();
+        let mut results = self.last_result.subscribe();
         let mut number = 0;
         self.waiting.send_modify(|waiting| {
             *waiting += 1;
             number = *waiting;
         });
-        let answer = answers.wait_for(|answer| answer.waiting >= number).await;
-        answer.is_ok_and(|answer| answer.archived)
+        let result = results.wait_for(|result| result.waiting >= number).await;
+        result.is_ok_and(|result| result.archived)
     }
 
     /// Whether the shard's last upload failed. Its task requests an archive cycle once it succeeds again.
@@ -90,13 +90,13 @@ impl Requests {
         self.failing.load(Ordering::Acquire)
     }
 
-    fn answer(&self, answer: Answer) {
-        self.answered.send_replace(answer);
+    fn result(&self, result: UploadResult) {
+        self.last_result.send_replace(result);
     }
 }
 
 /// Uploads the shard on request, retrying until it succeeds.
-pub(super) async fn run(shared: Arc<Shared>, opened: Arc<Opened>, shard: Arc<Shard>) {
+pub(super) async fn run(shared: Arc<Shared>, opened: Arc<OpenArchive>, shard: Arc<Shard>) {
     let Some(pending) = shared.pending.get(usize::from(shard.id.get())) else { return };
     let requests = &pending.requests;
     let mut waiting = requests.waiting.subscribe();
@@ -114,29 +114,29 @@ pub(super) async fn run(shared: Arc<Shared>, opened: Arc<Opened>, shard: Arc<Sha
             () = unless_waited_for => false,
         };
         tried = *waiting.borrow();
-        let cut = shared.cut(&opened, &shard, shard.view.progress().end, Worth::OfUsers);
+        let cut = shared.cut(&opened, &shard, shard.view.progress().end, UploadTrigger::UserEntries);
         match cut.instrument(traced!(parent: None, "requested_cut")).await {
             Ok(()) => {
-                requests.answer(Answer { waiting: tried, archived: true });
+                requests.result(UploadResult { waiting: tried, archived: true });
                 if requests.failing.swap(false, Ordering::AcqRel) {
                     shared.activity.notify_one();
                 }
                 (last, pause) = (None, if waited_for { Duration::ZERO } else { REQUEST_PAUSE });
             }
-            Err(_) if shared.has_rival() => {
+            Err(_) if shared.has_competing_writer() => {
                 // This is permanent: an operator has to decide which of the two writers continues.
-                requests.answer(Answer { waiting: u64::MAX, archived: false });
+                requests.result(UploadResult { waiting: u64::MAX, archived: false });
                 return;
             }
             Err(failure) => {
                 requests.failing.store(true, Ordering::Release);
                 let longest = match failure {
-                    Failure::Transient => LONGEST_RETRY,
-                    Failure::Permanent => LONGEST_HELPLESS_RETRY,
+                    UploadFailure::Transient => LONGEST_RETRY,
+                    UploadFailure::Permanent => LONGEST_PERMANENT_RETRY,
                 };
                 // Fail the waiters only if the error has survived reopening the archiver.
-                if (last, failure) == (Some(Failure::Permanent), Failure::Permanent) {
-                    requests.answer(Answer { waiting: tried, archived: false });
+                if (last, failure) == (Some(UploadFailure::Permanent), UploadFailure::Permanent) {
+                    requests.result(UploadResult { waiting: tried, archived: false });
                 }
                 pause = if last.is_some() { (pause * 2).min(longest) } else { FIRST_RETRY };
                 last = Some(failure);
@@ -147,7 +147,7 @@ pub(super) async fn run(shared: Arc<Shared>, opened: Arc<Opened>, shard: Arc<Sha
 
 impl Shared {
     /// Whether another node archives the branch.
-    pub(super) fn has_rival(&self) -> bool {
+    pub(super) fn has_competing_writer(&self) -> bool {
         self.rival.0.load(Ordering::Acquire)
     }
 
@@ -155,26 +155,26 @@ impl Shared {
     /// competing writer. After a failure, it records the error and reloads the archived end from the store.
     pub(super) async fn cut(
         &self,
-        opened: &Opened,
+        opened: &OpenArchive,
         shard: &Shard,
         through: Index,
-        worth: Worth,
-    ) -> Result<(), Failure> {
-        let archiver = opened.archivers.get(usize::from(shard.id.get())).ok_or(Failure::Permanent)?;
+        trigger: UploadTrigger,
+    ) -> Result<(), UploadFailure> {
+        let archiver = opened.archivers.get(usize::from(shard.id.get())).ok_or(UploadFailure::Permanent)?;
         // In a cluster the log may end with entries that the next leader replaces.
         let through = if shard.has_others() { through.min(shard.view.progress().end) } else { through };
         if !self.sync(shard.id, through).await {
-            return Err(Failure::Permanent);
+            return Err(UploadFailure::Permanent);
         }
-        let mut held = archiver.lock().await;
-        if self.has_rival() {
-            return Err(Failure::Permanent);
+        let mut slot = archiver.lock().await;
+        if self.has_competing_writer() {
+            return Err(UploadFailure::Permanent);
         }
-        let part = Part::Shard(shard.id);
-        let Some(archiver) = self.led_archiver(opened, shard, &mut held).await? else { return Ok(()) };
-        let wanted = match worth {
-            Worth::OfUsers => shard.view.progress().user_end.min(through),
-            Worth::Any => through,
+        let part = Activity::Shard(shard.id);
+        let Some(archiver) = self.led_archiver(opened, shard, &mut slot).await? else { return Ok(()) };
+        let wanted = match trigger {
+            UploadTrigger::UserEntries => shard.view.progress().user_end.min(through),
+            UploadTrigger::AnyEntry => through,
         };
         let is_due = wanted > archiver.end();
         let begun = self.clock.wall().monotonic();
@@ -214,9 +214,9 @@ impl Shared {
                 self.troubles.failed(part, error.to_string());
                 let reopened = self.reopen(opened, shard, archiver, &error).await;
                 if error.is_retryable() {
-                    Err(Failure::Transient)
+                    Err(UploadFailure::Transient)
                 } else {
-                    reopened.and(Err(Failure::Permanent))
+                    reopened.and(Err(UploadFailure::Permanent))
                 }
             }
         }
@@ -225,67 +225,70 @@ impl Shared {
     /// The archiver of a shard that this node leads, positioned where the previous leader stopped. `None` if another node leads.
     pub(super) async fn led_archiver<'a>(
         &self,
-        opened: &Opened,
+        opened: &OpenArchive,
         shard: &Shard,
-        held: &'a mut Held,
-    ) -> Result<Option<&'a mut ShardArchiver>, Failure> {
+        slot: &'a mut ArchiverSlot,
+    ) -> Result<Option<&'a mut ShardArchiver>, UploadFailure> {
         if !shard.has_others() {
-            return Ok(held.archiver.as_mut());
+            return Ok(slot.archiver.as_mut());
         }
         if !shard.is_leader() {
-            held.archiver = None;
+            slot.archiver = None;
             return Ok(None);
         }
         let term = shard.term();
-        if held.archiver.is_none() || held.term != term {
+        if slot.archiver.is_none() || slot.term != term {
             let open = async {
                 let log = opened.view.log(shard.id).await?;
                 log.refresh().await?;
-                self.open_shard(shard, None, &opened.view, &opened.history, &opened.recipe).await
+                self.open_shard(shard, None, &opened.view, &opened.history, &opened.tiering).await
             };
             let archiver = match open.await {
                 Ok(archiver) => archiver,
                 // The new leader will archive the shard.
                 Err(_) if !shard.has_all().await => return Ok(None),
                 Err(error) => {
-                    self.troubles.failed(Part::Shard(shard.id), error.to_string());
-                    return Err(Failure::Transient);
+                    self.troubles.failed(Activity::Shard(shard.id), error.to_string());
+                    return Err(UploadFailure::Transient);
                 }
             };
             opened.reached(shard, archiver.boundary());
             // The previous leader may have crashed between writing its last manifest and announcing it.
             shard.note_archived(archiver.manifest(), archiver.end());
-            *held = Held { archiver: Some(archiver), term };
+            *slot = ArchiverSlot { archiver: Some(archiver), term };
         }
-        Ok(held.archiver.as_mut())
+        Ok(slot.archiver.as_mut())
     }
 
     /// Reloads the archiver from the store. After another writer's manifest has won, or after a commit with an unknown outcome, only the
     /// store knows where the history ends.
     async fn reopen(
         &self,
-        opened: &Opened,
+        opened: &OpenArchive,
         shard: &Shard,
         archiver: &mut ShardArchiver,
         why: &duramen_tiering::Error,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), UploadFailure> {
         match archiver.reload(&self.wal, &opened.view, &opened.history).await {
             Ok(()) => {
                 opened.reached(shard, archiver.boundary());
                 shard.note_archived(archiver.manifest(), archiver.end());
                 Ok(())
             }
-            Err(duramen_tiering::Error::Rival { .. }) if !shard.has_all().await => Err(Failure::Transient),
+            Err(duramen_tiering::Error::Rival { .. }) if !shard.has_all().await => {
+                Err(UploadFailure::Transient)
+            }
             Err(error @ duramen_tiering::Error::Rival { .. }) => {
-                self.troubles.failed(Part::Shard(shard.id), error.to_string());
+                self.troubles.failed(Activity::Shard(shard.id), error.to_string());
                 // None of this node's history may be archived any more, in any shard.
                 self.rival.0.store(true, Ordering::Release);
-                Err(Failure::Permanent)
+                Err(UploadFailure::Permanent)
             }
             Err(error) => {
                 // The first error may be the cause of both.
-                self.troubles.failed(Part::Shard(shard.id), format!("{why}; and beginning again: {error}"));
-                Err(if error.is_retryable() { Failure::Transient } else { Failure::Permanent })
+                self.troubles
+                    .failed(Activity::Shard(shard.id), format!("{why}; and beginning again: {error}"));
+                Err(if error.is_retryable() { UploadFailure::Transient } else { UploadFailure::Permanent })
             }
         }
     }

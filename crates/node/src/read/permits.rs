@@ -20,18 +20,18 @@ use tokio::time::Instant;
 use crate::call::Call;
 
 /// How long ended calls may take to release their permits, before more calls are ended.
-const CLEARING: Duration = Duration::from_millis(100);
+const RELEASE_GRACE: Duration = Duration::from_millis(100);
 
 /// The permits for reads from one source.
 #[derive(Debug)]
-pub(super) struct Places {
-    patience: Duration,
-    reads: Mutex<Reads>,
+pub(super) struct ReadPermits {
+    stall_timeout: Duration,
+    reads: Mutex<PoolState>,
 }
 
 /// The reads that hold a permit or wait for one.
 #[derive(Debug)]
-struct Reads {
+struct PoolState {
     free: usize,
     next: u64,
     by_number: HashMap<u64, Read>,
@@ -55,23 +55,23 @@ struct Read {
 #[derive(Debug, Default)]
 struct Client {
     tenant: Option<TenantName>,
-    places: usize,
+    permits: usize,
     /// The numbers of its waiting reads.
     waiting: BTreeSet<u64>,
 }
 
 /// A permit, or a position in the queue for one.
 #[derive(Debug)]
-pub(super) struct Place {
-    places: Arc<Places>,
+pub(super) struct ReadPermit {
+    permits: Arc<ReadPermits>,
     number: u64,
-    given: Option<oneshot::Receiver<()>>,
+    granted: Option<oneshot::Receiver<()>>,
 }
 
-impl Places {
-    /// Creates `count` permits. A call that makes no progress for `patience` loses its permit if others are waiting.
-    pub(super) fn new(count: usize, patience: Duration) -> Arc<Self> {
-        let reads = Reads {
+impl ReadPermits {
+    /// Creates `count` permits. A call that makes no progress for `stall_timeout` loses its permit if others are waiting.
+    pub(super) fn new(count: usize, stall_timeout: Duration) -> Arc<Self> {
+        let reads = PoolState {
             free: count,
             next: 0,
             by_number: HashMap::new(),
@@ -80,11 +80,11 @@ impl Places {
             looked: Instant::now(),
             turn: Instant::now(),
         };
-        Arc::new(Self { patience, reads: Mutex::new(reads) })
+        Arc::new(Self { stall_timeout, reads: Mutex::new(reads) })
     }
 
     /// Takes a free permit, or queues for one.
-    pub(super) fn claim(self: &Arc<Self>, call: &Arc<Call>) -> Place {
+    pub(super) fn claim(self: &Arc<Self>, call: &Arc<Call>) -> ReadPermit {
         Call::goes_on();
         let mut reads = self.reads.lock();
         let number = reads.next;
@@ -92,32 +92,33 @@ impl Places {
         let is_free = reads.free > 0;
         let client = reads.by_client.entry(call.client()).or_default();
         client.tenant.clone_from(&call.tenant.lock());
-        let (waits, given) = if is_free {
-            client.places += 1;
+        let (waits, granted) = if is_free {
+            client.permits += 1;
             reads.free -= 1;
             (None, None)
         } else {
             client.waiting.insert(number);
             reads.waiting += 1;
-            let (waits, given) = oneshot::channel();
-            (Some(waits), Some(given))
+            let (waits, granted) = oneshot::channel();
+            (Some(waits), Some(granted))
         };
         reads.by_number.insert(number, Read { call: Arc::clone(call), waits, is_ended: false });
         drop(reads);
-        Place { places: Arc::clone(self), number, given }
+        ReadPermit { permits: Arc::clone(self), number, granted }
     }
 
     /// Ends one stalled call per waiter, starting with the longest stall. A permit becomes free when its call has been dropped.
     fn end_stalled(&self) {
         let mut reads = self.reads.lock();
-        if reads.looked.elapsed() < CLEARING {
+        if reads.looked.elapsed() < RELEASE_GRACE {
             return;
         }
         reads.looked = Instant::now();
         let waiting = reads.waiting;
-        let with_place = reads.by_number.values_mut().filter(|read| read.waits.is_none() && !read.is_ended);
-        let stalled = with_place.map(|read| (read.call.went_on(), read));
-        let mut stalled: Vec<_> = stalled.filter(|(since, _)| since.elapsed() >= self.patience).collect();
+        let with_permit = reads.by_number.values_mut().filter(|read| read.waits.is_none() && !read.is_ended);
+        let stalled = with_permit.map(|read| (read.call.went_on(), read));
+        let mut stalled: Vec<_> =
+            stalled.filter(|(since, _)| since.elapsed() >= self.stall_timeout).collect();
         stalled.sort_unstable_by_key(|(since, _)| *since);
         for (since, read) in stalled.into_iter().take(waiting) {
             let seconds = since.elapsed().as_secs();
@@ -131,15 +132,15 @@ impl Places {
     }
 }
 
-impl Reads {
-    /// Grants the free permits to waiters. Once per `patience`, the longest waiter goes first.
-    fn pass_on(&mut self, patience: Duration) {
+impl PoolState {
+    /// Grants the free permits to waiters. Once per `stall_timeout`, the longest waiter goes first.
+    fn grant_free_permits(&mut self, stall_timeout: Duration) {
         while self.free > 0 && self.waiting > 0 {
-            let is_turn = self.turn.elapsed() >= patience;
+            let is_turn = self.turn.elapsed() >= stall_timeout;
             if is_turn {
                 self.turn = Instant::now();
             }
-            let next = if is_turn { self.oldest() } else { self.of_fewest() };
+            let next = if is_turn { self.oldest() } else { self.fairest() };
             let Some((number, read)) =
                 next.and_then(|number| Some((number, self.by_number.get_mut(&number)?)))
             else {
@@ -149,7 +150,7 @@ impl Reads {
             let _ = read.waits.take().map(|waits| waits.send(()));
             let client = self.by_client.entry(read.call.client()).or_default();
             client.waiting.remove(&number);
-            client.places += 1;
+            client.permits += 1;
             self.waiting -= 1;
             self.free -= 1;
         }
@@ -161,15 +162,15 @@ impl Reads {
     }
 
     /// The longest waiter of the tenant or host, and then the connection, with the fewest permits.
-    fn of_fewest(&self) -> Option<u64> {
+    fn fairest(&self) -> Option<u64> {
         let mut of_host = HashMap::new();
         for (address, client) in &self.by_client {
-            *of_host.entry(client.tenant.as_ref().ok_or(address.ip())).or_insert(0) += client.places;
+            *of_host.entry(client.tenant.as_ref().ok_or(address.ip())).or_insert(0) += client.permits;
         }
         let waiting = self.by_client.iter().filter_map(|(address, client)| {
             Some((
                 of_host.get(&client.tenant.as_ref().ok_or(address.ip())).copied(),
-                client.places,
+                client.permits,
                 *client.waiting.first()?,
             ))
         });
@@ -177,51 +178,51 @@ impl Reads {
     }
 }
 
-impl Place {
+impl ReadPermit {
     /// Whether it belongs to this pool.
-    pub(super) fn is_of(&self, places: &Arc<Places>) -> bool {
-        Arc::ptr_eq(&self.places, places)
+    pub(super) fn is_of(&self, permits: &Arc<ReadPermits>) -> bool {
+        Arc::ptr_eq(&self.permits, permits)
     }
 
     /// Whether the permit has been granted.
-    pub(super) fn is_given(&mut self) -> bool {
-        self.given = self.given.take().filter(|given| given.is_empty());
-        self.given.is_none()
+    pub(super) fn is_granted(&mut self) -> bool {
+        self.granted = self.granted.take().filter(|granted| granted.is_empty());
+        self.granted.is_none()
     }
 
     /// Waits until the permit is granted.
-    pub(super) async fn given(&mut self) {
+    pub(super) async fn granted(&mut self) {
         // Report progress while waiting. A waiter that isn't polled, because its client consumes nothing, counts as stalled.
-        while let Some(given) = &mut self.given {
+        while let Some(granted) = &mut self.granted {
             Call::goes_on();
-            match tokio::time::timeout(self.places.patience / 8, given).await {
-                Ok(_) => self.given = None,
-                Err(_) => self.places.end_stalled(),
+            match tokio::time::timeout(self.permits.stall_timeout / 8, granted).await {
+                Ok(_) => self.granted = None,
+                Err(_) => self.permits.end_stalled(),
             }
         }
         Call::goes_on();
     }
 }
 
-impl Drop for Place {
+impl Drop for ReadPermit {
     fn drop(&mut self) {
-        let mut reads = self.places.reads.lock();
+        let mut reads = self.permits.reads.lock();
         let Some(read) = reads.by_number.remove(&self.number) else { return };
         let address = read.call.client();
         let client = reads.by_client.entry(address).or_default();
         if read.waits.is_some() {
             client.waiting.remove(&self.number);
         } else {
-            client.places -= 1;
+            client.permits -= 1;
         }
-        if client.places == 0 && client.waiting.is_empty() {
+        if client.permits == 0 && client.waiting.is_empty() {
             reads.by_client.remove(&address);
         }
         if read.waits.is_some() {
             reads.waiting -= 1;
         } else {
             reads.free += 1;
-            reads.pass_on(self.places.patience);
+            reads.grant_free_permits(self.permits.stall_timeout);
         }
     }
 }
@@ -237,7 +238,7 @@ mod tests {
     use super::*;
     use crate::call::{attended, interruptible};
 
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
     fn call_from<F>(client: SocketAddr, serve: F) -> JoinHandle<Result<F::Output, Aborted>>
     where
@@ -253,63 +254,63 @@ mod tests {
         call_from(([192, 0, 2, 1], 1).into(), serve)
     }
 
-    async fn place(places: &Arc<Places>) -> Place {
-        let mut place = places.claim(&Call::current().unwrap());
-        place.given().await;
-        place
+    async fn permit(permits: &Arc<ReadPermits>) -> ReadPermit {
+        let mut permit = permits.claim(&Call::current().unwrap());
+        permit.granted().await;
+        permit
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_that_takes_nothing_is_ended_when_its_place_is_needed() {
-        let places = Places::new(2, PATIENCE);
+    async fn stalled_call_is_ended_when_its_permit_is_needed() {
+        let permits = ReadPermits::new(2, STALL_TIMEOUT);
         let stalled = |after: Duration| {
-            let places = Arc::clone(&places);
+            let permits = Arc::clone(&permits);
             call(async move {
                 tokio::time::sleep(after).await;
-                let _place = place(&places).await;
+                let _permit = permit(&permits).await;
                 pending::<()>().await;
             })
         };
-        let (first, second) = (stalled(Duration::ZERO), stalled(PATIENCE / 2));
-        tokio::time::sleep(100 * PATIENCE).await;
+        let (first, second) = (stalled(Duration::ZERO), stalled(STALL_TIMEOUT / 2));
+        tokio::time::sleep(100 * STALL_TIMEOUT).await;
         assert!(!first.is_finished() && !second.is_finished(), "nobody needs their places");
 
-        let needing = Arc::clone(&places);
-        call(async move { drop(place(&needing).await) }).await.unwrap().unwrap();
+        let needing = Arc::clone(&permits);
+        call(async move { drop(permit(&needing).await) }).await.unwrap().unwrap();
         assert!(first.await.unwrap().is_err());
         assert!(!second.is_finished(), "one place was needed");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_that_is_given_a_place_and_does_not_notice_is_ended_too() {
-        let places = Places::new(1, PATIENCE);
-        let (holding, waiting, needing) = (Arc::clone(&places), Arc::clone(&places), Arc::clone(&places));
+    async fn unpolled_waiter_is_ended_after_its_grant() {
+        let permits = ReadPermits::new(1, STALL_TIMEOUT);
+        let (holding, waiting, needing) = (Arc::clone(&permits), Arc::clone(&permits), Arc::clone(&permits));
         let holder = call(async move {
-            let _place = place(&holding).await;
-            attended(tokio::time::sleep(3 * PATIENCE)).await;
+            let _permit = permit(&holding).await;
+            attended(tokio::time::sleep(3 * STALL_TIMEOUT)).await;
         });
         let stalled = call(async move {
             tokio::task::yield_now().await;
             // Poll once and then stop, as a server does when the client's window is full.
-            let mut place = std::pin::pin!(place(&waiting));
-            assert!(futures::poll!(place.as_mut()).is_pending());
+            let mut permit = std::pin::pin!(permit(&waiting));
+            assert!(futures::poll!(permit.as_mut()).is_pending());
             pending::<()>().await;
         });
         holder.await.unwrap().expect("it goes on");
-        call(async move { drop(place(&needing).await) }).await.unwrap().unwrap();
+        call(async move { drop(permit(&needing).await) }).await.unwrap().unwrap();
         assert!(stalled.await.unwrap().is_err());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_goes_on_taking_keeps_its_place_however_many_wait() {
-        let places = Places::new(1, PATIENCE);
+    async fn progressing_call_keeps_its_permit() {
+        let permits = ReadPermits::new(1, STALL_TIMEOUT);
         let calls: Vec<_> = (0..20)
             .map(|_| {
-                let places = Arc::clone(&places);
+                let permits = Arc::clone(&permits);
                 call(async move {
-                    let _place = place(&places).await;
+                    let _permit = permit(&permits).await;
                     for _ in 0..5 {
-                        tokio::time::sleep(PATIENCE * 9 / 10).await;
+                        tokio::time::sleep(STALL_TIMEOUT * 9 / 10).await;
                         Call::goes_on();
                     }
                 })
@@ -318,20 +319,20 @@ mod tests {
         for call in calls {
             call.await.unwrap().unwrap();
         }
-        let reads = places.reads.lock();
+        let reads = permits.reads.lock();
         assert!(reads.by_number.is_empty() && reads.by_client.is_empty(), "{reads:?}");
         assert!(reads.waiting == 0 && reads.free == 1, "{reads:?}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_place_that_nobody_else_waits_for_is_given_back_to_whoever_had_it() {
-        let places = Places::new(1, PATIENCE);
+    async fn uncontended_permit_returns_to_its_holder() {
+        let permits = ReadPermits::new(1, STALL_TIMEOUT);
         call(async move {
-            let held = place(&places).await;
-            let mut next = places.claim(&Call::current().unwrap());
-            assert!(!next.is_given());
+            let held = permit(&permits).await;
+            let mut next = permits.claim(&Call::current().unwrap());
+            assert!(!next.is_granted());
             drop(held);
-            assert!(next.is_given());
+            assert!(next.is_granted());
         })
         .await
         .unwrap()
@@ -339,32 +340,32 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_with_many_stalled_reads_holds_up_none_but_its_own() {
+    async fn stalled_client_delays_only_its_own_reads() {
         for other in [([192, 0, 2, 1], 2), ([192, 0, 2, 2], 1)] {
-            let places = Places::new(8, PATIENCE);
+            let permits = ReadPermits::new(8, STALL_TIMEOUT);
             let stalled: Vec<_> = (0..1000)
                 .map(|_| {
-                    let places = Arc::clone(&places);
+                    let permits = Arc::clone(&permits);
                     call(async move {
-                        let _place = place(&places).await;
+                        let _permit = permit(&permits).await;
                         pending::<()>().await;
                     })
                 })
                 .collect();
             tokio::task::yield_now().await;
             let start = Instant::now();
-            let reading = Arc::clone(&places);
+            let reading = Arc::clone(&permits);
             let read = async move {
-                let mut held = place(&reading).await;
+                let mut held = permit(&reading).await;
                 for _ in 0..100 {
                     let mut next = reading.claim(&Call::current().unwrap());
                     drop(held);
-                    next.given().await;
+                    next.granted().await;
                     held = next;
                 }
             };
             call_from(other.into(), read).await.unwrap().unwrap();
-            assert!(start.elapsed() < 4 * PATIENCE, "{:?}", start.elapsed());
+            assert!(start.elapsed() < 4 * STALL_TIMEOUT, "{:?}", start.elapsed());
             stalled.iter().for_each(JoinHandle::abort);
         }
     }

@@ -10,10 +10,10 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::storage::{Snapshot, SnapshotMeta};
 use tokio::time::Instant;
 
-use super::network::{Reference, read_append, write_appended};
+use super::network::{InstallSnapshot, read_append, write_append_response};
 use super::raft::{ShardRaft, encode_vote, entry_id, log_id, stored_term, to_log};
 use super::rejection::Rejection;
-use super::sequencer::{has_lease, held_for};
+use super::sequencer::{has_lease, hold_time};
 use super::{BEATS, Shard};
 use crate::peers::Fence;
 
@@ -72,7 +72,7 @@ impl Shard {
     }
 
     fn is_silent(&self, contact: &Contact) -> bool {
-        contact.led.max(contact.heard).is_some_and(|last| last.elapsed() > held_for(self.lease))
+        contact.led.max(contact.heard).is_some_and(|last| last.elapsed() > hold_time(self.lease))
     }
 
     /// Whether this replica has neither led nor heard a leader for longer than an election takes.
@@ -109,7 +109,7 @@ impl Shard {
     }
 
     /// Handles `AppendEntries`. Rejects the request if the disk has no space for its entries.
-    pub(super) async fn take_entries(&self, body: &Bytes) -> Result<Bytes, Rejection> {
+    pub(super) async fn handle_append_entries(&self, body: &Bytes) -> Result<Bytes, Rejection> {
         let request = read_append(&mut Reader::new("entries of a leader", body), body)?;
         if self.tail_guard.is_suspect() {
             return Err(Rejection::SuspectTail);
@@ -120,7 +120,7 @@ impl Shard {
         // A leader's appends leave its whole reserve free. A follower with an equally full disk must be able to accept them.
         let has_batches = request.entries.iter().any(|entry| !to_log(entry).body().batches().is_empty());
         let keep = if has_batches { Keep::Half } else { Keep::Eighth };
-        let _place = if request.entries.is_empty() {
+        let _reservation = if request.entries.is_empty() {
             None
         } else {
             Some(self.room.reserve(&self.wal, body.len(), keep).await?)
@@ -130,7 +130,7 @@ impl Shard {
             self.contact.lock().heard = Some(Instant::now());
         }
         let mut out = Writer::new();
-        write_appended(&answer, &mut out);
+        write_append_response(&answer, &mut out);
         Ok(out.into_bytes().into())
     }
 
@@ -143,8 +143,8 @@ impl Shard {
             return Err(Rejection::SuspectTail.to_string());
         }
         let mut reader = Reader::new("reference of a leader", body);
-        let Reference { vote, last, membership } =
-            Reference::read(&mut reader).map_err(|error| error.to_string())?;
+        let InstallSnapshot { vote, last, membership } =
+            InstallSnapshot::read(&mut reader).map_err(|error| error.to_string())?;
         let state = state(last.index.next()).await?;
         if state.applied() != Some(last) {
             return Err(format!(
@@ -160,7 +160,7 @@ impl Shard {
             return Err(peers.fence(Fence::Contradicted { shard: self.id }));
         }
         // A checkpoint that fails would stop the shard.
-        let _place = self
+        let _reservation = self
             .room
             .reserve(&self.wal, state.encode().len(), Keep::Eighth)
             .await

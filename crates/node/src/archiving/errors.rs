@@ -10,7 +10,7 @@ use duramen_replication::time::HybridClock;
 use duramen_types::{HybridTime, ShardId};
 use parking_lot::Mutex;
 
-use super::log_throttle::Said;
+use super::log_throttle::LogThrottle;
 use super::open::{ClaimError, identify};
 use super::{ArchiveTask, Shared};
 
@@ -21,7 +21,7 @@ const PROBE_AGE: Duration = Duration::from_secs(10);
 
 /// A part of archiving that fails and recovers independently of the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part {
+pub(super) enum Activity {
     Opening,
     /// Reading the archive's identity.
     Store,
@@ -35,7 +35,7 @@ pub(super) enum Part {
     Schedule,
 }
 
-impl Part {
+impl Activity {
     /// The shard that the activity concerns, if any.
     pub(super) const fn shard(self) -> Option<ShardId> {
         match self {
@@ -45,7 +45,7 @@ impl Part {
     }
 }
 
-impl fmt::Display for Part {
+impl fmt::Display for Activity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Opening => f.write_str("opening"),
@@ -61,29 +61,34 @@ impl fmt::Display for Part {
 
 /// The current errors. Each activity has at most one, which is cleared when that activity succeeds.
 #[derive(Debug)]
-pub(super) struct Troubles {
+pub(super) struct Errors {
     clock: Arc<HybridClock>,
-    parts: Mutex<BTreeMap<Part, Trouble>>,
+    parts: Mutex<BTreeMap<Activity, ActivityError>>,
     /// Limits how often they are logged.
-    said: Said,
+    throttle: LogThrottle,
     /// When the store was last probed, on the monotonic clock.
     probed: tokio::sync::Mutex<Option<Duration>>,
 }
 
 #[derive(Debug, Clone)]
-struct Trouble {
+struct ActivityError {
     message: String,
     since: HybridTime,
 }
 
-impl Troubles {
+impl Errors {
     pub(super) fn new(clock: Arc<HybridClock>) -> Self {
-        Self { clock, parts: Mutex::default(), said: Said::default(), probed: tokio::sync::Mutex::new(None) }
+        Self {
+            clock,
+            parts: Mutex::default(),
+            throttle: LogThrottle::default(),
+            probed: tokio::sync::Mutex::new(None),
+        }
     }
 
     /// Records an error, and logs it unless that was done recently.
-    pub(super) fn failed(&self, part: Part, error: String) {
-        if let Some(times) = self.unsaid(part) {
+    pub(super) fn failed(&self, part: Activity, error: String) {
+        if let Some(times) = self.count_failure(part) {
             let shard = part.shard().map(tracing::field::display);
             tracing::error!(%part, shard, error, times, "archiving failed; it is tried again");
         }
@@ -91,35 +96,35 @@ impl Troubles {
     }
 
     /// Counts a failure. If it should be logged, returns the number of failures since the last log line.
-    pub(super) fn unsaid(&self, part: Part) -> Option<u64> {
-        self.said.fails(part, self.clock.wall().monotonic())
+    pub(super) fn count_failure(&self, part: Activity) -> Option<u64> {
+        self.throttle.fails(part, self.clock.wall().monotonic())
     }
 
     /// Records a successful write by `part`, which also shows that the store works.
-    pub(super) fn succeeded(&self, part: Part) {
+    pub(super) fn succeeded(&self, part: Activity) {
         self.recovered(part);
-        self.clear(Part::Store);
+        self.clear(Activity::Store);
     }
 
     /// Notes that `part` fails no longer.
-    pub(super) fn recovered(&self, part: Part) {
-        if self.said.succeeds(part) {
+    pub(super) fn recovered(&self, part: Activity) {
+        if self.throttle.succeeds(part) {
             tracing::info!(%part, "archiving goes on");
         }
         self.clear(part);
     }
 
-    pub(super) fn set(&self, part: Part, message: String) {
+    pub(super) fn set(&self, part: Activity, message: String) {
         let now = self.clock.wall().now();
         // Don't repeat the shard's name, which its errors already start with.
         let named = format!("{part}: ");
         let message = message.strip_prefix(&named).map(str::to_owned).unwrap_or(message);
         let mut parts = self.parts.lock();
-        let trouble = parts.entry(part).or_insert_with(|| Trouble { message: String::new(), since: now });
-        trouble.message = message;
+        let error = parts.entry(part).or_insert_with(|| ActivityError { message: String::new(), since: now });
+        error.message = message;
     }
 
-    pub(super) fn clear(&self, part: Part) {
+    pub(super) fn clear(&self, part: Activity) {
         self.parts.lock().remove(&part);
     }
 
@@ -127,24 +132,24 @@ impl Troubles {
         self.parts.lock().is_empty()
     }
 
-    pub(super) fn holds(&self, part: Part) -> bool {
+    pub(super) fn holds(&self, part: Activity) -> bool {
         self.parts.lock().contains_key(&part)
     }
 
     /// All errors in one line, or `None` if there are none.
-    pub(super) fn sentence(&self) -> Option<String> {
+    pub(super) fn summary(&self) -> Option<String> {
         let parts = self.parts.lock();
         let each: Vec<String> =
-            parts.iter().map(|(part, trouble)| format!("{part}: {}", trouble.message)).collect();
+            parts.iter().map(|(part, error)| format!("{part}: {}", error.message)).collect();
         (!each.is_empty()).then(|| each.join("; "))
     }
 
     pub(super) fn list(&self) -> Vec<ArchiveTrouble> {
         let parts = self.parts.lock();
-        let each = parts.iter().map(|(part, trouble)| ArchiveTrouble {
+        let each = parts.iter().map(|(part, error)| ArchiveTrouble {
             part: part.to_string(),
-            message: trouble.message.clone(),
-            since: trouble.since.as_micros(),
+            message: error.message.clone(),
+            since: error.since.as_micros(),
         });
         each.collect()
     }
@@ -152,8 +157,8 @@ impl Troubles {
 
 impl Shared {
     /// Whether opening the archive has failed, and not succeeded since.
-    pub(super) fn is_known_to_be_away(&self) -> bool {
-        self.troubles.holds(Part::Opening)
+    pub(super) fn is_known_to_be_unreachable(&self) -> bool {
+        self.troubles.holds(Activity::Opening)
     }
 
     /// Asks the store for the archive's identity, unless that was done less than `age` ago.
@@ -164,10 +169,10 @@ impl Shared {
             return;
         }
         match tokio::time::timeout(PROBE_TIMEOUT, self.identify()).await {
-            Ok(Ok(())) => self.troubles.clear(Part::Store),
-            Ok(Err(error)) => self.troubles.set(Part::Store, error.to_string()),
+            Ok(Ok(())) => self.troubles.clear(Activity::Store),
+            Ok(Err(error)) => self.troubles.set(Activity::Store, error.to_string()),
             Err(_) => {
-                self.troubles.set(Part::Store, format!("no answer within {PROBE_TIMEOUT:?}"));
+                self.troubles.set(Activity::Store, format!("no answer within {PROBE_TIMEOUT:?}"));
             }
         }
         *last = Some(self.clock.wall().monotonic());
@@ -190,7 +195,7 @@ impl ArchiveTask {
 
     /// The same check for metrics. It runs every `archive.check_interval`, and more often while the store is failing.
     pub async fn probe_in_time(&self) {
-        let failing = self.shared.troubles.holds(Part::Store);
+        let failing = self.shared.troubles.holds(Activity::Store);
         let age = if failing { PROBE_AGE } else { self.shared.settings.archive.check_interval };
         self.shared.probe(age).await;
     }
@@ -205,22 +210,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_that_succeeds_says_nothing_of_the_others() {
-        let troubles = Troubles::new(Arc::new(HybridClock::new(Arc::new(SystemClock::new()))));
-        assert_eq!((troubles.is_empty(), troubles.sentence()), (true, None));
-        troubles.set(Part::Shard(ShardId::new(2)), "no answer".to_owned());
+    fn success_clears_only_its_own_error() {
+        let troubles = Errors::new(Arc::new(HybridClock::new(Arc::new(SystemClock::new()))));
+        assert_eq!((troubles.is_empty(), troubles.summary()), (true, None));
+        troubles.set(Activity::Shard(ShardId::new(2)), "no answer".to_owned());
         let since = troubles.list()[0].since;
-        troubles.set(Part::Shard(ShardId::new(1)), "shard 1: refused".to_owned());
+        troubles.set(Activity::Shard(ShardId::new(1)), "shard 1: refused".to_owned());
         assert_eq!(troubles.list()[0].message, "refused");
-        troubles.set(Part::Shard(ShardId::new(2)), "still no answer".to_owned());
-        troubles.clear(Part::Shard(ShardId::new(1)));
-        troubles.clear(Part::Closing);
+        troubles.set(Activity::Shard(ShardId::new(2)), "still no answer".to_owned());
+        troubles.clear(Activity::Shard(ShardId::new(1)));
+        troubles.clear(Activity::Closing);
         let left = troubles.list();
         assert_eq!(left.len(), 1, "{left:?}");
         assert_eq!((left[0].part.as_str(), left[0].message.as_str()), ("shard 2", "still no answer"));
         assert_eq!(left[0].since, since, "it has been failing since the first time");
-        assert_eq!(troubles.sentence().unwrap(), "shard 2: still no answer");
-        troubles.clear(Part::Shard(ShardId::new(2)));
+        assert_eq!(troubles.summary().unwrap(), "shard 2: still no answer");
+        troubles.clear(Activity::Shard(ShardId::new(2)));
         assert!(troubles.is_empty());
     }
 }

@@ -11,8 +11,8 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{LogState, RaftLogReader, StorageError, StoredMembership};
 
 use super::super::log_store::LogStore;
-use super::super::machine::Reference;
-use super::super::machine::Referred;
+use super::super::machine::SnapshotBuilder;
+use super::super::machine::SnapshotState;
 use super::super::raft::{RaftEntry, RaftLogId, RaftVote, log_id};
 use super::*;
 
@@ -93,8 +93,8 @@ impl RaftLogStorage<ShardRaft> for Dense<LogStore> {
 }
 
 impl RaftStateMachine<ShardRaft> for Dense<Machine> {
-    type SnapshotData = Referred;
-    type SnapshotBuilder = Reference;
+    type SnapshotData = SnapshotState;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<RaftLogId>, RaftMembership)> {
         self.0.applied_state().await
@@ -115,11 +115,15 @@ impl RaftStateMachine<ShardRaft> for Dense<Machine> {
         self.0.apply(stream::iter(dense)).await
     }
 
-    async fn get_snapshot_builder(&mut self) -> Reference {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         self.0.get_snapshot_builder().await
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<ShardRaft>, data: Referred) -> io::Result<()> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMetaOf<ShardRaft>,
+        data: SnapshotState,
+    ) -> io::Result<()> {
         // A node would load the snapshot's state from the archive. The suite's entries don't change the state.
         let mut state = duramen_state::ShardState::new(ShardId::new(1));
         let last = super::super::raft::entry_id(&meta.last_log_id.unwrap());
@@ -133,7 +137,7 @@ impl RaftStateMachine<ShardRaft> for Dense<Machine> {
         self.0.install_snapshot(meta, data.or(Some(Box::new(state)))).await
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<ShardRaft, Referred>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<ShardRaft, SnapshotState>>> {
         self.0.get_current_snapshot().await
     }
 }
@@ -142,14 +146,14 @@ struct Builder;
 
 impl StoreBuilder<ShardRaft, Dense<LogStore>, Dense<Machine>> for Builder {
     async fn build(&self) -> Result<((), Dense<LogStore>, Dense<Machine>), StorageError<ShardRaft>> {
-        let around = around(0, &SimDisk::new(1));
+        let context = context(0, &SimDisk::new(1));
         let shard = ShardId::new(1);
-        let (store, machine, _) = recover(shard, &around, StoredMembership::default()).unwrap();
+        let (store, machine, _) = recover(shard, &context, StoredMembership::default()).unwrap();
         Ok(((), Dense(store), Dense(machine)))
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_log_and_the_state_machine_are_what_the_library_expects() {
+async fn storage_passes_the_raft_library_suite() {
     Suite::test_all(Builder).await.unwrap();
 }

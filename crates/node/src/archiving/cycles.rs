@@ -23,19 +23,19 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
+use super::errors::Activity;
 use super::open::{Entered, identify};
-use super::trouble::Part;
-use super::{Opened, Pending, Shared, cuts, lag, remembered, retention, schedule};
+use super::{OpenArchive, Pending, Shared, lag, retention, schedule, uploads, watermarks};
 
 /// How long an idle node waits before it retries a failed purge.
 const PURGE_RETRY: Duration = Duration::from_secs(300);
 
 /// How often a cluster member checks for entries to purge, which other nodes may have archived.
-const OTHERS_ARCHIVE: Duration = Duration::from_secs(10);
+const MEMBER_PURGE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The shards that a cycle tries to upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Tried {
+pub(super) enum CycleScope {
     /// Those whose last upload succeeded.
     Working,
     All,
@@ -46,25 +46,25 @@ pub(super) enum Tried {
 pub(super) struct Closing {
     /// Held during a cycle.
     one_at_a_time: tokio::sync::Mutex<()>,
-    known: Mutex<Known>,
+    known: Mutex<ClosedState>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct ClosedState {
     /// The closed timestamp of each shard.
     times: ClosedTimes,
     /// The time of the last closed-timestamp object that this node wrote. The next object refers to it.
     last: Option<HybridTime>,
     /// Each shard's position when a cycle of this node last covered it. That includes shards which another node led at the time.
-    ends: BTreeMap<ShardId, Reached>,
+    ends: BTreeMap<ShardId, ShardPosition>,
     /// The closed timestamps that other nodes report. They are only displayed, because this node doesn't know the matching indexes.
-    told: BTreeMap<ShardId, HybridTime>,
+    reported: BTreeMap<ShardId, HybridTime>,
 }
 
 /// A shard's term, and the end of its user entries. The term makes a new leader finish its predecessor's cycle.
-type Reached = (Term, Index);
+type ShardPosition = (Term, Index);
 
-fn reached(shard: &Shard) -> Reached {
+fn reached(shard: &Shard) -> ShardPosition {
     let progress = shard.view.progress();
     (progress.term, progress.user_end)
 }
@@ -88,7 +88,7 @@ impl Closing {
             .times
             .shards
             .iter()
-            .map(|(shard, own)| known.told.get(shard).map_or(*own, |told| *own.max(told)))
+            .map(|(shard, own)| known.reported.get(shard).map_or(*own, |reported| *own.max(reported)))
             .collect()
     }
 
@@ -96,8 +96,8 @@ impl Closing {
     pub(super) fn hear(&self, closed: &[HybridTime]) {
         let mut known = self.known.lock();
         for (shard, time) in (0..=u16::MAX).zip(closed) {
-            let told = known.told.entry(ShardId::new(shard)).or_default();
-            *told = (*told).max(*time);
+            let reported = known.reported.entry(ShardId::new(shard)).or_default();
+            *reported = (*reported).max(*time);
         }
     }
 
@@ -106,7 +106,7 @@ impl Closing {
         self.known.lock().last
     }
 
-    fn wrote(&self, closed: &Closed, further: BTreeMap<ShardId, Reached>) {
+    fn wrote(&self, closed: &Closed, further: BTreeMap<ShardId, ShardPosition>) {
         let mut known = self.known.lock();
         known.last = known.last.max(Some(closed.time));
         known.times.shards.extend(closed.shards.iter().map(|item| (item.shard, item.closed)));
@@ -127,11 +127,11 @@ pub(super) async fn run(shared: Arc<Shared>, entered: Option<Entered>) {
         () = propagate_panic(&mut tasks) => return,
     };
     for shard in &shared.shards {
-        tasks.spawn(cuts::run(Arc::clone(&shared), Arc::clone(&opened), Arc::clone(shard)));
+        tasks.spawn(uploads::run(Arc::clone(&shared), Arc::clone(&opened), Arc::clone(shard)));
     }
-    tasks.spawn(remembered::keep(Arc::clone(&shared)));
-    tasks.spawn(retention::make_room(Arc::clone(&shared), Arc::clone(&opened)));
-    tasks.spawn(rounds(Arc::clone(&shared), Arc::clone(&opened)));
+    tasks.spawn(watermarks::run(Arc::clone(&shared)));
+    tasks.spawn(retention::free_space_on_demand(Arc::clone(&shared), Arc::clone(&opened)));
+    tasks.spawn(cycles(Arc::clone(&shared), Arc::clone(&opened)));
     tasks.spawn(schedule::run(Arc::clone(&shared), opened));
     shared.stopping.run_until_cancelled(propagate_panic(&mut tasks)).await;
     tasks.shutdown().await;
@@ -147,7 +147,7 @@ pub(super) async fn propagate_panic(tasks: &mut JoinSet<()>) {
     std::future::pending().await
 }
 
-async fn rounds(shared: Arc<Shared>, opened: Arc<Opened>) {
+async fn cycles(shared: Arc<Shared>, opened: Arc<OpenArchive>) {
     let age = shared.settings.archive.segment_age;
     // Entries that were archived before the last stop may lack a closed timestamp, so the first cycle is unconditional.
     shared.activity.notify_one();
@@ -156,18 +156,18 @@ async fn rounds(shared: Arc<Shared>, opened: Arc<Opened>) {
     loop {
         tokio::select! {
             () = shared.activity.notified() => {}
-            () = tokio::time::sleep(OTHERS_ARCHIVE), if has_others => {}
+            () = tokio::time::sleep(MEMBER_PURGE_INTERVAL), if has_others => {}
             () = tokio::time::sleep(PURGE_RETRY), if !retained => {}
         }
         tokio::time::sleep(age).await;
-        if shared.is_round_due() {
-            shared.round(age, Tried::Working).instrument(traced!(parent: None, "round")).await;
-            if shared.is_round_due() {
+        if shared.is_cycle_due() {
+            shared.run_cycle(age, CycleScope::Working).instrument(traced!(parent: None, "round")).await;
+            if shared.is_cycle_due() {
                 shared.activity.notify_one();
             }
         }
-        shared.forget_troubles_of_others();
-        if shared.has_rival() {
+        shared.clear_errors_of_unled_shards();
+        if shared.has_competing_writer() {
             // This is permanent: an operator has to decide which of the two writers continues.
             return;
         }
@@ -177,18 +177,18 @@ async fn rounds(shared: Arc<Shared>, opened: Arc<Opened>) {
 
 impl Shared {
     /// Clears the errors of shards that another node leads now.
-    fn forget_troubles_of_others(&self) {
+    fn clear_errors_of_unled_shards(&self) {
         for shard in self.shards.iter().filter(|shard| shard.has_others() && !shard.is_leader()) {
-            self.troubles.clear(Part::Shard(shard.id));
-            self.troubles.clear(Part::Snapshots(shard.id));
+            self.troubles.clear(Activity::Shard(shard.id));
+            self.troubles.clear(Activity::Snapshots(shard.id));
         }
         if self.led().next().is_none() {
-            self.troubles.clear(Part::Closing);
+            self.troubles.clear(Activity::Closing);
         }
     }
 
     /// Whether a cycle would advance a closed timestamp. A failing shard doesn't count, and requests a cycle when it recovers.
-    fn is_round_due(&self) -> bool {
+    fn is_cycle_due(&self) -> bool {
         let known = self.closing.known.lock();
         let mut working =
             self.shards.iter().zip(&self.pending).filter(|(_, pending)| !pending.requests.is_failing());
@@ -197,19 +197,19 @@ impl Shared {
     }
 
     /// Runs one cycle, and returns whether it advanced the closed timestamp of every led shard. A shard that is not archived within
-    /// `patience` keeps its old closed timestamp. Its upload continues, and a later cycle advances the timestamp.
-    pub(super) fn round(&self, patience: Duration, tried: Tried) -> BoxFuture<'_, bool> {
+    /// `timeout` keeps its old closed timestamp. Its upload continues, and a later cycle advances the timestamp.
+    pub(super) fn run_cycle(&self, timeout: Duration, tried: CycleScope) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             // A flush waits for a running cycle, so that the objects are written in the order of their times.
             let _one_at_a_time = self.closing.one_at_a_time.lock().await;
-            if self.has_rival() {
+            if self.has_competing_writer() {
                 return false;
             }
             // If the archive was replaced by another one, our closed timestamps would be false for its shards.
             if let Some(archive) = self.settings.id
                 && let Err(error) = identify(&self.store, archive).await
             {
-                self.troubles.failed(Part::Store, error.to_string());
+                self.troubles.failed(Activity::Store, error.to_string());
                 return false;
             }
             // Read before the ticks, which are later than everything applied here. An entry between two ticks needs another cycle.
@@ -220,12 +220,12 @@ impl Shared {
             let Some(ticks) = ticks else {
                 // A full disk accepts no tick, and archiving is what frees it. So upload anyway, but write no closed timestamp.
                 if let Some(error) = self.wal.blocked() {
-                    self.troubles.failed(Part::Closing, error.to_string());
+                    self.troubles.failed(Activity::Closing, error.to_string());
                 }
-                self.cut_all(&led, patience, tried).await;
+                self.upload_all(&led, timeout, tried).await;
                 return false;
             };
-            let archived = self.cut_all(&led, patience, tried).await;
+            let archived = self.upload_all(&led, timeout, tried).await;
             let mut further = Vec::new();
             let items =
                 led.iter().zip(ticks).zip(archived).filter_map(|(((shard, _), (end, closed)), archived)| {
@@ -245,7 +245,7 @@ impl Shared {
                 });
             let items: Vec<_> = items.collect();
             // With a competing writer, this node can't vouch for any shard.
-            if further.is_empty() || self.has_rival() {
+            if further.is_empty() || self.has_competing_writer() {
                 return false;
             }
             let is_complete = further.len() == led.len();
@@ -253,13 +253,13 @@ impl Shared {
             let closed = Closed::new(self.settings.node, items, self.closing.last());
             match closed.write(&self.store, &self.settings.branch).instrument(traced!("close")).await {
                 Ok(()) => {
-                    self.troubles.succeeded(Part::Closing);
+                    self.troubles.succeeded(Activity::Closing);
                     self.closing.wrote(&closed, before);
                     is_complete
                 }
                 Err(error) => {
                     self.metrics.upload_failed();
-                    self.troubles.failed(Part::Closing, error.to_string());
+                    self.troubles.failed(Activity::Closing, error.to_string());
                     false
                 }
             }
@@ -289,7 +289,7 @@ impl Shared {
     }
 
     /// Runs a last cycle before shutdown, within `time`.
-    pub(super) async fn final_round(&self, time: Duration) {
+    pub(super) async fn run_final_cycle(&self, time: Duration) {
         if self.opening.opened().is_none() || self.led().next().is_none() {
             return;
         }
@@ -299,23 +299,28 @@ impl Shared {
             // early enough to write the closed timestamps of the rest.
             let led: Vec<_> = self.led().collect();
             tokio::join!(
-                self.cut_all(&led, Duration::MAX, Tried::All),
-                self.round(time.mul_f64(0.75), Tried::All)
+                self.upload_all(&led, Duration::MAX, CycleScope::All),
+                self.run_cycle(time.mul_f64(0.75), CycleScope::All)
             );
         }
     }
 
-    /// Uploads the shards, and returns for each whether it finished within `patience`.
-    async fn cut_all(&self, led: &[(&Arc<Shard>, &Pending)], patience: Duration, tried: Tried) -> Vec<bool> {
-        let cuts = led.iter().map(async |(_, Pending { requests, .. })| {
-            (tried == Tried::All || !requests.is_failing())
-                && tokio::time::timeout(patience, requests.cut()).await.unwrap_or(false)
+    /// Uploads the shards, and returns for each whether it finished within `timeout`.
+    async fn upload_all(
+        &self,
+        led: &[(&Arc<Shard>, &Pending)],
+        timeout: Duration,
+        tried: CycleScope,
+    ) -> Vec<bool> {
+        let uploads = led.iter().map(async |(_, Pending { requests, .. })| {
+            (tried == CycleScope::All || !requests.is_failing())
+                && tokio::time::timeout(timeout, requests.cut()).await.unwrap_or(false)
         });
-        join_all(cuts).await
+        join_all(uploads).await
     }
 
     /// The current position of each shard.
-    fn user_ends(&self) -> BTreeMap<ShardId, Reached> {
+    fn user_ends(&self) -> BTreeMap<ShardId, ShardPosition> {
         self.shards.iter().map(|shard| (shard.id, reached(shard))).collect()
     }
 

@@ -12,34 +12,34 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use super::{Failed, Frame, Handshakes, IDLE, Incoming, Outgoing};
+use super::{Failed, Frame, Handshakes, IDLE_TIMEOUT, Incoming, Outgoing};
 
-const CONNECTED: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection counts as dead if nothing arrives within a request's timeout, or within this time if that is longer.
-const SILENT: Duration = Duration::from_secs(3);
+const MIN_SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A connection that got a response this recently is kept when its sibling is found dead: the peer is slow then, not unreachable, and
 /// dropping the connection would leave the outcome of its requests unknown. Peers exchange their status once a second.
 const RECENTLY_HEARD: Duration = Duration::from_secs(2);
 
-type Tell = oneshot::Sender<Result<Bytes, Failed>>;
+type Reply = oneshot::Sender<Result<Bytes, Failed>>;
 
 #[derive(Debug)]
 pub(super) struct Call {
     pub(super) request: Bytes,
     pub(super) limit: Duration,
-    pub(super) tell: Tell,
+    pub(super) reply: Reply,
 }
 
 /// Requests that were sent and have no response yet.
 #[derive(Default)]
-struct Open {
-    calls: BTreeMap<u64, Tell>,
+struct PendingCalls {
+    calls: BTreeMap<u64, Reply>,
     dead_at: Option<Instant>,
     /// When the connection was established or last got a response.
     heard: Option<Instant>,
 }
 
-pub(super) fn unreached(address: &str) -> Failed {
+pub(super) fn unreachable_error(address: &str) -> Failed {
     Failed::Unsent(format!("{address} can't be reached"))
 }
 
@@ -53,11 +53,11 @@ pub(super) async fn run(
     mut queue: mpsc::UnboundedReceiver<Call>,
     dead: watch::Sender<()>,
 ) {
-    let open = Mutex::new(Open::default());
+    let open = Mutex::new(PendingCalls::default());
     // Here and below, the caller may have stopped waiting.
-    let refuse = |tell: Tell| drop(tell.send(Err(unreached(&address))));
+    let reject = |reply: Reply| drop(reply.send(Err(unreachable_error(&address))));
     let mut ending = None;
-    if let Ok(Ok(connection)) = timeout(CONNECTED, TcpStream::connect(&address)).await
+    if let Ok(Ok(connection)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(&address)).await
         && let Ok((mut from, to)) = handshakes.connect(connection).await
     {
         open.lock().heard = Some(Instant::now());
@@ -76,26 +76,26 @@ pub(super) async fn run(
     }
     queue.close();
     while let Some(call) = queue.recv().await {
-        refuse(call.tell);
+        reject(call.reply);
     }
     if let Some((taken, mut from)) = ending {
-        open.lock().calls.split_off(&taken.saturating_add(1)).into_values().for_each(refuse);
-        let _ = timeout(IDLE, receive(&mut from, &open)).await;
+        open.lock().calls.split_off(&taken.saturating_add(1)).into_values().for_each(reject);
+        let _ = timeout(IDLE_TIMEOUT, receive(&mut from, &open)).await;
     }
 }
 
 async fn send(
     mut to: Outgoing,
     queue: &mut mpsc::UnboundedReceiver<Call>,
-    open: &Mutex<Open>,
+    open: &Mutex<PendingCalls>,
 ) -> io::Result<()> {
     let mut number = 0;
-    while let Some(Call { request, limit, tell }) = queue.recv().await {
-        if !tell.is_closed() {
+    while let Some(Call { request, limit, reply }) = queue.recv().await {
+        if !reply.is_closed() {
             number += 1;
             {
-                let (mut open, due) = (open.lock(), Instant::now() + limit.max(SILENT));
-                open.calls.insert(number, tell);
+                let (mut open, due) = (open.lock(), Instant::now() + limit.max(MIN_SILENCE_TIMEOUT));
+                open.calls.insert(number, reply);
                 open.dead_at = Some(open.dead_at.map_or(due, |at| at.min(due)));
             }
             Frame { number, limit, body: request }.write(&mut to).await?;
@@ -108,7 +108,7 @@ async fn send(
 }
 
 /// Delivers responses until the peer stops reading. Returns the number of the last request that the peer accepted.
-async fn receive(from: &mut Incoming, open: &Mutex<Open>) -> io::Result<u64> {
+async fn receive(from: &mut Incoming, open: &Mutex<PendingCalls>) -> io::Result<u64> {
     loop {
         let Frame { number, body, .. } = Frame::read(from).await?;
         if body.is_empty() {
@@ -116,30 +116,30 @@ async fn receive(from: &mut Incoming, open: &Mutex<Open>) -> io::Result<u64> {
         }
         let mut open = open.lock();
         (open.dead_at, open.heard) = (None, Some(Instant::now()));
-        if let Some(tell) = open.calls.remove(&number) {
-            let _ = tell.send(Ok(body));
+        if let Some(reply) = open.calls.remove(&number) {
+            let _ = reply.send(Ok(body));
         }
     }
 }
 
 /// Returns when the peer is silent. TCP takes minutes to report a connection whose packets are dropped.
-async fn watch(open: &Mutex<Open>) {
+async fn watch(open: &Mutex<PendingCalls>) {
     loop {
-        tokio::time::sleep(SILENT / 3).await;
+        tokio::time::sleep(MIN_SILENCE_TIMEOUT / 3).await;
         let mut open = open.lock();
         if open.dead_at.is_some_and(|at| at < Instant::now()) {
             return;
         }
         // A blocked write sets no deadline of its own.
         if !open.calls.is_empty() {
-            open.dead_at.get_or_insert(Instant::now() + IDLE);
+            open.dead_at.get_or_insert(Instant::now() + IDLE_TIMEOUT);
         }
-        open.calls.retain(|_, tell| !tell.is_closed());
+        open.calls.retain(|_, reply| !reply.is_closed());
     }
 }
 
 /// Returns when the other connection to the peer is found dead while this one is silent too.
-async fn watch_sibling(mut dead: watch::Receiver<()>, open: &Mutex<Open>) {
+async fn watch_sibling(mut dead: watch::Receiver<()>, open: &Mutex<PendingCalls>) {
     while dead.changed().await.is_ok() {
         if open.lock().heard.is_none_or(|at| at.elapsed() > RECENTLY_HEARD) {
             return;

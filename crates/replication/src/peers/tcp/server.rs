@@ -14,13 +14,13 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::{Frame, Handshakes, IDLE};
+use super::{Frame, Handshakes, IDLE_TIMEOUT};
 use crate::peers::{Answers, Port};
 
 /// The number of requests per connection whose responses are not written yet. At this limit, reading pauses.
-const UNANSWERED: usize = 4096;
+const MAX_PENDING_REQUESTS: usize = 4096;
 /// The pause after a failed `accept`, for example when the process is out of file descriptors.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) struct Listener(pub(super) TcpListener, pub(super) Arc<Handshakes>);
 
@@ -40,7 +40,7 @@ impl Port for Listener {
                         Arc::clone(&answers),
                         stop.clone(),
                     ))),
-                    Err(_) => tokio::time::sleep(PAUSE).await,
+                    Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
                 }
                 while connections.try_join_next().is_some() {}
             }
@@ -62,20 +62,22 @@ async fn serve(
     stop: CancellationToken,
 ) -> io::Result<()> {
     let (mut from, mut to) = handshakes.accept(connection).await?;
-    let (owe, mut owed) = mpsc::channel(UNANSWERED);
+    let (owe, mut owed) = mpsc::channel(MAX_PENDING_REQUESTS);
     let reading = async move {
         let mut taken = 0;
-        while let Some(Ok(frame)) = stop.run_until_cancelled(timeout(IDLE, Frame::read(&mut from))).await {
+        while let Some(Ok(frame)) =
+            stop.run_until_cancelled(timeout(IDLE_TIMEOUT, Frame::read(&mut from))).await
+        {
             let Frame { number, limit, body } = frame?;
-            let place = owe.clone().reserve_owned().await.map_err(io::Error::other)?;
+            let permit = owe.clone().reserve_owned().await.map_err(io::Error::other)?;
             let answer = timeout(limit, answers.answer(body));
-            tokio::spawn(answer.map(move |body| drop(body.map(|body| place.send((number, body))))));
+            tokio::spawn(answer.map(move |body| drop(body.map(|body| permit.send((number, body))))));
             taken = number;
         }
         owe.send((taken, Bytes::new())).await.map_err(io::Error::other)?;
         drop(owe);
         // Closing with unread bytes would reset the connection and lose the last responses.
-        timeout(IDLE, tokio::io::copy(&mut from, &mut tokio::io::sink())).await?
+        timeout(IDLE_TIMEOUT, tokio::io::copy(&mut from, &mut tokio::io::sink())).await?
     };
     let writing = async {
         while let Some((number, body)) = owed.recv().await {
