@@ -23,7 +23,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_config::Config;
-use duramen_replication::peers::{Answer, shown};
 
 use self::audit::AuditTrail;
 pub(crate) use self::audit::Entry;
@@ -121,7 +120,7 @@ impl Access {
     }
 
     /// Handles a peer's `Restrict` request.
-    pub(crate) async fn receive_restrictions(self: Arc<Self>, body: Bytes) -> Answer {
+    pub(crate) async fn receive_restrictions(self: Arc<Self>, body: Bytes) -> serde_json::Result<Bytes> {
         self.broadcast.receive(&body).await
     }
 
@@ -141,8 +140,8 @@ impl Access {
     /// Commits this node's bootstrap token and restrictions if the table lacks them, and drops the bootstrap tokens of removed nodes.
     async fn complete_table(&self) {
         let meta = self.local.shards.meta();
-        let (members, is_sure) = (meta.members().replicas, meta.is_leader());
-        let has_left = |node| is_sure && members.iter().all(|member| shown(*member) != node);
+        let (members, is_sure) = (meta.replica_set().replicas, meta.is_leader());
+        let has_left = |node| is_sure && members.iter().all(|member| member.number() != node);
         let is_complete = {
             let known = self.store.known.read();
             let (table, restrictions) = (&known.stored.table, &known.stored.restrictions);
@@ -153,7 +152,7 @@ impl Access {
                     .is_none_or(|own| table.tokens.contains(own) || restrictions.revoked.contains(&own.hash))
                 && !table.tokens.iter().any(|token| token.node.is_some_and(has_left))
         };
-        if is_complete || !members.contains(&self.local.description.node.get()) {
+        if is_complete || !members.contains(&self.local.id()) {
             return;
         }
         let changed = self.sync.change_table(|table| {

@@ -10,7 +10,7 @@ use duramen_api::{
     AppendPayload, AppendRequest, Appended, Code, Encoder, Error, More, NO_TIMESTAMP, Result, StreamRef,
     invalid_batch,
 };
-use duramen_replication::shard::{Job, NotProposed, Outcome, Shard, Waiting};
+use duramen_replication::shard::{Job, NotProposed, Outcome, Shard, Waiter};
 use duramen_state::{BatchOutcome, Stream};
 use duramen_telemetry::{number, traced};
 use duramen_types::batch::{self, Batch, Limits};
@@ -200,7 +200,7 @@ impl Appends {
         let is_local = acknowledgement == Acknowledgement::Local && item.header.is_plain();
         shard.submit(Job::Append(
             item,
-            Waiting { budget: Some(budget), place, is_local, ..Waiting::for_outcome(sender) },
+            Waiter { budget: Some(budget), place, is_local, ..Waiter::for_outcome(sender) },
         ));
         Ok(PendingAppend {
             appends: Arc::clone(self),

@@ -16,6 +16,7 @@ mod tests;
 mod uploads;
 mod watermarks;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use arc_swap::ArcSwapOption;
 use duramen_api::{Code, Error, Result};
 use duramen_archive::{Blocking, BranchView, History, Store};
 use duramen_config as config;
-use duramen_replication::shard::{Room, Shard};
+use duramen_replication::shard::{DiskSpace, Shard};
 use duramen_replication::time::HybridClock;
 use duramen_state::ShardState;
 use duramen_telemetry::Metrics;
@@ -32,10 +33,12 @@ use duramen_tiering::ShardArchiver;
 use duramen_types::{ArchiveId, BranchName, ClusterId, Index, NodeId, ShardId};
 use duramen_wal::{Disk, Wal};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, OnceCell};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use crate::shard_map::ShardMap;
 use cold::STORE_TIMEOUT;
 
 pub use watermarks::archived_ends;
@@ -78,7 +81,7 @@ pub struct Settings {
     /// Where segments are built and checked.
     pub blocking: Blocking,
     /// Requests for disk space arrive here.
-    pub room: Arc<Room>,
+    pub room: Arc<DiskSpace>,
 }
 
 /// An opened archive.
@@ -86,12 +89,18 @@ pub struct Settings {
 struct OpenArchive {
     view: BranchView,
     history: History,
-    /// By shard. An archiver is locked while it works.
-    archivers: Vec<tokio::sync::Mutex<ArchiverSlot>>,
+    shards: BTreeMap<ShardId, OpenShard>,
     /// The settings for each shard's archiver.
     tiering: duramen_tiering::Settings,
-    /// By shard: the state at the end of its archived history, for readers, who must not wait for the archiver.
-    boundaries: Vec<ArcSwapOption<ShardState>>,
+}
+
+/// The part of an opened archive that belongs to one local replica.
+#[derive(Debug)]
+struct OpenShard {
+    /// Locked while the archiver works.
+    archiver: tokio::sync::Mutex<ArchiverSlot>,
+    /// The state at the end of the archived history, for readers, who must not wait for the archiver.
+    boundary: ArcSwapOption<ShardState>,
 }
 
 /// The archiver of a shard, while this node leads the shard.
@@ -103,10 +112,18 @@ struct ArchiverSlot {
 }
 
 impl OpenArchive {
+    /// Each of these replicas with its archiver.
+    fn archivers<'a>(
+        &'a self,
+        shards: &'a ShardMap,
+    ) -> impl Iterator<Item = (&'a Arc<Shard>, &'a tokio::sync::Mutex<ArchiverSlot>)> {
+        shards.all().iter().filter_map(|shard| Some((shard, &self.shards.get(&shard.id)?.archiver)))
+    }
+
     /// Publishes a shard's new archived end.
     fn reached(&self, shard: &Shard, boundary: &Arc<ShardState>) {
-        if let Some(slot) = self.boundaries.get(usize::from(shard.id.get())) {
-            slot.store(Some(Arc::clone(boundary)));
+        if let Some(open) = self.shards.get(&shard.id) {
+            open.boundary.store(Some(Arc::clone(boundary)));
         }
         // Publish the end after the state, so that a task which sees the end also finds its state.
         shard.archived.send_replace(boundary.end());
@@ -127,7 +144,7 @@ struct Shared {
     store: Store,
     settings: Settings,
     wal: Wal,
-    shards: Vec<Arc<Shard>>,
+    shards: ShardMap,
     clock: Arc<HybridClock>,
     metrics: Arc<Metrics>,
     /// Triggers an archive cycle, because a shard has unarchived entries.
@@ -135,8 +152,7 @@ struct Shared {
     /// Cancelled when the tasks should stop.
     stopping: CancellationToken,
     opening: open::Opening,
-    /// By shard.
-    pending: Vec<Pending>,
+    pending: BTreeMap<ShardId, Pending>,
     rival: uploads::Rival,
     closing: cycles::Closing,
     purging: retention::Purging,
@@ -145,6 +161,26 @@ struct Shared {
     watermarks: watermarks::WatermarkCache,
     /// The history that a restore put into the data directory.
     restored: OnceCell<Option<restored::Readable>>,
+}
+
+impl Shared {
+    /// Each local replica with its pending work.
+    fn backlogs(&self) -> impl Iterator<Item = (&Arc<Shard>, &Pending)> {
+        self.shards.all().iter().filter_map(|shard| Some((shard, self.pending.get(&shard.id)?)))
+    }
+}
+
+/// The snapshots that a request has written. Its JSON is the admin port's response, and also a peer's.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SnapshotReport {
+    pub(crate) snapshots: Vec<WrittenSnapshot>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct WrittenSnapshot {
+    pub(crate) shard: ShardId,
+    index: Index,
+    bytes: u64,
 }
 
 /// The running archive of a node.
@@ -171,7 +207,7 @@ impl ArchiveTask {
             activity: Notify::new(),
             stopping: CancellationToken::new(),
             opening: open::Opening::new(),
-            pending: shards.iter().map(|_| Pending::default()).collect(),
+            pending: shards.iter().map(|shard| (shard.id, Pending::default())).collect(),
             rival: uploads::Rival::default(),
             closing: cycles::Closing::default(),
             purging: retention::Purging::default(),
@@ -186,7 +222,7 @@ impl ArchiveTask {
             restored: OnceCell::new(),
             settings,
             wal,
-            shards,
+            shards: ShardMap::new(shards),
             clock,
             metrics,
         });
@@ -224,7 +260,7 @@ impl ArchiveTask {
 
     /// Requests an upload of `shard` as soon as possible.
     pub fn request_cut(&self, shard: ShardId) {
-        if let Some(pending) = self.shared.pending.get(usize::from(shard.get())) {
+        if let Some(pending) = self.shared.pending.get(&shard) {
             pending.requests.request();
         }
     }
@@ -290,9 +326,13 @@ impl ArchiveTask {
 
     /// Writes a snapshot of every shard at its archived end.
     pub async fn snapshot(&self) -> Result<serde_json::Value> {
+        Ok(serde_json::json!(self.write_snapshots().await?))
+    }
+
+    pub(crate) async fn write_snapshots(&self) -> Result<SnapshotReport> {
         let opened = self.opened().await?;
         let mut written = Vec::new();
-        for (shard, slot) in self.shared.shards.iter().zip(&opened.archivers) {
+        for (shard, slot) in opened.archivers(&self.shared.shards) {
             // An archiver holds its lock for as long as the store is down.
             let Ok(mut slot) = tokio::time::timeout(STORE_TIMEOUT, slot.lock()).await else {
                 return Err(self.store_timeout());
@@ -306,16 +346,16 @@ impl ArchiveTask {
                 return Err(Error::new(Code::Unavailable, why));
             }
             match self.bounded(async { Ok(archiver.snapshot().await) }).await? {
-                Ok(Some(snapshot)) => written.push(serde_json::json!({
-                    "shard": shard, "index": snapshot.index, "bytes": snapshot.bytes,
-                })),
+                Ok(Some(snapshot)) => {
+                    written.push(WrittenSnapshot { shard, index: snapshot.index, bytes: snapshot.bytes })
+                }
                 Ok(None) => {}
                 Err(error) => return Err(Error::new(Code::Unavailable, error.to_string())),
             }
         }
         // Also do the schedule's other work.
         let _ = tokio::time::timeout(STORE_TIMEOUT, self.shared.refresh_reports()).await;
-        Ok(serde_json::json!({ "snapshots": written }))
+        Ok(SnapshotReport { snapshots: written })
     }
 
     /// The opened archive. Waits briefly, in case the node has only just started.

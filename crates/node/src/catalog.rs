@@ -10,8 +10,8 @@ use duramen_api::{
     Code, Error, RestorePointInfo, Result, StreamConfigPatch, StreamInfo, StreamPage, StreamRef, TenantInfo,
 };
 use duramen_archive::Random;
-use duramen_replication::shard::{Job, Outcome, Shard, Waiting};
-use duramen_state::{ControlResult, Stream};
+use duramen_replication::shard::{Job, Outcome, Shard, Waiter};
+use duramen_state::{ControlResult, Rejection, Stream};
 use duramen_types::{
     ControlOp, FencingToken, HybridTime, Offset, ProducerId, RestorePointName, ShardId, StreamConfig,
     StreamId, StreamName, TenantName,
@@ -163,9 +163,9 @@ impl Catalog {
         let ControlResult::Producer(index_id) = result else {
             return Err(Error::new(Code::Internal, format!("allocating a producer gave {result:?}")));
         };
-        let members = self.local.shards.meta().members().replicas;
+        let members = self.local.shards.meta().replica_set().replicas;
         let versions =
-            members.into_iter().map(|member| Some(self.cluster.peers()?.greeting(member)?.version.clone()));
+            members.into_iter().map(|member| Some(self.cluster.peers()?.status_of(member)?.version.clone()));
         let allocation = Allocation { index_id, time: outcome.applied.time };
         Ok(allocation.id(self.local.wall_time(), versions, || Random::from_system().u64()))
     }
@@ -194,23 +194,13 @@ impl Catalog {
 
     pub(crate) async fn tick(&self, shard: &Shard) -> Result<HybridTime> {
         let (sender, outcome) = oneshot::channel();
-        shard.submit(Job::Tick(Keep::Quarter, Waiting::for_outcome(sender)));
+        shard.submit(Job::Tick(Keep::Quarter, Waiter::for_outcome(sender)));
         let what = format!("shard {}", shard.id);
         Ok(self.outcome(&what, outcome).await?.applied.time)
     }
 
     async fn meta(&self, op: ControlOp, what: &str) -> Result<(Outcome, ControlResult)> {
-        let shard = self.local.shards.meta();
-        self.cluster.check_replicated(shard)?;
-        let (sender, outcome) = oneshot::channel();
-        let name = op.name();
-        shard.submit(Job::Control(op, Waiting::for_outcome(sender)));
-        let outcome = self.outcome(what, outcome).await?;
-        match &outcome.applied.control {
-            Some(Ok(result)) => Ok((outcome.clone(), result.clone())),
-            Some(Err(rejection)) => Err(rejected_in_meta(what, rejection)),
-            None => Err(Error::new(Code::Internal, format!("{name} gave no result"))),
-        }
+        self.commit(self.local.shards.meta(), op, what, |rejection| rejected_in_meta(what, rejection)).await
     }
 
     pub(crate) async fn control(
@@ -219,15 +209,26 @@ impl Catalog {
         op: ControlOp,
         stream: &StreamRef,
     ) -> Result<(Outcome, ControlResult)> {
+        self.commit(shard, op, &stream.to_string(), |rejection| rejected(stream, rejection)).await
+    }
+
+    /// Commits a control operation on `what`. `to_error` converts the state machine's rejection.
+    async fn commit(
+        &self,
+        shard: &Shard,
+        op: ControlOp,
+        what: &str,
+        to_error: impl FnOnce(&Rejection) -> Error,
+    ) -> Result<(Outcome, ControlResult)> {
         self.cluster.check_replicated(shard)?;
         let (sender, outcome) = oneshot::channel();
         let name = op.name();
-        shard.submit(Job::Control(op, Waiting::for_outcome(sender)));
-        let outcome = self.outcome(&stream.to_string(), outcome).await?;
+        shard.submit(Job::Control(op, Waiter::for_outcome(sender)));
+        let outcome = self.outcome(what, outcome).await?;
         match &outcome.applied.control {
             Some(Ok(result)) => Ok((outcome.clone(), result.clone())),
-            Some(Err(rejection)) => Err(rejected(stream, rejection)),
-            None => Err(Error::new(Code::Internal, format!("stream {stream}: {name} gave no result"))),
+            Some(Err(rejection)) => Err(to_error(rejection)),
+            None => Err(Error::new(Code::Internal, format!("{what}: {name} gave no result"))),
         }
     }
 

@@ -35,7 +35,7 @@ use std::time::Duration;
 use duramen_api::status::AcceptedTailLoss;
 use duramen_api::{Code, Error, More, Result};
 use duramen_config::Config;
-use duramen_replication::peers::{Peers, shown};
+use duramen_replication::peers::{Peers, ReplicaId};
 use duramen_replication::shard::Shard;
 use duramen_types::HybridTime;
 
@@ -94,8 +94,8 @@ impl Cluster {
     }
 
     /// The node that leads the shard with a majority, as far as this node can tell.
-    pub(crate) fn leader_of(&self, shard: &Shard) -> Option<u64> {
-        self.member.as_ref().map_or_else(|| shard.leader(), |member| member.roster.leader_of(shard))
+    pub(crate) fn leader_of(&self, shard: &Shard) -> Option<ReplicaId> {
+        self.member.as_ref().map_or_else(|| shard.leader_id(), |member| member.roster.leader_of(shard))
     }
 
     /// Why this node should lead no shard, and what to do about it.
@@ -143,7 +143,7 @@ impl Cluster {
             return Ok(());
         }
         // The leader decides: a single node that is growing waits for nobody.
-        let leader = || shard.leader().and_then(|leader| member.peers.greeting(leader));
+        let leader = || shard.leader_id().and_then(|leader| member.peers.status_of(leader));
         let needed = member.roster.required_voters();
         if voters >= needed || leader().is_some_and(|leader| voters as u64 >= leader.majority) {
             return Ok(());
@@ -163,7 +163,7 @@ impl Cluster {
         if let Some(member) = &self.member {
             member.self_check.check_takes_part(shard)?;
         }
-        shard.settle().await.map_err(|reason| not_proposed(format_args!("shard {}", shard.id), &reason))
+        shard.read_barrier().await.map_err(|reason| not_proposed(format_args!("shard {}", shard.id), &reason))
     }
 
     pub(crate) async fn accept_tail_loss(&self) -> Result<AcceptedTailLoss> {
@@ -187,7 +187,7 @@ impl Cluster {
             }
             OverrideError::NoMajority(_) => Error::new(Code::Unavailable, error.to_string()),
         })?;
-        let ignored_nodes: Vec<u64> = ignored.into_iter().map(shown).collect();
+        let ignored_nodes: Vec<u64> = ignored.into_iter().map(ReplicaId::number).collect();
         tracing::warn!(
             ?ignored_nodes,
             "an operator accepted the loss of the WAL tail: keep the disks of the ignored nodes"

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use duramen_api::{AppendPayload, AppendRequest, StreamRef};
 use duramen_config::Config;
 use duramen_replication::peers::{
-    Answer, Failed, Kind, Network, Port, Request, Tcp, Transport, decode_answer,
+    Message, Network, PeerResponse, Port, Request, RequestKind, RpcError, Tcp, Transport, decode_response,
 };
 use duramen_types::batch::Record;
 use duramen_types::{Acknowledgement, StreamName, TenantName};
@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Debug, Default)]
 struct Recorder {
     tcp: Tcp,
-    exchanges: Arc<Mutex<Vec<(Request, Answer)>>>,
+    exchanges: Arc<Mutex<Vec<(Request, PeerResponse)>>>,
 }
 
 impl Transport for Recorder {
@@ -36,12 +36,12 @@ impl Transport for Recorder {
         address: &str,
         request: Bytes,
         limit: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, Failed>> {
+    ) -> BoxFuture<'static, Result<Bytes, RpcError>> {
         let (decoded, exchanges) = (Request::decode(&request).unwrap(), Arc::clone(&self.exchanges));
         let sending = self.tcp.send(address, request, limit);
         Box::pin(async move {
             let response = sending.await?;
-            exchanges.lock().push((decoded, decode_answer(&response).unwrap().1));
+            exchanges.lock().push((decoded, decode_response(&response).unwrap().1));
             Ok(response)
         })
     }
@@ -57,10 +57,10 @@ impl Recorder {
     /// Repeats `action` until it has caused a request of this kind that `is_wanted` accepts. Returns its body and its response.
     async fn record<T>(
         &self,
-        kind: Kind,
-        is_wanted: impl Fn(&Bytes, &Answer) -> bool,
+        kind: RequestKind,
+        is_wanted: impl Fn(&Bytes, &PeerResponse) -> bool,
         action: impl AsyncFn() -> T,
-    ) -> (Bytes, Answer) {
+    ) -> (Bytes, PeerResponse) {
         let recording = async {
             loop {
                 action().await;
@@ -93,7 +93,7 @@ fn config(directory: &Path, name: &str) -> Config {
     config
 }
 
-fn number(response: Answer) -> u64 {
+fn number(response: PeerResponse) -> u64 {
     u64::from_le_bytes(response.unwrap()[..].try_into().unwrap())
 }
 
@@ -105,18 +105,18 @@ async fn requests_of_a_follower_match_golden_files() {
     joining.cluster.join = Some(leader.0.cluster.peers().unwrap().address());
     let recorder = Arc::new(Recorder::default());
     let follower = Node::start_among(Environment::machine(), recorder.clone(), &joining).await.unwrap();
-    let succeeded = |_: &Bytes, response: &Answer| response.is_ok();
+    let succeeded = |_: &Bytes, response: &PeerResponse| response.is_ok();
 
-    let (body, response) = recorder.record(Kind::Enrol, succeeded, async || ()).await;
+    let (body, response) = recorder.record(RequestKind::Enrol, succeeded, async || ()).await;
     GOLDEN.assert_golden("peer-enrol.bin", &body);
     assert_eq!(number(response), follower.0.local.description.node.get());
 
     let tenant = TenantName::parse("acme").unwrap();
-    let is_logged = |body: &Bytes, response: &Answer| {
+    let is_logged = |body: &Bytes, response: &PeerResponse| {
         body.windows(4).any(|part| part == b"acme") && response.as_ref().is_ok_and(|body| body[0] == 0)
     };
     let (body, _) = recorder
-        .record(Kind::Propose, is_logged, async || follower.create_tenant(tenant.clone()).await)
+        .record(RequestKind::Propose, is_logged, async || follower.create_tenant(tenant.clone()).await)
         .await;
     GOLDEN.assert_golden("peer-propose.bin", &body);
 
@@ -127,26 +127,27 @@ async fn requests_of_a_follower_match_golden_files() {
         request.acknowledgement = Some(Acknowledgement::Archived);
         follower.append_and_wait(request).await
     };
-    let names_data_shard = |body: &Bytes, response: &Answer| body.contains(&1) && response.is_ok();
-    let (body, response) = recorder.record(Kind::Flush, names_data_shard, append).await;
+    let names_data_shard = |body: &Bytes, response: &PeerResponse| body.contains(&1) && response.is_ok();
+    let (body, response) = recorder.record(RequestKind::Flush, names_data_shard, append).await;
     GOLDEN.assert_golden("peer-flush-shard.bin", &body);
     assert_eq!(response, Ok(Bytes::new()));
 
     let describe = async || follower.describe_stream(&stream).await;
-    let (body, response) = recorder.record(Kind::Committed, names_data_shard, describe).await;
+    let (body, response) = recorder.record(RequestKind::Committed, names_data_shard, describe).await;
     GOLDEN.assert_golden("peer-committed.bin", &body);
     let end = leader.status().await.shards[1].committed;
     assert!((1..=end).contains(&number(response)));
 
     // Without a body, these two apply to all shards that the receiver leads.
-    let is_empty = |body: &Bytes, response: &Answer| body.is_empty() && response.is_ok();
-    let (_, response) = recorder.record(Kind::Flush, is_empty, async || follower.archive_flush().await).await;
+    let is_empty = |body: &Bytes, response: &PeerResponse| body.is_empty() && response.is_ok();
+    let (_, response) =
+        recorder.record(RequestKind::Flush, is_empty, async || follower.archive_flush().await).await;
     assert_eq!(response, Ok(Bytes::new()));
-    let has_snapshots = |body: &Bytes, response: &Answer| {
+    let has_snapshots = |body: &Bytes, response: &PeerResponse| {
         is_empty(body, response) && response.as_ref().is_ok_and(|json| json.iter().any(u8::is_ascii_digit))
     };
     let (_, response) =
-        recorder.record(Kind::Snapshot, has_snapshots, async || follower.snapshot().await).await;
+        recorder.record(RequestKind::Snapshot, has_snapshots, async || follower.snapshot().await).await;
     let mut response: Value = serde_json::from_slice(&response.unwrap()).unwrap();
     // The numbers depend on timing.
     let snapshots = response["snapshots"].as_array_mut().unwrap();
@@ -159,12 +160,14 @@ async fn requests_of_a_follower_match_golden_files() {
 
     // The golden request names a node that doesn't exist. The follower's own number depends on timing.
     let golden = GOLDEN.assert_golden("peer-leave.bin", &4711_u64.to_le_bytes());
-    let (peers, to) = (follower.0.cluster.peers().unwrap(), leader.0.local.description.node.get());
-    let response = peers.ask(to, Kind::Leave, golden.into(), TIMEOUT).await;
-    assert!(matches!(&response, Err(Failed::Refused(reason)) if reason.contains("4711")), "{response:?}");
+    let (peers, to) = (follower.0.cluster.peers().unwrap(), leader.0.local.id());
+    let response =
+        peers.send(to, &Message::decode(RequestKind::Leave, golden.into()).unwrap(), TIMEOUT).await;
+    assert!(matches!(&response, Err(RpcError::Refused(reason)) if reason.contains("4711")), "{response:?}");
     let own = follower.number();
-    let is_own = |body: &Bytes, _: &Answer| body[..] != 4711_u64.to_le_bytes();
-    let (body, _) = recorder.record(Kind::Leave, is_own, async || follower.remove_node(own).await).await;
+    let is_own = |body: &Bytes, _: &PeerResponse| body[..] != 4711_u64.to_le_bytes();
+    let (body, _) =
+        recorder.record(RequestKind::Leave, is_own, async || follower.remove_node(own).await).await;
     assert_eq!(body[..], own.to_le_bytes());
 
     for node in [follower, leader] {

@@ -11,7 +11,7 @@
 //! | `access_control` | authentication, quotas and the audit trail |
 //! | `catalog` | tenants, streams and producers |
 //! | `cluster` | membership, leadership, self-checks and peer requests |
-//! | `corruption`, `local`, `shard_map`, `archiving`, `tasks` | the resources that all components share |
+//! | `corruption`, `local`, `archiving`, `shard_map`, `tasks` | the resources that all components share |
 
 pub mod access;
 mod access_control;

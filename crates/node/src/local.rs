@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use duramen_api::{Code, Error, Result};
 use duramen_archive::Blocking;
-use duramen_replication::peers::shown;
-use duramen_replication::shard::Room;
+use duramen_replication::peers::ReplicaId;
+use duramen_replication::shard::DiskSpace;
 use duramen_replication::time::HybridClock;
 use duramen_telemetry::Metrics;
 use duramen_types::batch::Limits;
@@ -46,7 +46,7 @@ pub(crate) struct LocalNode {
     pub(crate) directory: Mutex<Option<DataDir>>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) wal: Wal,
-    pub(crate) room: Arc<Room>,
+    pub(crate) room: Arc<DiskSpace>,
     pub(crate) blocking: Blocking,
     pub(crate) clock: Arc<HybridClock>,
     /// The monotonic time of the node's start.
@@ -59,9 +59,13 @@ pub(crate) struct LocalNode {
 }
 
 impl LocalNode {
+    pub(crate) const fn id(&self) -> ReplicaId {
+        ReplicaId::new(self.description.node.get())
+    }
+
     /// The node's number in its cluster, as it is displayed.
     pub(crate) const fn number(&self) -> u64 {
-        shown(self.description.node.get())
+        self.id().number()
     }
 
     pub(crate) fn wall_time(&self) -> HybridTime {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_api::{Code, Error, ReadFrom, Result, StreamRef};
-use duramen_replication::shard::{Job, Waiting};
+use duramen_replication::shard::{Job, Waiter};
 use duramen_types::batch::{BatchBuilder, Limits, MAX_BATCH_BYTES, Options, Record};
 use duramen_types::{AppendItem, BatchHeader, ControlOp, Offset, StreamConfig};
 use futures::future::BoxFuture;
@@ -80,7 +80,7 @@ impl ReservedStreams {
         self.cluster.check_replicated(shard)?;
         shard.submit(Job::Append(
             AppendItem { header, batch: batch.into_bytes() },
-            Waiting::for_outcome(sender),
+            Waiter::for_outcome(sender),
         ));
         appended(stream, &self.catalog.outcome(&stream.to_string(), outcome).await?, records).map(drop)
     }

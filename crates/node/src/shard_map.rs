@@ -4,27 +4,30 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use duramen_api::StreamRef;
+use duramen_replication::peers::ReplicaId;
 use duramen_replication::shard::Shard;
 use duramen_types::{ShardId, shard_of};
 
 use crate::failure::Failure;
 
-/// Today every node has a replica of every shard. [`meta`](Self::meta) and [`of_stream`](Self::of_stream) rely on that.
-#[derive(Debug)]
+/// All lookups of local replicas go through this map, and no other code relies on their positions in it.
+///
+/// Startup opens a replica of every shard. Only [`meta`](Self::meta) and [`of_stream`](Self::of_stream) rely on that.
+#[derive(Debug, Clone)]
 pub(crate) struct ShardMap {
-    /// Indexed by shard id.
+    /// Ordered by shard id.
     local: Vec<Arc<Shard>>,
 }
 
 impl ShardMap {
-    /// `local` has shard 0 and then all data shards, in the order of their ids.
-    pub(crate) const fn new(local: Vec<Arc<Shard>>) -> Self {
+    pub(crate) fn new(mut local: Vec<Arc<Shard>>) -> Self {
+        local.sort_by_key(|shard| shard.id);
         Self { local }
     }
 
     /// This node's replica of a shard, if it has one.
     pub(crate) fn get(&self, id: ShardId) -> Option<&Arc<Shard>> {
-        self.local.get(usize::from(id.get()))
+        self.local.get(self.local.binary_search_by_key(&id, |shard| shard.id).ok()?)
     }
 
     /// The replicas on this node, by shard id.
@@ -34,7 +37,7 @@ impl ShardMap {
 
     /// The replicas on this node, except that of shard 0.
     pub(crate) fn data(&self) -> &[Arc<Shard>] {
-        self.local.get(1..).unwrap_or(&[])
+        &self.local[self.local.partition_point(|shard| shard.id == ShardId::META)..]
     }
 
     /// Shard 0, which holds the tenants, the restore points and the cluster's membership.
@@ -56,8 +59,11 @@ impl ShardMap {
     }
 
     /// The nodes that have a replica of any shard, or had one until a change that is not committed yet.
-    pub(crate) fn replica_holders(&self) -> BTreeSet<u64> {
-        self.local.iter().flat_map(|shard| &shard.members().replicas | &shard.committed_replicas()).collect()
+    pub(crate) fn replica_holders(&self) -> BTreeSet<ReplicaId> {
+        self.local
+            .iter()
+            .flat_map(|shard| &shard.replica_set().replicas | &shard.committed_replica_ids())
+            .collect()
     }
 
     /// The first local replica that has stopped permanently.

@@ -15,7 +15,7 @@ use duramen_config::tls::Certificate;
 use duramen_config::{self as config, Config};
 use duramen_replication::index::page_cache;
 use duramen_replication::peers::{Network, Port, Tcp};
-use duramen_replication::shard::{ArchivedEntries, Room, Shard, Surroundings, blocked};
+use duramen_replication::shard::{ArchivedEntries, DiskSpace, Shard, ShardContext, blocked};
 use duramen_replication::time::{Age, HybridClock};
 use duramen_telemetry::Metrics;
 use duramen_types::batch::Limits;
@@ -141,8 +141,8 @@ fn start<'a>(
                 std::io::Error::new(error.kind(), format!("cannot create {}: {error}", folder.display()))
             })?;
         }
-        let room = Arc::new(Room::default());
-        let context = Surroundings {
+        let room = Arc::new(DiskSpace::default());
+        let context = ShardContext {
             node: description.node,
             disk: Arc::clone(&disk),
             wal: wal.clone(),
@@ -254,7 +254,7 @@ async fn open_directory(
 
 /// Starts shard 0 and all data shards. A single node leads them when this returns.
 async fn start_shards(
-    context: &Surroundings,
+    context: &ShardContext,
     data_shards: u16,
     is_member: bool,
     archive: Option<Arc<ArchivedEntries>>,

@@ -5,6 +5,7 @@
 //! - [`index`]: the position in the WAL of each batch of a stream.
 //! - [`time`]: the hybrid clock that stamps entries.
 
+mod compat;
 pub mod index;
 pub mod peers;
 pub mod shard;

@@ -3,9 +3,10 @@
 mod fence;
 #[cfg(test)]
 mod golden;
-mod greeting;
 mod heartbeats;
 mod message;
+mod replica_id;
+mod status;
 mod tcp;
 mod wire;
 
@@ -17,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_types::{ClusterId, DecodeError, ShardId};
+use duramen_types::{ClusterId, DecodeError, HybridTime, Index, ShardId};
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -25,15 +26,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::time::HybridClock;
 
+#[doc(hidden)]
+pub use crate::compat::peers::*;
 pub use fence::{Fence, REPLACE_ADVICE, SALVAGE_ADVICE};
-pub use greeting::{Greeting, Known, Report};
 pub use heartbeats::{bundle, unbundle};
-pub use message::{Message, ShardMessage, decode_number, encode_number};
+pub use message::{Message, ShardMessage, ShardRpc, decode_number, encode_number};
+pub use replica_id::ReplicaId;
+pub use status::{KnownPeer, PeerStatus, ReplicaReport};
 pub use tcp::Tcp;
-pub use wire::{Answer, Kind, Request, decode_answer, encode_answer};
+pub use wire::{PeerResponse, Request, RequestKind, decode_response, encode_response};
 
 /// A node that has been silent for this long counts as unreachable.
-pub const AWAY_AFTER: Duration = Duration::from_secs(5);
+pub const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 /// A node may reappear at another address after it has been silent at its old address for this long.
 const ADDRESS_CHANGE_DELAY: Duration = Duration::from_millis(2500);
 /// The number of shards that may send missed entries to one node concurrently.
@@ -47,8 +51,8 @@ pub trait Transport: fmt::Debug + Send + Sync {
         &self,
         address: &str,
         request: Bytes,
-        limit: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, Failed>>;
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, RpcError>>;
 }
 
 /// A transport that can also listen: TCP, or a simulation of it.
@@ -62,17 +66,21 @@ pub trait Port: Send {
     fn address(&self) -> String;
 
     /// Serves peers until `stop` is cancelled, and then finishes the requests in flight.
-    fn serve(self: Box<Self>, answers: Arc<dyn Answers>, stop: CancellationToken) -> BoxFuture<'static, ()>;
+    fn serve(
+        self: Box<Self>,
+        handler: Arc<dyn RequestHandler>,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()>;
 }
 
 /// Handles the requests of other nodes.
-pub trait Answers: Send + Sync {
+pub trait RequestHandler: Send + Sync {
     fn answer(&self, request: Bytes) -> BoxFuture<'static, Bytes>;
 }
 
 /// Why a request got no successful response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Failed {
+pub enum RpcError {
     /// The request was never sent, so it had no effect.
     #[error("{0}")]
     Unsent(String),
@@ -86,11 +94,25 @@ pub enum Failed {
 
 /// This node's identity in its cluster.
 #[derive(Debug, Clone)]
-pub struct Me {
+pub struct LocalIdentity {
     pub cluster: ClusterId,
     pub replica: u64,
     pub address: String,
     pub process: u64,
+}
+
+impl LocalIdentity {
+    pub const fn id(&self) -> ReplicaId {
+        ReplicaId::new(self.replica)
+    }
+}
+
+/// A status names an address that its sender can't have moved to yet, so two processes may share one id.
+#[derive(Debug, thiserror::Error)]
+#[error("node {replica} ran at {previous_address} a moment ago: it can only move once it is silent there")]
+pub struct AddressConflict {
+    replica: ReplicaId,
+    previous_address: String,
 }
 
 /// What this node knows about another node.
@@ -101,8 +123,8 @@ pub struct Peer {
     pub heard: Option<Duration>,
     /// The peer's latest status. This node exchanges no entries or votes with a peer before it has a status, because that may reveal that
     /// this node's data directory is outdated.
-    pub greeting: Option<Arc<Greeting>>,
-    /// See [`Known::kept`].
+    pub greeting: Option<Arc<PeerStatus>>,
+    /// See [`KnownPeer::kept`].
     pub kept: Vec<u64>,
     /// Total bytes of the requests that this process has sent to the peer.
     pub sent: u64,
@@ -125,13 +147,13 @@ impl Peer {
 /// The other nodes of this one's cluster.
 #[derive(Debug)]
 pub struct Peers {
-    pub me: Me,
+    pub me: LocalIdentity,
     /// The address at which peers reach this node. It starts as the configured one, and changes if the node reaches itself at an address
     /// that its peers know.
     address: RwLock<String>,
     transport: Arc<dyn Transport>,
     clock: Arc<HybridClock>,
-    known: RwLock<BTreeMap<u64, Peer>>,
+    known: RwLock<BTreeMap<ReplicaId, Peer>>,
     /// When the node started, on the monotonic clock.
     started: Duration,
     heartbeats: heartbeats::PendingHeartbeats,
@@ -142,7 +164,7 @@ pub struct Peers {
 }
 
 impl Peers {
-    pub fn new(me: Me, transport: Arc<dyn Transport>, clock: Arc<HybridClock>) -> Self {
+    pub fn new(me: LocalIdentity, transport: Arc<dyn Transport>, clock: Arc<HybridClock>) -> Self {
         Self {
             address: RwLock::new(me.address.clone()),
             started: clock.wall().monotonic(),
@@ -156,15 +178,20 @@ impl Peers {
         }
     }
 
+    /// This node's id.
+    pub const fn id(&self) -> ReplicaId {
+        self.me.id()
+    }
+
     /// The address at which peers reach this node.
     pub fn address(&self) -> String {
         self.address.read().clone()
     }
 
-    /// Takes this node out of its cluster: it sends and accepts nothing any more, and exits. Returns the message of the first fence.
+    /// Takes this node out of its cluster: it sends and accepts nothing any more, and exits. Repermits the message of the first fence.
     pub fn fence(&self, fence: Fence) -> String {
         let fence = self.fence.get_or_init(|| fence);
-        let node = shown(self.me.replica);
+        let node = self.id();
         let next = if fence.allows_rejoin() {
             ". After a restart it rejoins as a new member, and keeps its files in `.lost`"
         } else {
@@ -178,153 +205,160 @@ impl Peers {
         self.fence.get()
     }
 
-    /// Sends a request to the node with this number, and returns the body of its response.
-    pub async fn send(&self, replica: u64, message: &Message, limit: Duration) -> Result<Bytes, Failed> {
+    /// Sends a request to a peer, and repermits the body of its response.
+    pub async fn send(
+        &self,
+        replica: ReplicaId,
+        message: &Message,
+        timeout: Duration,
+    ) -> Result<Bytes, RpcError> {
         let (kind, body) = message.encode();
-        self.ask(replica, kind, body, limit).await
+        self.send_encoded(replica, kind, body, timeout).await
     }
 
     /// Like [`Self::send`], for a request that is encoded already. Replication uses it to avoid copying entries.
-    pub async fn ask(&self, replica: u64, kind: Kind, body: Bytes, limit: Duration) -> Result<Bytes, Failed> {
+    pub(crate) async fn send_encoded(
+        &self,
+        replica: ReplicaId,
+        kind: RequestKind,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, RpcError> {
         let address = match self.known.write().get_mut(&replica) {
-            Some(peer) if peer.kept.first() == Some(&greeting::EXCLUDED) => {
-                return Err(Failed::Unsent(format!("node {} is excluded from the cluster", shown(replica))));
+            Some(peer) if peer.kept.first() == Some(&status::EXCLUDED) => {
+                return Err(RpcError::Unsent(format!("node {replica} is excluded from the cluster")));
             }
             Some(peer) if peer.greeting.is_some() => {
                 peer.sent += body.len() as u64;
                 peer.address.clone()
             }
-            _ => return Err(Failed::Unsent(format!("node {} has not been heard from", shown(replica)))),
+            _ => return Err(RpcError::Unsent(format!("node {replica} has not been heard from"))),
         };
-        self.send_to_address(&address, replica, kind, body, limit).await
+        self.send_to_address(&address, Some(replica), kind, body, timeout).await
     }
 
     async fn send_to_address(
         &self,
         address: &str,
-        to: u64,
-        kind: Kind,
+        to: Option<ReplicaId>,
+        kind: RequestKind,
         body: Bytes,
-        limit: Duration,
-    ) -> Result<Bytes, Failed> {
+        timeout: Duration,
+    ) -> Result<Bytes, RpcError> {
         if let Some(reason) = self.barred.get() {
-            return Err(Failed::Unsent(reason.clone()));
+            return Err(RpcError::Unsent(reason.clone()));
         }
         let request = Request {
             kind,
             cluster: Some(self.me.cluster),
-            to,
+            to: to.map_or(0, ReplicaId::get),
             from: self.me.replica,
             time: self.clock.latest(),
             body,
         };
-        let answer = self.transport.send(address, request.encode(), limit).await?;
-        let (time, answer) =
-            wire::decode_answer(&answer).map_err(|error| undecodable_response(address, &error))?;
+        let (time, response) = round_trip(&*self.transport, address, &request, timeout).await?;
         self.clock.adopt(time);
-        answer.map_err(Failed::Refused)
+        response.map_err(RpcError::Refused)
     }
 
-    /// Sends this node's status to `address`, and returns the status of the node there.
-    pub async fn greet(&self, address: &str, greeting: Bytes, limit: Duration) -> Result<Greeting, Failed> {
-        let expected = self
-            .known
-            .read()
-            .iter()
-            .find(|(_, peer)| peer.address == address)
-            .map_or(0, |(replica, _)| *replica);
-        let answer = self.send_to_address(address, expected, Kind::Greet, greeting, limit).await?;
-        let greeting = Greeting::decode(&answer).map_err(|error| undecodable_response(address, &error))?;
-        if greeting.process == self.me.process {
+    /// Sends this node's encoded status to `address`, and repermits the status of the node there.
+    pub async fn exchange_status(
+        &self,
+        address: &str,
+        own: Bytes,
+        timeout: Duration,
+    ) -> Result<PeerStatus, RpcError> {
+        let expected =
+            self.known.read().iter().find(|(_, peer)| peer.address == address).map(|(replica, _)| *replica);
+        let response = self.send_to_address(address, expected, RequestKind::Greet, own, timeout).await?;
+        let status = PeerStatus::decode(&response).map_err(|error| undecodable_response(address, &error))?;
+        if status.process == self.me.process {
             address.clone_into(&mut self.address.write());
         }
-        Ok(greeting)
+        Ok(status)
     }
 
-    /// Records the status of a peer. `at` is the address at which it responded, if this node asked. Rejects a second node with the same id.
-    pub fn met(&self, greeting: Arc<Greeting>, at: Option<&str>) -> Result<(), String> {
-        greeting.known.iter().for_each(|known| self.heard_of(known));
-        let node = shown(greeting.replica);
+    /// Records the status of a peer. `at` is the address at which it responded, if this node asked.
+    pub fn record_status(&self, status: Arc<PeerStatus>, at: Option<&str>) -> Result<(), AddressConflict> {
+        status.known.iter().for_each(|known| self.merge(known));
+        let replica = status.id();
         let mut known = self.known.write();
-        let peer = known.entry(greeting.replica).or_default();
+        let peer = known.entry(replica).or_default();
         // A node that listens on all interfaces doesn't know its own address at first.
-        let is_vague =
-            greeting.address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
-        let is_news = peer.greeting.as_ref().is_none_or(|last| last.address != greeting.address);
-        let is_other_process = peer.greeting.as_ref().is_some_and(|last| last.process != greeting.process);
-        let is_elsewhere = at.unwrap_or(&greeting.address) != peer.address;
-        if is_other_process && is_elsewhere && self.is_near(peer, ADDRESS_CHANGE_DELAY) {
-            return Err(format!(
-                "node {node} ran at {} a moment ago: it can only move once it is silent there",
-                peer.address
-            ));
+        let is_unspecified =
+            status.address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
+        let has_new_address = peer.greeting.as_ref().is_none_or(|last| last.address != status.address);
+        let is_other_process = peer.greeting.as_ref().is_some_and(|last| last.process != status.process);
+        let is_elsewhere = at.unwrap_or(&status.address) != peer.address;
+        if is_other_process && is_elsewhere && self.was_heard_within(peer, ADDRESS_CHANGE_DELAY) {
+            return Err(AddressConflict { replica, previous_address: peer.address.clone() });
         }
-        if let Some(address) = at.or((is_news && !is_vague).then_some(&greeting.address)) {
+        if let Some(address) = at.or((has_new_address && !is_unspecified).then_some(&status.address)) {
             address.clone_into(&mut peer.address);
         }
-        if peer.heard.is_some() && !self.is_near(peer, AWAY_AFTER) {
-            tracing::info!(node, address = peer.address, "a node of the cluster is back");
+        if peer.heard.is_some() && !self.was_heard_within(peer, UNREACHABLE_AFTER) {
+            tracing::info!(node = replica.number(), address = peer.address, "a node of the cluster is back");
         }
-        peer.advance_kept(greeting.reports.iter().map(|report| report.kept));
-        (peer.heard, peer.greeting) = (Some(self.clock.wall().monotonic()), Some(greeting));
+        peer.advance_kept(status.reports.iter().map(|report| report.kept));
+        (peer.heard, peer.greeting) = (Some(self.clock.wall().monotonic()), Some(status));
         Ok(())
     }
 
     /// Merges what another node knows about a peer, or what this node stored before it restarted.
-    pub fn heard_of(&self, told: &Known) {
-        if told.replica != self.me.replica {
+    pub fn merge(&self, other: &KnownPeer) {
+        if other.replica != self.me.replica {
             let mut known = self.known.write();
-            let peer = known.entry(told.replica).or_default();
+            let peer = known.entry(other.id()).or_default();
             if peer.address.is_empty() {
-                peer.address.clone_from(&told.address);
+                peer.address.clone_from(&other.address);
             }
-            peer.advance_kept(told.kept.iter().copied());
+            peer.advance_kept(other.kept.iter().copied());
         }
     }
 
     /// The end of the entries of a shard that a peer is known to have committed and synced.
-    pub fn kept(&self, replica: u64, shard: ShardId) -> u64 {
+    pub(crate) fn committed_end(&self, replica: ReplicaId, shard: ShardId) -> Index {
         let known = self.known.read();
         known
             .get(&replica)
             .and_then(|peer| peer.kept.get(usize::from(shard.get())).copied())
-            .unwrap_or_default()
+            .map_or(Index::ZERO, Index::new)
     }
 
     /// Notes that a node has acknowledged a shard's committed entries before `end`.
-    pub fn acknowledged(&self, replica: u64, shard: ShardId, end: u64) {
+    pub fn record_committed_end(&self, replica: ReplicaId, shard: ShardId, end: Index) {
         if let Some(peer) = self.known.write().get_mut(&replica) {
-            peer.advance_kept(std::iter::repeat_n(0, usize::from(shard.get())).chain([end]));
+            peer.advance_kept(std::iter::repeat_n(0, usize::from(shard.get())).chain([end.get()]));
         }
     }
 
     /// Sends the node no entries any more, because they would replace records that only it may have.
     ///
     /// Status messages and `peers.json` propagate the exclusion, and the node fences itself when it learns of it.
-    pub fn exclude(&self, replica: u64) {
-        self.known.write().entry(replica).or_default().advance_kept([greeting::EXCLUDED]);
+    pub fn exclude(&self, replica: ReplicaId) {
+        self.known.write().entry(replica).or_default().advance_kept([status::EXCLUDED]);
     }
 
     /// Notes that the peer is waiting for its own replica to learn of a commit.
-    pub fn note_awaiting(&self, replica: u64) {
+    pub fn note_commit_interest(&self, replica: ReplicaId) {
         if let Some(peer) = self.known.write().get_mut(&replica) {
             peer.awaited = Some(self.clock.wall().monotonic());
         }
     }
 
-    pub fn awaits_commits(&self, replica: u64) -> bool {
+    pub(crate) fn has_commit_interest(&self, replica: ReplicaId) -> bool {
         let awaited = self.known.read().get(&replica).and_then(|peer| peer.awaited);
         awaited.is_some_and(|at| self.clock.wall().monotonic() < at + COMMIT_INTEREST_DURATION)
     }
 
     /// Waits for a permit to send missed entries of one shard to the peer.
-    pub async fn turn_to_catch_up(&self, replica: u64) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn catch_up_permit(&self, replica: ReplicaId) -> Option<OwnedSemaphorePermit> {
         let new = || Arc::new(Semaphore::new(MAX_CATCHING_UP_SHARDS));
-        let turns = Arc::clone(self.known.write().get_mut(&replica)?.catching_up.get_or_insert_with(new));
-        turns.acquire_owned().await.ok()
+        let permits = Arc::clone(self.known.write().get_mut(&replica)?.catching_up.get_or_insert_with(new));
+        permits.acquire_owned().await.ok()
     }
 
-    pub fn forget(&self, replica: u64) {
+    pub fn remove(&self, replica: ReplicaId) {
         self.known.write().remove(&replica);
     }
 
@@ -334,64 +368,65 @@ impl Peers {
             .read()
             .values()
             .filter_map(|peer| peer.greeting.as_ref())
-            .any(|greeting| greeting.lease < lease)
+            .any(|status| status.lease < lease)
     }
 
     /// The latest status of a peer.
-    pub fn greeting(&self, replica: u64) -> Option<Arc<Greeting>> {
+    pub fn status_of(&self, replica: ReplicaId) -> Option<Arc<PeerStatus>> {
         self.known.read().get(&replica)?.greeting.clone()
     }
 
-    pub fn all(&self) -> BTreeMap<u64, Peer> {
+    /// A copy of what is known about every peer.
+    pub fn table(&self) -> BTreeMap<ReplicaId, Peer> {
         self.known.read().clone()
     }
 
     /// Whether the peer has been silent for `age`. Silence counts from this node's start at the earliest.
-    pub fn is_silent(&self, replica: u64, age: Duration) -> bool {
+    pub fn is_silent_for(&self, replica: ReplicaId, age: Duration) -> bool {
         let heard = self.known.read().get(&replica).and_then(|peer| peer.heard).unwrap_or(self.started);
         self.clock.wall().monotonic().saturating_sub(heard) >= age
     }
 
     /// Whether the node was heard from within `age`.
-    pub fn is_near(&self, peer: &Peer, age: Duration) -> bool {
+    pub fn was_heard_within(&self, peer: &Peer, age: Duration) -> bool {
         let now = self.clock.wall().monotonic();
         peer.heard.is_some_and(|heard| now.saturating_sub(heard) < age)
     }
 }
 
-fn undecodable_response(address: &str, error: &DecodeError) -> Failed {
-    Failed::Lost(format!("{address}: its answer can't be read: {error}"))
+fn undecodable_response(address: &str, error: &DecodeError) -> RpcError {
+    RpcError::Lost(format!("{address}: its answer can't be read: {error}"))
 }
 
-/// Sends a request on behalf of a node that belongs to no cluster yet.
-pub async fn who_is(
+/// Sends a request on behalf of a node that belongs to no cluster yet, and returns the body of the response.
+pub async fn send_before_joining(
     transport: &dyn Transport,
     address: &str,
-    kind: Kind,
-    limit: Duration,
-) -> Result<Bytes, Failed> {
-    let request = Request {
-        kind,
-        cluster: None,
-        to: 0,
-        from: 0,
-        time: duramen_types::HybridTime::ZERO,
-        body: Greeting::default().encode(),
-    };
-    let answer = transport.send(address, request.encode(), limit).await?;
-    let (_, answer) = wire::decode_answer(&answer).map_err(|error| undecodable_response(address, &error))?;
-    answer.map_err(Failed::Refused)
+    message: &Message,
+    timeout: Duration,
+) -> Result<Bytes, RpcError> {
+    let (kind, body) = message.encode();
+    send_anonymously(transport, address, kind, body, timeout).await
 }
 
-/// This bit is set in the id of a replica that joined. The node that bootstrapped the cluster uses its `node.id`.
-const JOINED: u64 = 1 << 47;
-
-/// The id of the replica that joined with the log entry at this index. Indexes are never reused, so neither are ids.
-pub const fn joined(index: u64) -> u64 {
-    index | JOINED
+pub(crate) async fn send_anonymously(
+    transport: &dyn Transport,
+    address: &str,
+    kind: RequestKind,
+    body: Bytes,
+    timeout: Duration,
+) -> Result<Bytes, RpcError> {
+    let request = Request { kind, cluster: None, to: 0, from: 0, time: HybridTime::ZERO, body };
+    round_trip(transport, address, &request, timeout).await?.1.map_err(RpcError::Refused)
 }
 
-/// A replica's id as it is displayed.
-pub const fn shown(replica: u64) -> u64 {
-    replica & !JOINED
+/// Sends a request, and returns the peer's hybrid time and its response.
+async fn round_trip(
+    transport: &dyn Transport,
+    address: &str,
+    request: &Request,
+    timeout: Duration,
+) -> Result<(HybridTime, PeerResponse), RpcError> {
+    let response = transport.send(address, request.encode(), timeout).await?;
+    decode_response(&response).map_err(|error| undecodable_response(address, &error))
 }

@@ -2,10 +2,12 @@
 
 mod archived_entries;
 mod checkpoint;
+mod disk_space;
 mod entry_reader;
 mod follower;
 #[cfg(test)]
 mod golden;
+mod handler;
 mod log_store;
 mod machine;
 mod marks;
@@ -17,7 +19,7 @@ mod recovery;
 mod rejection;
 mod replicas;
 mod rescue;
-mod room;
+mod rpc;
 mod sequencer;
 mod tail_guard;
 mod window;
@@ -28,6 +30,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use duramen_archive::Blocking;
+use duramen_telemetry::Metrics;
 use duramen_types::{EntryId, Index, NodeId, ShardId, WindowScope};
 use duramen_wal::{Disk, Wal};
 use futures::future::BoxFuture;
@@ -38,19 +41,20 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 pub use archived_entries::ArchivedEntries;
 pub use checkpoint::Checkpoint;
+pub use disk_space::{DiskSpace, Freed};
 pub use entry_reader::{EntryReader, describe_corruption, is_corruption};
+pub use handler::StateLoader;
 pub use machine::{Machine, Progress, View};
-pub use network::is_handed_over;
-pub use proposal::{NotProposed, Outcome, Waiting};
-pub use recovery::check_member_replica;
-pub use recovery::{check_recoverable, seed};
-pub use replicas::Members;
-pub use room::{Freed, Room};
-pub use sequencer::commit_tick_at;
-pub use sequencer::{Job, blocked};
+pub use proposal::{NotProposed, Outcome, Waiter};
+pub use recovery::{check_member_replica, check_recoverable, seed};
+pub use rejection::Rejection;
+pub use replicas::ReplicaSet;
+pub use rpc::is_leadership_transfer;
+pub use sequencer::{Job, blocked, commit_tick_at};
 pub use tail_guard::Probes;
 
-use duramen_telemetry::Metrics;
+#[doc(hidden)]
+pub use crate::compat::shard::*;
 
 use self::follower::Contact;
 use self::log_store::Unapplied;
@@ -62,7 +66,7 @@ use self::sequencer::{IN_FLIGHT, Sequencer};
 use self::tail_guard::TailGuard;
 use self::window::Window;
 use crate::index::PageCache;
-use crate::peers::{Kind, Peers};
+use crate::peers::{Peers, ReplicaId};
 use crate::time::HybridClock;
 
 /// The number of heartbeats per lease.
@@ -70,7 +74,7 @@ pub const BEATS: u32 = 5;
 
 /// The resources and settings that a node gives to each of its shards.
 #[derive(Debug, Clone)]
-pub struct Surroundings {
+pub struct ShardContext {
     pub node: NodeId,
     pub disk: Arc<dyn Disk>,
     pub wal: Wal,
@@ -82,7 +86,7 @@ pub struct Surroundings {
     /// A shard takes a checkpoint each time it has applied this many bytes of entries.
     pub checkpoint_bytes: u64,
     pub blocking: Blocking,
-    pub room: Arc<Room>,
+    pub room: Arc<DiskSpace>,
     /// The cluster's other nodes; `None` on a single node.
     pub peers: Option<Arc<Peers>>,
     /// For this long after a majority has acknowledged it, a leader knows that there is no other leader.
@@ -100,7 +104,7 @@ pub struct Shard {
     peers: Option<Arc<Peers>>,
     lease: Duration,
     wal: Wal,
-    room: Arc<Room>,
+    room: Arc<DiskSpace>,
     contact: parking_lot::Mutex<Contact>,
     pub tail_guard: TailGuard,
     window: Option<Arc<Window>>,
@@ -124,14 +128,14 @@ impl Shard {
     /// Recovers the shard of a single node from its checkpoint and the WAL, and becomes its leader.
     ///
     /// When it returns, the term's first entry is applied: the state holds everything that was ever acknowledged.
-    pub async fn start(id: ShardId, context: &Surroundings) -> io::Result<Self> {
+    pub async fn start(id: ShardId, context: &ShardContext) -> io::Result<Self> {
         Self::start_with(id, context, None).await
     }
 
     /// Like [`Shard::start`]; corrupt entries are read from `archive`.
     pub async fn start_with(
         id: ShardId,
-        context: &Surroundings,
+        context: &ShardContext,
         archive: Option<Arc<ArchivedEntries>>,
     ) -> io::Result<Self> {
         // The group starts with its one voter, so a crash during the first start leaves nothing half initialised.
@@ -143,14 +147,14 @@ impl Shard {
 
     /// Recovers this node's replica of a cluster's shard. If it is the only voter it becomes the leader; otherwise the group holds an
     /// election.
-    pub async fn join(id: ShardId, context: &Surroundings) -> io::Result<Self> {
+    pub async fn join(id: ShardId, context: &ShardContext) -> io::Result<Self> {
         Self::join_with(id, context, None).await
     }
 
     /// Like [`Shard::join`]; corrupt entries are read from `archive`.
     pub async fn join_with(
         id: ShardId,
-        context: &Surroundings,
+        context: &ShardContext,
         archive: Option<Arc<ArchivedEntries>>,
     ) -> io::Result<Self> {
         finish_snapshot_install(id, context).await?;
@@ -176,7 +180,7 @@ impl Shard {
     /// the Raft log is empty.
     fn open(
         id: ShardId,
-        context: &Surroundings,
+        context: &ShardContext,
         initial_membership: RaftMembership,
         archive: Option<Arc<ArchivedEntries>>,
     ) -> BoxFuture<'_, io::Result<Self>> {
@@ -189,7 +193,7 @@ impl Shard {
 
     async fn open_with<N>(
         id: ShardId,
-        context: &Surroundings,
+        context: &ShardContext,
         initial_membership: RaftMembership,
         network: N,
         archive: Option<Arc<ArchivedEntries>>,
@@ -265,8 +269,8 @@ impl Shard {
     }
 
     /// The node that leads the shard, as far as this one knows.
-    pub fn leader(&self) -> Option<u64> {
-        self.raft.metrics().borrow_watched().current_leader
+    pub fn leader_id(&self) -> Option<ReplicaId> {
+        self.raft.metrics().borrow_watched().current_leader.map(ReplicaId::new)
     }
 
     /// Why the group has stopped permanently, if it has. A stopped group acknowledges nothing.
@@ -344,7 +348,7 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn config(context: &Surroundings) -> io::Result<Config> {
+fn config(context: &ShardContext) -> io::Result<Config> {
     let lease = context.lease;
     Config {
         cluster_name: "duramen".to_owned(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_config::Tokens;
-use duramen_replication::peers::{Answer, Message, Peers, shown};
+use duramen_replication::peers::{Message, Peers, ReplicaId};
 use duramen_types::access::TokenHash;
 use futures::future::join_all;
 use tokio::sync::Mutex;
@@ -40,7 +40,7 @@ pub(super) struct Broadcast {
     /// The version in `access.json`.
     saved: Arc<Mutex<u64>>,
     /// By replica: the process that was told, the version, and its response.
-    told: parking_lot::Mutex<BTreeMap<u64, (u64, u64, RestrictResponse)>>,
+    told: parking_lot::Mutex<BTreeMap<ReplicaId, (u64, u64, RestrictResponse)>>,
 }
 
 impl Broadcast {
@@ -81,7 +81,7 @@ impl Broadcast {
     pub(super) async fn send_to_peers(&self) -> Vec<(u64, Option<RestrictResponse>)> {
         let Some(peers) = &self.peers else { return Vec::new() };
         let tell = async |replica| {
-            let (process, version) = (peers.greeting(replica)?.process, self.store.known.read().version);
+            let (process, version) = (peers.status_of(replica)?.process, self.store.known.read().version);
             let last = self.told.lock().get(&replica).copied();
             if let Some((.., response)) = last.filter(|last| (last.0, last.1) == (process, version)) {
                 return Some(response);
@@ -92,14 +92,14 @@ impl Broadcast {
             self.told.lock().insert(replica, (process, version, response));
             Some(response)
         };
-        let others = &self.local.shards.meta().members().replicas - &[peers.me.replica].into();
-        let answers = join_all(others.clone().into_iter().map(tell)).await;
-        others.into_iter().map(shown).zip(answers).collect()
+        let others = &self.local.shards.meta().replica_set().replicas - &[peers.id()].into();
+        let responses = join_all(others.clone().into_iter().map(tell)).await;
+        others.into_iter().map(ReplicaId::number).zip(responses).collect()
     }
 
     /// Handles a peer's `Restrict` request.
-    pub(super) async fn receive(&self, body: &Bytes) -> Answer {
-        self.restrict(&serde_json::from_slice(body).map_err(|error| error.to_string())?);
+    pub(super) async fn receive(&self, body: &Bytes) -> serde_json::Result<Bytes> {
+        self.restrict(&serde_json::from_slice(body)?);
         Ok(encode(&self.save().await).into())
     }
 

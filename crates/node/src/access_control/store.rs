@@ -234,7 +234,7 @@ impl Files {
             self.save(&stored).map_err(|cause| StoreError::Write { path: path(), cause })?;
         }
         Ok(TokenState {
-            node: duramen_replication::peers::shown(node.node.get()),
+            node: duramen_replication::peers::ReplicaId::from(node.node).number(),
             by_hash: by_hash(&stored.table),
             stored,
             version: 0,

@@ -97,7 +97,7 @@ impl ArchiveTask {
             return self.bounded(readable.history.state_at(&view, end)).await.map(Arc::new);
         }
         let opened = self.opened().await?;
-        let boundary = opened.boundaries.get(usize::from(shard.get()));
+        let boundary = opened.shards.get(&shard).map(|open| &open.boundary);
         let boundary = boundary.ok_or_else(|| Error::new(Code::Internal, format!("no shard {shard}")))?;
         match boundary.load_full().filter(|_| self.leads(shard)) {
             Some(boundary) => Ok(boundary),
@@ -195,7 +195,7 @@ impl ArchiveTask {
 
     /// A shard's archived history as it is known now.
     async fn view(&self, view: &BranchView, shard: ShardId) -> Result<ShardView> {
-        let replica = self.shared.shards.get(usize::from(shard.get())).filter(|shard| shard.has_others());
+        let replica = self.shared.shards.get(shard).filter(|shard| shard.has_peers());
         let known = replica.map(|shard| super::archived(shard));
         let read = async {
             // Pick up what another node has archived in the meantime, even if this node leads now.
@@ -209,10 +209,7 @@ impl ArchiveTask {
 
     /// Whether this node archives the shard.
     fn leads(&self, shard: ShardId) -> bool {
-        self.shared
-            .shards
-            .get(usize::from(shard.get()))
-            .is_some_and(|shard| !shard.has_others() || shard.is_leader())
+        self.shared.shards.get(shard).is_some_and(|shard| !shard.has_peers() || shard.is_leader())
     }
 
     /// Like [`Self::bounded`], but an object that a restore didn't download is not reported as corruption.

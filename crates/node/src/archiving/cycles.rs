@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_archive::{Closed, ClosedShard, ClosedTimes};
-use duramen_replication::shard::{Job, Shard, Waiting, blocked};
+use duramen_replication::shard::{Job, Shard, Waiter, blocked};
 use duramen_telemetry::traced;
 use duramen_types::{HybridTime, Index, ShardId, Term};
 use duramen_wal::Keep;
@@ -118,7 +118,7 @@ impl Closing {
 pub(super) async fn run(shared: Arc<Shared>, entered: Option<Entered>) {
     let mut tasks = JoinSet::new();
     // The lag is tracked even if the archive can't be opened.
-    for shard in &shared.shards {
+    for shard in shared.shards.all() {
         tasks.spawn(lag::watch(Arc::clone(&shared), Arc::clone(shard)));
     }
     let opened = tokio::select! {
@@ -126,7 +126,7 @@ pub(super) async fn run(shared: Arc<Shared>, entered: Option<Entered>) {
         () = shared.stopping.cancelled() => return,
         () = propagate_panic(&mut tasks) => return,
     };
-    for shard in &shared.shards {
+    for shard in shared.shards.all() {
         tasks.spawn(uploads::run(Arc::clone(&shared), Arc::clone(&opened), Arc::clone(shard)));
     }
     tasks.spawn(watermarks::run(Arc::clone(&shared)));
@@ -152,11 +152,11 @@ async fn cycles(shared: Arc<Shared>, opened: Arc<OpenArchive>) {
     // Entries that were archived before the last stop may lack a closed timestamp, so the first cycle is unconditional.
     shared.activity.notify_one();
     let mut retained = true;
-    let has_others = shared.shards.iter().any(|shard| shard.has_others());
+    let has_peers = shared.shards.all().iter().any(|shard| shard.has_peers());
     loop {
         tokio::select! {
             () = shared.activity.notified() => {}
-            () = tokio::time::sleep(MEMBER_PURGE_INTERVAL), if has_others => {}
+            () = tokio::time::sleep(MEMBER_PURGE_INTERVAL), if has_peers => {}
             () = tokio::time::sleep(PURGE_RETRY), if !retained => {}
         }
         tokio::time::sleep(age).await;
@@ -178,7 +178,7 @@ async fn cycles(shared: Arc<Shared>, opened: Arc<OpenArchive>) {
 impl Shared {
     /// Clears the errors of shards that another node leads now.
     fn clear_errors_of_unled_shards(&self) {
-        for shard in self.shards.iter().filter(|shard| shard.has_others() && !shard.is_leader()) {
+        for shard in self.shards.all().iter().filter(|shard| shard.has_peers() && !shard.is_leader()) {
             self.troubles.clear(Activity::Shard(shard.id));
             self.troubles.clear(Activity::Snapshots(shard.id));
         }
@@ -190,8 +190,7 @@ impl Shared {
     /// Whether a cycle would advance a closed timestamp. A failing shard doesn't count, and requests a cycle when it recovers.
     fn is_cycle_due(&self) -> bool {
         let known = self.closing.known.lock();
-        let mut working =
-            self.shards.iter().zip(&self.pending).filter(|(_, pending)| !pending.requests.is_failing());
+        let mut working = self.backlogs().filter(|(_, pending)| !pending.requests.is_failing());
         self.led().next().is_some()
             && working.any(|(shard, _)| known.ends.get(&shard.id) != Some(&reached(shard)))
     }
@@ -230,12 +229,12 @@ impl Shared {
             let items =
                 led.iter().zip(ticks).zip(archived).filter_map(|(((shard, _), (end, closed)), archived)| {
                     // Another node leads now, so this node has uploaded nothing.
-                    if shard.has_others() && !shard.is_leader() {
+                    if shard.has_peers() && !shard.is_leader() {
                         return None;
                     }
                     // A failed upload doesn't rule out a competing writer, and a tick that a crash could lose proves nothing. In both cases
                     // the closed timestamp stays.
-                    let is_durable = shard.has_others() || self.wal.log_state(shard.id).flushed >= end;
+                    let is_durable = shard.has_peers() || self.wal.log_state(shard.id).flushed >= end;
                     if !archived || !is_durable {
                         return self.closed_before(shard.id);
                     }
@@ -269,7 +268,7 @@ impl Shared {
     /// A shard's current closed timestamp. It is repeated, so that the newest object has the latest value for every shard.
     fn closed_before(&self, shard: ShardId) -> Option<ClosedShard> {
         let opened = self.opening.opened()?;
-        let archived = opened.boundaries.get(usize::from(shard.get()))?.load_full()?;
+        let archived = opened.shards.get(&shard).map(|open| &open.boundary)?.load_full()?;
         let closed = self.closing.known.lock().times.shards.get(&shard).copied().unwrap_or_default();
         Some(ClosedShard { shard, end: archived.end(), closed: closed.max(archived.time()) })
     }
@@ -279,7 +278,7 @@ impl Shared {
     async fn tick(&self, shard: &Shard) -> Option<(Index, HybridTime)> {
         let (sender, outcome) = oneshot::channel();
         // A full disk accepts this entry longer than any other, because it makes the archive restorable to this point in time.
-        shard.submit(Job::Tick(Keep::Eighth, Waiting::for_outcome(sender)));
+        shard.submit(Job::Tick(Keep::Eighth, Waiter::for_outcome(sender)));
         let outcome = tokio::select! {
             biased;
             outcome = outcome => outcome.ok()?.ok()?,
@@ -321,11 +320,11 @@ impl Shared {
 
     /// The current position of each shard.
     fn user_ends(&self) -> BTreeMap<ShardId, ShardPosition> {
-        self.shards.iter().map(|shard| (shard.id, reached(shard))).collect()
+        self.shards.all().iter().map(|shard| (shard.id, reached(shard))).collect()
     }
 
     /// The shards that this node archives: those that it leads.
     pub(super) fn led(&self) -> impl Iterator<Item = (&Arc<Shard>, &Pending)> {
-        self.shards.iter().zip(&self.pending).filter(|(shard, _)| !shard.has_others() || shard.is_leader())
+        self.backlogs().filter(|(shard, _)| !shard.has_peers() || shard.is_leader())
     }
 }

@@ -66,7 +66,7 @@ pub(super) async fn watch(shared: Arc<Shared>, shard: Arc<Shard>) {
     let mut progress = shard.view.watch();
     let mut end = shard.archived.subscribe();
     let mut opened = shared.opening.subscribe();
-    let Some(pending) = shared.pending.get(usize::from(shard.id.get())) else { return };
+    let Some(pending) = shared.pending.get(&shard.id) else { return };
     loop {
         let now = *progress.borrow_and_update();
         opened.borrow_and_update();
@@ -133,13 +133,13 @@ impl Shared {
 
     /// Logs the unarchived entries at shutdown, because machines are often wiped after a stop.
     pub(super) fn log_unarchived(&self) {
-        let lags = self.shards.iter().zip(&self.pending).map(|(shard, pending)| self.lag(shard, pending));
+        let lags = self.backlogs().map(|(shard, pending)| self.lag(shard, pending));
         let lag = lags.fold(Lag::default(), Lag::and);
         if lag.entries == 0 {
             return;
         }
         let since = rfc3339(self.clock.wall().now().before(lag.age));
-        if self.shards.iter().any(|shard| shard.voters() > 1) {
+        if self.shards.all().iter().any(|shard| shard.voters() > 1) {
             tracing::info!(
                 entries = lag.entries,
                 since,

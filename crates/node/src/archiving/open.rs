@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use super::errors::Activity;
-use super::{ArchiverSlot, OpenArchive, Shared};
+use super::{ArchiverSlot, OpenArchive, OpenShard, Shared};
 
 /// The number of shards whose histories are replayed concurrently at startup. Each replay holds read-ahead pages, which take tens of
 /// megabytes if a segment has tens of thousands of entries.
@@ -221,11 +221,11 @@ impl Shared {
             blocking: settings.blocking,
             uploads: Arc::new(Semaphore::new(settings.archive.uploads)),
         };
-        let opening = self.shards.iter().map(|shard| {
+        let opening = self.shards.all().iter().map(|shard| {
             let replayed = states.remove(&shard.id);
             async {
                 // In a cluster, a shard's leader opens the archiver when it has something to archive.
-                if shard.has_others() {
+                if shard.has_peers() {
                     return Ok(ArchiverSlot::default());
                 }
                 let archiver = self.open_shard(shard, replayed, &view, &history, &archiver).await?;
@@ -235,18 +235,21 @@ impl Shared {
         // Collected first, because the compiler can't prove that a future which holds the closure is `Send`.
         let opening = stream::iter(opening.collect::<Vec<_>>());
         let archivers: Vec<_> = opening.buffered(SHARDS_AT_ONCE).try_collect().await?;
-        let mut boundaries = Vec::new();
-        for (shard, slot) in self.shards.iter().zip(&archivers) {
+        let mut shards = BTreeMap::new();
+        for (shard, slot) in self.shards.all().iter().zip(archivers) {
             let boundary = slot.archiver.as_ref().map(|archiver| Arc::clone(archiver.boundary()));
             let end = match &boundary {
                 Some(boundary) => boundary.end(),
                 None => view.log(shard.id).await?.tip().end,
             };
             shard.archived.send_if_modified(|known| std::mem::replace(known, end.max(*known)) < end);
-            boundaries.push(ArcSwapOption::new(boundary));
+            shards.insert(
+                shard.id,
+                OpenShard { archiver: tokio::sync::Mutex::new(slot), boundary: ArcSwapOption::new(boundary) },
+            );
         }
-        let archivers = archivers.into_iter().map(tokio::sync::Mutex::new).collect();
-        Ok(OpenArchive { view, history, archivers, tiering: archiver, boundaries })
+
+        Ok(OpenArchive { view, history, shards, tiering: archiver })
     }
 
     /// Opens the archiver of a shard, if its Raft log continues the archived history. The archiver's state is always replayed from the
@@ -261,7 +264,7 @@ impl Shared {
     ) -> Result<ShardArchiver, OpenError> {
         let log = view.log(shard.id).await?.clone();
         let end = log.tip().end;
-        if end > shard.recovered_end && !shard.has_others() {
+        if end > shard.recovered_end && !shard.has_peers() {
             let error =
                 OpenError::ArchiveIsAhead { shard: shard.id, archived: end, local: shard.recovered_end };
             *self.opening.outdated.lock() = Some(error.to_string());
@@ -270,7 +273,7 @@ impl Shared {
         if let Err(error) = check_own(&self.wal, &self.settings.branch, shard.id, log.tip()) {
             // A rejected start has appended an entry of its own, so the next start sees a conflict instead of a short Raft log. But if
             // another node leads now, the conflict only means that it has archived entries that this node lacks.
-            if matches!(error, duramen_tiering::Error::Rival { .. }) && shard.has_all().await {
+            if matches!(error, duramen_tiering::Error::Rival { .. }) && shard.is_up_to_date().await {
                 *self.opening.outdated.lock() = Some(error.to_string());
             }
             return Err(error.into());

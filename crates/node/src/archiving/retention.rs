@@ -71,12 +71,12 @@ impl Shared {
             return Freed::Nothing;
         }
         let ends = ends(&segments);
-        let pinning = self.shards.iter().zip(&self.pending).filter_map(|(shard, pending)| {
+        let pinning = self.backlogs().filter_map(|(shard, pending)| {
             let end = ends.get(&shard.id).copied()?;
             (super::archived(shard) < end && !pending.requests.is_failing()).then_some((shard, end))
         });
         join_all(pinning.map(async |(shard, end)| {
-            if shard.has_others() && !shard.is_leader() {
+            if shard.has_peers() && !shard.is_leader() {
                 // The leader announces its archived end in the Raft log, but a full disk accepts no entries. So ask the store.
                 if let Ok(log) = opened.view.log(shard.id).await
                     && log.refresh().await.is_ok()
@@ -127,7 +127,7 @@ impl Shared {
     async fn purge(&self, opened: &OpenArchive, segments: &[SegmentInfo]) -> bool {
         let mut done = true;
         let disposable = ends(segments);
-        for handle in &self.shards {
+        for handle in self.shards.all() {
             let (shard, part) = (handle.id, Activity::Retention(handle.id));
             let Some(end) = disposable.get(&shard).copied() else {
                 self.troubles.clear(part);
@@ -136,7 +136,7 @@ impl Shared {
             // This doesn't lock the archiver, which may be busy for a long time.
             let confirm = async {
                 let log = opened.view.log(shard).await.map_err(|error| error.to_string())?;
-                if handle.has_others() {
+                if handle.has_peers() {
                     // Another node may have archived it.
                     log.refresh().await.map_err(|error| error.to_string())?;
                 }
@@ -185,7 +185,7 @@ impl Shared {
     async fn unpin(&self, opened: &OpenArchive) -> bool {
         let mut done = true;
         for (shard, end) in ends(&self.beyond_retention()) {
-            let Some(shard) = self.shards.get(usize::from(shard.get())) else { continue };
+            let Some(shard) = self.shards.get(shard) else { continue };
             let archived = super::archived(shard);
             if archived < end && shard.view.progress().user_end <= archived {
                 done &= self.cut(opened, shard, end, UploadTrigger::AnyEntry).await.is_ok();
@@ -198,7 +198,7 @@ impl Shared {
     fn archived_whole(&self, mut segments: Vec<SegmentInfo>) -> Vec<SegmentInfo> {
         let kept = segments.iter().position(|segment| {
             !segment.ranges.iter().all(|(shard, range)| {
-                let shard = self.shards.get(usize::from(shard.get()));
+                let shard = self.shards.get(*shard);
                 shard.is_some_and(|shard| super::archived(shard) >= range.end)
             })
         });

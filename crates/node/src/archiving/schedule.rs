@@ -129,7 +129,7 @@ impl Shared {
             return true;
         }
         let mut complete = true;
-        for (shard, slot) in self.shards.iter().zip(&opened.archivers) {
+        for (shard, slot) in opened.archivers(&self.shards) {
             let mut slot = slot.lock().await;
             let archiver = self.led_archiver(opened, shard, &mut slot).await;
             complete &= archiver.is_ok();

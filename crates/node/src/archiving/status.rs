@@ -63,13 +63,13 @@ impl Shared {
     fn status(&self) -> ArchiveStatus {
         let opened = self.opening.opened();
         let mut lag = Lag::default();
-        let mut shards = Vec::with_capacity(self.shards.len());
-        for (shard, pending) in self.shards.iter().zip(&self.pending) {
+        let mut shards = Vec::with_capacity(self.shards.all().len());
+        for (shard, pending) in self.backlogs() {
             let progress = shard.view.progress();
             lag = lag.and(self.lag(shard, pending));
             // The archiver is locked during an upload, so these numbers are missing until that ends.
             let archiver =
-                opened.as_ref().and_then(|opened| opened.archivers.get(usize::from(shard.id.get())));
+                opened.as_ref().and_then(|opened| opened.shards.get(&shard.id).map(|open| &open.archiver));
             let archiver = archiver.and_then(|archiver| archiver.try_lock().ok());
             let archiver = archiver.as_ref().and_then(|slot| slot.archiver.as_ref());
             shards.push(ArchivedShard {

@@ -47,7 +47,7 @@ async fn point_in_time_read_does_not_wait_for_uploads() {
 
     // Lock the archivers, as an upload does while it retries.
     let opened = node.0.local.archive().unwrap().opened().await.unwrap();
-    let busy = join_all(opened.archivers.iter().map(|archiver| archiver.lock())).await;
+    let busy = join_all(opened.shards.values().map(|shard| shard.archiver.lock())).await;
     let time = append(&node, &stream, Acknowledgement::Local).await;
     append(&node, &stream, Acknowledgement::Local).await;
     let request = ReadRequest {
@@ -80,11 +80,11 @@ async fn lag_age_covers_entries_from_a_slow_upload() {
     node.archive_flush().await.unwrap();
     let shared = &node.0.local.archive().unwrap().shared;
     let opened = node.0.local.archive().unwrap().opened().await.unwrap();
-    let shard = shared.shards.iter().find(|shard| shard.id.get() == 1).unwrap();
+    let shard = shared.shards.all().iter().find(|shard| shard.id.get() == 1).unwrap();
     append(&node, &stream, Acknowledgement::Local).await;
     let through = shard.view.progress().end;
     // Lock the archiver, as an upload does while it waits for the store.
-    let busy = opened.archivers[1].lock().await;
+    let busy = opened.shards[&shard.id].archiver.lock().await;
     tokio::time::sleep(Duration::from_millis(1200)).await;
     let during = append(&node, &stream, Acknowledgement::Local).await;
     tokio::time::sleep(Duration::from_millis(1200)).await;
@@ -116,9 +116,9 @@ async fn slow_shard_delays_neither_other_shards_nor_cycles() {
     let shared = &node.0.local.archive().unwrap().shared;
     let opened = node.0.local.archive().unwrap().opened().await.unwrap();
     let used = duramen_types::shard_of(&stream.tenant, &stream.name, 2);
-    let shard = shared.shards.iter().find(|shard| shard.id == used).unwrap();
+    let shard = shared.shards.all().iter().find(|shard| shard.id == used).unwrap();
     // Lock the other shard's archiver, as an upload of a large backlog does.
-    let busy = opened.archivers[usize::from(3 - used.get())].lock().await;
+    let busy = opened.shards[&ShardId::new(3 - used.get())].archiver.lock().await;
     for _ in 0..2 {
         let time = append(&node, &stream, Acknowledgement::Local).await;
         let closed = || shared.closing.last().is_some_and(|closed| closed >= time);

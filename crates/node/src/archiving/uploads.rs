@@ -97,7 +97,7 @@ impl Requests {
 
 /// Uploads the shard on request, retrying until it succeeds.
 pub(super) async fn run(shared: Arc<Shared>, opened: Arc<OpenArchive>, shard: Arc<Shard>) {
-    let Some(pending) = shared.pending.get(usize::from(shard.id.get())) else { return };
+    let Some(pending) = shared.pending.get(&shard.id) else { return };
     let requests = &pending.requests;
     let mut waiting = requests.waiting.subscribe();
     let (mut tried, mut last, mut pause) = (0, None, Duration::ZERO);
@@ -160,9 +160,10 @@ impl Shared {
         through: Index,
         trigger: UploadTrigger,
     ) -> Result<(), UploadFailure> {
-        let archiver = opened.archivers.get(usize::from(shard.id.get())).ok_or(UploadFailure::Permanent)?;
+        let archiver =
+            opened.shards.get(&shard.id).map(|open| &open.archiver).ok_or(UploadFailure::Permanent)?;
         // In a cluster the log may end with entries that the next leader replaces.
-        let through = if shard.has_others() { through.min(shard.view.progress().end) } else { through };
+        let through = if shard.has_peers() { through.min(shard.view.progress().end) } else { through };
         if !self.sync(shard.id, through).await {
             return Err(UploadFailure::Permanent);
         }
@@ -229,7 +230,7 @@ impl Shared {
         shard: &Shard,
         slot: &'a mut ArchiverSlot,
     ) -> Result<Option<&'a mut ShardArchiver>, UploadFailure> {
-        if !shard.has_others() {
+        if !shard.has_peers() {
             return Ok(slot.archiver.as_mut());
         }
         if !shard.is_leader() {
@@ -246,7 +247,7 @@ impl Shared {
             let archiver = match open.await {
                 Ok(archiver) => archiver,
                 // The new leader will archive the shard.
-                Err(_) if !shard.has_all().await => return Ok(None),
+                Err(_) if !shard.is_up_to_date().await => return Ok(None),
                 Err(error) => {
                     self.troubles.failed(Activity::Shard(shard.id), error.to_string());
                     return Err(UploadFailure::Transient);
@@ -275,7 +276,7 @@ impl Shared {
                 shard.note_archived(archiver.manifest(), archiver.end());
                 Ok(())
             }
-            Err(duramen_tiering::Error::Rival { .. }) if !shard.has_all().await => {
+            Err(duramen_tiering::Error::Rival { .. }) if !shard.is_up_to_date().await => {
                 Err(UploadFailure::Transient)
             }
             Err(error @ duramen_tiering::Error::Rival { .. }) => {

@@ -102,7 +102,10 @@ impl Shared {
         if self.opening.opened().is_none() {
             return;
         }
-        let ends: Vec<_> = self.shards.iter().map(|shard| archived(shard)).collect();
+        let ids = 0..=self.shards.all().last().map_or(0, |last| last.id.get());
+        let ends: Vec<_> = ids
+            .map(|id| self.shards.get(ShardId::new(id)).map_or(Index::ZERO, |shard| archived(shard)))
+            .collect();
         let mut note = self.watermarks.note.lock().clone();
         if note.ends == ends {
             return;

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_api::{Code, Error, Result};
-use duramen_replication::peers::Message;
+use duramen_replication::peers::{Message, ReplicaId};
 use duramen_replication::shard::Shard;
 use duramen_types::Index;
 use futures::future::{BoxFuture, try_join_all};
-use serde_json::Value;
+
+use crate::archiving::SnapshotReport;
 
 use super::{Cluster, Member, STATUS_TIMEOUT};
 
@@ -29,7 +30,7 @@ impl Cluster {
     }
 
     fn request_cut(&self, shard: &Shard) {
-        if shard.has_others() && !shard.is_leader() {
+        if shard.has_peers() && !shard.is_leader() {
             self.request_upload_from_leader(shard);
         } else if let Some(archive) = &self.local.archive {
             archive.request_cut(shard.id);
@@ -38,7 +39,7 @@ impl Cluster {
 
     /// Asks the leader of a shard to upload it soon.
     fn request_upload_from_leader(&self, shard: &Shard) {
-        let Some((member, leader)) = self.member.as_ref().zip(shard.leader()) else { return };
+        let Some((member, leader)) = self.member.as_ref().zip(shard.leader_id()) else { return };
         let (peers, request) = (Arc::clone(&member.peers), Message::RequestUpload(shard.id));
         tokio::spawn(async move {
             // If the request is lost, the leader's next archive cycle uploads the shard.
@@ -56,14 +57,12 @@ impl Cluster {
         let leaders = || async {
             try_join_all(self.local.shards.all().iter().map(|shard| self.read_barrier(shard))).await?;
             Ok::<Vec<_>, Error>(
-                self.local.shards.all().iter().map(|shard| (shard.leader(), shard.term())).collect(),
+                self.local.shards.all().iter().map(|shard| (shard.leader_id(), shard.term())).collect(),
             )
         };
         let before = leaders().await?;
-        let others: BTreeSet<u64> = before
-            .iter()
-            .filter_map(|(leader, _)| leader.filter(|leader| *leader != peers.me.replica))
-            .collect();
+        let others: BTreeSet<ReplicaId> =
+            before.iter().filter_map(|(leader, _)| leader.filter(|leader| *leader != peers.id())).collect();
         let done = here.await?;
         let responses =
             try_join_all(others.into_iter().map(|leader| peers.send(leader, &request, FLUSH_TIMEOUT))).await;
@@ -85,16 +84,17 @@ impl Cluster {
         Ok(())
     }
 
-    pub(crate) fn snapshot(&self) -> BoxFuture<'_, Result<Value>> {
+    pub(crate) fn snapshot(&self) -> BoxFuture<'_, Result<SnapshotReport>> {
         Box::pin(async move {
-            let (here, responses) =
-                self.on_all_leaders(Message::SnapshotLedShards, self.local.archive()?.snapshot()).await?;
-            let all =
-                responses.iter().filter_map(|response| serde_json::from_slice(response).ok()).chain([here]);
-            let mut taken: Vec<Value> =
-                all.flat_map(|one: Value| one["snapshots"].as_array().cloned().unwrap_or_default()).collect();
-            taken.sort_by_key(|snapshot| snapshot["shard"].as_u64());
-            Ok(serde_json::json!({ "snapshots": taken }))
+            let (mut all, responses) = self
+                .on_all_leaders(Message::SnapshotLedShards, self.local.archive()?.write_snapshots())
+                .await?;
+            let others = responses
+                .iter()
+                .filter_map(|response| serde_json::from_slice::<SnapshotReport>(response).ok());
+            all.snapshots.extend(others.flat_map(|report| report.snapshots));
+            all.snapshots.sort_by_key(|snapshot| snapshot.shard);
+            Ok(all)
         })
     }
 }

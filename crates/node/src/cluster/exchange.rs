@@ -1,10 +1,10 @@
-//! The status exchange: about once a second, a node sends its status (a [`Greeting`]) to every peer, and receives theirs.
+//! The status exchange: about once a second, a node sends its status (a [`PeerStatus`]) to every peer, and receives theirs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_replication::peers::{AWAY_AFTER, Failed, Greeting, Peers, shown};
+use duramen_replication::peers::{PeerStatus, Peers, ReplicaId, RpcError, UNREACHABLE_AFTER};
 use duramen_replication::time::PeerClocks;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
@@ -25,13 +25,13 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 const COVERED_CORRUPTION: &str = "corruption covered by the archive: ";
 
 /// Why the sender of a status should lead no shard.
-pub(super) fn ineligibility(greeting: &Greeting) -> Option<&str> {
-    greeting.unfit.as_deref().filter(|reason| !reason.starts_with(COVERED_CORRUPTION))
+pub(super) fn ineligibility(status: &PeerStatus) -> Option<&str> {
+    status.unfit.as_deref().filter(|reason| !reason.starts_with(COVERED_CORRUPTION))
 }
 
 /// The corruption that the sender of a status has, if the archive covers it.
-pub(super) fn covered_corruption(greeting: &Greeting) -> Option<&str> {
-    greeting.unfit.as_deref()?.strip_prefix(COVERED_CORRUPTION)
+pub(super) fn covered_corruption(status: &PeerStatus) -> Option<&str> {
+    status.unfit.as_deref()?.strip_prefix(COVERED_CORRUPTION)
 }
 
 /// The shortest time between two exchanges that clients cause.
@@ -86,10 +86,10 @@ impl StatusExchange {
         }
     }
 
-    fn greeting(&self) -> Greeting {
+    fn own_status(&self) -> PeerStatus {
         let (me, description) = (&self.peers.me, &self.local.description);
-        let reaches = self.self_check.responded();
-        Greeting {
+        let reaches = self.self_check.responded().into_iter().map(ReplicaId::get).collect();
+        PeerStatus {
             cluster: Some(me.cluster),
             replica: me.replica,
             address: self.peers.address(),
@@ -122,28 +122,28 @@ impl StatusExchange {
         Box::pin(async move {
             let (peers, holders) = (&self.peers, self.local.shards.replica_holders());
             let mut addresses: BTreeSet<String> = self.roster.expected.iter().cloned().collect();
-            for (replica, peer) in peers.all() {
-                if !holders.contains(&replica) && peers.is_silent(replica, FORGOTTEN_AFTER) {
-                    peers.forget(replica);
+            for (replica, peer) in peers.table() {
+                if !holders.contains(&replica) && peers.is_silent_for(replica, FORGOTTEN_AFTER) {
+                    peers.remove(replica);
                 }
                 addresses.insert(peer.address);
             }
             addresses.retain(|address| !address.is_empty() && *address != peers.address());
-            let greeting = self.greeting().encode();
+            let status = self.own_status().encode();
             let responses = Mutex::new(BTreeMap::new());
             let rejections = addresses.into_iter().map(async |address| {
                 let (sent, sent_at) = (self.local.wall_time(), self.local.uptime());
-                let rejection = match peers.greet(&address, greeting.clone(), STATUS_TIMEOUT).await {
-                    Ok(other) if other.replica == peers.me.replica => {
+                let rejection = match peers.exchange_status(&address, status.clone(), STATUS_TIMEOUT).await {
+                    Ok(other) if other.id() == peers.id() => {
                         self.self_check.check_original(&other, &address).err()
                     }
                     Ok(other) => {
-                        self.self_check.record_clock(other.replica, sent..self.local.wall_time(), other.wall);
-                        responses.lock().insert(other.replica, other.reaches.clone());
+                        self.self_check.record_clock(other.id(), sent..self.local.wall_time(), other.wall);
+                        responses.lock().insert(other.id(), other.reachable().collect());
                         let round_trip = self.local.uptime().saturating_sub(sent_at);
-                        self.meet(other, Some((&address, round_trip))).err()
+                        self.accept_status(other, Some((&address, round_trip))).err()
                     }
-                    Err(Failed::Refused(reason)) => Some(Rejection::Text(reason)),
+                    Err(RpcError::Refused(reason)) => Some(Rejection::ByPeer(reason)),
                     Err(error) => {
                         tracing::debug!(%address, %error, "no greeting is answered there");
                         None
@@ -154,9 +154,9 @@ impl StatusExchange {
             let rejections = join_all(rejections).await;
             self.self_check.record_responses(&responses.into_inner());
             self.update_clock_bounds();
-            let (removal, meta) = (removal_message(peers.me.replica), self.local.shards.meta());
+            let (removal, meta) = (removal_message(peers.id()), self.local.shards.meta());
             // A deposed leader doesn't know the members that joined after its term, so only the current leader is believed.
-            let (leader, known) = (self.roster.leader_of(meta), peers.all());
+            let (leader, known) = (self.roster.leader_of(meta), peers.table());
             let is_believed = |address: &String| {
                 leader.is_none_or(|leader| known.get(&leader).is_some_and(|peer| peer.address == *address))
             };
@@ -166,7 +166,7 @@ impl StatusExchange {
                 .any(|(address, reason)| *reason == removal && is_believed(address));
             self.self_check.set_removed(is_removed);
             // Just after a restart, peers may still reject this process because they heard from the previous one recently.
-            if self.local.uptime() < AWAY_AFTER {
+            if self.local.uptime() < UNREACHABLE_AFTER {
                 return;
             }
             let mut logged = self.rejections.lock();
@@ -180,50 +180,50 @@ impl StatusExchange {
     }
 
     fn update_clock_bounds(&self) {
-        let (clock, voters) = (&self.local.clock, self.local.shards.meta().members().voters);
+        let (clock, voters) = (&self.local.clock, self.local.shards.meta().replica_set().voters);
         let mut clocks = self.clocks.lock();
         clocks.drop_silent_outliers(clock.cluster_time(), clock.wall().monotonic());
-        clock.set_bounds(clocks.bounds(self.peers.me.replica, &voters, clock.local_clocks()));
+        clock.set_bounds(clocks.bounds(self.peers.id(), &voters, clock.local_clocks()));
     }
 
     /// Responds to a peer's status with this node's.
-    pub(super) fn respond(&self, other: Greeting) -> Result<Greeting, Rejection> {
-        if other.cluster.is_some() && other.replica != self.peers.me.replica {
-            let (meta, replica) = (self.local.shards.meta(), other.replica);
+    pub(super) fn respond(&self, other: PeerStatus) -> Result<PeerStatus, Rejection> {
+        if other.cluster.is_some() && other.id() != self.peers.id() {
+            let (meta, replica) = (self.local.shards.meta(), other.id());
             let was_removed =
-                !other.is_new && meta.is_leader() && !meta.members().replicas.contains(&replica);
-            self.meet(other, None)?;
+                !other.is_new && meta.is_leader() && !meta.replica_set().replicas.contains(&replica);
+            self.accept_status(other, None)?;
             if was_removed {
                 return Err(Rejection::Removed(replica));
             }
         }
-        Ok(self.greeting())
+        Ok(self.own_status())
     }
 
     /// Processes a peer's status. If it was a response, `response` has the peer's address and the round-trip time.
-    fn meet(&self, other: Greeting, response: Option<(&str, Duration)>) -> Result<(), Rejection> {
-        let (this, (at, round_trip)) = (self.local.number(), response.unzip());
+    fn accept_status(&self, other: PeerStatus, response: Option<(&str, Duration)>) -> Result<(), Rejection> {
+        let (this, (at, round_trip)) = (self.peers.id(), response.unzip());
         if let Some((ours, theirs)) =
             self.local.description.archive.zip(other.archive).filter(|(ours, theirs)| ours != theirs)
         {
-            return Err(Rejection::OtherArchive { this, ours, other: shown(other.replica), theirs });
+            return Err(Rejection::OtherArchive { this, ours, other: other.id(), theirs });
         }
         // Such a node would route streams to the wrong shards. A corrupt member that waits outside Raft reports no shards.
         if ![0, self.local.description.shards].contains(&other.shards) {
             return Err(Rejection::OtherShardCount {
                 this,
                 ours: self.local.description.shards,
-                other: shown(other.replica),
+                other: other.id(),
                 theirs: other.shards,
             });
         }
         self.self_check.check_up_to_date(&other)?;
         // Before the first vote is exchanged with the peer: no leader stamps without the clocks of its majority.
         let now = self.local.clock.wall().monotonic();
-        self.clocks.lock().record(other.replica, other.process, other.wall, round_trip, now);
+        self.clocks.lock().record(other.id(), other.process, other.wall, round_trip, now);
         self.update_clock_bounds();
         let other = Arc::new(other);
-        self.peers.met(Arc::clone(&other), at).map_err(Rejection::Text)?;
+        self.peers.record_status(Arc::clone(&other), at)?;
         self.local.archive.iter().for_each(|archive| archive.hear_closed(&other.closed));
         self.self_check.compare_histories(&other);
         Ok(())

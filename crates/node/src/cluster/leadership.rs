@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use duramen_replication::peers::{Greeting, Peers};
+use duramen_replication::peers::{PeerStatus, Peers, ReplicaId};
 use duramen_replication::shard::Shard;
 use futures::future::join_all;
 
@@ -18,10 +18,10 @@ use crate::local::LocalNode;
 const MIN_UPTIME: Duration = Duration::from_secs(3);
 
 /// How many data shards each node leads.
-type Loads = BTreeMap<u64, usize>;
+type Loads = BTreeMap<ReplicaId, usize>;
 
 /// Gives one more shard to the node with the fewest, if it has fewer than `limit`.
-fn take_one(loads: &mut Loads, limit: usize) -> Option<u64> {
+fn take_one(loads: &mut Loads, limit: usize) -> Option<ReplicaId> {
     let (node, load) = loads.iter_mut().filter(|(_, load)| **load < limit).min_by_key(|(_, load)| **load)?;
     *load += 1;
     Some(*node)
@@ -50,20 +50,21 @@ impl Leadership {
         Self { local, peers, self_check, exchange, spreads, was_ineligible: AtomicBool::new(false) }
     }
 
-    fn load(&self, node: u64) -> usize {
-        self.local.shards.data().iter().filter(|shard| shard.leader() == Some(node)).count()
+    fn load(&self, node: ReplicaId) -> usize {
+        self.local.shards.data().iter().filter(|shard| shard.leader_id() == Some(node)).count()
     }
 
     /// The other voters that are eligible, could win an election, and have at least this uptime.
     fn candidates(&self, uptime: Duration) -> Loads {
-        let (peers, voters) = (&self.peers, self.local.shards.meta().members().voters);
-        let is_able = |status: Arc<Greeting>| {
+        let (peers, voters) = (&self.peers, self.local.shards.meta().replica_set().voters);
+        let is_able = |status: Arc<PeerStatus>| {
             // A node that has just started has not reached any peer yet.
             let is_heard = status.uptime < MIN_UPTIME || status.reaches.len() >= voters.len() / 2;
             ineligibility(&status).is_none() && status.uptime >= uptime && is_heard
         };
         let able = voters.iter().filter(|voter| {
-            !peers.is_silent(**voter, STATUS_OVERDUE_AFTER) && peers.greeting(**voter).is_some_and(is_able)
+            !peers.is_silent_for(**voter, STATUS_OVERDUE_AFTER)
+                && peers.status_of(**voter).is_some_and(is_able)
         });
         able.map(|voter| (*voter, self.load(*voter))).collect()
     }
@@ -73,15 +74,15 @@ impl Leadership {
         if !self.spreads {
             return true;
         }
-        let own = self.self_check.ineligibility().is_none().then(|| self.load(self.peers.me.replica));
+        let own = self.self_check.ineligibility().is_none().then(|| self.load(self.peers.id()));
         let loads: Vec<usize> = self.candidates(Duration::ZERO).into_values().chain(own).collect();
         loads.iter().all(|one| loads.iter().all(|other| *one <= other + 1))
     }
 
     /// The shards to hand over, each with its next leader. Only the node that leads the most hands any over, because two nodes would pick
     /// the same target.
-    fn surplus(&self) -> Vec<(&Shard, u64)> {
-        let me = self.peers.me.replica;
+    fn surplus(&self) -> Vec<(&Shard, ReplicaId)> {
+        let me = self.peers.id();
         let (mut own, mut others) = (self.load(me), self.candidates(MIN_UPTIME));
         // The last status of a node that has just exited may still call it eligible. A hand-over to it would stall the shard for a lease.
         let responded = self.self_check.responded();
@@ -109,7 +110,11 @@ impl Leadership {
             }
             let fit = self.candidates(Duration::ZERO);
             join_all(
-                self.local.shards.all().iter().map(|shard| shard.step_back(|node| fit.contains_key(&node))),
+                self.local
+                    .shards
+                    .all()
+                    .iter()
+                    .map(|shard| shard.transfer_leadership(|node| fit.contains_key(&node))),
             )
             .await;
             // For a shard that this node can neither archive nor replicate, even an ineligible voter is the better leader.
@@ -119,19 +124,19 @@ impl Leadership {
                 .all()
                 .iter()
                 .filter(|shard| self.self_check.unarchived_corruption(shard).is_some());
-            join_all(corrupt.map(|shard| shard.step_back(|_| true))).await;
+            join_all(corrupt.map(|shard| shard.transfer_leadership(|_| true))).await;
         } else if !self.surplus().is_empty() {
             // A target may have begun to shut down since its last status.
             self.exchange.run_once().await;
             let moves = self.surplus().into_iter();
-            join_all(moves.map(|(shard, next)| shard.step_back(move |node| node == next))).await;
+            join_all(moves.map(|(shard, next)| shard.transfer_leadership(move |node| node == next))).await;
         }
     }
 
     /// Tells peers to hand this node no more shards, and closes its provisional windows. The last upload then includes the closing entries.
     pub(super) async fn begin_to_stop(&self) {
         self.self_check.set_stopping();
-        join_all(self.local.shards.all().iter().map(|shard| shard.close_window_for_good())).await;
+        join_all(self.local.shards.all().iter().map(|shard| shard.close_window_permanently())).await;
     }
 
     /// Transfers the leadership of all shards, and stops proposing entries permanently.
@@ -139,7 +144,7 @@ impl Leadership {
         let mut others = self.candidates(Duration::ZERO);
         // Shard 0 comes last, because it doesn't count towards a node's load.
         join_all(self.local.shards.all().iter().rev().map(|shard| {
-            shard.hand_over(shard.is_leader().then(|| take_one(&mut others, usize::MAX)).flatten())
+            shard.resign(shard.is_leader().then(|| take_one(&mut others, usize::MAX)).flatten())
         }))
         .await;
     }

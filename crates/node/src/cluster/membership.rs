@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_replication::peers::{AWAY_AFTER, Peer, Peers, shown};
-use duramen_replication::shard::{Members, Shard};
+use duramen_replication::peers::{Peer, Peers, ReplicaId, UNREACHABLE_AFTER};
+use duramen_replication::shard::{ReplicaSet, Shard};
 use duramen_types::ShardId;
 use futures::future::join_all;
 
@@ -41,7 +41,7 @@ impl Membership {
         let meta = self.local.shards.meta();
         self.update_single_node_flag().await;
         if meta.is_leader()
-            && let Some(target) = self.wanted(&meta.members(), &meta.near())
+            && let Some(target) = self.wanted(&meta.replica_set(), &meta.caught_up_replicas())
             && let Err(error) = self.change(meta, &target).await
         {
             tracing::warn!(shard = %meta.id, %error, "its replicas can't be changed now; it is tried again");
@@ -52,17 +52,17 @@ impl Membership {
             .shards
             .data()
             .iter()
-            .any(|shard| shard.is_leader() && shard.members() != meta.members());
-        if !is_due || meta.settle().await.is_err() {
+            .any(|shard| shard.is_leader() && shard.replica_set() != meta.replica_set());
+        if !is_due || meta.read_barrier().await.is_err() {
             return;
         }
-        let target = meta.members();
-        if target.is_changing || target.replicas != meta.committed_replicas() {
+        let target = meta.replica_set();
+        if target.is_changing || target.replicas != meta.committed_replica_ids() {
             return;
         }
         let led = self.local.shards.data().iter().filter(|shard| shard.is_leader());
         join_all(led.map(async |shard| {
-            if shard.members() != target
+            if shard.replica_set() != target
                 && let Err(error) = self.change(shard, &target).await
             {
                 tracing::debug!(shard = %shard.id, %error, "its replicas can't be changed now");
@@ -75,8 +75,8 @@ impl Membership {
     /// has other voters, or turns out to be a wiped member.
     async fn update_single_node_flag(&self) {
         let target = &self.roster.voter_target;
-        let settled_voters = |members: Members| if members.is_changing { 0 } else { members.voters.len() };
-        let voters = || self.local.shards.all().iter().map(|shard| settled_voters(shard.members()));
+        let settled_voters = |members: ReplicaSet| if members.is_changing { 0 } else { members.voters.len() };
+        let voters = || self.local.shards.all().iter().map(|shard| settled_voters(shard.replica_set()));
         let is_single = self.self_check.check_not_missed().is_ok()
             && if target.is_growing() {
                 !target.is_reached_with(voters().min().unwrap_or_default())
@@ -99,32 +99,32 @@ impl Membership {
     ///
     /// New nodes start as learners. Caught-up learners are promoted together, as many as give an odd number of voters, or a number between
     /// a majority of `cluster.join` and all of it. Two voters are worse than one, and four are worse than three.
-    fn wanted(&self, now: &Members, near: &BTreeSet<u64>) -> Option<Members> {
-        let mut target = Members { is_changing: false, ..now.clone() };
+    fn wanted(&self, now: &ReplicaSet, near: &BTreeSet<ReplicaId>) -> Option<ReplicaSet> {
+        let mut target = ReplicaSet { is_changing: false, ..now.clone() };
         if now.is_changing {
             // Finish the change that the previous leader began.
             return Some(target);
         }
-        let peers = self.peers.all();
-        let is_new = |peer: &Peer| peer.greeting.as_ref().is_some_and(|greeting| greeting.is_new);
-        let is_here = |peer: &Peer| self.peers.is_near(peer, AWAY_AFTER);
+        let peers = self.peers.table();
+        let is_new = |peer: &Peer| peer.greeting.as_ref().is_some_and(|status| status.is_new);
+        let is_here = |peer: &Peer| self.peers.was_heard_within(peer, UNREACHABLE_AFTER);
         target
             .replicas
             .extend(peers.iter().filter(|(_, peer)| is_here(peer) && is_new(peer)).map(|(id, _)| *id));
-        let ready: BTreeSet<u64> = now
+        let ready: BTreeSet<ReplicaId> = now
             .replicas
             .difference(&now.voters)
             .filter(|replica| near.contains(replica) && peers.get(replica).is_some_and(|peer| !is_new(peer)))
             .copied()
             .collect();
         let (mut voters, mut replaced, mut further) = (now.voters.clone(), BTreeSet::new(), Vec::new());
-        let address = |replica: &u64| peers.get(replica).map(|peer| &peer.address);
+        let address = |replica: &ReplicaId| peers.get(replica).map(|peer| &peer.address);
         for replica in ready {
             // A new node at the address of another replaces it, once that node has been unreachable for long enough.
             let before = || {
                 now.replicas.iter().filter(|other| **other != replica && address(other) == address(&replica))
             };
-            if before().all(|other| self.peers.is_silent(*other, REPLACED_AFTER)) {
+            if before().all(|other| self.peers.is_silent_for(*other, REPLACED_AFTER)) {
                 replaced.extend(before().copied());
                 if before().any(|other| now.voters.contains(other)) {
                     voters.insert(replica);
@@ -143,30 +143,30 @@ impl Membership {
     }
 
     /// One step towards `target`.
-    async fn change(&self, shard: &Shard, target: &Members) -> std::io::Result<()> {
-        let now = shard.members();
-        let gone: BTreeSet<u64> = now.replicas.difference(&target.replicas).copied().collect();
-        let learners: BTreeSet<u64> = gone.difference(&now.voters).copied().collect();
+    async fn change(&self, shard: &Shard, target: &ReplicaSet) -> std::io::Result<()> {
+        let now = shard.replica_set();
+        let gone: BTreeSet<ReplicaId> = now.replicas.difference(&target.replicas).copied().collect();
+        let learners: BTreeSet<ReplicaId> = gone.difference(&now.voters).copied().collect();
         if !learners.is_empty() && !now.is_changing {
-            shard.drop_learners(learners).await?;
+            shard.remove_learners(learners).await?;
         }
         for replica in target.replicas.difference(&now.replicas) {
             self.become_member().await?;
-            tracing::info!(shard = %shard.id, node = shown(*replica), "a new replica learns the log");
+            tracing::info!(shard = %shard.id, node = replica.number(), "a new replica learns the log");
             // Shard 0 is small, and its log tells the new node of the others.
             if shard.id != ShardId::META
-                && let Err(error) = shard.refer(*replica).await
+                && let Err(error) = shard.send_initial_snapshot(*replica).await
             {
                 tracing::warn!(shard = %shard.id, %error, "the new replica can't begin with the archive, and gets the log");
             }
-            shard.add(*replica).await?;
+            shard.add_learner(*replica).await?;
         }
-        let near = shard.near();
-        let is_ready = |voter: &u64| now.voters.contains(voter) || near.contains(voter);
+        let near = shard.caught_up_replicas();
+        let is_ready = |voter: &ReplicaId| now.voters.contains(voter) || near.contains(voter);
         if (now.voters != target.voters || now.is_changing) && target.voters.iter().all(is_ready) {
-            let voters: Vec<_> = target.voters.iter().map(|voter| shown(*voter)).collect();
+            let voters: Vec<_> = target.voters.iter().map(|voter| voter.number()).collect();
             tracing::info!(shard = %shard.id, ?voters, of = self.roster.expected.len(), "its voters change");
-            shard.vote_by(target.voters.clone()).await?;
+            shard.change_voters(target.voters.clone()).await?;
         }
         Ok(())
     }

@@ -3,28 +3,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use duramen_replication::peers::{AWAY_AFTER, shown};
+use duramen_replication::peers::{ReplicaId, UNREACHABLE_AFTER};
 
 /// The results of the status exchanges.
 #[derive(Debug, Default)]
 pub(super) struct Reachability {
     /// The nodes that responded in the last exchange.
-    pub(super) responded: Vec<u64>,
+    pub(super) responded: Vec<ReplicaId>,
     /// The voters that respond to others but not to this node, each with the uptime at which that began.
-    partitioned: BTreeMap<u64, Duration>,
+    partitioned: BTreeMap<ReplicaId, Duration>,
 }
 
 impl Reachability {
     /// Records an exchange. `responses` has each node that responded, with the nodes that it reaches. `others` are the other voters.
     pub(super) fn record_exchange(
         &mut self,
-        responses: &BTreeMap<u64, Vec<u64>>,
-        others: &BTreeSet<u64>,
+        responses: &BTreeMap<ReplicaId, Vec<ReplicaId>>,
+        others: &BTreeSet<ReplicaId>,
         now: Duration,
     ) {
         let silent = || others.iter().filter(|node| !responses.contains_key(node));
         for node in silent().filter(|node| self.responded.contains(node)) {
-            tracing::info!(node = shown(*node), "a node of the cluster doesn't answer");
+            tracing::info!(node = node.number(), "a node of the cluster doesn't answer");
         }
         let partitioned = silent().filter(|node| responses.values().any(|reached| reached.contains(node)));
         self.partitioned =
@@ -34,7 +34,7 @@ impl Reachability {
 
     /// A node that is up but unreachable from here, so that this node could not serve its clients as a leader. It is reported after a
     /// delay, because a node that is crashing or starting briefly looks the same.
-    pub(super) fn broken_link(&self, now: Duration) -> Option<u64> {
-        self.partitioned.iter().find(|(_, since)| now >= **since + AWAY_AFTER).map(|(node, _)| shown(*node))
+    pub(super) fn broken_link(&self, now: Duration) -> Option<ReplicaId> {
+        self.partitioned.iter().find(|(_, since)| now >= **since + UNREACHABLE_AFTER).map(|(node, _)| *node)
     }
 }

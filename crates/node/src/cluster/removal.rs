@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use duramen_api::status::{ClusterStatus, WindowFate};
 use duramen_api::{Code, Error, Result};
-use duramen_replication::peers::{Failed, Message, shown};
+use duramen_replication::peers::{Message, ReplicaId, RpcError};
 use futures::future::BoxFuture;
 
 use super::{Cluster, STARTUP_INTERVAL};
@@ -30,11 +30,10 @@ impl Cluster {
             };
             // A follower makes every check itself, because the leader's rejections look like its failures on the wire.
             self.read_barrier(meta).await?;
-            let (members, is_leader) = (meta.members(), meta.is_leader());
-            let Some(replica) = members.replicas.iter().copied().find(|replica| shown(*replica) == number)
+            let (members, is_leader) = (meta.replica_set(), meta.is_leader());
+            let Some(replica) = members.replicas.iter().copied().find(|replica| replica.number() == number)
             else {
-                let all: Vec<_> =
-                    members.replicas.iter().map(|replica| shown(*replica).to_string()).collect();
+                let all: Vec<_> = members.replicas.iter().map(|replica| replica.to_string()).collect();
                 return Err(rejected(format!(
                     "there is no node {number}: the cluster has {}",
                     all.join(", ")
@@ -46,14 +45,14 @@ impl Cluster {
                 return Err(rejected(format!("node {number} is the last one: nobody else has the log")));
             }
             let responding = if is_leader {
-                meta.answering(2 * member.roster.lease)
+                meta.responsive_replicas(2 * member.roster.lease)
             } else {
                 member.exchange.run_once().await;
-                member.self_check.responded().into_iter().chain([member.peers.me.replica]).collect()
+                member.self_check.responded().into_iter().chain([member.peers.id()]).collect()
             };
             let up = &voters & &responding;
             if up.len() <= voters.len() / 2 {
-                let away: Vec<_> = voters.difference(&up).map(|voter| shown(*voter).to_string()).collect();
+                let away: Vec<_> = voters.difference(&up).map(|voter| voter.to_string()).collect();
                 let advice = format!("start node {}, or take that off first", away.join(", "));
                 return Err(rejected(format!("without node {number} no majority would be up: {advice}")));
             }
@@ -67,20 +66,20 @@ impl Cluster {
             }
             if !is_leader {
                 let leader =
-                    meta.leader().filter(|leader| *leader != member.peers.me.replica).ok_or_else(|| {
+                    meta.leader_id().filter(|leader| *leader != member.peers.id()).ok_or_else(|| {
                         Error::new(Code::Unavailable, "the leader of shard 0 is changing: try again")
                     })?;
                 let request = Message::RemoveNode(number);
                 member.peers.send(leader, &request, 2 * REMOVAL_TIMEOUT).await.map_err(
                     |error| match error {
-                        Failed::Unsent(reason) => {
+                        RpcError::Unsent(reason) => {
                             Error::new(Code::Unavailable, format!("{reason}: try again"))
                         }
-                        Failed::Refused(reason) => Error::new(
+                        RpcError::Refused(reason) => Error::new(
                             Code::UnknownOutcome,
                             format!("the leader of shard 0 reports: {reason}"),
                         ),
-                        Failed::Lost(reason) => unknown(reason),
+                        RpcError::Lost(reason) => unknown(reason),
                     },
                 )?;
                 // If this node is the one that left, it learns so before the command returns.
@@ -89,13 +88,13 @@ impl Cluster {
             }
             let change = async {
                 if members.voters.contains(&replica) || members.is_changing {
-                    meta.vote_by(voters).await?;
+                    meta.change_voters(voters).await?;
                 } else {
-                    meta.drop_learners([replica].into()).await?;
+                    meta.remove_learners([replica].into()).await?;
                 }
                 // Until the other shards have followed, they may need the node for their majority.
-                let counts_on_it = |node: &u64| match member.peers.greeting(*node) {
-                    Some(greeting) => greeting.known.iter().any(|known| known.replica == replica),
+                let counts_on_it = |node: &ReplicaId| match member.peers.status_of(*node) {
+                    Some(status) => status.known.iter().any(|known| known.id() == replica),
                     None => self.local.shards.replica_holders().contains(&replica),
                 };
                 while up.iter().all(counts_on_it) {

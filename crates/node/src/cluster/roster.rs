@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use duramen_config::Config;
-use duramen_replication::peers::{AWAY_AFTER, Known, Me, Peers};
+use duramen_replication::peers::{KnownPeer, LocalIdentity, Peers, ReplicaId, UNREACHABLE_AFTER};
 use duramen_replication::shard::Shard;
 use duramen_types::ClusterId;
 use duramen_wal::datadir::DataDir;
@@ -32,7 +32,7 @@ struct PeersFile {
     joined: bool,
     barred: Option<String>,
     /// The other members, followed by removed ones that `cluster.join` may still name. The latter have no positions.
-    peers: Vec<Known>,
+    peers: Vec<KnownPeer>,
 }
 
 impl PeersFile {
@@ -44,7 +44,7 @@ impl PeersFile {
     }
 
     /// The stored file if it belongs to `me`, and otherwise an empty one.
-    fn of(directory: &DataDir, me: &Me) -> Self {
+    fn of(directory: &DataDir, me: &LocalIdentity) -> Self {
         let (cluster, replica) = (me.cluster, me.replica);
         let stored = Self::read(directory).filter(|file| (file.cluster, file.replica) == (cluster, replica));
         stored.unwrap_or(Self { cluster, replica, joined: false, barred: None, peers: Vec::new() })
@@ -65,8 +65,10 @@ impl PeersFile {
 }
 
 /// The cluster and the replica number that `peers.json` names, if the node had peers.
-pub(crate) fn stored_identity(directory: &DataDir) -> Option<(ClusterId, u64)> {
-    PeersFile::read(directory).filter(|file| !file.peers.is_empty()).map(|file| (file.cluster, file.replica))
+pub(crate) fn stored_identity(directory: &DataDir) -> Option<(ClusterId, ReplicaId)> {
+    PeersFile::read(directory)
+        .filter(|file| !file.peers.is_empty())
+        .map(|file| (file.cluster, ReplicaId::new(file.replica)))
 }
 
 /// Whether the directory remembers other nodes. That shows a cluster member even if its `node.json` is corrupt.
@@ -74,12 +76,12 @@ pub fn has_had_peers(directory: &DataDir) -> bool {
     stored_identity(directory).is_some()
 }
 
-pub(crate) fn known_peers(directory: &DataDir, me: &Me) -> Vec<Known> {
+pub(crate) fn known_peers(directory: &DataDir, me: &LocalIdentity) -> Vec<KnownPeer> {
     PeersFile::of(directory, me).peers
 }
 
 /// Makes every release refuse to start this member again; durable when it returns.
-pub(crate) fn store_fence(directory: &DataDir, me: &Me, reason: String) -> io::Result<()> {
+pub(crate) fn store_fence(directory: &DataDir, me: &LocalIdentity, reason: String) -> io::Result<()> {
     PeersFile { barred: Some(reason), ..PeersFile::of(directory, me) }.write(directory)
 }
 
@@ -93,7 +95,7 @@ pub(crate) struct Fenced(String);
 pub(crate) struct StoredRoster {
     joined: AtomicBool,
     /// The addresses of the nodes that were members at some time, until the cluster has as many as `cluster.join` names.
-    former_members: parking_lot::Mutex<BTreeMap<u64, String>>,
+    former_members: parking_lot::Mutex<BTreeMap<ReplicaId, String>>,
     /// The file, and the node's uptime when it was written.
     written: Mutex<Option<(PeersFile, Duration)>>,
 }
@@ -105,14 +107,14 @@ impl StoredRoster {
         if let Some(reason) = file.barred {
             return Err(Fenced(reason));
         }
-        file.peers.iter().for_each(|known| peers.heard_of(known));
+        file.peers.iter().for_each(|known| peers.merge(known));
         // The file must exist before the first checkpoint does. Otherwise, after a crash, a bootstrapping node would look like a former
         // single node. A disk that can't store this file can't store a checkpoint either.
         let is_stored = PeersFile::read(directory).as_ref() == Some(&file) || file.write(directory).is_ok();
         Ok(Self {
             joined: AtomicBool::new(file.joined),
             former_members: parking_lot::Mutex::new(
-                file.peers.iter().map(|known| (known.replica, known.address.clone())).collect(),
+                file.peers.iter().map(|known| (known.id(), known.address.clone())).collect(),
             ),
             written: Mutex::new(is_stored.then_some((file, Duration::ZERO))),
         })
@@ -122,9 +124,9 @@ impl StoredRoster {
     /// the cluster has as many as `cluster.join` names.
     pub(super) fn departed(
         &self,
-        current: &BTreeMap<u64, String>,
+        current: &BTreeMap<ReplicaId, String>,
         is_complete: bool,
-    ) -> BTreeMap<u64, String> {
+    ) -> BTreeMap<ReplicaId, String> {
         let mut former = self.former_members.lock();
         former.retain(|_, address| !is_complete && !current.values().any(|other| other == address));
         former.retain(|node, _| !current.contains_key(node));
@@ -171,41 +173,49 @@ impl Roster {
     }
 
     /// The addresses and log positions of the nodes that have a replica.
-    pub(super) fn known(&self) -> Vec<Known> {
+    pub(super) fn known(&self) -> Vec<KnownPeer> {
         for shard in self.local.shards.all() {
-            for (replica, end) in shard.acknowledged() {
-                self.peers.acknowledged(replica, shard.id, end);
+            for (replica, end) in shard.acknowledged_ends() {
+                self.peers.record_committed_end(replica, shard.id, end);
             }
         }
         let holders = self.local.shards.replica_holders();
-        let peers = self.peers.all().into_iter().filter(|(replica, _)| holders.contains(replica));
-        peers.map(|(replica, peer)| Known { replica, address: peer.address, kept: peer.kept }).collect()
+        let peers = self.peers.table().into_iter().filter(|(replica, _)| holders.contains(replica));
+        peers
+            .map(|(replica, peer)| KnownPeer {
+                replica: replica.get(),
+                address: peer.address,
+                kept: peer.kept,
+            })
+            .collect()
     }
 
     /// The node that leads the shard with a majority, as far as this node can tell.
     ///
     /// After the loss of a majority, the Raft group still names its last leader.
-    pub(super) fn leader_of(&self, shard: &Shard) -> Option<u64> {
-        let leader = shard.leader()?;
+    pub(super) fn leader_of(&self, shard: &Shard) -> Option<ReplicaId> {
+        let leader = shard.leader_id()?;
         // Among more than three voters, a follower may hear from a leader that has no majority. A leader that has just started has not
         // reached any peer yet.
-        let lacks_majority = self.peers.greeting(leader).is_some_and(|status| {
-            let voters = shard.members().voters;
-            let reached = voters.iter().filter(|voter| **voter == leader || status.reaches.contains(voter));
-            status.uptime >= AWAY_AFTER && reached.count() <= voters.len() / 2 && voters.len() > 3
+        let lacks_majority = self.peers.status_of(leader).is_some_and(|status| {
+            let voters = shard.replica_set().voters;
+            let reached = voters
+                .iter()
+                .filter(|voter| **voter == leader || status.reachable().any(|node| node == **voter));
+            status.uptime >= UNREACHABLE_AFTER && reached.count() <= voters.len() / 2 && voters.len() > 3
         });
         let leads = shard.has_recent_contact() && !lacks_majority;
         leads.then_some(leader)
     }
 
     pub(super) fn has_joined(&self) -> bool {
-        let is_in = self.local.shards.meta().committed_replicas().contains(&self.peers.me.replica);
+        let is_in = self.local.shards.meta().committed_replica_ids().contains(&self.peers.id());
         self.stored.joined.fetch_or(is_in, Ordering::Relaxed) || is_in
     }
 
     /// See [`StoredRoster::departed`].
-    pub(super) fn departed(&self) -> BTreeMap<u64, String> {
-        let (members, peers) = (self.local.shards.meta().members().replicas, self.peers.all());
+    pub(super) fn departed(&self) -> BTreeMap<ReplicaId, String> {
+        let (members, peers) = (self.local.shards.meta().replica_set().replicas, self.peers.table());
         let others = peers.into_iter().filter(|(node, _)| members.contains(node));
         let current = others.map(|(node, peer)| (node, peer.address)).collect();
         self.stored.departed(&current, members.len() >= self.expected.len())
@@ -216,15 +226,15 @@ impl Roster {
         let mut written = self.stored.written.lock().await;
         let Some(directory) = self.local.directory.lock().clone() else { return };
         let (mut peers, mut departed) = (self.known(), self.departed());
-        departed.retain(|node, _| peers.iter().all(|known| known.replica != *node));
-        peers.extend(departed.into_iter().map(|(replica, address)| Known {
-            replica,
+        departed.retain(|node, _| peers.iter().all(|known| known.id() != *node));
+        peers.extend(departed.into_iter().map(|(replica, address)| KnownPeer {
+            replica: replica.get(),
             address,
             kept: Vec::new(),
         }));
         let file = PeersFile {
             cluster: self.peers.me.cluster,
-            replica: self.peers.me.replica,
+            replica: self.peers.id().get(),
             joined: self.has_joined(),
             barred: self.peers.barred.get().cloned(),
             peers,

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_replication::peers::{
-    Answer, Answers, Greeting, Kind, Known, Message, Request, ShardMessage, bundle, encode_answer,
-    encode_number, joined, shown,
+    KnownPeer, Message, PeerStatus, ReplicaId, Request, RequestHandler, RequestKind, ShardMessage, ShardRpc,
+    bundle, encode_number, encode_response,
 };
-use duramen_replication::shard::{BEATS, Job, Waiting, is_handed_over};
+use duramen_replication::shard::{BEATS, Job, StateLoader, Waiter, is_leadership_transfer};
 use duramen_wal::Keep;
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
@@ -19,7 +19,7 @@ use crate::local::LocalNode;
 type Response = Result<Bytes, Rejection>;
 
 /// Applies the token revocations and limits in a `Restrict` request, and returns the response.
-type RestrictHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, Answer> + Send + Sync>;
+type RestrictHandler = Box<dyn Fn(Bytes) -> BoxFuture<'static, serde_json::Result<Bytes>> + Send + Sync>;
 
 /// What the peer port serves.
 pub(crate) struct RpcHandler(Arc<Handler>);
@@ -36,7 +36,7 @@ impl RpcHandler {
     }
 }
 
-impl Answers for RpcHandler {
+impl RequestHandler for RpcHandler {
     fn answer(&self, request: Bytes) -> BoxFuture<'static, Bytes> {
         let handler = Arc::clone(&self.0);
         Box::pin(async move {
@@ -45,7 +45,7 @@ impl Answers for RpcHandler {
                 (_, Err(error)) => Err(error.into()),
                 (None, _) => Err(Rejection::NoCluster),
             };
-            encode_answer(handler.local.latest_time(), &response.map_err(|rejection| rejection.to_string()))
+            encode_response(handler.local.latest_time(), &response.map_err(|rejection| rejection.to_string()))
         })
     }
 }
@@ -53,13 +53,14 @@ impl Answers for RpcHandler {
 impl Handler {
     async fn handle(&self, member: &Member, request: Request) -> Response {
         self.check_envelope(member, &request)?;
-        let Request { kind, cluster, from, time, body, .. } = request;
+        let from = request.sender();
+        let Request { kind, cluster, time, body, .. } = request;
         if cluster.is_some() {
             self.local.clock.adopt(time);
         }
         match Message::decode(kind, body)? {
             Message::Status(status) => Self::exchange_status(member, *status).await,
-            Message::Enrol => self.enrol().await.map(encode_number),
+            Message::Enrol => self.enrol().await.map(|id| encode_number(id.get())),
             Message::RequestUpload(shard) => {
                 self.local.archive.iter().for_each(|archive| archive.request_cut(shard));
                 Ok(Bytes::new())
@@ -70,18 +71,20 @@ impl Handler {
                 }
                 Ok(Bytes::new())
             }
-            Message::SnapshotLedShards => Ok(self.local.archive()?.snapshot().await?.to_string().into()),
-            Message::Restrict(json) => (self.restrict)(json).await.map_err(Rejection::Text),
+            Message::SnapshotLedShards => {
+                Ok(serde_json::to_vec(&self.local.archive()?.write_snapshots().await?)?.into())
+            }
+            Message::Restrict(json) => Ok((self.restrict)(json).await?),
             Message::RemoveNode(number) => {
                 Ok(self.cluster.remove_node(number).await.map(|_| Bytes::new())?)
             }
             // A node that has only just started may have promised its vote to a leader that doesn't know of the restart.
-            Message::Shard(ShardMessage { kind: Kind::Vote | Kind::PreVote, body, .. })
-                if self.local.uptime() < member.roster.lease && !is_handed_over(&body) =>
+            Message::Shard(ShardMessage { rpc: ShardRpc::Vote | ShardRpc::PreVote, body, .. })
+                if self.local.uptime() < member.roster.lease && !is_leadership_transfer(&body) =>
             {
                 Err(Rejection::JustStarted)
             }
-            _ if member.peers.greeting(from).is_none() => Err(Rejection::NoHandshake(shown(from))),
+            _ if member.peers.status_of(from).is_none() => Err(Rejection::NoHandshake(from)),
             Message::Heartbeats(heartbeats) => {
                 // The leader waits until its next heartbeat. One busy shard must not cost the others their responses.
                 let limit = member.roster.lease / BEATS * 3 / 4;
@@ -92,8 +95,8 @@ impl Handler {
                 Ok(bundle(&join_all(responses).await))
             }
             Message::Shard(message) => {
-                if matches!(kind, Kind::Propose | Kind::Committed) {
-                    member.peers.note_awaiting(from);
+                if matches!(message.rpc, ShardRpc::Propose | ShardRpc::ReadIndex) {
+                    member.peers.note_commit_interest(from);
                 }
                 self.handle_for_shard(message).await
             }
@@ -103,27 +106,29 @@ impl Handler {
 
     /// Checks that the request is for this node and from its cluster, or from a node that wants to join it.
     fn check_envelope(&self, member: &Member, request: &Request) -> Result<(), Rejection> {
-        let (me, &Request { kind, cluster, to, .. }) = (&member.peers.me, request);
+        let (me, &Request { kind, cluster, .. }) = (&member.peers.me, request);
         if member.peers.barred.get().is_some() {
             return Err(Rejection::Exiting);
         }
         if let Some(theirs) = cluster.filter(|cluster| *cluster != me.cluster) {
-            if to != 0 {
+            if request.recipient().is_some() {
                 member.self_check.record_missed(theirs);
             }
             return Err(Rejection::OtherCluster { ours: me.cluster, theirs });
         }
-        if cluster.is_none() && !matches!(kind, Kind::Greet | Kind::Enrol) {
+        if cluster.is_none() && !matches!(kind, RequestKind::Greet | RequestKind::Enrol) {
             return Err(Rejection::NotAMember);
         }
-        if kind != Kind::Greet && to != me.replica && to != 0 {
-            return Err(Rejection::OtherNode { this: shown(me.replica), addressed: shown(to) });
+        match request.recipient() {
+            Some(addressed) if addressed != me.id() && kind != RequestKind::Greet => {
+                Err(Rejection::OtherNode { this: me.id(), addressed })
+            }
+            _ => Ok(()),
         }
-        Ok(())
     }
 
-    async fn exchange_status(member: &Member, status: Greeting) -> Response {
-        let has_exclusion = status.known.iter().any(Known::is_excluded);
+    async fn exchange_status(member: &Member, status: PeerStatus) -> Response {
+        let has_exclusion = status.known.iter().any(KnownPeer::is_excluded);
         let response = member.exchange.respond(status).map(|own| own.encode());
         if has_exclusion {
             // Durable before the sender allows an election, so that no restart lets this node truncate the excluded one.
@@ -134,27 +139,23 @@ impl Handler {
 
     /// The id for a new replica: the index of an entry, which is never reused. An id that would be displayed like an existing one is
     /// skipped.
-    async fn enrol(&self) -> Result<u64, Rejection> {
+    async fn enrol(&self) -> Result<ReplicaId, Rejection> {
         let meta = self.local.shards.meta();
         loop {
             let (sender, outcome) = oneshot::channel();
-            meta.submit(Job::Tick(Keep::Quarter, Waiting::for_outcome(sender)));
-            let index = outcome.await.map_err(|_| Rejection::LeaderChanged)??.id.index.get();
-            if !meta.members().replicas.iter().any(|replica| shown(*replica) == index) {
-                return Ok(joined(index));
+            meta.submit(Job::Tick(Keep::Quarter, Waiter::for_outcome(sender)));
+            let id = ReplicaId::joined_at(outcome.await.map_err(|_| Rejection::LeaderChanged)??.id.index);
+            if !meta.replica_set().replicas.iter().any(|replica| replica.number() == id.number()) {
+                return Ok(id);
             }
         }
     }
 
     async fn handle_for_shard(&self, message: ShardMessage) -> Response {
-        let ShardMessage { kind, shard: id, body, .. } = message;
+        let ShardMessage { rpc, shard: id, body, .. } = message;
         let shard = self.local.shards.get(id).ok_or(Rejection::NoReplica(id))?;
-        if kind != Kind::GoOnFrom {
-            return shard.answer(kind, body).await.map_err(Rejection::Text);
-        }
-        // Raft's InstallSnapshot, whose state comes from the archive.
-        let archive = self.local.archive()?;
-        let find = |end| async move { archive.state_before(id, end).await.map_err(|error| error.message) };
-        shard.go_on_from(&body, find).await.map_err(Rejection::Text)
+        let load_state: &StateLoader<'_> =
+            &|end| Box::pin(async move { Ok(self.local.archive()?.state_before(id, end).await?) });
+        Ok(shard.handle(rpc, body, load_state).await?)
     }
 }

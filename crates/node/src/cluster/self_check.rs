@@ -11,9 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_api::{self as api, Code, Error};
-use duramen_replication::peers::{AWAY_AFTER, Fence, Greeting, Known, Peers, REPLACE_ADVICE, shown};
+use duramen_replication::peers::{
+    Fence, KnownPeer, PeerStatus, Peers, REPLACE_ADVICE, ReplicaId, UNREACHABLE_AFTER,
+};
 use duramen_replication::shard::{Shard, describe_corruption};
-use duramen_types::{ClusterId, HybridTime};
+use duramen_types::{ClusterId, HybridTime, Index};
 use parking_lot::Mutex;
 
 use self::rules::{Histories, MAX_CLOCK_LEAD};
@@ -34,7 +36,7 @@ pub(super) struct SelfCheck {
 #[derive(Debug, Default)]
 struct State {
     /// By node: see [`rules::clock_lead`].
-    clocks: BTreeMap<u64, f64>,
+    clocks: BTreeMap<ReplicaId, f64>,
     histories: Histories,
     /// Another cluster that expects one of its nodes at this node's address, and the uptime until which that counts.
     missed: Option<(ClusterId, Duration)>,
@@ -55,24 +57,24 @@ impl SelfCheck {
     /// If that happens right after the start, the node was wiped, which stays true when those peers go down.
     pub(super) fn record_missed(&self, by: ClusterId) {
         let uptime = self.local.uptime();
-        let until = if uptime < AWAY_AFTER { Duration::MAX } else { uptime + AWAY_AFTER };
+        let until = if uptime < UNREACHABLE_AFTER { Duration::MAX } else { uptime + UNREACHABLE_AFTER };
         let missed = &mut self.state.lock().missed;
         *missed = Some((by, missed.map_or(until, |(_, before)| before.max(until))));
     }
 
     /// Records the wall clock that a peer read at some moment `during` a request.
-    pub(super) fn record_clock(&self, node: u64, during: Range<HybridTime>, theirs: HybridTime) {
+    pub(super) fn record_clock(&self, node: ReplicaId, during: Range<HybridTime>, theirs: HybridTime) {
         self.state.lock().clocks.insert(node, rules::clock_lead(during, theirs));
     }
 
     /// Records a status exchange. `responses` has each node that responded, with the nodes that it reaches.
-    pub(super) fn record_responses(&self, responses: &BTreeMap<u64, Vec<u64>>) {
-        let others = &self.local.shards.meta().members().voters - &[self.peers.me.replica].into();
+    pub(super) fn record_responses(&self, responses: &BTreeMap<ReplicaId, Vec<ReplicaId>>) {
+        let others = &self.local.shards.meta().replica_set().voters - &[self.peers.id()].into();
         self.reach.lock().record_exchange(responses, &others, self.local.uptime());
     }
 
     /// The nodes that responded in the last status exchange.
-    pub(super) fn responded(&self) -> Vec<u64> {
+    pub(super) fn responded(&self) -> Vec<ReplicaId> {
         self.reach.lock().responded.clone()
     }
 
@@ -96,7 +98,7 @@ impl SelfCheck {
     /// Rejects writes to a shard while a voter has another history, and no majority confirms this node's.
     pub(super) fn check_agreed(&self, shard: &Shard) -> api::Result<()> {
         let Some(other) = self.state.lock().histories.disputed_by(shard.id) else { return Ok(()) };
-        let what = format!("node {} has another history of shard {} than this one", shown(other), shard.id);
+        let what = format!("node {other} has another history of shard {} than this one", shard.id);
         Err(Error::new(
             Code::Unavailable,
             format!("{what}: start the nodes that are away, so that a majority decides"),
@@ -123,9 +125,9 @@ impl SelfCheck {
     }
 
     /// Fences this node if it lacks entries that it once had: its vote could elect a leader that lacks them too.
-    pub(super) fn check_up_to_date(&self, other: &Greeting) -> Result<(), Rejection> {
-        let of_me = other.known.iter().filter(|known| known.replica == self.peers.me.replica);
-        if of_me.clone().any(Known::is_excluded) {
+    pub(super) fn check_up_to_date(&self, other: &PeerStatus) -> Result<(), Rejection> {
+        let of_me = other.known.iter().filter(|known| known.id() == self.peers.id());
+        if of_me.clone().any(KnownPeer::is_excluded) {
             return Err(self.fence(Fence::Excluded));
         }
         // A node that was ignored by `accept-tail-loss` still knows of the lost entries. Leaving the cluster would not bring them back.
@@ -133,10 +135,10 @@ impl SelfCheck {
             return Ok(());
         }
         for (shard, kept) in of_me.flat_map(|known| self.local.shards.paired_with(&known.kept)) {
-            let end = self.local.wal.log_state(shard.id).end.max(shard.view.progress().end).get();
+            let end = self.local.wal.log_state(shard.id).end.max(shard.view.progress().end);
             let leads_alone =
                 || self.local.shards.all().iter().any(|shard| shard.voters() == 1 && shard.is_leader());
-            if let Some(fence) = rules::rollback(shard.id, end, *kept, other.replica, leads_alone) {
+            if let Some(fence) = rules::rollback(shard.id, end, Index::new(*kept), other.id(), leads_alone) {
                 return Err(self.fence(fence));
             }
         }
@@ -144,7 +146,7 @@ impl SelfCheck {
     }
 
     /// Handles a node with this node's id. Of a directory and its copy, the one that started later is fenced.
-    pub(super) fn check_original(&self, twin: &Greeting, at: &str) -> Result<(), Rejection> {
+    pub(super) fn check_original(&self, twin: &PeerStatus, at: &str) -> Result<(), Rejection> {
         if twin.process == self.peers.me.process {
             return Ok(());
         }
@@ -157,7 +159,7 @@ impl SelfCheck {
     }
 
     fn fence(&self, fence: Fence) -> Rejection {
-        Rejection::Text(self.peers.fence(fence))
+        Rejection::Fenced(self.peers.fence(fence))
     }
 
     /// Rejects requests if this node has started a new log at a member's address. A wiped bootstrap node does that if no archive stops it.
@@ -175,11 +177,10 @@ impl SelfCheck {
     }
 
     /// Fences this node if a majority has another history of a shard.
-    pub(super) fn compare_histories(&self, other: &Greeting) {
+    pub(super) fn compare_histories(&self, other: &PeerStatus) {
         for (shard, report) in self.local.shards.paired_with(&other.reports) {
-            let (agrees, voters) = (shard.agrees(report), shard.members().voters);
-            if let Some(fence) = self.state.lock().histories.record(shard.id, other.replica, agrees, &voters)
-            {
+            let (agrees, voters) = (shard.agrees(report), shard.replica_set().voters);
+            if let Some(fence) = self.state.lock().histories.record(shard.id, other.id(), agrees, &voters) {
                 self.peers.fence(fence);
             }
         }
@@ -187,28 +188,29 @@ impl SelfCheck {
 
     /// Seconds by which this node's clock is ahead of those of a majority, or behind if negative, if that exceeds the limit.
     pub(super) fn clock_error(&self) -> Option<f64> {
-        let voters = self.local.shards.meta().members().voters;
+        let voters = self.local.shards.meta().replica_set().voters;
         let clocks = self.state.lock().clocks.clone();
         // An unreachable voter counts as agreeing, and so does this node.
-        let lead =
-            |voter: &u64| clocks.get(voter).copied().filter(|_| !self.peers.is_silent(*voter, AWAY_AFTER));
+        let lead = |voter: &ReplicaId| {
+            clocks.get(voter).copied().filter(|_| !self.peers.is_silent_for(*voter, UNREACHABLE_AFTER))
+        };
         rules::clock_error(voters.iter().map(|voter| lead(voter).unwrap_or_default()).collect())
     }
 
     /// Describes a voter's clock that differs from this node's, while another voter is unreachable and can't tell which is right.
     pub(super) fn clock_disagreement(&self) -> Option<String> {
-        let mut others = self.local.shards.meta().members().voters;
-        others.remove(&self.peers.me.replica);
-        let (silent, responding): (Vec<u64>, Vec<u64>) =
-            others.iter().partition(|voter| self.peers.is_silent(**voter, AWAY_AFTER));
+        let mut others = self.local.shards.meta().replica_set().voters;
+        others.remove(&self.peers.id());
+        let (silent, responding): (Vec<ReplicaId>, Vec<ReplicaId>) =
+            others.iter().partition(|voter| self.peers.is_silent_for(**voter, UNREACHABLE_AFTER));
         let state = self.state.lock();
         let mut leads = responding.iter().filter_map(|voter| Some((voter, *state.clocks.get(voter)?)));
         let (other, lead) =
             leads.find(|(_, lead)| !silent.is_empty() && lead.abs() > 2.0 * MAX_CLOCK_LEAD)?;
         let (ahead, behind) = if lead > 0.0 {
-            (self.local.number(), shown(*other))
+            (self.local.number(), other.number())
         } else {
-            (shown(*other), self.local.number())
+            (other.number(), self.local.number())
         };
         Some(format!(
             "the clock of node {ahead} is {:.1} s ahead of that of node {behind}, and another node is unreachable. Records may get \
@@ -266,7 +268,7 @@ impl SelfCheck {
         let reasons = [
             (is_full, "its disk is full: free some space"),
             (
-                state.stalled.is_some_and(|at| self.local.uptime() < at + AWAY_AFTER),
+                state.stalled.is_some_and(|at| self.local.uptime() < at + UNREACHABLE_AFTER),
                 "its disk stalls: check the volume",
             ),
             (state.is_stopping, "it is stopping"),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use duramen_api::status::{
     ClusterReport, ClusterStatus, Condition, GroupStatus, MemberStatus, ReplicaStatus,
 };
-use duramen_replication::peers::{AWAY_AFTER, Peer, shown};
+use duramen_replication::peers::{Peer, ReplicaId, UNREACHABLE_AFTER};
 use duramen_replication::shard::Shard;
 use duramen_telemetry::{ClusterUse, PeerUse};
 use duramen_types::{ChainValue, Entry, EntryId, Index, ShardId};
@@ -59,10 +59,10 @@ impl Cluster {
 
     pub(crate) fn report(&self) -> ClusterReport {
         let status = self.status_without_health();
-        let members = self.local.shards.meta().members();
+        let members = self.local.shards.meta().replica_set();
         let mut facts = Facts {
             is_changing: members.is_changing
-                || self.local.shards.all().iter().any(|shard| shard.members() != members),
+                || self.local.shards.all().iter().any(|shard| shard.replica_set() != members),
             clock_jump: self.local.clock.jump(),
             clock_disagreement: self.clock_disagreement(),
             covered_corruption: self
@@ -76,9 +76,9 @@ impl Cluster {
         if let Some(member) = &self.member {
             (facts.expected, facts.departed) = (member.roster.expected.len(), member.roster.departed().len());
             facts.rejection = self.append_rejection(member).map(|reason| (self.local.number(), reason));
-            let greetings = members.replicas.iter().filter_map(|node| member.peers.greeting(*node));
-            let corruption = greetings
-                .filter_map(|status| Some((shown(status.replica), covered_corruption(&status)?.to_owned())));
+            let statuses = members.replicas.iter().filter_map(|node| member.peers.status_of(*node));
+            let corruption = statuses
+                .filter_map(|status| Some((status.id().number(), covered_corruption(&status)?.to_owned())));
             facts.covered_corruption.extend(corruption);
         }
         let (problems, warnings) = (findings::problems(&status, &facts), findings::warnings(&status, &facts));
@@ -92,7 +92,7 @@ impl Cluster {
         {
             return Some(error.message);
         }
-        let is_member = |shard: &Arc<Shard>| shard.members().replicas.contains(&member.peers.me.replica);
+        let is_member = |shard: &Arc<Shard>| shard.replica_set().replicas.contains(&member.peers.id());
         (!self.local.shards.all().iter().all(is_member))
             .then(|| "it is not a member of every shard: it is still joining, or was removed".to_owned())
     }
@@ -111,23 +111,23 @@ impl Cluster {
             return (Condition::Ok, format!("every shard has at least {voters} voters"));
         }
         let expects_others =
-            member.roster.expected.len() > 1 || self.local.shards.meta().members().replicas.len() > 1;
+            member.roster.expected.len() > 1 || self.local.shards.meta().replica_set().replicas.len() > 1;
         let detail = "only one node votes, so `quorum` is one disk until two more nodes have joined";
         (if expects_others { Condition::Degraded } else { Condition::Ok }, detail.to_owned())
     }
 
     fn status_without_health(&self) -> ClusterStatus {
-        let me = self.local.description.node.get();
-        let peers = self.member.as_ref().map(|member| member.peers.all()).unwrap_or_default();
+        let me = self.local.id();
+        let peers = self.member.as_ref().map(|member| member.peers.table()).unwrap_or_default();
         let shards: Vec<GroupStatus> =
             self.local.shards.all().iter().map(|shard| self.group(shard, me, &peers)).collect();
-        let members = self.local.shards.meta().members();
+        let members = self.local.shards.meta().replica_set();
         let now = self.local.clock.wall().monotonic();
         let responded = self.member.as_ref().map(|member| member.self_check.responded());
         let nodes = members.replicas.iter().map(|replica| {
             // A node that missed the last exchange counts as unreachable as soon as its own status request is overdue too.
             let has_responded = responded.as_ref().is_some_and(|responded| responded.contains(replica));
-            let away_after = if has_responded { AWAY_AFTER } else { STATUS_OVERDUE_AFTER };
+            let away_after = if has_responded { UNREACHABLE_AFTER } else { STATUS_OVERDUE_AFTER };
             let peer = peers.get(replica);
             let silent = match peer {
                 _ if *replica == me => Some(Duration::ZERO),
@@ -140,7 +140,7 @@ impl Cluster {
                 _ => String::new(),
             };
             let of_it =
-                shards.iter().flat_map(|shard| &shard.replicas).filter(|one| one.node == shown(*replica));
+                shards.iter().flat_map(|shard| &shard.replicas).filter(|one| one.node == replica.number());
             let (version, available_bytes, trouble) = match peer.and_then(|peer| peer.greeting.as_ref()) {
                 Some(status) => (
                     Some(status.version.clone()),
@@ -158,7 +158,7 @@ impl Cluster {
             let zone = own.or_else(|| Some(&peer?.greeting.as_ref()?.zone)).filter(|zone| !zone.is_empty());
             MemberStatus {
                 zone: zone.cloned(),
-                node: shown(*replica),
+                node: replica.number(),
                 address,
                 state: match silent {
                     Some(silent) if silent < away_after => "up",
@@ -171,7 +171,7 @@ impl Cluster {
                 available_bytes,
                 trouble,
                 sent_bytes: peer.map_or(0, |peer| peer.sent),
-                leads: shards.iter().filter(|shard| shard.leader == Some(shown(*replica))).count(),
+                leads: shards.iter().filter(|shard| shard.leader == Some(replica.number())).count(),
                 behind: of_it.map(|one| one.behind).sum(),
             }
         });
@@ -186,18 +186,18 @@ impl Cluster {
         }
     }
 
-    fn group(&self, shard: &Shard, me: u64, peers: &BTreeMap<u64, Peer>) -> GroupStatus {
-        let members = shard.members();
-        let acknowledged: BTreeMap<u64, u64> = shard.acknowledged().into_iter().collect();
-        let ends = |replica: &u64| {
+    fn group(&self, shard: &Shard, me: ReplicaId, peers: &BTreeMap<ReplicaId, Peer>) -> GroupStatus {
+        let members = shard.replica_set();
+        let acknowledged = shard.acknowledged_ends();
+        let ends = |replica: &ReplicaId| {
             if *replica == me {
                 let log = self.local.wal.log_state(shard.id);
                 return (log.end.get(), log.flushed.get());
             }
-            let greeting = peers.get(replica).and_then(|peer| peer.greeting.as_ref());
-            let report = greeting.and_then(|greeting| greeting.reports.get(usize::from(shard.id.get())));
+            let status = peers.get(replica).and_then(|peer| peer.greeting.as_ref());
+            let report = status.and_then(|status| status.reports.get(usize::from(shard.id.get())));
             // A leader's replication progress is fresher than a status, which is up to a second old.
-            let least = acknowledged.get(replica).copied().unwrap_or_default();
+            let least = acknowledged.get(replica).map_or(0, |end| end.get());
             report.map_or((least, least), |report| (report.received.max(least), report.synced.max(least)))
         };
         let ends: Vec<(u64, u64)> = members.replicas.iter().map(ends).collect();
@@ -205,7 +205,7 @@ impl Cluster {
         let replicas = members.replicas.iter().zip(ends).map(|(replica, (received, synced))| {
             let (behind_bytes, behind_seconds) = self.lag(shard, synced, end).unwrap_or_default();
             ReplicaStatus {
-                node: shown(*replica),
+                node: replica.number(),
                 voter: members.voters.contains(replica),
                 received,
                 synced,
@@ -217,7 +217,7 @@ impl Cluster {
         GroupStatus {
             shard: shard.id.get(),
             term: shard.term(),
-            leader: self.leader_of(shard).map(shown),
+            leader: self.leader_of(shard).map(ReplicaId::number),
             replicas: replicas.collect(),
         }
     }
@@ -249,10 +249,10 @@ impl Cluster {
         for (shard, group) in
             self.local.shards.all().iter().zip(&status.shards).filter(|(shard, _)| shard.is_leader())
         {
-            for (replica, lacks) in shard.behind() {
-                let greeted = group.replicas.iter().find(|one| one.node == shown(replica));
-                *behind.entry(shown(replica)).or_default() +=
-                    greeted.map_or(lacks, |one| one.behind.min(lacks));
+            for (replica, lacks) in shard.replication_lag() {
+                let reported = group.replicas.iter().find(|one| one.node == replica.number());
+                *behind.entry(replica.number()).or_default() +=
+                    reported.map_or(lacks, |one| one.behind.min(lacks));
             }
         }
         let others = status.nodes.iter().filter(|node| node.node != self.local.number());

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use duramen_archive::Blocking;
-use duramen_replication::peers::{AWAY_AFTER, Peers, shown};
+use duramen_replication::peers::{KnownPeer, Peers, ReplicaId, UNREACHABLE_AFTER};
 use duramen_replication::shard::{Probes, Shard};
 use duramen_types::{EntryId, ShardId, Term};
 use duramen_wal::Wal;
@@ -46,9 +46,9 @@ pub(super) struct TailRecovery {
     blocking: Blocking,
     lease: Duration,
     /// The nodes whose responses were missing in the last round of probes.
-    awaited: Mutex<BTreeSet<u64>>,
+    awaited: Mutex<BTreeSet<ReplicaId>>,
     /// When each node last responded in a status exchange, as this node's uptime.
-    responded: Mutex<BTreeMap<u64, Duration>>,
+    responded: Mutex<BTreeMap<ReplicaId, Duration>>,
     /// What the sync mark was last set to.
     is_exact: Mutex<Option<bool>>,
     has_accepted_loss: AtomicBool,
@@ -111,7 +111,7 @@ impl TailRecovery {
     /// Why this node takes no part in elections, if it doesn't.
     pub(super) fn problem(&self) -> Option<String> {
         self.untrusted().next()?;
-        let awaited: Vec<String> = self.awaited.lock().iter().map(|node| shown(*node).to_string()).collect();
+        let awaited: Vec<String> = self.awaited.lock().iter().map(|node| node.to_string()).collect();
         if awaited.is_empty() {
             return Some(
                 "its WAL tail was cut, and it stays out of elections until it has caught up".to_owned(),
@@ -131,15 +131,14 @@ impl TailRecovery {
         &self,
         archived: &BTreeMap<ShardId, EntryId>,
         announce: impl Future<Output = ()>,
-    ) -> Result<BTreeSet<u64>, OverrideError> {
+    ) -> Result<BTreeSet<ReplicaId>, OverrideError> {
         let probed = join_all(self.untrusted().map(async |shard| (shard, self.probe(shard).await))).await;
         if probed.is_empty() {
             return Err(OverrideError::NotSuspect);
         }
         for (shard, (probes, _)) in &probed {
-            let voters = shard.members().voters;
-            let present =
-                voters.iter().filter(|voter| **voter == self.peers.me.replica || probes.has(**voter));
+            let voters = shard.replica_set().voters;
+            let present = voters.iter().filter(|voter| **voter == self.peers.id() || probes.has(**voter));
             if present.count() <= voters.len() / 2 {
                 return Err(OverrideError::NoMajority(shard.id));
             }
@@ -148,7 +147,8 @@ impl TailRecovery {
             }
         }
         self.has_accepted_loss.store(true, Ordering::Relaxed);
-        let ignored: BTreeSet<u64> = probed.iter().flat_map(|(_, (_, missing))| missing).copied().collect();
+        let ignored: BTreeSet<ReplicaId> =
+            probed.iter().flat_map(|(_, (_, missing))| missing).copied().collect();
         ignored.iter().for_each(|node| self.peers.exclude(*node));
         announce.await;
         for (shard, (probes, _)) in probed {
@@ -170,17 +170,18 @@ impl TailRecovery {
     /// After a status exchange: syncs the mark before every acknowledgement while another replica is unreachable.
     ///
     /// A write that tears then leaves no suspicion, which only that replica could have cleared.
-    pub(super) async fn update_sync_mark(&self, responded_now: &[u64], uptime: Duration) {
+    pub(super) async fn update_sync_mark(&self, responded_now: &[ReplicaId], uptime: Duration) {
         let wanted = {
             let mut responded = self.responded.lock();
             responded.extend(responded_now.iter().map(|node| (*node, uptime)));
-            let others: BTreeSet<u64> = self.shards.iter().flat_map(|shard| self.witnesses(shard)).collect();
+            let others: BTreeSet<ReplicaId> =
+                self.shards.iter().flat_map(|shard| self.witnesses(shard)).collect();
             responded.retain(|node, _| others.contains(node) || responded_now.contains(node));
             let silence =
-                |node: &u64| uptime.saturating_sub(responded.get(node).copied().unwrap_or_default());
+                |node: &ReplicaId| uptime.saturating_sub(responded.get(node).copied().unwrap_or_default());
             if others.iter().all(|node| responded_now.contains(node)) {
                 false
-            } else if others.iter().any(|node| silence(node) >= AWAY_AFTER) {
+            } else if others.iter().any(|node| silence(node) >= UNREACHABLE_AFTER) {
                 true
             } else {
                 return;
@@ -198,7 +199,7 @@ impl TailRecovery {
     }
 
     /// One round for one shard; returns the nodes that it still waits for.
-    async fn advance(&self, shard: &Shard) -> BTreeSet<u64> {
+    async fn advance(&self, shard: &Shard) -> BTreeSet<ReplicaId> {
         let (guard, (probes, missing)) = (&shard.tail_guard, self.probe(shard).await);
         let bound = if missing.is_empty() {
             Some(probes.bound())
@@ -213,7 +214,7 @@ impl TailRecovery {
     }
 
     /// The responses of the shard's witnesses, and the witnesses that gave none.
-    async fn probe(&self, shard: &Shard) -> (Probes, BTreeSet<u64>) {
+    async fn probe(&self, shard: &Shard) -> (Probes, BTreeSet<ReplicaId>) {
         let probes = shard.tail_guard.probe(&self.peers, self.witnesses(shard)).await;
         // Asked again, because a peer that responded for the first time may have named further nodes.
         let missing = self.witnesses(shard).into_iter().filter(|node| !probes.has(*node)).collect();
@@ -223,18 +224,18 @@ impl TailRecovery {
     /// The other nodes that may have formed a majority with this one.
     ///
     /// The cut tail may have held a membership change. So learners count too, and so do replicas that only the peers know.
-    fn witnesses(&self, shard: &Shard) -> BTreeSet<u64> {
-        let mut nodes = shard.members().replicas;
+    fn witnesses(&self, shard: &Shard) -> BTreeSet<ReplicaId> {
+        let mut nodes = shard.replica_set().replicas;
         if self.wal.is_suspect() {
-            let peers = self.peers.all();
+            let peers = self.peers.table();
             if nodes.is_empty() {
                 nodes.extend(peers.keys());
             }
-            let greetings: Vec<_> =
+            let statuses: Vec<_> =
                 nodes.iter().filter_map(|node| peers.get(node)?.greeting.as_ref()).collect();
-            nodes.extend(greetings.iter().flat_map(|greeting| &greeting.known).map(|known| known.replica));
+            nodes.extend(statuses.iter().flat_map(|status| &status.known).map(KnownPeer::id));
         }
-        nodes.remove(&self.peers.me.replica);
+        nodes.remove(&self.peers.id());
         nodes
     }
 }

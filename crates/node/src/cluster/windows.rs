@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use duramen_api::status::{RescuedStream, WindowFate, WindowStatus};
 use duramen_api::{Code, Error, Result};
-use duramen_replication::peers::shown;
+use duramen_replication::peers::ReplicaId;
 use duramen_state::{Window, WindowState};
 use duramen_types::{ShardId, Term, WindowOp};
 use futures::future::{join_all, try_join_all};
@@ -93,7 +93,7 @@ fn status(shard: ShardId, term: Term, window: &Window, fate: WindowFate) -> Opti
     Some(WindowStatus {
         shard: shard.get(),
         term: term.get(),
-        node: shown(window.scope.node.get()),
+        node: ReplicaId::from(window.scope.node).number(),
         fate,
         time: window.ended?.as_micros(),
         most_bytes: window.scope.bytes,

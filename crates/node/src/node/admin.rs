@@ -44,7 +44,7 @@ impl Node {
 
     /// Writes a snapshot of every shard at its archived end, and returns the shards and indexes.
     pub async fn snapshot(&self) -> Result<Value> {
-        self.0.cluster.snapshot().await
+        Ok(serde_json::json!(self.0.cluster.snapshot().await?))
     }
 
     /// Lets a node with a cut WAL tail vote again without the nodes that don't respond. This may lose the last acknowledged writes.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use duramen_archive::{Branch, BranchView, History, Identity, Owner, ProbeOutcome, Random, Store};
 use duramen_config::{self as config, Config};
 use duramen_failpoint::Point;
-use duramen_replication::shard::{Checkpoint, Surroundings, seed};
+use duramen_replication::shard::{Checkpoint, ShardContext, seed};
 use duramen_state::ShardState;
 use duramen_types::{BranchName, Clock, ClusterId, Index, NodeId, ShardId};
 use duramen_wal::datadir::{DataDir, FORMAT_VERSION, MEMBER_VERSION, NodeDescription};
@@ -176,7 +176,7 @@ fn branch_of(description: &NodeDescription, configured: &config::Archive) -> Res
 /// It is safe to repeat after a crash: a shard counts as seeded once its Raft log says so, and its checkpoint is durable before that.
 pub(super) async fn seed_from_archive(
     binding: &Binding,
-    context: &Surroundings,
+    context: &ShardContext,
     directory: &DataDir,
     config: &Config,
 ) -> Result<Option<archiving::Entered>, StartError> {
@@ -213,7 +213,7 @@ async fn seed_shards(
     view: &BranchView,
     history: &History,
     archived: &[Index],
-    context: &Surroundings,
+    context: &ShardContext,
 ) -> Result<BTreeMap<ShardId, ShardState>, StartError> {
     let entering = stream::iter(lacking).map(|shard| {
         let archived = archived.get(usize::from(shard.get())).copied().unwrap_or_default();
@@ -228,7 +228,7 @@ async fn seed_shard(
     view: &BranchView,
     history: &History,
     archived: Index,
-    context: &Surroundings,
+    context: &ShardContext,
 ) -> Result<(ShardId, ShardState), StartError> {
     let shard_view = view.shard(shard).await?;
     let start = view.log(shard).await?.start();
@@ -271,7 +271,7 @@ async fn seed_shard(
 }
 
 /// Whether the shard's Raft log is empty, or starts after the end of its checkpoint.
-fn lacks_state(context: &Surroundings, shard: ShardId) -> bool {
+fn lacks_state(context: &ShardContext, shard: ShardId) -> bool {
     let log = context.wal.log_state(shard);
     let Some(purged) = log.purged else { return log.last.is_none() };
     let checkpoint = Checkpoint::load(&*context.disk, &context.checkpoints, shard);

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use duramen_archive::{Error as ArchiveError, Identity, Owner, Random, Store};
 use duramen_config::Config;
-use duramen_replication::peers::{self, Failed, Greeting, Kind, Transport};
-use duramen_types::{Clock, NodeId};
+use duramen_replication::peers::{self, Message, PeerStatus, ReplicaId, RpcError, Transport};
+use duramen_types::Clock;
 use duramen_wal::datadir::{DataDir, MEMBER_VERSION, NodeDescription};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -50,11 +50,11 @@ pub(super) async fn join(
     };
     let (mut pause, mut last_warning) = (FIRST_RETRY, None);
     loop {
-        let greeted = addresses
+        let responses = addresses
             .iter()
             .map(|address| request_status(transport, address))
             .collect::<FuturesUnordered<_>>();
-        let first = greeted.filter_map(std::future::ready).boxed().next().await;
+        let first = responses.filter_map(std::future::ready).boxed().next().await;
         let has_responded = first.is_some();
         if let Some((address, member)) = first {
             let enrolled = match check(config, &address, &member, store.as_ref()).await {
@@ -116,22 +116,28 @@ pub(super) fn lost_bootstrap_race(error: &StartError, config: &Config, directory
     is_owned && !join_addresses(config).is_empty() && is_untouched()
 }
 
-async fn request_status(transport: &dyn Transport, address: &str) -> Option<(String, Greeting)> {
-    let greeting = match peers::who_is(transport, address, Kind::Greet, STATUS_TIMEOUT).await {
-        Ok(response) => Greeting::decode(&response).map_err(|error| error.to_string()),
-        Err(Failed::Refused(reason)) => Err(reason),
-        Err(Failed::Unsent(_) | Failed::Lost(_)) => return None,
+async fn request_status(transport: &dyn Transport, address: &str) -> Option<(String, PeerStatus)> {
+    let status = match peers::send_before_joining(
+        transport,
+        address,
+        &Message::Status(Box::default()),
+        STATUS_TIMEOUT,
+    )
+    .await
+    {
+        Ok(response) => PeerStatus::decode(&response).map_err(|error| error.to_string()),
+        Err(RpcError::Refused(reason)) => Err(reason),
+        Err(RpcError::Unsent(_) | RpcError::Lost(_)) => return None,
     };
-    let greeting =
-        greeting.inspect_err(|reason| tracing::warn!(address, reason, "that node can't be joined"));
-    Some((address.to_owned(), greeting.ok()?))
+    let status = status.inspect_err(|reason| tracing::warn!(address, reason, "that node can't be joined"));
+    Some((address.to_owned(), status.ok()?))
 }
 
 /// Whether this node's settings fit the cluster.
 async fn check(
     config: &Config,
     at: &str,
-    member: &Greeting,
+    member: &PeerStatus,
     store: Option<&Store>,
 ) -> Result<(), StartError> {
     let reject = |reason: String| Err(StartError::Other(reason));
@@ -177,22 +183,22 @@ async fn check(
     Ok(())
 }
 
-async fn enrol(transport: &dyn Transport, address: &str) -> Result<u64, Failed> {
-    let response = peers::who_is(transport, address, Kind::Enrol, ENROL_TIMEOUT).await?;
-    peers::decode_number(&response).map_err(|error| Failed::Lost(error.to_string()))
+async fn enrol(transport: &dyn Transport, address: &str) -> Result<ReplicaId, RpcError> {
+    let response = peers::send_before_joining(transport, address, &Message::Enrol, ENROL_TIMEOUT).await?;
+    peers::decode_number(&response).map(ReplicaId::new).map_err(|error| RpcError::Lost(error.to_string()))
 }
 
 /// Durably binds the directory to the replica's id, which never changes afterwards.
 fn write(
     directory: &DataDir,
-    member: &Greeting,
-    replica: u64,
+    member: &PeerStatus,
+    replica: ReplicaId,
     clock: &Arc<dyn Clock>,
 ) -> Result<(), duramen_wal::datadir::Error> {
     let Some(cluster) = member.cluster else { return Ok(()) };
     let description = NodeDescription {
         format_version: MEMBER_VERSION,
-        node: NodeId::new(replica),
+        node: replica.into(),
         cluster,
         archive: member.archive,
         branch: member.archive.map(|_| member.branch.clone()),
@@ -201,6 +207,6 @@ fn write(
         cut: member.cut,
     };
     directory.bind(&description)?;
-    tracing::info!(%cluster, node = peers::shown(replica), "joining a cluster");
+    tracing::info!(%cluster, node = replica.number(), "joining a cluster");
     Ok(())
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use duramen_config::Config;
 use duramen_replication::peers::{
-    Failed, Greeting, Me, Peers, REPLACE_ADVICE, SALVAGE_ADVICE, Transport, shown,
+    LocalIdentity, PeerStatus, Peers, REPLACE_ADVICE, ReplicaId, RpcError, SALVAGE_ADVICE, Transport,
 };
 use duramen_replication::shard::commit_tick_at;
 use duramen_replication::time::HybridClock;
-use duramen_types::{NodeId, ShardId};
+use duramen_types::ShardId;
 use duramen_wal::datadir::{DataDir, LOST};
 use futures::future::join_all;
 
@@ -69,7 +69,7 @@ pub(super) struct Quarantine<'a> {
 #[derive(Default)]
 struct Exchange {
     /// The nodes that accept this one as their member, each with its number of data shards.
-    members: BTreeMap<u64, u16>,
+    members: BTreeMap<ReplicaId, u16>,
     objection: Option<Obstacle>,
 }
 
@@ -77,13 +77,13 @@ impl<'a> Quarantine<'a> {
     pub(super) fn new(
         config: &'a Config,
         directory: &'a DataDir,
-        me: Me,
+        me: LocalIdentity,
         transport: Arc<dyn Transport>,
         clock: Arc<HybridClock>,
         corruption: String,
     ) -> Self {
         let peers = Peers::new(me, transport, Arc::clone(&clock));
-        known_peers(directory, &peers.me).iter().for_each(|known| peers.heard_of(known));
+        known_peers(directory, &peers.me).iter().for_each(|known| peers.merge(known));
         let started = clock.wall().monotonic();
         Self { config, directory, peers, clock, corruption, started, proven: BTreeSet::new() }
     }
@@ -103,7 +103,7 @@ impl<'a> Quarantine<'a> {
             if status.report(&problem) {
                 tracing::error!(reason = problem, "this node is out of its cluster, and keeps its files");
             }
-            let exchange = self.greet(problem).await;
+            let exchange = self.exchange_status(problem).await;
             obstacle = match exchange.objection.or_else(|| self.local_obstacle()) {
                 Some(obstacle) => obstacle,
                 None if self.prove(&exchange.members).await => return self.set_aside(),
@@ -119,7 +119,7 @@ impl<'a> Quarantine<'a> {
     }
 
     fn addresses(&self) -> BTreeSet<String> {
-        let known = self.peers.all().into_values().map(|peer| peer.address);
+        let known = self.peers.table().into_values().map(|peer| peer.address);
         let all = join_addresses(self.config).into_iter().chain(known);
         all.filter(|address| !address.is_empty() && *address != self.peers.address()).collect()
     }
@@ -149,9 +149,9 @@ impl<'a> Quarantine<'a> {
 
     /// Sends this node's status to the others, so that their `cluster status` shows `problem` and their leaders accept a tick from this
     /// node.
-    async fn greet(&self, problem: String) -> Exchange {
+    async fn exchange_status(&self, problem: String) -> Exchange {
         let (peers, me) = (&self.peers, &self.peers.me);
-        let greeting = Greeting {
+        let own_status = PeerStatus {
             cluster: Some(me.cluster),
             replica: me.replica,
             address: peers.address(),
@@ -164,26 +164,23 @@ impl<'a> Quarantine<'a> {
             unfit: Some(problem),
             lease: self.config.cluster.lease,
             majority: join_addresses(self.config).len() as u64 / 2 + 1,
-            ..Greeting::default()
+            ..PeerStatus::default()
         }
         .encode();
-        let responses = self
-            .addresses()
-            .into_iter()
-            .map(async |address| (peers.greet(&address, greeting.clone(), STATUS_TIMEOUT).await, address));
+        let responses = self.addresses().into_iter().map(async |address| {
+            (peers.exchange_status(&address, own_status.clone(), STATUS_TIMEOUT).await, address)
+        });
         let mut exchange = Exchange::default();
         for (response, address) in join_all(responses).await {
             match response {
-                Ok(other) if other.replica == me.replica => {
-                    exchange.objection = Some(Obstacle::Duplicate(address))
-                }
+                Ok(other) if other.id() == me.id() => exchange.objection = Some(Obstacle::Duplicate(address)),
                 Ok(other) => {
-                    let (node, shards) = (other.replica, other.shards);
-                    exchange
-                        .members
-                        .extend(peers.met(Arc::new(other), Some(&address)).ok().map(|()| (node, shards)));
+                    let (node, shards) = (other.id(), other.shards);
+                    exchange.members.extend(
+                        peers.record_status(Arc::new(other), Some(&address)).ok().map(|()| (node, shards)),
+                    );
                 }
-                Err(Failed::Refused(reason)) if reason == removal_message(me.replica) => {
+                Err(RpcError::Refused(reason)) if reason == removal_message(me.id()) => {
                     exchange.objection = Some(Obstacle::Removed)
                 }
                 Err(error) => tracing::debug!(%address, %error, "the greeting failed"),
@@ -193,7 +190,7 @@ impl<'a> Quarantine<'a> {
     }
 
     /// Whether every shard has committed a tick by now. Each member is asked, and only a shard's leader complies.
-    async fn prove(&mut self, members: &BTreeMap<u64, u16>) -> bool {
+    async fn prove(&mut self, members: &BTreeMap<ReplicaId, u16>) -> bool {
         let Some(data_shards) = members.values().copied().max() else { return false };
         let (peers, timeout) = (&self.peers, TICK_TIMEOUT + self.config.cluster.lease);
         let all = || (0..=data_shards).map(ShardId::new);
@@ -212,15 +209,15 @@ impl<'a> Quarantine<'a> {
         let me = &self.peers.me;
         let reason = format!(
             "node {} can't stay in its cluster: {}. {REPLACE_ADVICE}",
-            shown(me.replica),
+            me.id().number(),
             self.corruption
         );
         // Before anything moves: no release may start the old member on a part of its files.
-        self.directory.require_rejoin(NodeId::new(me.replica), &self.corruption)?;
+        self.directory.require_rejoin(me.id().into(), &self.corruption)?;
         store_fence(self.directory, me, reason)?;
-        self.directory.set_aside(NodeId::new(me.replica), &self.corruption)?;
+        self.directory.set_aside(me.id().into(), &self.corruption)?;
         tracing::warn!(
-            node = shown(me.replica),
+            node = me.id().number(),
             folder = %self.directory.root().join(LOST).display(),
             "the cluster has committed without this node: its files are set aside, and it joins as a new member"
         );

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use duramen_archive::{Blocking, Random, Store};
 use duramen_config::Config;
-use duramen_replication::peers::{Me, Network, Peers, REPLACE_ADVICE, SALVAGE_ADVICE, Transport};
+use duramen_replication::peers::{
+    LocalIdentity, Network, Peers, REPLACE_ADVICE, ReplicaId, SALVAGE_ADVICE, Transport,
+};
 use duramen_replication::shard::{ArchivedEntries, EntryReader, check_member_replica};
 use duramen_replication::time::HybridClock;
 use duramen_telemetry::Metrics;
@@ -42,8 +44,13 @@ pub(super) struct PeerPort {
 }
 
 impl PeerPort {
-    fn me(&self, cluster: ClusterId, replica: u64) -> Me {
-        Me { cluster, replica, address: self.address.clone(), process: self.process }
+    fn me(&self, cluster: ClusterId, replica: ReplicaId) -> LocalIdentity {
+        LocalIdentity {
+            cluster,
+            replica: replica.get(),
+            address: self.address.clone(),
+            process: self.process,
+        }
     }
 
     fn transport(&self) -> Arc<dyn Transport> {
@@ -65,7 +72,7 @@ pub(super) struct Storage {
 
 enum Attempt {
     Opened(Box<Storage>),
-    Corrupt { cluster: ClusterId, replica: u64, reason: String },
+    Corrupt { cluster: ClusterId, replica: ReplicaId, reason: String },
 }
 
 impl Opener<'_> {
@@ -100,7 +107,7 @@ impl Opener<'_> {
         }
         let (description, binding) = self.join_and_bind().await?;
         let (cluster, replica, is_member) =
-            (description.cluster, description.node.get(), directory.is_member()?);
+            (description.cluster, description.node.into(), directory.is_member()?);
         let voter_target =
             VoterTarget::load(directory, join_addresses(self.config).len(), self.peer_port.is_some())?;
         let peers = self.peer_port.as_ref().map(|port| {
@@ -139,7 +146,7 @@ impl Opener<'_> {
                 .is_ok_and(|files| files.iter().any(|name| name.ends_with(".wal")))
         };
         let (identity, reason) = match (directory.node(), marker) {
-            (Ok(Some(node)), Some(marker)) => (Some((node.cluster, node.node.get())), marker.reason),
+            (Ok(Some(node)), Some(marker)) => (Some((node.cluster, node.node.into())), marker.reason),
             (Ok(None), _) if self.peer_port.is_some() && has_wal() => {
                 (stored_identity(directory), "node.json is missing".to_owned())
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use duramen_config::{Config, Patterns};
 use duramen_replication::peers::{Peers, Port};
-use duramen_replication::shard::{Job, NotProposed, Waiting};
+use duramen_replication::shard::{Job, NotProposed, Waiter};
 use duramen_replication::time::Age;
 use duramen_telemetry::ShownCursors;
 use duramen_types::{ControlOp, Index, TenantName};
@@ -126,7 +126,7 @@ async fn create_default_tenant(local: &LocalNode) -> Result<(), StartError> {
         return Ok(());
     }
     let (sender, outcome) = oneshot::channel();
-    meta.submit(Job::Control(ControlOp::CreateTenant { tenant }, Waiting::for_outcome(sender)));
+    meta.submit(Job::Control(ControlOp::CreateTenant { tenant }, Waiter::for_outcome(sender)));
     match outcome.await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(NotProposed::Log(error))) => Err(match &*error {

@@ -1,6 +1,8 @@
 //! Why a running member must leave its cluster at once.
 
-use duramen_types::ShardId;
+use duramen_types::{Index, ShardId};
+
+use super::ReplicaId;
 
 /// How an operator replaces a member. It never advises deleting files, which may hold the only copy of a record.
 pub const REPLACE_ADVICE: &str = "Keep its files: move them to `.lost` and start the node with cluster.join (--join), \
@@ -17,7 +19,7 @@ pub enum Fence {
         "its data directory is an older copy, or its disk lost writes: shard {shard} ends at index {end}, and node {witness} \
          knows that it had reached {reached}"
     )]
-    MissingEntries { shard: ShardId, end: u64, reached: u64, witness: u64 },
+    MissingEntries { shard: ShardId, end: Index, reached: Index, witness: ReplicaId },
     #[error(
         "the node at {address} has the same number, so one data directory is a copy of the other. {REPLACE_ADVICE}"
     )]

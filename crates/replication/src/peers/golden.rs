@@ -8,28 +8,34 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_types::{ArchiveId, ChainValue, ClusterId, HybridTime, Index};
 
-use super::wire::decode_answer;
-use super::{Greeting, Kind, Known, Report, Request, bundle, encode_answer, joined, unbundle};
+use super::{
+    KnownPeer, PeerStatus, ReplicaId, ReplicaReport, Request, RequestKind, bundle, decode_response,
+    encode_response, unbundle,
+};
 use crate::golden::GOLDEN;
+
+const fn joined(index: u64) -> u64 {
+    ReplicaId::joined_at(Index::new(index)).get()
+}
 
 const TIME: HybridTime = HybridTime::from_micros(1_700_000_000_000_000);
 
 /// The request kinds of 0.2.0, in the order of their codes.
-const KINDS: [Kind; 14] = [
-    Kind::Greet,
-    Kind::Enrol,
-    Kind::Append,
-    Kind::Vote,
-    Kind::PreVote,
-    Kind::TransferLeader,
-    Kind::GoOnFrom,
-    Kind::Committed,
-    Kind::Propose,
-    Kind::Flush,
-    Kind::Leave,
-    Kind::Heartbeats,
-    Kind::Snapshot,
-    Kind::Restrict,
+const KINDS: [RequestKind; 14] = [
+    RequestKind::Greet,
+    RequestKind::Enrol,
+    RequestKind::Append,
+    RequestKind::Vote,
+    RequestKind::PreVote,
+    RequestKind::TransferLeader,
+    RequestKind::GoOnFrom,
+    RequestKind::Committed,
+    RequestKind::Propose,
+    RequestKind::Flush,
+    RequestKind::Leave,
+    RequestKind::Heartbeats,
+    RequestKind::Snapshot,
+    RequestKind::Restrict,
 ];
 
 #[test]
@@ -52,15 +58,15 @@ fn response_envelopes_match_golden_files() {
         ("peer-response.bin", Ok(Bytes::from_static(b"body"))),
         ("peer-response-rejected.bin", Err("the reason".to_owned())),
     ] {
-        let golden = GOLDEN.assert_golden(name, &encode_answer(TIME, &response));
-        assert_eq!(decode_answer(&golden.into()).unwrap(), (TIME, response));
+        let golden = GOLDEN.assert_golden(name, &encode_response(TIME, &response));
+        assert_eq!(decode_response(&golden.into()).unwrap(), (TIME, response));
     }
 }
 
 #[test]
 fn peer_status_matches_golden_files() {
     // No two numbers are equal, so that swapped fields show.
-    let member = Greeting {
+    let member = PeerStatus {
         cluster: Some(ClusterId::from_bytes([7; 16])),
         replica: joined(3),
         address: "10.0.0.3:7701".to_owned(),
@@ -79,19 +85,20 @@ fn peer_status_matches_golden_files() {
         lease: Duration::from_millis(250),
         majority: 2,
         closed: vec![HybridTime::from_micros(15), HybridTime::from_micros(16)],
-        reports: vec![Report {
+        reports: vec![ReplicaReport {
             received: 14,
             synced: 12,
             kept: 4,
             marks: vec![(Index::new(5), ChainValue::from_bytes([1; 32]))],
         }],
-        known: vec![Known { replica: 1, address: "10.0.0.1:7701".to_owned(), kept: vec![17, 0] }],
+        known: vec![KnownPeer { replica: 1, address: "10.0.0.1:7701".to_owned(), kept: vec![17, 0] }],
         reaches: vec![1, joined(18)],
     };
-    for (name, greeting) in [("peer-greeting.bin", member), ("peer-greeting-empty.bin", Greeting::default())]
+    for (name, greeting) in
+        [("peer-greeting.bin", member), ("peer-greeting-empty.bin", PeerStatus::default())]
     {
         let golden = GOLDEN.assert_golden(name, &greeting.encode());
-        assert_eq!(Greeting::decode(&golden).unwrap(), greeting);
+        assert_eq!(PeerStatus::decode(&golden).unwrap(), greeting);
     }
 }
 

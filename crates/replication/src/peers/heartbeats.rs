@@ -11,7 +11,7 @@ use duramen_types::{DecodeError, Reader, Writer};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::{Failed, Kind, Peers};
+use super::{Peers, ReplicaId, RequestKind, RpcError};
 
 /// How long the first heartbeat waits for those of the other shards, which the same timer triggers.
 const BUNDLING_DELAY: Duration = Duration::from_millis(1);
@@ -20,26 +20,34 @@ type Heartbeat = (Bytes, oneshot::Sender<Bytes>);
 
 /// Heartbeats that wait to be sent, by recipient.
 #[derive(Debug, Default)]
-pub(super) struct PendingHeartbeats(Mutex<BTreeMap<u64, Vec<Heartbeat>>>);
+pub(super) struct PendingHeartbeats(Mutex<BTreeMap<ReplicaId, Vec<Heartbeat>>>);
 
 impl Peers {
-    /// Like [`Self::ask`] with [`Kind::Append`], in one message with the heartbeats of other shards.
-    pub async fn beat(self: &Arc<Self>, replica: u64, body: Bytes, limit: Duration) -> Result<Bytes, Failed> {
+    /// Like [`Self::send_encoded`] with [`RequestKind::Append`], in one message with the heartbeats of other shards.
+    pub(crate) async fn send_heartbeat(
+        self: &Arc<Self>,
+        replica: ReplicaId,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<Bytes, RpcError> {
         let (reply, response) = oneshot::channel();
         let begin = || {
-            tokio::spawn(Arc::clone(self).send_heartbeats(replica, limit));
+            tokio::spawn(Arc::clone(self).send_bundle(replica, limit));
             Vec::new()
         };
         self.heartbeats.0.lock().entry(replica).or_insert_with(begin).push((body, reply));
         let response = response.await.ok().filter(|response| !response.is_empty());
-        response.ok_or_else(|| Failed::Lost("the heartbeat got no answer".to_owned()))
+        response.ok_or_else(|| RpcError::Lost("the heartbeat got no answer".to_owned()))
     }
 
-    async fn send_heartbeats(self: Arc<Self>, replica: u64, limit: Duration) {
+    async fn send_bundle(self: Arc<Self>, replica: ReplicaId, limit: Duration) {
         tokio::time::sleep(BUNDLING_DELAY).await;
         let gathered = self.heartbeats.0.lock().remove(&replica).unwrap_or_default();
         let (bodies, waiting): (Vec<_>, Vec<_>) = gathered.into_iter().unzip();
-        let Ok(responses) = self.ask(replica, Kind::Heartbeats, bundle(&bodies), limit).await else { return };
+        let Ok(responses) = self.send_encoded(replica, RequestKind::Heartbeats, bundle(&bodies), limit).await
+        else {
+            return;
+        };
         for (reply, response) in waiting.into_iter().zip(unbundle(&responses).unwrap_or_default()) {
             // The shard may have stopped waiting.
             let _ = reply.send(response);

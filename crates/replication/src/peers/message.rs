@@ -3,16 +3,16 @@
 use bytes::Bytes;
 use duramen_types::{DecodeError, Reader, ShardId, Writer};
 
-use super::greeting::Greeting;
 use super::heartbeats::{bundle, unbundle};
-use super::wire::Kind;
+use super::status::PeerStatus;
+use super::wire::RequestKind;
 
 /// A request from one node to another. The response is empty unless the variant says otherwise.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Message {
     /// The sender's status. The response is the receiver's.
-    Status(Box<Greeting>),
+    Status(Box<PeerStatus>),
     /// Asks for the number of a new replica. The response is a [number](encode_number).
     Enrol,
     /// Archive everything in the shards that you lead, and respond when that is done.
@@ -30,83 +30,124 @@ pub enum Message {
     Shard(ShardMessage),
 }
 
-/// A request for one replica: a Raft message, a forwarded proposal, or the query of a read barrier. The shard encodes its body.
+/// The requests that one replica of a shard sends to another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ShardRpc {
+    AppendEntries,
+    Vote,
+    PreVote,
+    TransferLeader,
+    InstallSnapshot,
+    /// Asks the leader for its commit index, for a read barrier.
+    ReadIndex,
+    /// An entry that a follower forwards to the leader.
+    Propose,
+}
+
+impl ShardRpc {
+    const ALL: [Self; 7] = [
+        Self::AppendEntries,
+        Self::Vote,
+        Self::PreVote,
+        Self::TransferLeader,
+        Self::InstallSnapshot,
+        Self::ReadIndex,
+        Self::Propose,
+    ];
+
+    pub(crate) const fn kind(self) -> RequestKind {
+        match self {
+            Self::AppendEntries => RequestKind::Append,
+            Self::Vote => RequestKind::Vote,
+            Self::PreVote => RequestKind::PreVote,
+            Self::TransferLeader => RequestKind::TransferLeader,
+            Self::InstallSnapshot => RequestKind::GoOnFrom,
+            Self::ReadIndex => RequestKind::Committed,
+            Self::Propose => RequestKind::Propose,
+        }
+    }
+
+    pub(crate) fn of_kind(kind: RequestKind) -> Option<Self> {
+        Self::ALL.into_iter().find(|rpc| rpc.kind() == kind)
+    }
+}
+
+/// A request for one replica. The types of its body and its response are in `shard/rpc.rs`.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct ShardMessage {
-    pub kind: Kind,
+    pub rpc: ShardRpc,
     pub shard: ShardId,
     pub body: Bytes,
 }
 
 impl ShardMessage {
-    pub const fn new(kind: Kind, shard: ShardId, body: Bytes) -> Self {
-        Self { kind, shard, body }
-    }
-
     fn encode(&self) -> Bytes {
         let mut out = Writer::with_capacity(self.body.len() + 2);
         out.u16(self.shard.get()).put(&self.body);
         out.into_bytes().into()
     }
 
-    fn decode(kind: Kind, bytes: &Bytes) -> Result<Self, DecodeError> {
+    fn decode(rpc: ShardRpc, bytes: &Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("request for a shard", bytes);
         let shard = ShardId::new(reader.u16()?);
-        Ok(Self { kind, shard, body: bytes.slice(reader.position()..) })
+        Ok(Self { rpc, shard, body: bytes.slice(reader.position()..) })
     }
 }
 
 impl Message {
     /// The kind and the body of its request.
-    pub fn encode(&self) -> (Kind, Bytes) {
+    pub fn encode(&self) -> (RequestKind, Bytes) {
         match self {
-            Self::Status(status) => (Kind::Greet, status.encode()),
-            Self::Enrol => (Kind::Enrol, Greeting::default().encode()),
-            Self::FlushLedShards => (Kind::Flush, Bytes::new()),
-            Self::RequestUpload(shard) => (Kind::Flush, Bytes::copy_from_slice(&shard.get().to_le_bytes())),
-            Self::SnapshotLedShards => (Kind::Snapshot, Bytes::new()),
-            Self::RemoveNode(number) => (Kind::Leave, encode_number(*number)),
-            Self::Restrict(json) => (Kind::Restrict, json.clone()),
-            Self::Heartbeats(heartbeats) => {
-                (Kind::Heartbeats, bundle(&heartbeats.iter().map(ShardMessage::encode).collect::<Vec<_>>()))
+            Self::Status(status) => (RequestKind::Greet, status.encode()),
+            Self::Enrol => (RequestKind::Enrol, PeerStatus::default().encode()),
+            Self::FlushLedShards => (RequestKind::Flush, Bytes::new()),
+            Self::RequestUpload(shard) => {
+                (RequestKind::Flush, Bytes::copy_from_slice(&shard.get().to_le_bytes()))
             }
-            Self::Shard(message) => (message.kind, message.encode()),
+            Self::SnapshotLedShards => (RequestKind::Snapshot, Bytes::new()),
+            Self::RemoveNode(number) => (RequestKind::Leave, encode_number(*number)),
+            Self::Restrict(json) => (RequestKind::Restrict, json.clone()),
+            Self::Heartbeats(heartbeats) => (
+                RequestKind::Heartbeats,
+                bundle(&heartbeats.iter().map(ShardMessage::encode).collect::<Vec<_>>()),
+            ),
+            Self::Shard(message) => (message.rpc.kind(), message.encode()),
         }
     }
 
-    pub fn decode(kind: Kind, body: Bytes) -> Result<Self, DecodeError> {
+    pub fn decode(kind: RequestKind, body: Bytes) -> Result<Self, DecodeError> {
         Ok(match kind {
-            Kind::Greet => Self::Status(Box::new(Greeting::decode(&body)?)),
+            RequestKind::Greet => Self::Status(Box::new(PeerStatus::decode(&body)?)),
             // A joining node sends an empty status along, which is ignored.
-            Kind::Enrol => Self::Enrol,
-            Kind::Flush if body.is_empty() => Self::FlushLedShards,
-            Kind::Flush => {
+            RequestKind::Enrol => Self::Enrol,
+            RequestKind::Flush if body.is_empty() => Self::FlushLedShards,
+            RequestKind::Flush => {
                 let mut reader = Reader::new("request for an upload", &body);
                 let shard = ShardId::new(reader.u16()?);
                 reader.finish()?;
                 Self::RequestUpload(shard)
             }
-            Kind::Snapshot => Self::SnapshotLedShards,
-            Kind::Leave => Self::RemoveNode(decode_number(&body)?),
-            Kind::Restrict => Self::Restrict(body),
-            Kind::Heartbeats => {
-                let heartbeats =
-                    unbundle(&body)?.into_iter().map(|body| ShardMessage::decode(Kind::Append, &body));
+            RequestKind::Snapshot => Self::SnapshotLedShards,
+            RequestKind::Leave => Self::RemoveNode(decode_number(&body)?),
+            RequestKind::Restrict => Self::Restrict(body),
+            RequestKind::Heartbeats => {
+                let heartbeats = unbundle(&body)?
+                    .into_iter()
+                    .map(|body| ShardMessage::decode(ShardRpc::AppendEntries, &body));
                 Self::Heartbeats(heartbeats.collect::<Result<_, _>>()?)
             }
-            Kind::Append
-            | Kind::Vote
-            | Kind::PreVote
-            | Kind::TransferLeader
-            | Kind::GoOnFrom
-            | Kind::Committed
-            | Kind::Propose => Self::Shard(ShardMessage::decode(kind, &body)?),
+            _ => {
+                let rpc = ShardRpc::of_kind(kind)
+                    .ok_or_else(|| DecodeError::invalid("request", format!("{kind:?} has no type")))?;
+                Self::Shard(ShardMessage::decode(rpc, &body)?)
+            }
         })
     }
 }
 
-/// A body that is only a node's number or a log index.
+/// A body that is only a node's number or id.
 pub fn encode_number(number: u64) -> Bytes {
     Bytes::copy_from_slice(&number.to_le_bytes())
 }
@@ -123,17 +164,17 @@ mod tests {
 
     #[test]
     fn messages_have_the_bytes_of_0_2_0() {
-        let shard = |kind| ShardMessage::new(kind, ShardId::new(258), Bytes::from_static(b"x"));
-        let cases: [(Message, Kind, &[u8]); 7] = [
-            (Message::Enrol, Kind::Enrol, &Greeting::default().encode()),
-            (Message::FlushLedShards, Kind::Flush, b""),
-            (Message::RequestUpload(ShardId::new(258)), Kind::Flush, b"\x02\x01"),
-            (Message::SnapshotLedShards, Kind::Snapshot, b""),
-            (Message::RemoveNode(258), Kind::Leave, b"\x02\x01\0\0\0\0\0\0"),
-            (Message::Shard(shard(Kind::Vote)), Kind::Vote, b"\x02\x01x"),
+        let shard = |rpc| ShardMessage { rpc, shard: ShardId::new(258), body: Bytes::from_static(b"x") };
+        let cases: [(Message, RequestKind, &[u8]); 7] = [
+            (Message::Enrol, RequestKind::Enrol, &PeerStatus::default().encode()),
+            (Message::FlushLedShards, RequestKind::Flush, b""),
+            (Message::RequestUpload(ShardId::new(258)), RequestKind::Flush, b"\x02\x01"),
+            (Message::SnapshotLedShards, RequestKind::Snapshot, b""),
+            (Message::RemoveNode(258), RequestKind::Leave, b"\x02\x01\0\0\0\0\0\0"),
+            (Message::Shard(shard(ShardRpc::Vote)), RequestKind::Vote, b"\x02\x01x"),
             (
-                Message::Heartbeats(vec![shard(Kind::Append)]),
-                Kind::Heartbeats,
+                Message::Heartbeats(vec![shard(ShardRpc::AppendEntries)]),
+                RequestKind::Heartbeats,
                 &bundle(&[Bytes::from_static(b"\x02\x01x")]),
             ),
         ];
@@ -146,9 +187,13 @@ mod tests {
 
     #[test]
     fn body_of_the_wrong_length_is_rejected() {
-        for (kind, length) in
-            [(Kind::Flush, 1), (Kind::Flush, 3), (Kind::Leave, 7), (Kind::Leave, 9), (Kind::Append, 1)]
-        {
+        for (kind, length) in [
+            (RequestKind::Flush, 1),
+            (RequestKind::Flush, 3),
+            (RequestKind::Leave, 7),
+            (RequestKind::Leave, 9),
+            (RequestKind::Append, 1),
+        ] {
             assert!(Message::decode(kind, vec![0; length].into()).is_err(), "{kind:?} with {length} bytes");
         }
     }

@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use self::client::Call;
 use self::handshake::{Handshakes, Incoming, Outgoing};
-use super::{Failed, Network, Port, Transport};
+use super::{Network, Port, RpcError, Transport};
 
 /// Larger requests have a connection of their own, so that no heartbeat or vote waits behind them.
 const MAX_SMALL_REQUEST_BYTES: usize = 64 << 10;
@@ -93,7 +93,7 @@ impl Transport for Tcp {
         address: &str,
         request: Bytes,
         limit: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, Failed>> {
+    ) -> BoxFuture<'static, Result<Bytes, RpcError>> {
         let mut links = self.0.lock();
         let Link { small, large, dead } = links.entry(address.to_owned()).or_default();
         let connection = if request.len() <= MAX_SMALL_REQUEST_BYTES { small } else { large };
@@ -119,12 +119,12 @@ impl Transport for Tcp {
 async fn await_response(
     address: String,
     limit: Duration,
-    answer: oneshot::Receiver<Result<Bytes, Failed>>,
-) -> Result<Bytes, Failed> {
+    answer: oneshot::Receiver<Result<Bytes, RpcError>>,
+) -> Result<Bytes, RpcError> {
     match tokio::time::timeout(limit, answer).await {
         Ok(Ok(answer)) => answer,
-        Ok(Err(_)) => Err(Failed::Lost(format!("the connection to {address} broke"))),
-        Err(_) => Err(Failed::Lost(format!("{address} gave no answer within {limit:?}"))),
+        Ok(Err(_)) => Err(RpcError::Lost(format!("the connection to {address} broke"))),
+        Err(_) => Err(RpcError::Lost(format!("{address} gave no answer within {limit:?}"))),
     }
 }
 

@@ -11,12 +11,14 @@
 use bytes::Bytes;
 use duramen_types::{ClusterId, DecodeError, HybridTime, Reader, Writer};
 
+use super::ReplicaId;
+
 const WHAT: &str = "message between nodes";
 const CRC: usize = 4;
 
 /// The type of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum RequestKind {
     /// The status exchange. Nodes that belong to no cluster yet send it too.
     Greet,
     /// Requests an id for a new replica.
@@ -44,7 +46,7 @@ pub enum Kind {
     Restrict,
 }
 
-impl Kind {
+impl RequestKind {
     const ALL: [Self; 14] = [
         Self::Greet,
         Self::Enrol,
@@ -86,7 +88,7 @@ impl Kind {
 /// A request as it is received.
 #[derive(Debug)]
 pub struct Request {
-    pub kind: Kind,
+    pub kind: RequestKind,
     /// `None` if the sender belongs to no cluster yet.
     pub cluster: Option<ClusterId>,
     /// The id of the recipient, or 0 if the sender doesn't know it.
@@ -97,6 +99,15 @@ pub struct Request {
 }
 
 impl Request {
+    pub const fn sender(&self) -> ReplicaId {
+        ReplicaId::new(self.from)
+    }
+
+    /// The node that the request is addressed to, if the sender knows its id.
+    pub fn recipient(&self) -> Option<ReplicaId> {
+        (self.to != 0).then_some(ReplicaId::new(self.to))
+    }
+
     pub fn encode(&self) -> Bytes {
         let mut out = Writer::with_capacity(self.body.len() + 48);
         out.u8(self.kind.code()).put(&self.cluster.map_or([0; 16], |cluster| *cluster.as_bytes()));
@@ -108,7 +119,7 @@ impl Request {
         let body = verify_checksum(bytes)?;
         let mut reader = Reader::new(WHAT, &body);
         let code = reader.u8()?;
-        let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.code() == code) else {
+        let Some(kind) = RequestKind::ALL.into_iter().find(|kind| kind.code() == code) else {
             return reader.invalid(format!("kind {code} is unknown here"));
         };
         let cluster = reader.array()?;
@@ -120,9 +131,9 @@ impl Request {
 }
 
 /// A response: a body, or the reason for the rejection.
-pub type Answer = Result<Bytes, String>;
+pub type PeerResponse = Result<Bytes, String>;
 
-pub fn encode_answer(time: HybridTime, answer: &Answer) -> Bytes {
+pub fn encode_response(time: HybridTime, answer: &PeerResponse) -> Bytes {
     let body = match answer {
         Ok(body) => &body[..],
         Err(refusal) => refusal.as_bytes(),
@@ -132,7 +143,7 @@ pub fn encode_answer(time: HybridTime, answer: &Answer) -> Bytes {
     append_checksum(out)
 }
 
-pub fn decode_answer(bytes: &Bytes) -> Result<(HybridTime, Answer), DecodeError> {
+pub fn decode_response(bytes: &Bytes) -> Result<(HybridTime, PeerResponse), DecodeError> {
     let body = verify_checksum(bytes)?;
     let mut reader = Reader::new(WHAT, &body);
     let (is_refused, time) = (reader.bool()?, HybridTime::from_micros(reader.u64()?));
@@ -166,9 +177,9 @@ mod tests {
     fn envelopes_round_trip() {
         for answer in [Ok(Bytes::from_static(b"body")), Err("no".to_owned())] {
             let time = HybridTime::from_micros(5);
-            assert_eq!(decode_answer(&encode_answer(time, &answer)).unwrap(), (time, answer));
+            assert_eq!(decode_response(&encode_response(time, &answer)).unwrap(), (time, answer));
         }
-        for kind in Kind::ALL {
+        for kind in RequestKind::ALL {
             let body = Bytes::from_static(b"entry");
             let request = Request { kind, cluster: None, to: 1, from: 2, time: HybridTime::ZERO, body };
             let read = Request::decode(&request.encode()).unwrap();
@@ -179,8 +190,14 @@ mod tests {
     #[test]
     fn flipped_bit_in_a_request_is_detected() {
         let body = Bytes::from_static(b"entry");
-        let request =
-            Request { kind: Kind::Append, cluster: None, to: 1, from: 2, time: HybridTime::ZERO, body };
+        let request = Request {
+            kind: RequestKind::Append,
+            cluster: None,
+            to: 1,
+            from: 2,
+            time: HybridTime::ZERO,
+            body,
+        };
         let sent = request.encode();
         for at in 0..sent.len() {
             let mut received = sent.to_vec();

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_state::ShardState;
-use duramen_types::{Index, Reader, Writer};
+use duramen_types::Index;
 use duramen_wal::Keep;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::storage::{Snapshot, SnapshotMeta};
 use tokio::time::Instant;
 
-use super::network::{InstallSnapshot, read_append, write_append_response};
-use super::raft::{ShardRaft, encode_vote, entry_id, log_id, stored_term, to_log};
+use super::raft::{ShardRaft, entry_id, log_id, stored_term, to_log};
 use super::rejection::Rejection;
+use super::rpc::{Body, InstallSnapshot};
 use super::sequencer::{has_lease, hold_time};
 use super::{BEATS, Shard};
 use crate::peers::Fence;
@@ -77,7 +77,7 @@ impl Shard {
 
     /// Whether this replica has neither led nor heard a leader for longer than an election takes.
     pub fn is_cut_off(&self) -> bool {
-        self.has_others() && self.is_silent(&self.contact.lock()) && !has_lease(&self.raft, self.lease)
+        self.has_peers() && self.is_silent(&self.contact.lock()) && !has_lease(&self.raft, self.lease)
     }
 
     /// Whether this replica has heard from a majority as the leader, or from a leader as a follower, within two leases.
@@ -108,9 +108,12 @@ impl Shard {
         self.contact.lock().stuck.1 >= 2 * BEATS
     }
 
-    /// Handles `AppendEntries`. Rejects the request if the disk has no space for its entries.
-    pub(super) async fn handle_append_entries(&self, body: &Bytes) -> Result<Bytes, Rejection> {
-        let request = read_append(&mut Reader::new("entries of a leader", body), body)?;
+    /// Handles an `AppendEntries` request of this size. Rejects the request if the disk has no space for its entries.
+    pub(super) async fn handle_append_entries(
+        &self,
+        request: AppendEntriesRequest<ShardRaft>,
+        bytes: usize,
+    ) -> Result<AppendEntriesResponse<ShardRaft>, Rejection> {
         if self.tail_guard.is_suspect() {
             return Err(Rejection::SuspectTail);
         }
@@ -123,54 +126,44 @@ impl Shard {
         let _reservation = if request.entries.is_empty() {
             None
         } else {
-            Some(self.room.reserve(&self.wal, body.len(), keep).await?)
+            Some(self.room.reserve(&self.wal, bytes, keep).await?)
         };
-        let answer = self.raft.append_entries(request).await?;
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+        let response = self.raft.append_entries(request).await?;
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
             self.contact.lock().heard = Some(Instant::now());
         }
-        let mut out = Writer::new();
-        write_append_response(&answer, &mut out);
-        Ok(out.into_bytes().into())
+        Ok(response)
     }
 
-    /// Installs the leader's snapshot. `state` loads the snapshot's state from the archive.
-    pub async fn go_on_from<F>(&self, body: &[u8], state: impl FnOnce(Index) -> F) -> Result<Bytes, String>
+    /// Installs the leader's snapshot. `load_state` loads the snapshot's state from the archive.
+    pub(crate) async fn install_snapshot<F, E>(
+        &self,
+        body: &Bytes,
+        load_state: impl FnOnce(Index) -> F,
+    ) -> Result<Bytes, Rejection>
     where
-        F: Future<Output = Result<ShardState, String>>,
+        F: Future<Output = Result<ShardState, E>>,
+        E: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         if self.tail_guard.is_suspect() {
-            return Err(Rejection::SuspectTail.to_string());
+            return Err(Rejection::SuspectTail);
         }
-        let mut reader = Reader::new("reference of a leader", body);
-        let InstallSnapshot { vote, last, membership } =
-            InstallSnapshot::read(&mut reader).map_err(|error| error.to_string())?;
-        let state = state(last.index.next()).await?;
+        let InstallSnapshot { vote, last, membership } = Body::decode(body)?;
+        let state = load_state(last.index.next()).await.map_err(|error| Rejection::NoState(error.into()))?;
         if state.applied() != Some(last) {
-            return Err(format!(
-                "shard {}: the archive has another entry than the leader's log before {last}",
-                self.id
-            ));
+            return Err(Rejection::OtherArchivedEntry { shard: self.id, last });
         }
         // The archived state would replace the applied one, and with it the evidence.
         let applied = self.view.state.read().applied();
         let is_contradicted =
             applied.is_some_and(|own| state.term_at(own.index).is_some_and(|term| term != own.term));
         if let Some(peers) = self.peers.as_ref().filter(|_| is_contradicted) {
-            return Err(peers.fence(Fence::Contradicted { shard: self.id }));
+            return Err(Rejection::Fenced(peers.fence(Fence::Contradicted { shard: self.id })));
         }
         // A checkpoint that fails would stop the shard.
-        let _reservation = self
-            .room
-            .reserve(&self.wal, state.encode().len(), Keep::Eighth)
-            .await
-            .map_err(|error| error.to_string())?;
+        let _reservation = self.room.reserve(&self.wal, state.encode().len(), Keep::Eighth).await?;
         let meta = SnapshotMeta { last_log_id: Some(log_id(last)), last_membership: membership };
-        let done =
-            self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: Some(Box::new(state)) }).await;
-        let vote = done.map_err(|error| error.to_string())?.vote;
-        let mut out = Writer::new();
-        out.short_bytes(&encode_vote(&vote));
-        Ok(out.into_bytes().into())
+        let snapshot = Snapshot { meta, snapshot: Some(Box::new(state)) };
+        Ok(self.raft.install_full_snapshot(vote, snapshot).await?.vote.encode())
     }
 }

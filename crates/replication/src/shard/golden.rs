@@ -10,7 +10,7 @@ use bytes::Bytes;
 use duramen_state::{Applied, BatchOutcome};
 use duramen_types::{
     ChainValue, ClusterId, ControlOp, Entry, EntryBody, EntryHead, EntryId, HybridTime, Index, Offset,
-    Reader, ShardId, SystemClock, Term, Writer,
+    ShardId, SystemClock, Term,
 };
 use duramen_wal::Keep;
 use futures::future::BoxFuture;
@@ -24,18 +24,19 @@ use openraft::raft::{
 use openraft::storage::{Snapshot, SnapshotMeta};
 use openraft::{EntryPayload, Membership, RaftNetworkFactory as _, StoredMembership};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 
-use super::network::{self, InstallSnapshot, RaftClient, RaftNetwork};
-use super::raft::{RaftEntry, RaftLogId, RaftVote, encode_vote, from_log, log_id, to_log};
-use super::sequencer::{read_forwarded, write_forward_result};
-use super::{Job, NotProposed, Outcome, Waiting, is_handed_over};
+use super::network::{RaftClient, RaftNetwork};
+use super::raft::{RaftEntry, RaftLogId, RaftVote, from_log, log_id, to_log};
+use super::rpc::{Body, InstallSnapshot, Propose, ProposeResponse};
+use super::{NotProposed, Outcome, is_leadership_transfer};
 use crate::golden::GOLDEN;
-use crate::peers::{Failed, Greeting, Kind, Me, Peers, Request, Transport, encode_answer, joined};
+use crate::peers::{
+    LocalIdentity, PeerStatus, Peers, ReplicaId, Request, RequestKind, RpcError, Transport, encode_response,
+};
 use crate::time::HybridClock;
 
 const SHARD: ShardId = ShardId::new(3);
-const FOLLOWER: u64 = joined(2);
+const FOLLOWER: u64 = ReplicaId::joined_at(Index::new(2)).get();
 const TIME: HybridTime = HybridTime::from_micros(1_700_000_000_000_000);
 
 /// A peer that gives a fixed response and keeps the last request.
@@ -46,31 +47,36 @@ struct ScriptedPeer {
 }
 
 impl Transport for ScriptedPeer {
-    fn send(&self, _: &str, request: Bytes, _: Duration) -> BoxFuture<'static, Result<Bytes, Failed>> {
+    fn send(&self, _: &str, request: Bytes, _: Duration) -> BoxFuture<'static, Result<Bytes, RpcError>> {
         *self.request.lock() = Some(Request::decode(&request).unwrap());
-        Box::pin(std::future::ready(Ok(encode_answer(TIME, &Ok(self.response.clone())))))
+        Box::pin(std::future::ready(Ok(encode_response(TIME, &Ok(self.response.clone())))))
     }
 }
 
 impl ScriptedPeer {
-    /// Checks the response that `write` encodes against its golden file, and returns a client whose peer gives that response.
-    async fn responding(name: &str, write: impl FnOnce(&mut Writer)) -> (Arc<Self>, RaftClient) {
-        let mut out = Writer::new();
-        write(&mut out);
-        let response = GOLDEN.assert_golden(name, &out.into_bytes()).into();
+    /// Checks the encoding of `response` against its golden file, and returns a client whose peer gives that response.
+    async fn responding(name: &str, response: &impl Body) -> (Arc<Self>, RaftClient) {
+        let response = GOLDEN.assert_golden(name, &response.encode()).into();
         let peer = Arc::new(Self { response, request: Mutex::default() });
-        let me =
-            Me { cluster: ClusterId::from_bytes([7; 16]), replica: 1, address: String::new(), process: 1 };
+        let me = LocalIdentity {
+            cluster: ClusterId::from_bytes([7; 16]),
+            replica: 1,
+            address: String::new(),
+            process: 1,
+        };
         let peers = Peers::new(me, peer.clone(), Arc::new(HybridClock::new(Arc::new(SystemClock::new()))));
         peers
-            .met(Arc::new(Greeting { replica: FOLLOWER, ..Greeting::default() }), Some("follower:1"))
+            .record_status(
+                Arc::new(PeerStatus { replica: FOLLOWER, ..PeerStatus::default() }),
+                Some("follower:1"),
+            )
             .unwrap();
         let mut network = RaftNetwork { shard: SHARD, peers: Some(Arc::new(peers)), wal: None };
         (peer, network.new_client(FOLLOWER, &EmptyNode::default()).await)
     }
 
     /// Checks the last request against its golden file, and returns the part after the shard's number.
-    fn assert_request(&self, kind: Kind, name: &str) -> Bytes {
+    fn assert_request(&self, kind: RequestKind, name: &str) -> Bytes {
         let request = self.request.lock().take().unwrap();
         assert_eq!(request.kind, kind);
         Bytes::from(GOLDEN.assert_golden(name, &request.body)).slice(2..)
@@ -95,11 +101,10 @@ fn id(index: u64) -> Option<RaftLogId> {
 
 /// A joint configuration with a learner.
 fn membership() -> Membership<u64, EmptyNode> {
-    Membership::new_with_defaults(vec![BTreeSet::from([1]), BTreeSet::from([1, FOLLOWER])], [joined(9)])
-}
-
-fn reader(bytes: &[u8]) -> Reader<'_> {
-    Reader::new("golden file", bytes)
+    Membership::new_with_defaults(
+        vec![BTreeSet::from([1]), BTreeSet::from([1, FOLLOWER])],
+        [ReplicaId::joined_at(Index::new(9)).get()],
+    )
 }
 
 #[tokio::test]
@@ -120,8 +125,7 @@ async fn append_entries_matches_golden_files() {
         ("higher-vote", AppendEntriesResponse::HigherVote(vote(6, false))),
     ] {
         let name = format!("peer-append-{name}.bin");
-        let (peer, mut client) =
-            ScriptedPeer::responding(&name, |out| network::write_append_response(&response, out)).await;
+        let (peer, mut client) = ScriptedPeer::responding(&name, &response).await;
         let request = AppendEntriesRequest {
             vote: vote(5, true),
             prev_log_id: id(10),
@@ -129,8 +133,8 @@ async fn append_entries_matches_golden_files() {
             leader_commit: id(9),
         };
         assert_eq!(client.append_entries(request, option()).await.unwrap(), response);
-        let body = peer.assert_request(Kind::Append, "peer-append.bin");
-        let decoded = network::read_append(&mut reader(&body), &body).unwrap();
+        let body = peer.assert_request(RequestKind::Append, "peer-append.bin");
+        let decoded = AppendEntriesRequest::decode(&body).unwrap();
         assert_eq!(
             (decoded.vote, decoded.prev_log_id, decoded.leader_commit),
             (vote(5, true), id(10), id(9))
@@ -142,25 +146,21 @@ async fn append_entries_matches_golden_files() {
 #[tokio::test]
 async fn vote_and_pre_vote_match_golden_files() {
     let granted = VoteResponse::new(vote(5, false), id(8), true);
-    let (peer, mut client) =
-        ScriptedPeer::responding("peer-vote-granted.bin", |out| network::write_vote_response(&granted, out))
-            .await;
+    let (peer, mut client) = ScriptedPeer::responding("peer-vote-granted.bin", &granted).await;
     let mut request = VoteRequest::new(vote(5, false), id(10));
     request.leadership_transfer = true;
     assert_eq!(client.vote(request.clone(), option()).await.unwrap(), granted);
-    let body = peer.assert_request(Kind::Vote, "peer-vote.bin");
-    assert_eq!(network::read_vote(&mut reader(&body)).unwrap(), request);
-    assert!(is_handed_over(&body));
+    let body = peer.assert_request(RequestKind::Vote, "peer-vote.bin");
+    assert_eq!(VoteRequest::decode(&body).unwrap(), request);
+    assert!(is_leadership_transfer(&body));
 
     let denied = VoteResponse::new(vote(6, true), None, false);
-    let (peer, mut client) =
-        ScriptedPeer::responding("peer-vote-denied.bin", |out| network::write_vote_response(&denied, out))
-            .await;
+    let (peer, mut client) = ScriptedPeer::responding("peer-vote-denied.bin", &denied).await;
     let request = VoteRequest::new(vote(5, false), None);
     assert_eq!(client.pre_vote(request.clone(), option()).await.unwrap(), denied);
-    let body = peer.assert_request(Kind::PreVote, "peer-pre-vote.bin");
-    assert_eq!(network::read_vote(&mut reader(&body)).unwrap(), request);
-    assert!(!is_handed_over(&body));
+    let body = peer.assert_request(RequestKind::PreVote, "peer-pre-vote.bin");
+    assert_eq!(VoteRequest::decode(&body).unwrap(), request);
+    assert!(!is_leadership_transfer(&body));
 }
 
 #[tokio::test]
@@ -174,28 +174,25 @@ async fn leadership_transfer_matches_golden_files() {
         ("not-flushed", Err(TransferLeaderError::LogNotFlushed { expected: id(10), actual: id(8) })),
     ] {
         let name = format!("peer-transfer-{name}.bin");
-        let (peer, mut client) =
-            ScriptedPeer::responding(&name, |out| network::write_transfer_response(&response, out)).await;
+        let (peer, mut client) = ScriptedPeer::responding(&name, &response).await;
         let request = TransferLeaderRequest::new(vote(5, true), FOLLOWER, id(10));
         assert_eq!(client.transfer_leader(request.clone(), option()).await.unwrap(), response);
-        let body = peer.assert_request(Kind::TransferLeader, "peer-transfer.bin");
-        assert_eq!(network::read_transfer(&mut reader(&body)).unwrap(), request);
+        let body = peer.assert_request(RequestKind::TransferLeader, "peer-transfer.bin");
+        assert_eq!(TransferLeaderRequest::decode(&body).unwrap(), request);
     }
 }
 
 #[tokio::test]
 async fn install_snapshot_matches_golden_files() {
-    let write = |out: &mut Writer| {
-        out.short_bytes(&encode_vote(&vote(6, false)));
-    };
-    let (peer, mut client) = ScriptedPeer::responding("peer-install-snapshot-response.bin", write).await;
+    let (peer, mut client) =
+        ScriptedPeer::responding("peer-install-snapshot-response.bin", &vote(6, false)).await;
     let stored = StoredMembership::new(id(7), membership());
     let meta = SnapshotMeta { last_log_id: id(10), last_membership: stored.clone() };
     let snapshot = Snapshot { meta, snapshot: None };
     let response = client.full_snapshot(vote(5, true), snapshot, std::future::pending(), option()).await;
     assert_eq!(response.unwrap().vote, vote(6, false));
-    let body = peer.assert_request(Kind::GoOnFrom, "peer-install-snapshot.bin");
-    let decoded = InstallSnapshot::read(&mut reader(&body)).unwrap();
+    let body = peer.assert_request(RequestKind::GoOnFrom, "peer-install-snapshot.bin");
+    let decoded = InstallSnapshot::decode(&body).unwrap();
     assert_eq!((decoded.vote, decoded.last, decoded.membership), (vote(5, true), entry_id(10), stored));
 }
 
@@ -207,9 +204,8 @@ fn golden_proposal_decodes_with_every_reserve_code() {
     for (code, expected) in (0..).zip([Keep::All, Keep::Half, Keep::Quarter, Keep::Eighth]) {
         let mut body = golden[2..].to_vec();
         body[0] = code;
-        let job = read_forwarded(body.into(), Waiting::for_outcome(oneshot::channel().0)).unwrap();
-        let Job::Foreign(entry, keep, waiting) = job else { panic!("{job:?}") };
-        assert_eq!((keep, waiting.is_local), (expected, false));
+        let Propose { keep, is_local, entry } = Propose::decode(&body.into()).unwrap();
+        assert_eq!((keep, is_local), (expected, false));
         assert!(matches!(entry.body(), EntryBody::Control(ControlOp::CreateTenant { .. })), "{entry:?}");
     }
 }
@@ -230,6 +226,8 @@ fn proposal_responses_match_golden_files() {
         ("disk-full", Some(Err(NotProposed::Log(Arc::new(disk_full))))),
         ("unknown", None),
     ] {
-        GOLDEN.assert_golden(&format!("peer-propose-{name}.bin"), &write_forward_result(result));
+        let response = result.map_or(ProposeResponse::Unknown, ProposeResponse::from);
+        let golden = GOLDEN.assert_golden(&format!("peer-propose-{name}.bin"), &response.encode());
+        assert_eq!(ProposeResponse::decode(&golden.into()).unwrap(), response);
     }
 }

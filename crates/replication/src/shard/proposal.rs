@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 /// A request that waits for an entry's outcome, and the resources that it holds until then.
 #[derive(Debug)]
-pub struct Waiting {
+pub struct Waiter {
     /// Receives the outcome when the entry is applied, or earlier if it is provisional. If it is dropped instead, the outcome is unknown.
     pub outcome: oneshot::Sender<Result<Outcome, NotProposed>>,
     /// The batch's share of the node's byte budget.
@@ -25,7 +25,7 @@ pub struct Waiting {
     pub since: Instant,
 }
 
-impl Waiting {
+impl Waiter {
     /// Sends the outcome of the applied entry, in which the request's batches begin at `item`.
     pub fn tell(self, id: EntryId, applied: &Arc<Applied>, item: usize) {
         drop(self.budget);
@@ -87,7 +87,7 @@ pub struct Outcome {
 #[derive(Debug)]
 pub struct Share {
     pub first: usize,
-    pub waiting: Waiting,
+    pub waiting: Waiter,
     /// Another node forwarded the batches.
     pub is_forwarded: bool,
 }

@@ -13,11 +13,11 @@ use super::entry_reader::{EntryReader, ReadError};
 use super::log_store::{LogStore, write};
 use super::raft::{RaftMembership, decode_vote, io_error, seeded_vote, sole_voter};
 use super::window::Window;
-use super::{Machine, Surroundings, View};
+use super::{Machine, ShardContext, View};
 use crate::index::HotIndex;
 
 /// The last entry of a snapshot whose installation the WAL has announced, if the Raft log doesn't reach that entry.
-fn announced(shard: ShardId, context: &Surroundings) -> Option<EntryId> {
+fn announced(shard: ShardId, context: &ShardContext) -> Option<EntryId> {
     announced_in(&context.wal, shard).filter(|_| context.peers.is_some())
 }
 
@@ -67,7 +67,7 @@ pub async fn check_member_replica(
 }
 
 /// Completes a snapshot installation that crashed after writing the checkpoint and before purging the Raft log.
-pub async fn finish_snapshot_install(shard: ShardId, context: &Surroundings) -> io::Result<()> {
+pub async fn finish_snapshot_install(shard: ShardId, context: &ShardContext) -> io::Result<()> {
     let Some(id) = announced(shard, context) else { return Ok(()) };
     match Checkpoint::load(&*context.disk, &context.checkpoints, shard) {
         Ok(Some(checkpoint)) if checkpoint.state.applied() == Some(id) => {
@@ -81,7 +81,7 @@ pub async fn finish_snapshot_install(shard: ShardId, context: &Surroundings) -> 
 /// as committed.
 pub fn recover(
     id: ShardId,
-    context: &Surroundings,
+    context: &ShardContext,
     initial_membership: RaftMembership,
 ) -> io::Result<(LogStore, Machine, Arc<View>)> {
     let log = context.wal.log_state(id);
@@ -152,7 +152,7 @@ pub fn recover(
 /// Writes a checkpoint of `state`, and returns the WAL records that make the Raft log start after it, in a later term.
 ///
 /// The checkpoint is durable on return. The caller must submit the records.
-pub fn seed(context: &Surroundings, state: ShardState, log: &LogState) -> io::Result<Vec<Record>> {
+pub fn seed(context: &ShardContext, state: ShardState, log: &LogState) -> io::Result<Vec<Record>> {
     let Some(last) = state.applied() else { return Ok(Vec::new()) };
     let shard = state.shard();
     let membership = sole_voter(context.node.get(), Some(last));

@@ -1,21 +1,24 @@
 //! Why a replica rejects a peer's request.
 
-use duramen_types::DecodeError;
+use duramen_types::{DecodeError, EntryId, ShardId};
 use openraft::error::{Fatal, RaftError};
 
 use super::NotProposed;
 use super::raft::ShardRaft;
-use crate::peers::Kind;
 
 /// It travels as text, which the sender only logs.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Rejection {
+#[non_exhaustive]
+pub enum Rejection {
     #[error(transparent)]
     Malformed(#[from] DecodeError),
-    #[error("{0:?} is not a request for a replica")]
-    WrongKind(Kind),
     #[error("this replica's WAL tail was cut, and its peers have not ruled out a loss yet")]
     SuspectTail,
+    /// The state for `InstallSnapshot` can't be loaded from the archive.
+    #[error(transparent)]
+    NoState(Box<dyn std::error::Error + Send + Sync>),
+    #[error("shard {shard}: the archive has another entry than the leader's log before {last}")]
+    OtherArchivedEntry { shard: ShardId, last: EntryId },
     /// The request made this node fence itself, with this message.
     #[error("{0}")]
     Fenced(String),

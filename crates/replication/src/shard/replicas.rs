@@ -1,9 +1,10 @@
-//! A shard's interaction with its other replicas: read barriers, peer requests, membership changes and leadership transfer.
+//! A shard's interaction with its other replicas: read barriers, membership changes and leadership transfer.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::Duration;
 
-use bytes::Bytes;
-use duramen_types::{EntryBody, EntryId, ManifestNumber, Reader, Writer};
+use duramen_types::{EntryBody, EntryId, Index, ManifestNumber};
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::impls::EmptyNode;
@@ -11,12 +12,11 @@ use openraft::{Instant as _, ReadPolicy};
 use tokio::sync::{SemaphorePermit, oneshot};
 use tokio::time::Instant;
 
-use super::network::{InstallSnapshot, get_vote};
-use super::raft::log_id;
-use super::rejection::Rejection;
-use super::sequencer::{IN_FLIGHT, hold_time, read_forwarded, write_forward_result};
-use super::{Duration, Index, Job, Kind, Machine, NotProposed, Shard, Waiting, io, io_error, network};
-use crate::peers::{Answer, Message, Report, ShardMessage, decode_number, encode_number};
+use super::raft::{io_error, log_id};
+use super::rpc::{InstallSnapshot, ReadIndex, call};
+use super::sequencer::{IN_FLIGHT, hold_time};
+use super::{Job, Machine, NotProposed, Shard, Waiter};
+use crate::peers::{ReplicaId, ReplicaReport};
 
 /// The timeout of a `ReadIndex` request to the leader.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(500);
@@ -32,49 +32,54 @@ const REPORTED_MARKS: usize = 3;
 
 /// The replicas of a shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Members {
+pub struct ReplicaSet {
     /// The voters. During a membership change, these are the new voters.
-    pub voters: BTreeSet<u64>,
+    pub voters: BTreeSet<ReplicaId>,
     /// All replicas, including learners.
-    pub replicas: BTreeSet<u64>,
+    pub replicas: BTreeSet<ReplicaId>,
     /// A change of voters is in progress (joint consensus).
     pub is_changing: bool,
 }
 
+fn raw_ids(ids: BTreeSet<ReplicaId>) -> BTreeSet<u64> {
+    ids.into_iter().map(ReplicaId::get).collect()
+}
+
 impl Shard {
+    fn own_id(&self) -> ReplicaId {
+        ReplicaId::new(*self.raft.node_id())
+    }
+
     /// Whether there may be other replicas.
-    pub const fn has_others(&self) -> bool {
+    pub const fn has_peers(&self) -> bool {
         self.peers.is_some()
     }
 
     /// Tells the other replicas how far the shard is archived, so that they may purge those entries.
     pub fn note_archived(&self, manifest: Option<ManifestNumber>, end: Index) {
-        if let Some(manifest) = manifest.filter(|_| self.has_others()) {
+        if let Some(manifest) = manifest.filter(|_| self.has_peers()) {
             // The outcome is ignored, because the next such entry supersedes this one.
             let (sender, _) = oneshot::channel();
-            self.submit(Job::Own(EntryBody::Archived { manifest, end }, Waiting::for_outcome(sender)));
+            self.submit(Job::Own(EntryBody::Archived { manifest, end }, Waiter::for_outcome(sender)));
         }
     }
 
     /// The read barrier: waits until this replica has applied everything that was committed before the call. On a single node it returns at
     /// once.
-    pub async fn settle(&self) -> Result<(), NotProposed> {
+    pub async fn read_barrier(&self) -> Result<(), NotProposed> {
         let Some(peers) = &self.peers else { return Ok(()) };
         let until = Instant::now() + hold_time(self.lease);
         loop {
-            if self.committed().await.is_some() {
+            if self.read_index().await.is_some() {
                 return Ok(());
             }
-            if let Some(leader) = self.leader().filter(|leader| *leader != peers.me.replica) {
-                let query = Message::Shard(ShardMessage::new(Kind::Committed, self.id, Bytes::new()));
-                if let Ok(response) = peers.send(leader, &query, READ_INDEX_TIMEOUT).await
-                    && let Ok(end) = decode_number(&response)
-                {
-                    let mut applied = self.view.watch();
-                    let reached = applied.wait_for(|progress| progress.end >= Index::new(end));
-                    let reached = tokio::time::timeout_at(until, reached).await;
-                    return reached.map(drop).map_err(|_| NotProposed::Behind(self.id));
-                }
+            if let Some(leader) = self.leader_id().filter(|leader| *leader != peers.id())
+                && let Ok(end) = call(peers, leader, self.id, &ReadIndex, READ_INDEX_TIMEOUT).await
+            {
+                let mut applied = self.view.watch();
+                let reached =
+                    tokio::time::timeout_at(until, applied.wait_for(|progress| progress.end >= end)).await;
+                return reached.map(drop).map_err(|_| NotProposed::Behind(self.id));
             }
             if Instant::now() >= until {
                 return Err(NotProposed::NoLeader(self.id));
@@ -84,12 +89,12 @@ impl Shard {
     }
 
     /// Whether this node has applied everything that was committed before the call, because it is a single node or the confirmed leader.
-    pub async fn has_all(&self) -> bool {
-        !self.has_others() || self.committed().await.is_some()
+    pub async fn is_up_to_date(&self) -> bool {
+        !self.has_peers() || self.read_index().await.is_some()
     }
 
     /// If this node is the confirmed leader: the end of the committed entries, all of which it has applied.
-    fn committed(&self) -> BoxFuture<'_, Option<Index>> {
+    pub(super) fn read_index(&self) -> BoxFuture<'_, Option<Index>> {
         Box::pin(async move {
             if !self.is_leader() {
                 return None;
@@ -102,77 +107,68 @@ impl Shard {
         })
     }
 
-    /// Handles a peer's request; `body` begins after the shard's number. The error is the text of the rejection on the wire.
-    pub async fn answer(&self, kind: Kind, body: Bytes) -> Answer {
-        self.handle(kind, body).await.map_err(|rejection| rejection.to_string())
-    }
-
-    async fn handle(&self, kind: Kind, body: Bytes) -> Result<Bytes, Rejection> {
-        match kind {
-            Kind::Committed => {
-                Ok(encode_number(self.committed().await.ok_or(NotProposed::NotLeader(self.id))?.get()))
-            }
-            Kind::Propose => {
-                let (sender, outcome) = oneshot::channel();
-                self.submit(read_forwarded(body, Waiting::for_outcome(sender))?);
-                Ok(write_forward_result(outcome.await.ok()))
-            }
-            Kind::Append => self.handle_append_entries(&body).await,
-            _ => {
-                network::answer(
-                    &self.raft,
-                    &self.tail_guard,
-                    kind,
-                    &mut Reader::new("request of a peer", &body),
-                )
-                .await
-            }
-        }
-    }
-
     /// The latest membership that this replica knows.
-    pub fn members(&self) -> Members {
+    pub fn replica_set(&self) -> ReplicaSet {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
-        Members {
-            voters: membership.get_joint_config().last().cloned().unwrap_or_default(),
-            replicas: membership.nodes().map(|(node, _)| *node).collect(),
+        ReplicaSet {
+            voters: membership
+                .get_joint_config()
+                .last()
+                .into_iter()
+                .flatten()
+                .copied()
+                .map(ReplicaId::new)
+                .collect(),
+            replicas: membership.nodes().map(|(node, _)| ReplicaId::new(*node)).collect(),
             is_changing: membership.get_joint_config().len() > 1,
         }
     }
 
     /// The replicas in the latest committed membership that this replica knows.
-    pub fn committed_replicas(&self) -> BTreeSet<u64> {
+    pub fn committed_replica_ids(&self) -> BTreeSet<ReplicaId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        metrics.committed_membership_config.membership().nodes().map(|(node, _)| *node).collect()
+        metrics
+            .committed_membership_config
+            .membership()
+            .nodes()
+            .map(|(node, _)| ReplicaId::new(*node))
+            .collect()
     }
 
     /// This replica's progress, for the status exchange.
-    pub fn report(&self) -> Report {
+    pub fn report(&self) -> ReplicaReport {
         let mut marks = self.view.marks.of(&self.view.state.read());
         marks.truncate(REPORTED_MARKS);
         // Read `applied` first. Entries that were synced but not yet applied could be replaced between the two reads.
         let applied = self.view.progress().end.get();
         let log = self.wal.log_state(self.id);
         let synced = log.flushed.get();
-        Report { received: log.end.get(), synced, kept: if applied <= synced { applied } else { 0 }, marks }
+        ReplicaReport {
+            received: log.end.get(),
+            synced,
+            kept: if applied <= synced { applied } else { 0 },
+            marks,
+        }
     }
 
     /// Whether another replica has the same history. `None` if the two have no chain value for a common entry.
-    pub fn agrees(&self, other: &Report) -> Option<bool> {
+    pub fn agrees(&self, other: &ReplicaReport) -> Option<bool> {
         let ours = self.view.marks.of(&self.view.state.read());
         other.marks.iter().find_map(|(end, theirs)| Some(ours.iter().find(|(at, _)| at == end)?.1 == *theirs))
     }
 
     /// On the leader: for each replica, the end of the committed entries that it has acknowledged.
-    pub fn acknowledged(&self) -> Vec<(u64, u64)> {
+    pub fn acknowledged_ends(&self) -> BTreeMap<ReplicaId, Index> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let replication = metrics.replication.iter().flatten();
         replication
-            .filter_map(|(node, at)| Some((*node, (*at).min(metrics.last_applied)?.index() + 1)))
+            .filter_map(|(node, at)| {
+                Some((ReplicaId::new(*node), Index::new((*at).min(metrics.last_applied)?.index() + 1)))
+            })
             .collect()
     }
 
@@ -182,27 +178,29 @@ impl Shard {
     }
 
     /// On the leader: for each replica, the number of entries that it lacks.
-    pub fn behind(&self) -> BTreeMap<u64, u64> {
+    pub fn replication_lag(&self) -> BTreeMap<ReplicaId, u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let end = metrics.last_log_index.map_or(0, |last| last + 1);
         let replication = metrics.replication.iter().flatten();
         replication
-            .map(|(node, at)| (*node, end - at.as_ref().map_or(0, |at| at.index() + 1).min(end)))
+            .map(|(node, at)| {
+                (ReplicaId::new(*node), end - at.as_ref().map_or(0, |at| at.index() + 1).min(end))
+            })
             .collect()
     }
 
     /// On the leader: the replicas that are responsive and nearly caught up.
-    pub fn near(&self) -> BTreeSet<u64> {
-        let (behind, answering) = (self.behind(), self.answering(hold_time(self.lease)));
-        let is_near = |node: &u64| {
-            answering.contains(node) && behind.get(node).is_some_and(|lacks| *lacks <= CAUGHT_UP_LAG)
+    pub fn caught_up_replicas(&self) -> BTreeSet<ReplicaId> {
+        let (behind, responsive) = (self.replication_lag(), self.responsive_replicas(hold_time(self.lease)));
+        let is_caught_up = |node: &ReplicaId| {
+            responsive.contains(node) && behind.get(node).is_some_and(|lacks| *lacks <= CAUGHT_UP_LAG)
         };
-        self.acknowledged().into_iter().map(|(node, _)| node).filter(is_near).collect()
+        self.acknowledged_ends().into_keys().filter(is_caught_up).collect()
     }
 
     /// On the leader: this node, and the replicas that have responded within `age`.
-    pub fn answering(&self, age: Duration) -> BTreeSet<u64> {
+    pub fn responsive_replicas(&self, age: Duration) -> BTreeSet<ReplicaId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let heard = metrics
@@ -210,11 +208,11 @@ impl Shard {
             .iter()
             .flatten()
             .filter(|(_, at)| at.is_some_and(|at| at.into_inner().elapsed() < age));
-        heard.map(|(node, _)| *node).chain([metrics.id]).collect()
+        heard.map(|(node, _)| *node).chain([metrics.id]).map(ReplicaId::new).collect()
     }
 
     /// Sends a new replica a snapshot at the archive's end, so that the leader only has to replicate the later entries.
-    pub async fn refer(&self, replica: u64) -> io::Result<()> {
+    pub async fn send_initial_snapshot(&self, replica: ReplicaId) -> io::Result<()> {
         let end = (*self.archived.borrow()).min(self.view.progress().end);
         let last =
             end.previous().and_then(|index| Some(EntryId { index, term: self.wal.term_of(self.id, index)? }));
@@ -225,54 +223,50 @@ impl Shard {
         let meta = meta.await.map_err(io_error)?;
         let vote = self.raft.metrics().borrow_watched().vote;
         if !vote.committed
-            || vote.leader_id.voted_for != peers.me.replica
+            || vote.leader_id.voted_for != peers.id().get()
             || vote.leader_id.term < last.term.get()
         {
             return Err(io_error(NotProposed::NotLeader(self.id)));
         }
-        let mut out = Writer::new();
-        InstallSnapshot::write(&vote, &meta, out.u16(self.id.get()));
-        let answer = peers
-            .ask(replica, Kind::GoOnFrom, out.into_bytes().into(), INITIAL_SNAPSHOT_TIMEOUT)
-            .await
-            .map_err(io_error)?;
-        if get_vote(&mut Reader::new("answer of a peer", &answer)).map_err(io_error)? == vote {
-            peers.acknowledged(replica, self.id, end.get());
+        let request = InstallSnapshot { vote, last, membership: meta.last_membership };
+        if call(peers, replica, self.id, &request, INITIAL_SNAPSHOT_TIMEOUT).await.map_err(io_error)? == vote
+        {
+            peers.record_committed_end(replica, self.id, end);
         }
         Ok(())
     }
 
     /// Adds a replica as a learner.
-    pub async fn add(&self, replica: u64) -> io::Result<()> {
-        self.raft.add_learner(replica, EmptyNode::default(), false).await.map(drop).map_err(io_error)
+    pub async fn add_learner(&self, replica: ReplicaId) -> io::Result<()> {
+        self.raft.add_learner(replica.get(), EmptyNode::default(), false).await.map(drop).map_err(io_error)
     }
 
     /// Changes the voters. A former voter is removed from the group, and doesn't become a learner.
-    pub async fn vote_by(&self, voters: BTreeSet<u64>) -> io::Result<()> {
-        let _closed = if voters.contains(self.raft.node_id()) { None } else { self.close_window().await };
-        self.raft.change_membership(voters, false).await.map(drop).map_err(io_error)
+    pub async fn change_voters(&self, voters: BTreeSet<ReplicaId>) -> io::Result<()> {
+        let _closed = if voters.contains(&self.own_id()) { None } else { self.close_window().await };
+        self.raft.change_membership(raw_ids(voters), false).await.map(drop).map_err(io_error)
     }
 
     /// Removes learners from the group.
-    pub async fn drop_learners(&self, learners: BTreeSet<u64>) -> io::Result<()> {
-        let change = openraft::ChangeMembers::RemoveNodes(learners);
+    pub async fn remove_learners(&self, learners: BTreeSet<ReplicaId>) -> io::Result<()> {
+        let change = openraft::ChangeMembers::RemoveNodes(raw_ids(learners));
         self.raft.change_membership(change, false).await.map(drop).map_err(io_error)
     }
 
-    /// Transfers the leadership before a shutdown, to `heir` if it is caught up. This node never proposes anything afterwards.
-    pub async fn hand_over(&self, heir: Option<u64>) {
-        let is_heir = |node| Some(node) == heir;
+    /// Transfers the leadership before a shutdown, to `successor` if it is caught up. This node never proposes anything afterwards.
+    pub async fn resign(&self, successor: Option<ReplicaId>) {
+        let is_successor = |node| Some(node) == successor;
         if let Some(permits) =
-            self.transfer_leadership(|node| is_heir(node) || self.next_leader(is_heir).is_none()).await
+            self.transfer_to_best(|node| is_successor(node) || self.next_leader(is_successor).is_none()).await
         {
             permits.forget();
         }
     }
 
-    /// Transfers the leadership to a replica for which `is_fit` is true, if there is one.
-    pub async fn step_back(&self, is_fit: impl Fn(u64) -> bool + Sync) {
-        if self.is_leader() && self.next_leader(&is_fit).is_some() {
-            self.transfer_leadership(&is_fit).await;
+    /// Transfers the leadership to a replica for which `is_eligible` is true, if there is one.
+    pub async fn transfer_leadership(&self, is_eligible: impl Fn(ReplicaId) -> bool + Sync) {
+        if self.is_leader() && self.next_leader(&is_eligible).is_some() {
+            self.transfer_to_best(&is_eligible).await;
         }
     }
 
@@ -280,17 +274,17 @@ impl Shard {
     ///
     /// Entries in flight are committed first, so no append is left without an outcome. Nothing is proposed while the returned permits are
     /// held, so jobs that arrive in the meantime go to the next leader.
-    async fn transfer_leadership(&self, is_fit: impl Fn(u64) -> bool) -> Option<SemaphorePermit<'_>> {
+    async fn transfer_to_best(&self, is_eligible: impl Fn(ReplicaId) -> bool) -> Option<SemaphorePermit<'_>> {
         let _closed = self.close_window().await;
         let until = Instant::now() + MAX_TRANSFER_WAIT.min(self.lease * 4);
         // Without a majority there is nobody to hand over to.
         let permits =
             tokio::time::timeout_at(until, self.in_flight.acquire_many(IN_FLIGHT)).await.ok()?.ok()?;
-        while self.leader().is_none_or(|leader| leader == *self.raft.node_id()) && Instant::now() < until {
+        while self.leader_id().is_none_or(|leader| leader == self.own_id()) && Instant::now() < until {
             let asked = Instant::now();
             if self.is_leader() {
-                let Some(next) = self.next_leader(&is_fit) else { break };
-                let _ = self.raft.trigger().transfer_leader(next).await;
+                let Some(next) = self.next_leader(&is_eligible) else { break };
+                let _ = self.raft.trigger().transfer_leader(next.get()).await;
             }
             // A second request would restart the target's election, so wait for one lease.
             while self.is_leader() && asked.elapsed() < self.lease {
@@ -302,10 +296,10 @@ impl Shard {
     }
 
     /// The eligible voter that lacks the fewest entries, among those that are responsive and nearly caught up.
-    fn next_leader(&self, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
-        let able = &self.members().voters & &self.answering(self.lease);
-        let others = self.behind().into_iter().filter(|(node, lacks)| {
-            able.contains(node) && node != self.raft.node_id() && *lacks <= CAUGHT_UP_LAG && is_fit(*node)
+    fn next_leader(&self, is_eligible: impl Fn(ReplicaId) -> bool) -> Option<ReplicaId> {
+        let able = &self.replica_set().voters & &self.responsive_replicas(self.lease);
+        let others = self.replication_lag().into_iter().filter(|(node, lacks)| {
+            able.contains(node) && *node != self.own_id() && *lacks <= CAUGHT_UP_LAG && is_eligible(*node)
         });
         others.min_by_key(|(_, lacks)| *lacks).map(|(node, _)| node)
     }

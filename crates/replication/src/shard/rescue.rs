@@ -12,7 +12,7 @@ use duramen_wal::{Record, Wal};
 use tokio::sync::oneshot;
 
 use super::raft::io_error;
-use super::{Job, Outcome, Shard, Waiting};
+use super::{Job, Outcome, Shard, Waiter};
 
 /// A step is retried after this time. Each step is idempotent.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -107,9 +107,9 @@ impl Shard {
         Ok(())
     }
 
-    async fn applied(&self, job: impl FnOnce(Waiting) -> Job) -> io::Result<Outcome> {
+    async fn applied(&self, job: impl FnOnce(Waiter) -> Job) -> io::Result<Outcome> {
         let (sender, outcome) = oneshot::channel();
-        self.submit(job(Waiting::for_outcome(sender)));
+        self.submit(job(Waiter::for_outcome(sender)));
         let outcome = tokio::time::timeout(STEP_TIMEOUT, outcome).await.ok().and_then(Result::ok);
         outcome.ok_or_else(|| io::Error::other("the shard's leader gave no answer"))?.map_err(io_error)
     }

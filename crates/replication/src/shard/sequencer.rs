@@ -20,13 +20,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 
 pub use self::forward::commit_tick_at;
-pub(super) use self::forward::{read_forwarded, write_forward_result};
-use super::proposal::{NotProposed, Proposal, Share, Waiting, parts};
+use super::disk_space::DiskSpace;
+use super::proposal::{NotProposed, Proposal, Share, Waiter, parts};
 use super::raft::ShardRaft;
-use super::room::Room;
 use super::window::Window;
 use super::{Machine, View};
-use crate::peers::Peers;
+use crate::peers::{Peers, ReplicaId};
 use crate::time::HybridClock;
 
 /// The number of a shard's entries that may be proposed and not yet applied (or not yet synced, within the provisional window). Two keep
@@ -51,16 +50,16 @@ const _: () = assert!(MAX_ENTRY_BYTES + MAX_ENTRY_BYTES + MAX_BATCH_BYTES + HEAD
 /// A request to add something to a shard's Raft log.
 #[derive(Debug)]
 pub enum Job {
-    Append(AppendItem, Waiting),
-    Control(ControlOp, Waiting),
+    Append(AppendItem, Waiter),
+    Control(ControlOp, Waiter),
     /// An entry whose only effect is to advance the time. `Keep` is the part of the disk's reserve that it must leave.
-    Tick(Keep, Waiting),
+    Tick(Keep, Waiter),
     /// An entry that is valid only from this leader, such as the archive's progress. It is never forwarded.
-    Own(EntryBody, Waiting),
+    Own(EntryBody, Waiter),
     /// Displaced batches of one stream.
-    Rescue(RescueOrigin, Vec<AppendItem>, Waiting),
+    Rescue(RescueOrigin, Vec<AppendItem>, Waiter),
     /// An unstamped entry that another node forwarded. It is rejected if this node doesn't lead either.
-    Foreign(Entry, Keep, Waiting),
+    Foreign(Entry, Keep, Waiter),
 }
 
 impl Job {
@@ -124,7 +123,7 @@ pub(super) struct Sequencer {
     pub view: Arc<View>,
     pub clock: Arc<HybridClock>,
     pub wal: Wal,
-    pub room: Arc<Room>,
+    pub room: Arc<DiskSpace>,
     pub jobs: mpsc::UnboundedReceiver<Job>,
     /// The sending end of `jobs`.
     pub own_jobs: mpsc::WeakUnboundedSender<Job>,
@@ -225,7 +224,7 @@ impl Draft {
 enum Role {
     Leader(Term),
     /// The id of the leader.
-    Follower(u64),
+    Follower(ReplicaId),
     /// No leader appeared in time, or this node is stopping.
     NoLeader,
 }
@@ -292,7 +291,7 @@ impl Sequencer {
                 Err(_) => {
                     let leader = self.raft.metrics().borrow_watched().current_leader;
                     if let Some(leader) = leader.filter(|leader| leader != self.raft.node_id()) {
-                        return Role::Follower(leader);
+                        return Role::Follower(ReplicaId::new(leader));
                     }
                 }
             }

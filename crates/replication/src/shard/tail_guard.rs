@@ -10,17 +10,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use duramen_types::{EntryId, Index, Reader, ShardId, Writer};
+use duramen_types::{EntryId, Index, ShardId};
 use duramen_wal::Wal;
 use futures::future::join_all;
 use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
 
 use super::Machine;
-use super::network::{read_vote_response, write_vote};
 use super::raft::{RaftLogId, RaftVote, ShardRaft, log_id, stored_term};
+use super::rpc::{PreVote, call};
 use super::sequencer::commit_tick_at;
-use crate::peers::{Kind, Peers};
+use crate::peers::{Peers, ReplicaId};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The candidate of a vote that only records a term. No node has this number.
@@ -45,10 +45,10 @@ pub struct Bound {
 
 /// The responses to one round of probes, by node.
 #[derive(Debug, Default)]
-pub struct Probes(BTreeMap<u64, (RaftVote, Option<RaftLogId>)>);
+pub struct Probes(BTreeMap<ReplicaId, (RaftVote, Option<RaftLogId>)>);
 
 impl Probes {
-    pub fn has(&self, node: u64) -> bool {
+    pub fn has(&self, node: ReplicaId) -> bool {
         self.0.contains_key(&node)
     }
 
@@ -61,9 +61,11 @@ impl Probes {
     }
 
     /// The node that claims to lead the highest term.
-    fn leader(&self) -> Option<u64> {
-        let leaders =
-            self.0.iter().filter(|(node, (vote, _))| vote.committed && vote.leader_id.voted_for == **node);
+    fn leader(&self) -> Option<ReplicaId> {
+        let leaders = self
+            .0
+            .iter()
+            .filter(|(node, (vote, _))| vote.committed && vote.leader_id.voted_for == node.get());
         leaders.max_by_key(|(_, (vote, _))| vote.leader_id.term).map(|(node, _)| *node)
     }
 }
@@ -121,16 +123,10 @@ impl TailGuard {
     }
 
     /// Asks `nodes` for their terms and last log ids, with a pre-vote that changes nothing and that every release responds to.
-    pub async fn probe(&self, peers: &Peers, nodes: impl IntoIterator<Item = u64>) -> Probes {
-        let mut out = Writer::new();
-        write_vote(
-            &VoteRequest::new(RaftVote::new(PROBE_TERM, peers.me.replica), None),
-            out.u16(self.shard.get()),
-        );
-        let body = bytes::Bytes::from(out.into_bytes());
+    pub async fn probe(&self, peers: &Peers, nodes: impl IntoIterator<Item = ReplicaId>) -> Probes {
+        let probe = PreVote(VoteRequest::new(RaftVote::new(PROBE_TERM, peers.id().get()), None));
         let responses = nodes.into_iter().map(async |node| {
-            let response = peers.ask(node, Kind::PreVote, body.clone(), PROBE_TIMEOUT).await.ok()?;
-            let response = read_vote_response(&mut Reader::new("response to a probe", &response)).ok()?;
+            let response = call(peers, node, self.shard, &probe, PROBE_TIMEOUT).await.ok()?;
             Some((node, (response.vote, response.last_log_id)))
         });
         Probes(join_all(responses).await.into_iter().flatten().collect())

@@ -16,7 +16,7 @@ use super::*;
 use crate::index::page_cache;
 
 /// What a shard needs of its node, on the given disk.
-fn context(node: u64, disk: &SimDisk) -> Surroundings {
+fn context(node: u64, disk: &SimDisk) -> ShardContext {
     let node = NodeId::new(node);
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let (checkpoints, index) = (PathBuf::from("/checkpoint"), PathBuf::from("/index"));
@@ -38,7 +38,7 @@ fn context(node: u64, disk: &SimDisk) -> Surroundings {
     let (wal, _) =
         Wal::open(Arc::clone(&shared), Path::new("/wal"), options, Arc::clone(&clock) as _, ids).unwrap();
     wal.spawn_writer().unwrap();
-    Surroundings {
+    ShardContext {
         node,
         disk: shared,
         wal,
@@ -49,7 +49,7 @@ fn context(node: u64, disk: &SimDisk) -> Surroundings {
         metrics: Arc::new(Metrics::new()),
         checkpoint_bytes: 256 << 20,
         blocking: Blocking::Threads,
-        room: Arc::new(Room::default()),
+        room: Arc::new(DiskSpace::default()),
         peers: None,
         window: None,
         lease: Duration::from_millis(500),

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::{Job, Shard, View, Waiting};
+use super::{Job, Shard, View, Waiter};
 
 /// How long to wait for the commit of an entry that opens or closes the window. An opening is proposed again after this time.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -152,7 +152,7 @@ impl Window {
             demand.opened = demand.used;
             // Sent under the lock, so that any closing is queued after it. Until it is applied, appends are acknowledged at the commit.
             let open = EntryBody::Control(ControlOp::Window(WindowOp::Open(self.scope)));
-            let _ = jobs.send(Job::Own(open, Waiting::for_outcome(oneshot::channel().0)));
+            let _ = jobs.send(Job::Own(open, Waiter::for_outcome(oneshot::channel().0)));
         }
     }
 }
@@ -185,14 +185,14 @@ impl Shard {
         if self.is_leader() && (opened.is_some() || self.has_open_window()) {
             let (sender, outcome) = oneshot::channel();
             let close = EntryBody::Control(ControlOp::Window(WindowOp::Close));
-            self.submit(Job::Own(close, Waiting::for_outcome(sender)));
+            self.submit(Job::Own(close, Waiter::for_outcome(sender)));
             // A window that stays open is reported, and is settled as after a crash.
             let _ = tokio::time::timeout(COMMIT_TIMEOUT, outcome).await;
         }
         Some(closed)
     }
 
-    pub async fn close_window_for_good(&self) {
+    pub async fn close_window_permanently(&self) {
         if let Some(closed) = self.close_window().await {
             closed.0.demand.lock().closers += 1;
         }

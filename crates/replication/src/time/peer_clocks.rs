@@ -9,6 +9,7 @@ use std::time::Duration;
 use duramen_types::HybridTime;
 
 use super::JUMP_THRESHOLD;
+use crate::peers::ReplicaId;
 
 /// How far a node's stamps may differ from the cluster time.
 const TOLERANCE: Duration = Duration::from_millis(250);
@@ -61,7 +62,7 @@ struct Estimate {
 }
 
 #[derive(Debug, Default)]
-pub struct PeerClocks(BTreeMap<u64, Estimate>);
+pub struct PeerClocks(BTreeMap<ReplicaId, Estimate>);
 
 impl PeerClocks {
     /// Records a wall time that arrived `now`, at most `delay` after it was read. The delay of a request is unknown.
@@ -69,7 +70,7 @@ impl PeerClocks {
     /// The estimate moves only as far as the report proves it wrong, so a slow message doesn't set it back.
     pub fn record(
         &mut self,
-        node: u64,
+        node: ReplicaId,
         process: u64,
         wall: HybridTime,
         delay: Option<Duration>,
@@ -90,7 +91,12 @@ impl PeerClocks {
     }
 
     /// The bounds for the node `me`; `None` while no other voter's clock is known.
-    pub fn bounds(&self, me: u64, voters: &BTreeSet<u64>, local: LocalClocks) -> Option<ClockBounds> {
+    pub fn bounds(
+        &self,
+        me: ReplicaId,
+        voters: &BTreeSet<ReplicaId>,
+        local: LocalClocks,
+    ) -> Option<ClockBounds> {
         let others = voters.iter().filter(|voter| **voter != me);
         let mut offsets: Vec<Offset> = others.filter_map(|voter| Some(self.0.get(voter)?.offset)).collect();
         offsets.sort_unstable_by(|one, other| other.cmp(one));
@@ -141,14 +147,20 @@ mod tests {
         log: HybridTime,
         now: Duration,
     ) -> HybridTime {
-        let bounds = clocks.bounds(1, &(1..=voters).collect(), LocalClocks { wall, log, monotonic: now });
+        let bounds = clocks.bounds(
+            ReplicaId::new(1),
+            &(1..=voters).map(ReplicaId::new).collect(),
+            LocalClocks { wall, log, monotonic: now },
+        );
         bounds.map_or(wall, |bounds| bounds.clamp(wall, now))
     }
 
     /// The clocks of nodes 2, 3, …, which are so many milliseconds off.
     fn peers(errors: &[i64]) -> PeerClocks {
         let mut clocks = PeerClocks::default();
-        (2..).zip(errors).for_each(|(node, error)| clocks.record(node, 1, at(*error), None, NOW));
+        (2..)
+            .zip(errors)
+            .for_each(|(node, error)| clocks.record(ReplicaId::new(node), 1, at(*error), None, NOW));
         clocks
     }
 
@@ -198,11 +210,11 @@ mod tests {
     fn slow_message_does_not_set_an_estimate_back() {
         let mut clocks = PeerClocks::default();
         let limit = |clocks: &PeerClocks| stamp(clocks, 2, at(60_000), at(0), NOW);
-        clocks.record(2, 1, at(0), Some(Duration::ZERO), NOW);
-        clocks.record(2, 1, at(-9000), None, NOW);
-        clocks.record(2, 1, at(-900), Some(Duration::from_secs(1)), NOW);
+        clocks.record(ReplicaId::new(2), 1, at(0), Some(Duration::ZERO), NOW);
+        clocks.record(ReplicaId::new(2), 1, at(-9000), None, NOW);
+        clocks.record(ReplicaId::new(2), 1, at(-900), Some(Duration::from_secs(1)), NOW);
         assert_eq!(limit(&clocks), at(250));
-        clocks.record(2, 1, at(-5000), Some(Duration::from_millis(10)), NOW);
+        clocks.record(ReplicaId::new(2), 1, at(-5000), Some(Duration::from_millis(10)), NOW);
         assert_eq!(limit(&clocks), at(-4740), "a prompt response proves that the clock was set back");
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use duramen_replication::peers::{Known, joined};
+use duramen_replication::peers::{KnownPeer, ReplicaId};
 use duramen_types::{ArchiveId, ClusterId, HybridTime, NodeId};
 use duramen_wal::RealDisk;
 use duramen_wal::datadir::{DataDir, MEMBER_VERSION, NODE, NodeDescription};
@@ -11,18 +11,19 @@ use super::super::rejection::removal_message;
 use super::PeersFile;
 use crate::golden::GOLDEN;
 
+const REPLICA: ReplicaId = ReplicaId::joined_at(duramen_types::Index::new(3));
 const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
 
 /// A node learns that it was removed by comparing the leader's response with its own copy of this text.
 #[test]
 fn removal_text_matches_golden_file() {
-    GOLDEN.assert_golden("peer-taken-off.txt", removal_message(joined(3)).as_bytes());
+    GOLDEN.assert_golden("peer-taken-off.txt", removal_message(REPLICA).as_bytes());
 }
 
 #[test]
 fn peers_json_matches_golden_files() {
-    let peers = vec![Known { replica: 1, address: "10.0.0.1:7701".to_owned(), kept: vec![5, 0] }];
-    let member = PeersFile { cluster: CLUSTER, replica: joined(3), joined: true, barred: None, peers };
+    let peers = vec![KnownPeer { replica: 1, address: "10.0.0.1:7701".to_owned(), kept: vec![5, 0] }];
+    let member = PeersFile { cluster: CLUSTER, replica: REPLICA.get(), joined: true, barred: None, peers };
     let fenced = PeersFile { joined: false, barred: Some("the reason".to_owned()), ..member.clone() };
     for (name, file) in [("peers.json", member), ("peers-fenced.json", fenced)] {
         let golden = GOLDEN.assert_golden(name, &serde_json::to_vec(&file).unwrap());
@@ -35,7 +36,7 @@ fn peers_json_matches_golden_files() {
 fn node_json_of_members_matches_golden_files() {
     let without_archive = NodeDescription {
         format_version: MEMBER_VERSION,
-        node: NodeId::new(joined(3)),
+        node: NodeId::new(REPLICA.get()),
         cluster: CLUSTER,
         archive: None,
         branch: None,

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use duramen_replication::peers::{Fence, shown};
-use duramen_types::{HybridTime, ShardId};
+use duramen_replication::peers::{Fence, ReplicaId};
+use duramen_types::{HybridTime, Index, ShardId};
 
 /// Seconds by which a clock may differ from those of a majority.
 pub(super) const MAX_CLOCK_LEAD: f64 = 0.25;
@@ -24,9 +24,9 @@ pub(super) fn clock_error(mut leads: Vec<f64>) -> Option<f64> {
 /// The fence for a replica that ends at `end`, although the node `witness` knows that it once `reached` further.
 pub(super) fn rollback(
     shard: ShardId,
-    end: u64,
-    reached: u64,
-    witness: u64,
+    end: Index,
+    reached: Index,
+    witness: ReplicaId,
     leads_alone: impl FnOnce() -> bool,
 ) -> Option<Fence> {
     (end < reached).then(|| {
@@ -34,7 +34,7 @@ pub(super) fn rollback(
         if leads_alone() {
             Fence::Contradicted { shard }
         } else {
-            Fence::MissingEntries { shard, end, reached, witness: shown(witness) }
+            Fence::MissingEntries { shard, end, reached, witness }
         }
     })
 }
@@ -43,9 +43,9 @@ pub(super) fn rollback(
 #[derive(Debug, Default)]
 pub(super) struct Histories {
     /// By shard and node: the result of the last comparison.
-    agrees: BTreeMap<(ShardId, u64), bool>,
+    agrees: BTreeMap<(ShardId, ReplicaId), bool>,
     /// The shards whose local history no majority confirms, each with a voter that has another one.
-    disputed: BTreeMap<ShardId, u64>,
+    disputed: BTreeMap<ShardId, ReplicaId>,
 }
 
 impl Histories {
@@ -53,13 +53,13 @@ impl Histories {
     pub(super) fn record(
         &mut self,
         shard: ShardId,
-        node: u64,
+        node: ReplicaId,
         agrees: Option<bool>,
-        voters: &BTreeSet<u64>,
+        voters: &BTreeSet<ReplicaId>,
     ) -> Option<Fence> {
         self.agrees.extend(agrees.map(|agrees| ((shard, node), agrees)));
         let [same, different] = [true, false].map(|result| {
-            let has_result = |voter: &u64| self.agrees.get(&(shard, *voter)) == Some(&result);
+            let has_result = |voter: &ReplicaId| self.agrees.get(&(shard, *voter)) == Some(&result);
             voters.iter().copied().filter(has_result).collect::<Vec<_>>()
         });
         match different.first().filter(|_| same.len() < voters.len() / 2) {
@@ -70,14 +70,13 @@ impl Histories {
     }
 
     /// A voter with another history of the shard, while no majority confirms this node's.
-    pub(super) fn disputed_by(&self, shard: ShardId) -> Option<u64> {
+    pub(super) fn disputed_by(&self, shard: ShardId) -> Option<ReplicaId> {
         self.disputed.get(&shard).copied()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use duramen_replication::peers::joined;
 
     use super::*;
 
@@ -108,20 +107,20 @@ mod tests {
 
     #[test]
     fn rolled_back_replica_rejoins_unless_it_led_alone() {
-        assert!(rollback(SHARD, 7, 7, 2, || false).is_none());
-        let fence = rollback(SHARD, 6, 7, joined(2), || false).unwrap();
-        assert!(
-            matches!(fence, Fence::MissingEntries { end: 6, reached: 7, witness: 2, .. })
-                && fence.allows_rejoin()
-        );
-        assert!(!rollback(SHARD, 6, 7, 2, || true).unwrap().allows_rejoin());
+        let (end, reached, witness) = (Index::new(6), Index::new(7), ReplicaId::new(2));
+        assert!(rollback(SHARD, reached, reached, witness, || false).is_none());
+        let fence = rollback(SHARD, end, reached, witness, || false).unwrap();
+        assert_eq!(fence, Fence::MissingEntries { shard: SHARD, end, reached, witness });
+        assert!(fence.allows_rejoin());
+        assert!(!rollback(SHARD, end, reached, witness, || true).unwrap().allows_rejoin());
     }
 
     #[test]
     fn history_is_disputed_until_a_majority_decides() {
-        let (voters, mut histories) = (BTreeSet::from([1, 2, 3]), Histories::default());
+        let (voters, mut histories) = (BTreeSet::from([1, 2, 3].map(ReplicaId::new)), Histories::default());
         let mut record = |node, agrees| {
-            (histories.record(SHARD, node, agrees, &voters).is_some(), histories.disputed_by(SHARD))
+            let is_fenced = histories.record(SHARD, ReplicaId::new(node), agrees, &voters).is_some();
+            (is_fenced, histories.disputed_by(SHARD).map(ReplicaId::get))
         };
         assert_eq!(record(4, Some(false)), (false, None), "a learner doesn't count");
         assert_eq!(record(2, Some(false)), (false, Some(2)));

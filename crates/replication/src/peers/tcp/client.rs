@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use super::{Failed, Frame, Handshakes, IDLE_TIMEOUT, Incoming, Outgoing};
+use super::{Frame, Handshakes, IDLE_TIMEOUT, Incoming, Outgoing, RpcError};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection counts as dead if nothing arrives within a request's timeout, or within this time if that is longer.
@@ -21,7 +21,7 @@ const MIN_SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// dropping the connection would leave the outcome of its requests unknown. Peers exchange their status once a second.
 const RECENTLY_HEARD: Duration = Duration::from_secs(2);
 
-type Reply = oneshot::Sender<Result<Bytes, Failed>>;
+type Reply = oneshot::Sender<Result<Bytes, RpcError>>;
 
 #[derive(Debug)]
 pub(super) struct Call {
@@ -39,8 +39,8 @@ struct PendingCalls {
     heard: Option<Instant>,
 }
 
-pub(super) fn unreachable_error(address: &str) -> Failed {
-    Failed::Unsent(format!("{address} can't be reached"))
+pub(super) fn unreachable_error(address: &str) -> RpcError {
+    RpcError::Unsent(format!("{address} can't be reached"))
 }
 
 /// Sends calls over one connection, and closes their queue when the connection ends.

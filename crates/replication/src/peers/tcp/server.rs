@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::{Frame, Handshakes, IDLE_TIMEOUT};
-use crate::peers::{Answers, Port};
+use crate::peers::{Port, RequestHandler};
 
 /// The number of requests per connection whose responses are not written yet. At this limit, reading pauses.
 const MAX_PENDING_REQUESTS: usize = 4096;
@@ -29,7 +29,11 @@ impl Port for Listener {
         self.0.local_addr().map(|address| address.to_string()).unwrap_or_default()
     }
 
-    fn serve(self: Box<Self>, answers: Arc<dyn Answers>, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    fn serve(
+        self: Box<Self>,
+        answers: Arc<dyn RequestHandler>,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
         async move {
             let mut connections = JoinSet::new();
             while let Some(accepted) = stop.run_until_cancelled(self.0.accept()).await {
@@ -58,7 +62,7 @@ impl Port for Listener {
 async fn serve(
     connection: TcpStream,
     handshakes: Arc<Handshakes>,
-    answers: Arc<dyn Answers>,
+    answers: Arc<dyn RequestHandler>,
     stop: CancellationToken,
 ) -> io::Result<()> {
     let (mut from, mut to) = handshakes.accept(connection).await?;

@@ -5,7 +5,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::peers::Answers;
+use crate::peers::RequestHandler;
 
 const LONG: Duration = Duration::from_secs(60);
 const HELD: Bytes = Bytes::from_static(b"held");
@@ -14,7 +14,7 @@ const OTHER: Bytes = Bytes::from_static(b"other");
 /// Echoes each request. A request that starts with [`HELD`] is held until the test releases it.
 struct Echo(Arc<Notify>);
 
-impl Answers for Echo {
+impl RequestHandler for Echo {
     fn answer(&self, request: Bytes) -> BoxFuture<'static, Bytes> {
         let release = Arc::clone(&self.0);
         Box::pin(async move {
@@ -40,7 +40,7 @@ async fn stopping_peer_finishes_accepted_requests_only() {
     let held = tcp.send(&address, HELD, LONG);
     assert_eq!(tcp.send(&address, OTHER, LONG).await, Ok(OTHER));
     stop.cancel();
-    assert!(matches!(tcp.send(&address, OTHER, LONG).await, Err(Failed::Unsent(_))));
+    assert!(matches!(tcp.send(&address, OTHER, LONG).await, Err(RpcError::Unsent(_))));
     release.notify_one();
     assert_eq!(held.await, Ok(HELD));
 }
@@ -60,7 +60,7 @@ async fn silent_connection_fails_all_its_requests() {
     let (tcp, address, ..) = echo().await;
     let (patient, hasty) =
         (tcp.send(&address, HELD, LONG), tcp.send(&address, HELD, Duration::from_millis(1)));
-    assert_eq!(patient.await, Err(Failed::Lost(format!("the connection to {address} broke"))));
+    assert_eq!(patient.await, Err(RpcError::Lost(format!("the connection to {address} broke"))));
     assert!(hasty.await.is_err());
     assert_eq!(tcp.send(&address, OTHER, LONG).await, Ok(OTHER));
 }
@@ -77,7 +77,7 @@ async fn dead_connection_takes_its_silent_sibling_along() {
         let patient = tcp.send(&address, patient, 10 * LONG);
         let _hasty = tcp.send(&address, hasty, Duration::from_millis(1));
         let result = tokio::time::timeout(LONG / 2, patient).await.expect("the sibling is still open");
-        assert!(matches!(result, Err(Failed::Lost(_))));
+        assert!(matches!(result, Err(RpcError::Lost(_))));
         let large = Bytes::from(vec![7; MAX_SMALL_REQUEST_BYTES + 1]);
         assert!(tcp.send(&address, large.clone(), LONG).await == Ok(large));
         assert_eq!(tcp.send(&address, OTHER, LONG).await, Ok(OTHER));

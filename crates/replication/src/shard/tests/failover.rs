@@ -206,7 +206,7 @@ impl Shard {
     fn create(&self, tenant: &str) -> oneshot::Receiver<Result<Outcome, NotProposed>> {
         let (sender, outcome) = oneshot::channel();
         let op = ControlOp::CreateTenant { tenant: TenantName::parse(tenant).unwrap() };
-        self.submit(Job::Control(op, Waiting::for_outcome(sender)));
+        self.submit(Job::Control(op, Waiter::for_outcome(sender)));
         outcome
     }
 

@@ -6,12 +6,14 @@ use bytes::Bytes;
 use duramen_types::{ArchiveId, ChainValue, ClusterId, DecodeError, HybridTime, Index, Reader, Writer};
 use serde::{Deserialize, Serialize};
 
+use super::ReplicaId;
+
 /// Both peers must have the same version. Raise it whenever anything that nodes exchange changes, including entries and archived states.
 const PROTOCOL: u32 = 2;
 
 /// A node's identity and state. The default describes a node that belongs to no cluster yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Greeting {
+pub struct PeerStatus {
     pub cluster: Option<ClusterId>,
     /// The id of the node's replicas, or 0 while it has none.
     pub replica: u64,
@@ -43,16 +45,16 @@ pub struct Greeting {
     /// By shard: the closed timestamp in the archive.
     pub closed: Vec<HybridTime>,
     /// By shard.
-    pub reports: Vec<Report>,
+    pub reports: Vec<ReplicaReport>,
     /// The other nodes that have a replica of one of its shards.
-    pub known: Vec<Known>,
+    pub known: Vec<KnownPeer>,
     /// The nodes that responded to its last status request.
     pub reaches: Vec<u64>,
 }
 
 /// The progress of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
+pub struct ReplicaReport {
     /// The end of its log.
     pub received: u64,
     /// The end of the synced entries.
@@ -65,24 +67,38 @@ pub struct Report {
 
 /// What one node knows about another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Known {
+pub struct KnownPeer {
     pub replica: u64,
     pub address: String,
-    /// By shard: the highest [`Report::kept`]. `u64::MAX` for shard 0 says that a tail loss was accepted without this node.
+    /// By shard: the highest [`ReplicaReport::kept`]. `u64::MAX` for shard 0 says that a tail loss was accepted without this node.
     pub kept: Vec<u64>,
 }
 
 /// The end of shard 0 that an excluded node is said to have reached. No log does, so every release fences such a node.
 pub(super) const EXCLUDED: u64 = u64::MAX;
 
-impl Known {
+impl KnownPeer {
+    pub const fn id(&self) -> ReplicaId {
+        ReplicaId::new(self.replica)
+    }
+
     /// Whether an operator has accepted a tail loss without this node.
     pub fn is_excluded(&self) -> bool {
         self.kept.first() == Some(&EXCLUDED)
     }
 }
 
-impl Greeting {
+impl PeerStatus {
+    /// The sender's id.
+    pub const fn id(&self) -> ReplicaId {
+        ReplicaId::new(self.replica)
+    }
+
+    /// The nodes that the sender reached in its last status exchange.
+    pub fn reachable(&self) -> impl Iterator<Item = ReplicaId> {
+        self.reaches.iter().copied().map(ReplicaId::new)
+    }
+
     pub fn encode(&self) -> Bytes {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let mut out = Writer::new();
@@ -128,7 +144,7 @@ impl Greeting {
                 .invalid(format!("one node speaks protocol {protocol}, the other {PROTOCOL}: {advice}"));
         }
         let id = |bytes: [u8; 16]| (bytes != [0; 16]).then_some(bytes);
-        let greeting = Self {
+        let status = Self {
             cluster: id(reader.array()?).map(ClusterId::from_bytes),
             replica: reader.u64()?,
             address: reader.short_text()?.to_owned(),
@@ -152,16 +168,16 @@ impl Greeting {
                 let marks = list(reader, |reader| {
                     Ok((Index::new(reader.u64()?), ChainValue::from_bytes(reader.array()?)))
                 })?;
-                Ok(Report { received, synced, kept, marks })
+                Ok(ReplicaReport { received, synced, kept, marks })
             })?,
             known: list(&mut reader, |reader| {
                 let (replica, address) = (reader.u64()?, reader.short_text()?.to_owned());
-                Ok(Known { replica, address, kept: list(reader, Reader::u64)? })
+                Ok(KnownPeer { replica, address, kept: list(reader, Reader::u64)? })
             })?,
             reaches: list(&mut reader, Reader::u64)?,
         };
         reader.finish()?;
-        Ok(greeting)
+        Ok(status)
     }
 }
 
@@ -179,7 +195,7 @@ mod tests {
 
     #[test]
     fn peer_status_round_trips_and_rejects_truncation() {
-        let greeting = Greeting {
+        let status = PeerStatus {
             cluster: Some(ClusterId::from_bytes([7; 16])),
             replica: 3,
             address: "10.0.0.3:7701".to_owned(),
@@ -199,26 +215,26 @@ mod tests {
             majority: 2,
             reaches: vec![1],
             closed: vec![HybridTime::from_micros(8)],
-            reports: vec![Report {
+            reports: vec![ReplicaReport {
                 received: 14,
                 synced: 12,
                 kept: 4,
                 marks: vec![(Index::new(4), ChainValue::from_bytes([1; 32]))],
             }],
-            known: vec![Known { replica: 1, address: "10.0.0.1:7701".to_owned(), kept: vec![5, 0] }],
+            known: vec![KnownPeer { replica: 1, address: "10.0.0.1:7701".to_owned(), kept: vec![5, 0] }],
         };
-        for greeting in [greeting, Greeting::default()] {
-            let bytes = greeting.encode();
-            assert_eq!(Greeting::decode(&bytes).unwrap(), greeting);
-            assert!((0..bytes.len()).all(|end| Greeting::decode(&bytes[..end]).is_err()));
+        for status in [status, PeerStatus::default()] {
+            let bytes = status.encode();
+            assert_eq!(PeerStatus::decode(&bytes).unwrap(), status);
+            assert!((0..bytes.len()).all(|end| PeerStatus::decode(&bytes[..end]).is_err()));
         }
     }
 
     #[test]
     fn other_protocol_version_is_rejected() {
-        let mut bytes = Greeting::default().encode().to_vec();
+        let mut bytes = PeerStatus::default().encode().to_vec();
         bytes[0] += 1;
-        let error = Greeting::decode(&bytes).unwrap_err().to_string();
+        let error = PeerStatus::decode(&bytes).unwrap_err().to_string();
         assert!(error.contains("let all nodes run the same release"), "{error}");
     }
 }

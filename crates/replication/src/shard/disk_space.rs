@@ -11,7 +11,7 @@ const SPACE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Connects the tasks that need disk space with the task that frees it.
 #[derive(Debug, Default)]
-pub struct Room {
+pub struct DiskSpace {
     /// Space is getting low, but no task is waiting for it.
     soon: Notify,
     /// The total number of waits for space, which also numbers them.
@@ -39,7 +39,7 @@ pub enum Freed {
     Unknown,
 }
 
-impl Room {
+impl DiskSpace {
     /// Reserves disk space for an entry, leaving `keep` of the reserve. If the disk is full, it waits for space to be freed before it
     /// fails.
     pub async fn reserve(&self, wal: &Wal, bytes: usize, keep: Keep) -> Result<Reservation, Error> {
