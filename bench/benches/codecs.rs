@@ -1,4 +1,4 @@
-//! The formats on the hot paths: `cargo bench -p duramen-bench`. A regression shows as a difference to the last run.
+//! Microbenchmarks of the formats on the hot paths: `cargo bench -p duramen-bench`. Criterion compares each run with the previous one.
 
 use std::hint::black_box;
 use std::num::NonZeroUsize;
@@ -19,10 +19,10 @@ use duramen_wal::{Fsync, RealDisk, Record, Wal, WalOptions};
 
 const SHARD: ShardId = ShardId::new(1);
 const RECORD: usize = 1024;
-/// Entries after which the log lets go of what it holds.
+/// Number of entries between purges of the WAL.
 const KEPT: u64 = 2048;
 
-/// A batch whose records have some likeness with each other, and some noise.
+/// Builds a batch of partly compressible records.
 fn batch_of(records: usize) -> Batch {
     let mut builder = BatchBuilder::new(Limits::default());
     for number in 0..records {
@@ -42,7 +42,7 @@ fn entry(time: u64, batch: &Batch) -> Entry {
     Entry::append(HybridTime::from_micros(time), vec![item])
 }
 
-/// Batches: from records, back to records, and what the node does with one that comes in.
+/// Measures encoding, validating, hashing and iterating over a batch.
 fn batches(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("batch");
     for records in [1, 100] {
@@ -77,7 +77,7 @@ fn batches(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Entries: with their batches from memory to the log's payload and back, and the chain over their heads.
+/// Measures encoding an entry with its batches as a WAL payload, decoding it, and extending the hash chain with its head.
 fn entries(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("entry");
     for records in [1, 100] {
@@ -107,7 +107,7 @@ fn entries(criterion: &mut Criterion) {
     });
 }
 
-/// Applying an append of one batch.
+/// Measures applying an append of one batch to the shard state.
 fn state(criterion: &mut Criterion) {
     let (mut state, mut index) = state_with_stream();
     let batch = batch_of(1);
@@ -133,7 +133,7 @@ fn state_with_stream() -> (ShardState, u64) {
     let blank = Entry::new(EntryHead { time: HybridTime::ZERO, body: EntryBody::Blank });
     let create = Entry::new(EntryHead { time: HybridTime::from_micros(1), body: EntryBody::Control(op) });
     apply(&mut state, &blank);
-    // The stream's id is the index of its creation: 1, as the batches' headers say.
+    // A stream's id is the index of the entry that creates it. That is 1 here, which matches the batch headers.
     apply(&mut state, &create);
     (state, 1)
 }
@@ -143,7 +143,8 @@ fn apply(state: &mut ShardState, entry: &Entry) -> Applied {
     state.apply(id, entry.head(), &entry.head_bytes()).expect("it comes next")
 }
 
-/// The log: submitted, written as one frame, entered into the catalogue. The page cache takes it; nothing is fsynced.
+/// Measures submitting an entry to the WAL, writing it as one frame and adding it to the catalogue. Writes go to the page cache without an
+/// fsync.
 fn wal(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("wal");
     for records in [1, 100, 1000] {
@@ -188,7 +189,7 @@ fn wal(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// An archived segment of 8 MiB: laid out with its hashes and its compression, and its blocks read back and verified.
+/// Measures encoding an 8 MiB archive segment with hashing and compression, and reading back and verifying its blocks.
 fn segment(criterion: &mut Criterion) {
     let batch = batch_of(100);
     let (start, _) = state_with_stream();

@@ -1,4 +1,4 @@
-//! `duramen-bench`: a load generator for any node, beside the ceilings of the machine it runs on.
+//! `duramen-bench`: a load generator for any node, which also measures the performance ceilings of the machine.
 
 use std::process::ExitCode;
 
@@ -6,7 +6,7 @@ use std::process::ExitCode;
 static ALLOCATOR: duramen::profile::Allocator = duramen::profile::Allocator;
 
 fn main() -> ExitCode {
-    // The nodes that it starts are this binary too, so that one build measures the code that it was built with.
+    // This binary also serves as the nodes that it starts, so a build always measures the code that it was built from.
     match std::env::args().nth(1).as_deref() {
         Some("serve") => duramen::cli::run(),
         _ => duramen_bench_workloads::run(duramen::cli::VERSION),

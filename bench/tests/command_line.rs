@@ -1,4 +1,4 @@
-//! What the load generator says of mistakes, and what it leaves behind.
+//! The load generator's command line: usage errors, signal handling and cleanup.
 
 use std::io::Read as _;
 use std::process::{Command, Stdio};
@@ -42,7 +42,7 @@ fn a_run_that_is_interrupted_leaves_nothing_behind() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let is_empty = || Ok::<_, std::io::Error>(directory.path().read_dir()?.next().is_none());
     for signal in [Signal::Interrupt, Signal::Terminate, Signal::HangUp] {
-        // These tests themselves may be run by nohup.
+        // The test itself may run under nohup, in which case the child would inherit an ignored SIGHUP.
         let mut command = Command::new("env");
         command.args(["--default-signal=HUP", env!("CARGO_BIN_EXE_duramen-bench")]);
         command.args(["--no-ceilings", "--seconds=3600", "append-1", "--directory"]).arg(directory.path());

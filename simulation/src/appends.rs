@@ -1,4 +1,4 @@
-//! What becomes of an append: conditions, fencing tokens and idempotent producers.
+//! The model's rules for appends: offset conditions, fencing tokens and idempotent producers.
 
 use std::fmt;
 
@@ -9,28 +9,28 @@ use crate::Stream;
 
 /// Sequence numbers have 31 bits.
 const SEQUENCES: u32 = 1 << 31;
-/// So many of a producer's batches are remembered.
+/// How many of a producer's batches a stream retains for deduplication.
 const REMEMBERED: usize = 5;
 
-/// What a stream remembers of an idempotent producer; at least one batch.
+/// A stream's deduplication state for one idempotent producer. It always has at least one batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Known {
     pub epoch: u16,
-    /// The latest, oldest first.
+    /// The most recent batches, oldest first.
     pub batches: Vec<Remembered>,
 }
 
-/// A batch of an idempotent producer that was accepted.
+/// An accepted batch of an idempotent producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Remembered {
     pub sequence: u32,
     pub records: u32,
     pub base: u64,
-    /// What was answered; `None` where nobody heard an answer.
+    /// The time in the acknowledgement. `None` if no acknowledgement was received.
     pub time: Option<HybridTime>,
 }
 
-/// An append but for its values.
+/// An append request without its values.
 #[derive(Debug, Clone)]
 pub struct Attempt {
     pub records: u32,
@@ -39,12 +39,12 @@ pub struct Attempt {
     pub match_offset: Option<u64>,
 }
 
-/// What must be answered.
+/// The response that the node must give to an append.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// Appended, at the tail.
+    /// The records are appended at the tail.
     Appended,
-    /// It is there already.
+    /// The batch was already appended.
     Duplicate(Remembered),
     Refused(Refusal),
 }
@@ -59,7 +59,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// What a refusal tells.
+/// The error code and details of a rejected append.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     code: Code,
@@ -74,7 +74,7 @@ impl Refusal {
         Self { code, tail: None, sequence: None, epoch: None, token: None }
     }
 
-    /// Why somebody with another token is refused.
+    /// The rejection of a request whose fencing token differs from the stream's `token`.
     pub fn fenced(token: Option<&String>) -> Self {
         Self { token: token.cloned(), ..Self::new(Code::Fenced) }
     }
@@ -94,7 +94,7 @@ impl From<&Error> for Refusal {
 }
 
 impl Known {
-    /// The sequence that the next batch of its epoch begins with.
+    /// Returns the first sequence number of the producer's next batch in the same epoch.
     pub fn next_sequence(&self) -> u32 {
         let after = |last: &Remembered| (last.sequence + last.records) % SEQUENCES;
         self.batches.last().map_or(0, after)
@@ -106,7 +106,7 @@ impl Stream {
         self.values.len() as u64
     }
 
-    /// What becomes of an append to the stream as it is.
+    /// Returns the expected outcome of an append to the stream in its current state.
     pub fn judge(&self, attempt: &Attempt) -> Verdict {
         if let Some(first) =
             attempt.producer.and_then(|producer| self.first_answer(producer, attempt.records))
@@ -146,7 +146,7 @@ impl Stream {
         (producer.sequence != expected).then_some(refusal)
     }
 
-    /// Appends `values`, which [`Stream::judge`] said is what must be done.
+    /// Appends `values`. The caller must have checked with [`Stream::judge`] that the append is accepted.
     pub fn append(&mut self, producer: Option<Producer>, values: Vec<String>) {
         if let Some(Producer { id, epoch, sequence }) = producer {
             let known = self.producers.entry(id.get()).or_insert(Known { epoch, batches: Vec::new() });

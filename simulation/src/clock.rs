@@ -6,10 +6,10 @@ use duramen_types::{Clock, HybridTime};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// 2026-01-01 00:00:00 UTC, in microseconds since 1970: when every simulation begins.
+/// The start time of every simulation: 2026-01-01 00:00:00 UTC, in microseconds since the Unix epoch.
 const EPOCH: u64 = 1_767_225_600_000_000;
 
-/// A clock that goes with the runtime of the life that is being lived, and stands still between two lives.
+/// A clock that follows the runtime of the current process, and doesn't advance while no process runs.
 #[derive(Debug, Default)]
 pub struct SimClock {
     inner: Mutex<Inner>,
@@ -17,11 +17,11 @@ pub struct SimClock {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Time that went by in former lives.
+    /// Time that elapsed before the current process started.
     before: Duration,
-    /// When the present life began, by its runtime's clock.
+    /// When the current process started, on its runtime's clock.
     born: Option<Instant>,
-    /// How far the wall clock is set away from where it would be, in microseconds.
+    /// Offset of the wall clock from the true time, in microseconds.
     set_off: i64,
 }
 
@@ -32,12 +32,12 @@ impl Inner {
 }
 
 impl SimClock {
-    /// Moves the wall clock, back or ahead; time since the start of the machine goes on as before.
+    /// Moves the wall clock forwards or backwards. Monotonic time is unaffected.
     pub fn jump(&self, micros: i64) {
         self.inner.lock().set_off += micros;
     }
 
-    /// Takes all jumps back.
+    /// Undoes all jumps.
     pub fn set_right(&self) {
         self.inner.lock().set_off = 0;
     }
@@ -52,7 +52,7 @@ impl SimClock {
         Self { inner: Mutex::new(Inner { before: age, born: None, set_off: 0 }) }
     }
 
-    /// A clock that shows what this one does, between two lives.
+    /// Returns an independent copy of the clock. Call it while no process runs.
     pub(crate) fn fork(&self) -> Self {
         let inner = self.inner.lock();
         Self { inner: Mutex::new(Inner { before: inner.elapsed(), born: None, set_off: inner.set_off }) }
@@ -62,13 +62,13 @@ impl SimClock {
         self.inner.lock().born = Some(Instant::now());
     }
 
-    /// Begins a life when the machine is so old.
+    /// Attaches the clock to a new process's runtime when the machine's monotonic time is `age`.
     pub(crate) fn begin_life_at(&self, age: Duration) {
         let mut inner = self.inner.lock();
         (inner.before, inner.born) = (age, Some(Instant::now()));
     }
 
-    /// When the machine will be so old, on the clock of the present life.
+    /// Converts the machine's monotonic time `age` to an `Instant` of the current process's runtime.
     pub(crate) fn instant(&self, age: Duration) -> Instant {
         let inner = self.inner.lock();
         inner.born.unwrap_or_else(Instant::now) + age.saturating_sub(inner.before)

@@ -1,4 +1,4 @@
-//! An object store that counts requests as a bill has them.
+//! An object store wrapper that counts requests the way S3 bills them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,21 +13,21 @@ use object_store::{
 };
 use parking_lot::Mutex;
 
-/// How many keys one answer to a LIST has on S3.
+/// Maximum number of keys in one S3 LIST response.
 const LIST_PAGE: usize = 1000;
 
-/// Requests by how they are priced.
+/// Request counts by price class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Bill {
     pub put: u64,
     /// HEAD is priced as GET.
     pub get: u64,
-    /// Each thousand keys is a request.
+    /// Each page of 1,000 keys counts as one request.
     pub list: u64,
 }
 
 impl Bill {
-    /// What came on top since `earlier`.
+    /// Returns the requests made since `earlier`.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Self {
         Self {
@@ -38,7 +38,7 @@ impl Bill {
     }
 }
 
-/// Counts what passes on its way to another store.
+/// Counts the requests that it forwards to another store.
 pub struct CountingStore {
     inner: Arc<dyn ObjectStore>,
     bill: Arc<Mutex<Bill>>,
@@ -49,7 +49,7 @@ impl CountingStore {
         Self { inner, bill: Arc::default() }
     }
 
-    /// All requests so far.
+    /// Returns the counts of all requests so far.
     pub fn bill(&self) -> Bill {
         *self.bill.lock()
     }

@@ -1,4 +1,4 @@
-//! Writes a node's log on the runtime's one thread.
+//! Drives a node's WAL on the runtime's single thread.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,11 +7,11 @@ use duramen_node::LogDriver;
 use duramen_wal::Progress;
 use tokio::sync::Notify;
 
-/// As in a node: how long the log is idle before it publishes how far it is synced.
+/// How long the WAL must be idle before it publishes its synced position. A real node uses the same delay.
 const IDLE: Duration = Duration::from_millis(100);
 
-/// Drives the log whenever something waits; each turn takes as long as `latency` says, so that what is submitted meanwhile
-/// goes into one frame, as behind a real disk.
+/// Returns a driver that writes the WAL whenever records are waiting. Each write takes `latency()`, so records submitted in the meantime
+/// are grouped into one frame, as on a real disk.
 pub fn driver(latency: impl Fn() -> Duration + Send + Sync + 'static) -> LogDriver {
     Box::new(move |wal| {
         Box::pin(async move {
@@ -21,7 +21,7 @@ pub fn driver(latency: impl Fn() -> Duration + Send + Sync + 'static) -> LogDriv
             loop {
                 tokio::time::sleep(latency()).await;
                 let progress = match wal.drive() {
-                    // The log has stopped and has told everybody.
+                    // The WAL has stopped and has notified all waiters.
                     Err(_) => return,
                     Ok(progress) => progress,
                 };

@@ -1,10 +1,10 @@
-//! A node on a simulated machine: its disk forgets what was not synced, its clock goes only where the simulation goes, and
-//! everything happens on one thread in an order that a seed decides.
+//! Deterministic simulation of nodes. The simulated disk loses unsynced writes, the clock advances only under the simulation's control, and
+//! everything runs on one thread in an order determined by a seed.
 //!
-//! - [`World`] is the machine and the object store; [`World::live`] is one life of a process on it.
-//! - [`Player`] does random operations to a node and knows what the node must hold afterwards, whatever happened in between.
-//! - [`cluster::Cluster`] is several of them, with a network between them.
-//! - [`observe`] is what a node shows, in the model's words.
+//! - [`World`] is one machine and its object store. [`World::live`] runs one process on it, from start to exit.
+//! - [`Player`] applies random operations to a node and to a model, which predicts the node's contents despite any faults.
+//! - [`cluster::Cluster`] is several machines with a network between them.
+//! - [`observe`] reads a node's contents in a form that can be compared with the model.
 
 mod appends;
 mod clock;

@@ -1,4 +1,4 @@
-//! What a log should hold: the simplest thing that could be right.
+//! A minimal reference model of the log's contents.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +15,11 @@ pub struct Stream {
     pub retention_bytes: Option<u64>,
     pub cursors: BTreeMap<String, u64>,
     pub token: Option<String>,
-    /// What is remembered of idempotent producers, by their ids. Nothing shows it, but the answer to a repeated append.
+    /// Deduplication state by producer id. It can only be observed through the response to a retried append.
     pub producers: BTreeMap<u64, Known>,
 }
 
-/// What can be seen of a stream.
+/// The observable state of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seen {
     pub first: u64,
@@ -34,7 +34,7 @@ pub struct Seen {
 pub type Log = BTreeMap<String, Seen>;
 
 impl Stream {
-    /// The values that can be read.
+    /// Returns the values that have not been trimmed.
     pub fn readable(&self) -> &[String] {
         let first = usize::try_from(self.first).expect("offsets of a test fit");
         self.values.get(first..).unwrap_or_default()
@@ -52,30 +52,30 @@ impl Stream {
     }
 }
 
-/// What became of a stream by one change.
+/// The state of a stream after one change.
 #[derive(Debug, Clone)]
 struct Version {
-    /// The change's time is later than this,
+    /// Exclusive lower bound of the change's time.
     after: HybridTime,
-    /// and not later than this.
+    /// Inclusive upper bound of the change's time.
     by: HybridTime,
-    /// The stream from then on; `None` where there is none.
+    /// The stream after the change. `None` if it doesn't exist.
     stream: Option<Stream>,
 }
 
-/// One stream at every instant, its incarnations included.
+/// The history of a stream name, across all of its incarnations.
 #[derive(Debug, Clone, Default)]
 pub struct Past {
     versions: Vec<Version>,
 }
 
 impl Past {
-    /// Notes a change that was made after `after`, and by `by`.
+    /// Records a change that happened in the interval (`after`, `by`].
     pub fn push(&mut self, after: HybridTime, by: HybridTime, stream: Option<&Stream>) {
         self.versions.push(Version { after, by, stream: stream.cloned() });
     }
 
-    /// What the stream may have been at `time`: one possibility, unless a change fell about then.
+    /// Returns the possible states of the stream at `time`. There is only one, unless `time` falls within the interval of a change.
     pub fn at(&self, time: HybridTime) -> Vec<Option<&Stream>> {
         let certain = self.versions.iter().rposition(|version| version.by <= time);
         let later = certain.map_or(0, |at| at + 1);
@@ -85,12 +85,12 @@ impl Past {
         possible
     }
 
-    /// The stream as the latest change left it.
+    /// Returns the state of the stream after the latest change.
     pub(crate) fn latest_mut(&mut self) -> Option<&mut Stream> {
         self.versions.last_mut()?.stream.as_mut()
     }
 
-    /// The instants at which changes were certainly made.
+    /// Returns, for each change, the time by which it had certainly happened.
     pub fn instants(&self) -> impl Iterator<Item = HybridTime> {
         self.versions.iter().map(|version| version.by)
     }

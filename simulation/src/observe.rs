@@ -1,4 +1,4 @@
-//! What a node shows, in the model's words.
+//! Reads a node's contents in a form that can be compared with the model.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,16 +12,16 @@ use duramen_types::{FencingToken, HybridTime, TenantName};
 use crate::player::stream_ref;
 use crate::{Log, Seen};
 
-/// How often something is tried again that the node can't do at the moment.
+/// How many times a request is retried after a retryable error.
 const ATTEMPTS: u32 = 3;
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Whether a node failed at what was asked of it, which it may, and not at a comparison.
+/// Whether the error is a failed request or start, which faults may cause, rather than a mismatch with the model.
 pub fn is_failure(error: &anyhow::Error) -> bool {
     error.downcast_ref::<duramen_api::Error>().is_some() || error.downcast_ref::<StartError>().is_some()
 }
 
-/// The log as it is now, cursors, configuration and tokens included.
+/// Reads the current state of all streams, including cursors, configuration and fencing tokens.
 pub async fn now(node: &Node) -> Result<Log> {
     let tenant = TenantName::parse("default")?;
     let page = node.list_streams(&tenant, "", None, 1000).await?;
@@ -43,7 +43,7 @@ pub async fn now(node: &Node) -> Result<Log> {
             fenced.push(info.stream);
         }
     }
-    // Last, because it writes.
+    // Read the tokens last, because doing so writes to the Raft log.
     for stream in fenced {
         let token = token(node, &stream).await.with_context(|| format!("the token of {stream}"))?;
         if let Some(seen) = log.get_mut(stream.name.as_str()) {
@@ -53,7 +53,7 @@ pub async fn now(node: &Node) -> Result<Log> {
     Ok(log)
 }
 
-/// A stream's fencing token: who does not know it is told, when it asks to replace another one.
+/// Discovers a stream's fencing token by trying to replace a wrong one. The rejection contains the current token.
 async fn token(node: &Node, stream: &StreamRef) -> Result<String> {
     let other = FencingToken::parse("of nobody")?;
     let replaced =
@@ -68,7 +68,7 @@ async fn token(node: &Node, stream: &StreamRef) -> Result<String> {
     }
 }
 
-/// Tries again what is refused for a while, or has no answer: for what changes nothing when it is done twice.
+/// Retries `ask` after retryable errors, which include unknown outcomes. Use it only for idempotent requests.
 pub(crate) async fn patiently<T, F: Future<Output = duramen_api::Result<T>>>(
     mut ask: impl FnMut() -> F,
 ) -> duramen_api::Result<T> {
@@ -81,7 +81,7 @@ pub(crate) async fn patiently<T, F: Future<Output = duramen_api::Result<T>>>(
     ask().await
 }
 
-/// The values that each existing stream held at `time`: all that a read can show of the past.
+/// Reads the values of each stream that existed at `time`. An `as_of` read can't show any other past state.
 pub async fn as_of(
     node: &Node,
     time: HybridTime,
@@ -120,7 +120,7 @@ async fn read(node: &Node, name: &str, as_of: Option<HybridTime>) -> Result<Vec<
         anyhow::ensure!(served.from == next, "{name}: offset {next} was expected, {} came", served.from);
         next = served.end;
         let (base, bytes) = normalise(served.batch.clone())?;
-        // As a client does, which looks at the checksum.
+        // Validate the checksum, as a client does.
         for record in &validate(bytes, &Limits::default())?.records(base)? {
             let record = record?;
             if record.offset >= served.from && record.offset < served.end {

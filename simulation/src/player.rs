@@ -1,4 +1,4 @@
-//! Random operations, done to a node and to the model at once.
+//! Applies random operations to a node and to the model.
 
 mod append;
 mod operations;
@@ -22,7 +22,7 @@ use crate::{Log, Past, Seen, Stream, observe};
 const CURSORS: [&str; 3] = ["billing", "späte Leser", "audit"];
 const TOKENS: [&str; 3] = ["lease 7", "Schlüssel", "x"];
 
-/// An append of one record that asks for `local`.
+/// Builds a request that appends one record with the `local` acknowledgement level.
 pub fn local_append(stream: &str, value: impl Into<Bytes>) -> AppendRequest {
     let record = Record { value: Some(value.into()), timestamp: NO_TIMESTAMP, ..Record::default() };
     let request = AppendRequest::new(stream_ref(stream), AppendPayload::Records(vec![record]));
@@ -36,15 +36,15 @@ pub fn stream_ref(name: &str) -> StreamRef {
     }
 }
 
-/// Plays operations on streams that are its own, one after the other, and knows what the node must hold.
+/// Applies operations one at a time to the streams that it owns, and tracks what the node must contain.
 ///
-/// An operation without an answer may have had its effect or not. Until [`Player::check`] has seen which, its stream is left
-/// alone; but an idempotent producer's append is asked for again, until it is answered.
+/// An operation that gets no response may or may not have taken effect. Its stream is left alone until [`Player::check`] has determined
+/// which. The exception is an idempotent producer's append, which is retried until it gets a response.
 #[derive(Debug, Clone)]
 pub struct Player {
     streams: BTreeMap<String, Tracked>,
     acknowledgements: Vec<Option<Acknowledgement>>,
-    /// The ids that it was given, and by when.
+    /// The allocated producer ids, each with the time by which it was allocated.
     producers: Vec<(ProducerId, HybridTime)>,
     written: u64,
     played: u64,
@@ -60,17 +60,17 @@ struct Tracked {
     past: Past,
 }
 
-/// A change that was asked for, and the highest time before.
+/// A requested change with an unknown outcome, and the node's latest time before the request.
 #[derive(Debug, Clone)]
 struct Pending {
     to: Option<Stream>,
     after: HybridTime,
-    /// What was answered instead of an outcome.
+    /// The `UnknownOutcome` error, if the node returned one.
     answer: Option<Error>,
 }
 
 impl Player {
-    /// One that plays with streams of these names, and lets appends wait for one of `acknowledgements`.
+    /// Creates a player that owns the streams in `names`. Each append uses one of `acknowledgements`.
     pub fn new(names: &[&str], acknowledgements: &[Option<Acknowledgement>]) -> Self {
         let streams = names.iter().map(|name| ((*name).to_owned(), Tracked::default())).collect();
         Self {
@@ -89,19 +89,19 @@ impl Player {
         self.played
     }
 
-    /// A hash of every operation, of when it was asked for, and of its answer.
+    /// Returns a hash of every operation's stream, timing and outcome.
     pub fn history(&self) -> u64 {
         self.history.finish()
     }
 
-    /// The streams that there are, as far as it is certain.
+    /// Returns the existing streams that have no change pending.
     pub fn streams(&self) -> impl Iterator<Item = (&str, &Stream)> {
         let certain = self.streams.iter().filter(|(_, stream)| stream.pending.is_none());
         certain.filter_map(|(name, stream)| stream.now.as_ref().map(|stream| (name.as_str(), stream)))
     }
 
-    /// What appends came to, and how often: what was refused and why, what was repeated, and what was asked for again without an
-    /// answer, where that was there and where not.
+    /// Returns how often each append outcome occurred: rejections by error code, duplicates, and retries after a missing response, by
+    /// whether the first attempt had taken effect.
     pub fn outcomes(&self) -> impl Iterator<Item = (&str, u64)> {
         self.outcomes.iter().map(|(outcome, count)| (outcome.as_str(), *count))
     }
@@ -110,7 +110,7 @@ impl Player {
         *self.outcomes.entry(outcome.into()).or_default() += 1;
     }
 
-    /// The ids of idempotent producers that it was given.
+    /// Returns the allocated ids of idempotent producers.
     pub fn producers(&self) -> impl Iterator<Item = ProducerId> {
         self.producers.iter().map(|(id, _)| *id)
     }
@@ -119,12 +119,12 @@ impl Player {
         self.streams.keys().cloned()
     }
 
-    /// What the node said of an operation whose outcome isn't known yet.
+    /// Returns the node's error for an operation whose outcome is still unknown.
     pub fn uncertain(&self) -> Option<&Error> {
         self.streams.values().find_map(|stream| stream.pending.as_ref()?.answer.as_ref())
     }
 
-    /// One random operation; whether it was acknowledged. An error is an answer that no log may give.
+    /// Applies one random operation and returns whether it was acknowledged. Fails on a response that a correct log would never give.
     pub async fn play(&mut self, node: &Node, random: &mut StdRng) -> Result<bool> {
         let open = |stream: &Tracked| stream.pending.is_none() || stream.owed.is_some();
         let open = self.streams.iter().filter(|(_, stream)| open(stream));
@@ -161,7 +161,7 @@ impl Player {
         }
     }
 
-    /// Asks for a change of a stream to `to`; `None` where it had no effect, or may have had none.
+    /// Runs `operation`, which should change the stream to `to`. Returns `None` if it had no effect or its outcome is unknown.
     async fn change<T>(
         &mut self,
         node: &Node,
@@ -188,15 +188,15 @@ impl Player {
         }
     }
 
-    /// Compares all that the node shows with the model, and learns what became of operations that had no answer: nobody may
-    /// still be working on them, as after a restart.
+    /// Compares the node's contents with the model, and resolves the operations whose outcome was unknown. None of those operations may
+    /// still be in flight, which is the case after a restart.
     pub async fn check(&mut self, node: &Node) -> Result<()> {
         let found = observe::now(node).await?;
         self.learn(&found, node.latest_time())?;
         self.check_remembered(node).await
     }
 
-    /// Like [`Player::check`], with what was observed, at the latest at `by`.
+    /// Like [`Player::check`], but uses the contents `found`, which were observed no later than `by`.
     pub fn learn(&mut self, found: &Log, by: HybridTime) -> Result<()> {
         for (name, stream) in &mut self.streams {
             let seen = found.get(name);
@@ -220,7 +220,7 @@ impl Player {
         Ok(())
     }
 
-    /// Compares what the node shows of the instant `time` with the model.
+    /// Compares the node's `as_of` reads at `time` with the model.
     pub async fn check_as_of(&self, node: &Node, time: HybridTime) -> Result<()> {
         let found = observe::as_of(node, time, self.names()).await?;
         for (name, stream) in &self.streams {
@@ -253,8 +253,8 @@ impl Player {
         Ok(())
     }
 
-    /// One that goes on at a log that was restored to `time` and holds what was `found` there. It leaves alone what may have
-    /// been changing then.
+    /// Returns a player that continues on a log that was restored to `time` and contains `found`. It omits the streams that may have been
+    /// changing at that time.
     #[must_use]
     pub fn at(&self, time: HybridTime, found: &Log) -> Self {
         let mut streams = BTreeMap::new();
@@ -271,19 +271,19 @@ impl Player {
         Self { streams, producers: given.collect(), written, ..Self::new(&[], &self.acknowledgements) }
     }
 
-    /// Some instant at which something was done.
+    /// Picks the time of a random past change.
     pub fn some_instant(&self, random: &mut StdRng) -> Option<HybridTime> {
         self.streams.values().flat_map(|stream| stream.past.instants()).choose(random)
     }
 }
 
 impl Tracked {
-    /// Whether the change without an answer may have been made by `time`.
+    /// Whether the pending change may have happened by `time`.
     fn may_be_changing(&self, time: HybridTime) -> bool {
         self.pending.as_ref().is_some_and(|pending| pending.after < time)
     }
 
-    /// The latest batch of a producer was answered with this time.
+    /// Records the time in the acknowledgement of a producer's latest batch.
     fn note_answer(&mut self, producer: ProducerId, time: HybridTime) {
         for stream in [self.now.as_mut(), self.past.latest_mut()].into_iter().flatten() {
             let known = stream.producers.get_mut(&producer.get());
@@ -293,7 +293,7 @@ impl Tracked {
         }
     }
 
-    /// The pending change, if any, was made by `by`, or never.
+    /// Resolves the pending change, if there is one: either it happened by `by`, or it never happened.
     fn settle(&mut self, by: HybridTime, was_made: bool) {
         if was_made { self.made(by) } else { self.pending = None }
     }
@@ -310,7 +310,7 @@ fn is_seen(stream: Option<&Stream>, seen: Option<&Seen>) -> bool {
     stream.map(Stream::seen).as_ref() == seen
 }
 
-/// A stream for a message: what can be counted.
+/// Summarises a stream for a failure message, without listing its values.
 fn short(seen: Option<&Seen>) -> String {
     match seen {
         None => "absent".to_owned(),

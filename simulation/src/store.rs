@@ -1,4 +1,4 @@
-//! An object store in the weather: it fails, is slow, loses answers, and sends damaged bodies, as a seed decides.
+//! An object store with seeded fault injection: errors, delays, lost responses and corrupt bodies.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,31 +19,31 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// How many of a thousand requests meet with what. Bytes that a store keeps are never damaged: that is for `verify` to find, and
-/// nothing could be promised.
+/// Fault injection settings. Each rate is the number of affected requests per thousand. Stored bytes are never corrupted, because no
+/// guarantee could hold then. Finding such corruption is the job of `verify`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Weather {
-    /// Refused with an internal error or a broken connection, without an effect.
+    /// Requests that fail with an internal error or a broken connection, without any effect.
     pub errors: u32,
-    /// Refused with `SlowDown`, or as too many.
+    /// Requests that are rejected with `SlowDown` or `Too Many Requests`.
     pub throttled: u32,
-    /// Refused because it is not allowed; a thousand are all of them.
+    /// Requests that are rejected with access denied. 1000 rejects all of them.
     pub denied: u32,
-    /// Refused as wrong, with status 400; a thousand are all of them.
+    /// Requests that are rejected with status 400. 1000 rejects all of them.
     pub refused: u32,
-    /// A write that is carried out, and whose answer is lost: a time-out, or "already exists" for a retry inside.
+    /// Writes that take effect but whose response is lost. The caller sees a timeout, or "already exists" from a retry inside the client.
     pub lost_answers: u32,
-    /// A write that is acknowledged, and of which nothing is kept.
+    /// Writes that are acknowledged but not stored.
     pub lies: u32,
-    /// Never answered, with or without an effect.
+    /// Requests that never get a response. They may or may not take effect.
     pub hangs: u32,
-    /// A body that arrives truncated or altered.
+    /// Reads whose body arrives truncated or altered.
     pub damaged_bodies: u32,
-    /// A listing that leaves out its latest objects.
+    /// Listings that omit their last objects.
     pub stale_lists: u32,
-    /// The longest that a request takes.
+    /// Maximum latency of a request.
     pub latency: Duration,
-    /// Nothing can be reached.
+    /// Whether the store is completely unreachable.
     pub down: bool,
 }
 
@@ -65,7 +65,7 @@ impl Weather {
         }
     }
 
-    /// Some faults, many faults, or nothing but faults.
+    /// Draws random settings, ranging from occasional faults to a total outage.
     pub fn random(random: &mut StdRng) -> Self {
         let most = *[20, 100, 400].get(random.random_range(0..3)).unwrap_or(&20);
         let mut rate = || random.random_range(0..=most);
@@ -90,7 +90,7 @@ impl Weather {
     }
 }
 
-/// A store that behaves as the [`Weather`] says.
+/// An object store wrapper that injects the faults of its current [`Weather`].
 pub struct FaultyStore {
     inner: Arc<dyn ObjectStore>,
     state: Arc<Mutex<State>>,
@@ -105,7 +105,7 @@ struct State {
 
 type Watcher = Box<dyn FnMut(Operation, &Path) + Send>;
 
-/// What happens to one request.
+/// The fault that is injected into one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
     None,
@@ -136,22 +136,22 @@ impl FaultyStore {
         self.state.lock().weather = weather;
     }
 
-    /// Tells `watcher` of each PUT and DELETE that reaches the store.
+    /// Calls `watcher` for each PUT and DELETE that reaches the store.
     pub fn watch(&self, watcher: impl FnMut(Operation, &Path) + Send + 'static) {
         self.state.lock().watcher = Box::new(watcher);
     }
 
-    /// Whether no request fails.
+    /// Whether the settings are those of [`Weather::clear`].
     pub fn is_clear(&self) -> bool {
         self.state.lock().weather == Weather::clear()
     }
 
-    /// How many requests met with a fault.
+    /// Returns how many faults have been injected.
     pub fn faults(&self) -> u64 {
         self.state.lock().faults
     }
 
-    /// How long a request takes, and what happens to it.
+    /// Waits for a random latency and returns the fault to inject.
     async fn fault(&self, access: Access) -> Fault {
         let (latency, fault) = self.state.lock().draw(access);
         tokio::time::sleep(latency).await;
@@ -163,7 +163,7 @@ impl FaultyStore {
     }
 }
 
-/// What a request does to the store.
+/// Whether a request reads or writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Access {
     Read,
@@ -212,7 +212,7 @@ fn broken(kind: HttpErrorKind) -> Error {
     Error::Generic { store: "simulated", source: Box::new(HttpError::new(kind, cause)) }
 }
 
-/// What a request without an effect is answered with.
+/// Returns the error for a fault that rejects the request without any effect.
 fn refused(fault: Fault, path: &str) -> Option<Error> {
     let generic = |said: &'static str| Error::Generic { store: "simulated", source: said.into() };
     match fault {
@@ -305,7 +305,7 @@ impl ObjectStore for FaultyStore {
     }
 
     fn delete_stream(&self, paths: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        // One request each, as an archive's store makes them.
+        // Delete with one request per object, as the archive's store does.
         let (inner, state) = (Arc::clone(&self.inner), Arc::clone(&self.state));
         let delete = move |path: Result<Path>| {
             let (inner, state) = (Arc::clone(&inner), Arc::clone(&state));

@@ -1,4 +1,4 @@
-//! The simulated machine, and the object store beside it.
+//! A simulated machine and its object store.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ use crate::{SimClock, driver};
 /// How long a write and its sync take.
 const DISK_LATENCY: Duration = Duration::from_micros(300);
 
-/// What outlives a process: its machine's disk and clock, and the object store.
+/// The state that outlives a process: the machine's disk and clock, and the object store.
 pub struct World {
     pub disk: SimDisk,
     pub objects: Arc<InMemory>,
     pub clock: Arc<SimClock>,
     pub random: Random,
-    /// How the store is reached, if not directly.
+    /// A wrapper through which nodes access the store, if one is set.
     through: Option<Arc<dyn ObjectStore>>,
     latency: Arc<dyn Fn() -> Duration + Send + Sync>,
 }
@@ -46,12 +46,12 @@ impl World {
         }
     }
 
-    /// Puts `objects` between nodes and the store.
+    /// Routes all store requests through `objects`.
     pub fn reach_store_through(&mut self, objects: Arc<dyn ObjectStore>) {
         self.through = Some(objects);
     }
 
-    /// How long a write and its sync take at most, in microseconds, and whether one of many takes seconds.
+    /// Sets the maximum duration of a write and its sync, in microseconds. With `stalls`, one write in 300 takes up to 15 seconds.
     pub fn set_disk_latency(&mut self, longest: u64, stalls: bool, seed: u64) {
         let random = Mutex::new(StdRng::seed_from_u64(seed));
         self.latency = Arc::new(move || {
@@ -70,12 +70,12 @@ impl World {
         Store::new(objects, Path::default(), self.clock(), self.random.clone())
     }
 
-    /// What a node stands on here.
+    /// Returns the environment for a node on this machine.
     pub fn environment(&self) -> Environment {
         self.beside(self.disk.clone())
     }
 
-    /// What a node on another machine stands on, one that has the same time and reaches the same store.
+    /// Returns the environment for a node on another machine, which has its own `disk` but shares the clock and the store.
     pub fn beside(&self, disk: SimDisk) -> Environment {
         let latency = Arc::clone(&self.latency);
         Environment {
@@ -91,7 +91,7 @@ impl World {
         Arc::clone(&self.clock) as Arc<dyn Clock>
     }
 
-    /// One life of a process: runs `life` on a runtime of its own, on this thread, and then ends whatever it had begun.
+    /// Runs `life` as one process, on a new runtime on this thread. All tasks that it spawned are dropped when it returns.
     pub fn live<T>(&self, life: impl Future<Output = T>) -> T {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime needs nothing here");
@@ -103,8 +103,8 @@ impl World {
         })
     }
 
-    /// Rebuilds what is archived on a disk of its own, as the branch `restored`; from then on this is the machine's disk, and the branch
-    /// of `config`.
+    /// Hydrates the archive onto a new disk as the branch `restored`. The new disk replaces the machine's disk, and `config` is switched to
+    /// the new branch.
     pub fn restore(&mut self, config: &mut Config, seed: u64) -> Result<()> {
         let (disk, branch) = (SimDisk::new(seed), BranchName::parse("restored")?);
         let options = HydrateOptions {
@@ -120,7 +120,7 @@ impl World {
         Ok(())
     }
 
-    /// A copy of the machine and the store as they are, reached directly, with its own future.
+    /// Returns an independent copy of the machine and the store. The copy accesses its store directly, without any wrapper.
     #[must_use]
     pub fn fork(&self, seed: u64) -> Self {
         Self {
@@ -140,7 +140,7 @@ impl fmt::Debug for World {
     }
 }
 
-/// A node whose files are so small, and whose thresholds so low, that little work passes through everything that a node does.
+/// Returns a node configuration with files so small and thresholds so low that a short workload exercises everything that a node does.
 pub fn config() -> Config {
     let mut config = Config::default();
     config.node.data = "/simulated/node".into();

@@ -1,6 +1,6 @@
-//! Several nodes: mishaps one by one, then random histories in which processes, disks, clocks, the store and the network fail.
+//! Cluster simulation: scripted cases, followed by random histories in which processes, disks, clocks, the store and the network fail.
 //!
-//! Without a seed this program is the runner, as `histories` is.
+//! Without a seed, this binary runs each case and each seed in a child process, like `histories`.
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 

@@ -1,4 +1,4 @@
-//! What a node asks of its object store: the tables of docs/COST.md, counted on a simulated machine whose hours take seconds.
+//! Checks the object store request counts in docs/COST.md on a simulated machine, where an hour takes seconds.
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test")]
 
@@ -11,12 +11,13 @@ use duramen_node::Node;
 use duramen_simulation::{Bill, CountingStore, FaultyStore, Weather, World, local_append, stream_ref};
 use duramen_types::{HybridTime, ShardId, shard_of};
 
-/// What is counted, and how many of it are an hour.
+/// The period over which requests are counted, and how many such periods make an hour.
 const COUNTED: Duration = Duration::from_secs(600);
 const AN_HOUR: u64 = 6;
 const SHUTDOWN: Duration = Duration::from_secs(20);
 
-/// The defaults, except the schedule, whose hourly run is counted by itself. And a simulated disk needs no large files.
+/// The default configuration with two changes: no hourly snapshots, which are counted separately, and smaller WAL segments for the
+/// simulated disk.
 fn defaults() -> Config {
     let mut config = Config::default();
     config.node.data = "/simulated/node".into();
@@ -37,7 +38,7 @@ async fn append(node: &Node, stream: &str) {
     node.append_and_wait(local_append(stream, "a record of an ordinary size")).await.unwrap();
 }
 
-/// A stream for each of the default's shards.
+/// Returns one stream name for each shard of the default configuration.
 fn one_in_every_shard() -> Vec<String> {
     let shards = duramen_config::DEFAULT_SHARDS;
     let in_shard = |wanted: u16| {
@@ -50,7 +51,7 @@ fn one_in_every_shard() -> Vec<String> {
     (1..=shards).map(in_shard).collect()
 }
 
-/// An hour in which so many `records` a second go to each of `streams`.
+/// Returns the requests per hour while `records` records per second are appended to each of `streams`.
 async fn hour(node: &Node, store: &CountingStore, streams: &[String], records: usize) -> Bill {
     let before = store.bill();
     let mut second = tokio::time::interval(Duration::from_secs(1));
@@ -72,7 +73,7 @@ const LOADS: [&str; 4] = [
     "snapshots of every shard",
 ];
 
-/// What the document's row of a load or a read says.
+/// Returns the cells of the row of docs/COST.md whose label is `row`.
 fn cells(row: &str) -> Vec<String> {
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/COST.md")).unwrap();
     let found = page.lines().find_map(|line| line.strip_prefix(&format!("| {row} |")));
@@ -86,7 +87,7 @@ fn documented(row: &str) -> Bill {
     Bill { put: number(0), get: number(1), list: number(2) }
 }
 
-/// Each number is the documented one; rounds may fall a little differently where something waits longer.
+/// Checks that each count is within 2% of the documented one. The timing of archive cycles can shift slightly.
 fn assert_documented(load: &str, found: Bill) {
     println!("{load}: {found:?}");
     let expected = documented(load);
@@ -115,7 +116,7 @@ fn an_hour_takes_the_requests_that_the_document_says() {
         let everywhere = one_in_every_shard();
         assert_eq!(everywhere.len(), 8);
         let [idle, one, every, snapshots] = LOADS;
-        // Rounds count, and not records.
+        // The cost depends on the number of archive cycles, not on the number of records.
         for (load, streams, records) in
             [(one, &everywhere[..1], 1), (every, &everywhere, 1), (every, &everywhere, 5)]
         {
@@ -127,7 +128,7 @@ fn an_hour_takes_the_requests_that_the_document_says() {
             store.bill().since(before)
         };
         assert_documented(snapshots, run_of_schedule().await);
-        // What is still open is archived and closed.
+        // Let the node archive and close the remaining entries.
         tokio::time::sleep(Duration::from_secs(60)).await;
         run_of_schedule().await;
         let (hour, run) = (hour(&node, &store, &[], 0).await, run_of_schedule().await);
@@ -143,7 +144,7 @@ fn an_hour_takes_the_requests_that_the_document_says() {
 fn in_bad_weather_an_hour_takes_what_is_asked_again() {
     let mut world = World::new(1);
     let faulty = FaultyStore::new(Arc::clone(&world.objects) as _, 1);
-    // One request of ten fails.
+    // One request in ten fails.
     faulty.set(Weather { errors: 50, throttled: 50, ..Weather::clear() });
     let store = Arc::new(CountingStore::new(Arc::new(faulty)));
     world.reach_store_through(Arc::clone(&store) as _);
@@ -157,7 +158,7 @@ fn in_bad_weather_an_hour_takes_what_is_asked_again() {
     });
 }
 
-/// How many archived segments have a record of the sparse stream.
+/// The number of archived segments that contain a record of the sparse stream.
 const SPARSE: u64 = 1000;
 
 async fn read(node: &Node, stream: &str) -> u64 {
@@ -205,7 +206,7 @@ fn a_sparse_stream_is_read_with_two_requests_for_each_segment_that_has_it() {
         let (main, new) = (branch("main"), branch("again"));
         duramen_restore::branch(&store_of(&world), &main, Some(&new), &target, &options).await.unwrap();
     });
-    // On an empty disk: everything is in the archive.
+    // Start on an empty disk, so that every read goes to the archive.
     let disk = duramen_wal::sim::SimDisk::new(2);
     world.live(async {
         config.archive.branch = Some(branch("again"));
@@ -231,8 +232,9 @@ fn a_sparse_stream_is_read_with_two_requests_for_each_segment_that_has_it() {
     });
 }
 
-/// Archives of one slow stream after one, ten and a hundred days: so many records, half an hour apart, each archived before the next.
-/// Each ends soon after a checkpoint of the manifests and a snapshot, if it has any: what follows those is read one by one.
+/// Record counts that correspond to archives of one, ten and a hundred days. Records are half an hour apart, and each is archived before
+/// the next. Each count falls soon after a manifest checkpoint and a snapshot, if there are any, because later manifests are read one by
+/// one.
 const AGES: [u64; 3] = [48, 516, 4804];
 
 async fn archive_slowly(world: &World, node: &Node, records: u64) {

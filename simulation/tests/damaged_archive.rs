@@ -1,4 +1,4 @@
-//! An archive that lost an object of one shard, under a node that goes on: the other shards do not notice.
+//! A running node whose archive has a missing or corrupt object in one shard. The other shards are unaffected.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use object_store::{ObjectStore as _, ObjectStoreExt as _};
 const SHARDS: u16 = 2;
 const SHUTDOWN: Duration = Duration::from_secs(20);
 
-/// A record to a stream of each shard.
+/// Appends one record to each of `streams`.
 async fn append_everywhere(node: &Node, streams: &[String]) -> Result<()> {
     for stream in streams {
         node.append_and_wait(local_append(stream, vec![b'x'; 4000])).await?;
@@ -25,7 +25,7 @@ async fn committed(node: &Node) -> Vec<u64> {
     node.status().await.shards.iter().map(|shard| shard.committed).collect()
 }
 
-/// The objects of a folder, in the order of their keys.
+/// Lists the objects under a prefix, sorted by key.
 async fn objects(world: &World, folder: &str) -> Result<Vec<Path>> {
     let listed = world.objects.list(Some(&Path::from(folder)));
     let mut found: Vec<Path> = listed.map_ok(|object| object.location).try_collect().await?;
@@ -48,7 +48,7 @@ fn a_shard_that_can_not_be_archived_holds_up_no_other_and_goes_on_once_it_can() 
     let world = World::new(1);
     world.live(async {
         let node = Node::start_in(world.environment(), &config()).await?;
-        // More than a local segment.
+        // Append more than one WAL segment's worth.
         for _ in 0..20 {
             append_everywhere(&node, &streams).await?;
         }
@@ -76,7 +76,7 @@ fn a_shard_that_can_not_be_archived_holds_up_no_other_and_goes_on_once_it_can() 
         let flushed = node.archive_flush().await;
         ensure!(flushed.is_err_and(|error| error.message.contains("shard 1")), "a flush says what it lacks");
 
-        // Nobody appends: for the sake of a shard that can't be archived, nothing is written.
+        // While no client appends, a shard that can't be archived must not cause any writes.
         let (closed, log) = (objects(&world, "main/closed").await?.len(), committed(&node).await);
         tokio::time::sleep(Duration::from_secs(3600)).await;
         ensure!(objects(&world, "main/closed").await?.len() == closed, "more and more closed objects");
@@ -104,7 +104,7 @@ fn a_read_of_a_damaged_object_names_it_and_gives_nothing_wrong() -> Result<()> {
             append_everywhere(&node, &streams).await?;
         }
         node.archive_flush().await?;
-        // Local segments go.
+        // Let local retention delete the archived segments.
         append_everywhere(&node, &streams).await?;
         tokio::time::sleep(Duration::from_secs(60)).await;
         let shard = shard_of(&stream_ref("orders").tenant, &stream_ref("orders").name, SHARDS);

@@ -1,9 +1,9 @@
-//! What a restore put into `hydrated/` turns bits and can't be read, before the first start, before a later one, and while the
+//! Bit flips and read errors in the files that a restore put into `hydrated/`: before the first start, before a later start, and while the
 //! node runs.
 //!
-//! Nothing wrong is ever served. Either everything is right all the same, or the node names the file and what to do; that is done,
-//! and then everything is right, read from the archive. The copies are real files, because a node reads them past its disk;
-//! all else is simulated. See docs/TESTING.md for what can be set.
+//! The node must never serve wrong data. Either the fault has no effect, or the node names the file and the remedy. After the remedy, all
+//! data must be correct and is read from the archive. The hydrated files are real files, because the node doesn't read them through its
+//! `Disk`. Everything else is simulated. See docs/TESTING.md for the settings.
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 #![expect(clippy::disallowed_methods, reason = "the test damages files, and puts them back")]
@@ -43,7 +43,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// What was damaged, and what came of it.
+/// The numbers of corrupted files by kind, and of faults by outcome.
 #[derive(Debug, Default)]
 struct Counts {
     segments: u32,
@@ -58,7 +58,7 @@ enum Damage {
     Unreadable,
 }
 
-/// When it happens.
+/// When the fault is injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum When {
     BeforeTheFirstStart,
@@ -118,7 +118,7 @@ impl Game {
         Ok(counts)
     }
 
-    /// A node writes, archives and takes snapshots; what it has is restored, and the copies become real files.
+    /// Runs a node that appends, archives and takes snapshots. Then restores it and copies the hydrated files to the real file system.
     fn operate(&mut self) -> Result<()> {
         let Self { world, players, config, random, .. } = self;
         world.live(async {
@@ -146,12 +146,12 @@ impl Game {
         Ok(())
     }
 
-    /// Whether damage was met, and mended.
+    /// Injects one fault, and runs a repair if the node reports it. Returns whether a repair was needed.
     fn damaged(&mut self, world: &World, file: &Path, damage: Damage, when: When) -> Result<bool> {
         if when != When::WhileItRuns {
             harm(file, damage)?;
         }
-        // Where everything is right although it is damaged, it is so when it starts again, or it says so then.
+        // If the fault had no effect, restart once more: the node must either still be correct or report the fault then.
         let running = (when == When::WhileItRuns).then_some((file, damage));
         let said = match self.live(world, running)? {
             None => self.live(world, None)?,
@@ -168,14 +168,14 @@ impl Game {
             world.live(duramen_restore::repair(&world.store(), data, &options)).context("repairing")?;
         world.disk.kill();
         ensure!(repaired.removed == [file] && repaired.lost_nothing(), "{repaired:?}");
-        // It was removed from the simulated disk.
+        // The repair removed the file only from the simulated disk.
         remove(file)?;
         let said = self.live(world, None)?;
         ensure!(said.is_none(), "after the repair it says {said:?}");
         Ok(true)
     }
 
-    /// One life of the node, in which all is read, now and as of before; what it said of the damage.
+    /// Starts the node and reads all current and some past data. Returns the error that the node reported, if any.
     fn live(&mut self, world: &World, damaged: Option<(&Path, Damage)>) -> Result<Option<String>> {
         let Self { players, config, random, .. } = self;
         let life = world.live(async {
@@ -209,7 +209,7 @@ fn harm(file: &Path, damage: Damage) -> Result<()> {
             *content.get_mut(byte).context("it is within the file")? ^= 1 << bit;
             Ok(std::fs::write(file, content)?)
         }
-        // A link to itself is there, and nobody can open it.
+        // A symlink to itself exists but can't be opened.
         Damage::Unreadable => {
             std::fs::remove_file(file)?;
             Ok(std::os::unix::fs::symlink(file, file)?)
@@ -231,7 +231,7 @@ fn put_back(file: &Path, content: &[u8]) -> Result<()> {
     Ok(std::fs::write(file, content)?)
 }
 
-/// The files below a folder, in order.
+/// Lists the files under a directory recursively, sorted by path.
 fn copies(folder: &Path) -> Result<Vec<PathBuf>> {
     let (mut found, mut folders) = (Vec::new(), vec![folder.to_owned()]);
     while let Some(folder) = folders.pop() {

@@ -1,8 +1,7 @@
-//! A disk that turns bits and fails to read, in every kind of file that a node has, while it runs and before it starts.
+//! Bit flips and read errors in every kind of file in a data directory, before the node starts and while it runs.
 //!
-//! Whatever is damaged: nothing wrong is ever served. Either everything is right all the same, or the node says which file it is
-//! and what to do; and after a repair from the archive everything is there again, but for what is reported as gone, which is
-//! never anything that was archived. See docs/TESTING.md.
+//! The node must never serve wrong data. Either the fault has no effect, or the node names the file and the remedy. After a repair from the
+//! archive, all data must be back except what the repair reports as lost, which must never include archived data. See docs/TESTING.md.
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 
@@ -23,10 +22,10 @@ use duramen_types::{Acknowledgement, HybridTime};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// How many rounds of operations are archived, and how many follow that are not.
+/// How many rounds of operations are archived, and how many unarchived rounds follow them.
 const ARCHIVED: u32 = 24;
 const NOT_ARCHIVED: u32 = 4;
-/// Of so many games, one is on a directory that `hydrate` filled.
+/// Seeds that are multiples of this number run on a hydrated directory.
 const RESTORED: u64 = 3;
 const KINDS: &[&str] = &["log", "checkpoint", "index", "node.json", "archived.json"];
 const RESTORED_KINDS: &[&str] = &["log", "node.json", "restore.json", "activated.json", "archived.json"];
@@ -57,16 +56,16 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// What came of the damage to one kind of file.
+/// Outcome counts for the faults in one kind of file.
 #[derive(Debug, Default)]
 struct Counts {
-    /// It made no difference.
+    /// The fault had no effect.
     harmless: u32,
-    /// It was reported, and what was wrong is right after a repair or a restart.
+    /// The fault was reported, and a repair or a restart recovered all data.
     mended: u32,
-    /// The same, and what only the damaged file had is reported as gone.
+    /// The fault was repaired, and data that only the corrupt file held was reported as lost.
     gone: u32,
-    /// It was reported, and no repair mends it: the node was rebuilt from the archive.
+    /// The fault was reported but can't be repaired, so the node was rebuilt from the archive.
     rebuilt: u32,
 }
 
@@ -81,7 +80,7 @@ impl Counts {
     }
 }
 
-/// How the disk does it.
+/// A disk fault.
 #[derive(Debug, Clone, Copy)]
 enum Damage {
     Bit { byte: u64, bit: u8 },
@@ -93,7 +92,7 @@ struct Game {
     world: World,
     players: Vec<Player>,
     config: Config,
-    /// All that was done by then is archived.
+    /// Everything up to this time is archived.
     archived: HybridTime,
 }
 
@@ -102,7 +101,7 @@ impl Game {
         let levels = [None, Some(Acknowledgement::Local), Some(Acknowledgement::Archived)];
         let mut config = config();
         if !seed.is_multiple_of(2) {
-            // Everything stays local, and is read from the disk; else what is archived goes, and the checkpoint counts.
+            // Odd seeds keep all data local and read it from disk. Even seeds purge archived data, so they depend on the checkpoint.
             config.local_retention.bytes = bytesize::ByteSize::gib(1);
         }
         let players = vec![Player::new(&["orders", "a.b_c-d"], &levels), Player::new(&["ci"], &levels)];
@@ -126,7 +125,7 @@ impl Game {
         for file in self.world.disk.files() {
             let Some(kind) = kind(&self.config.node.data, &file) else { continue };
             let content = self.world.disk.content(&file)?;
-            // What was written ahead is all zeros, and nobody's.
+            // Skip the preallocated zeros at the end, which hold no data.
             let written = content.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
             let mut damages = vec![Damage::Unreadable];
             for at in 0..bits {
@@ -156,7 +155,7 @@ impl Game {
         Ok(counts)
     }
 
-    /// Fills the disk, and archives most of it.
+    /// Writes data and archives most of it.
     fn operate(&mut self) -> Result<()> {
         let Self { seed, world, players, config, archived } = self;
         world.live(async {
@@ -175,7 +174,7 @@ impl Game {
         })
     }
 
-    /// Goes on in another directory, to which everything is restored.
+    /// Archives everything and continues on a directory that is hydrated from the archive.
     fn restore(&mut self) -> Result<()> {
         let Self { seed, world, config, players, .. } = self;
         world.live(async {
@@ -212,20 +211,20 @@ impl Game {
         if !running {
             self.damage(file, damage)?;
         }
-        // Where everything is right although it is damaged, it is so when it starts again, or it says so then.
+        // If the fault had no effect, restart once more: the node must either still be correct or report the fault then.
         let said = match self.live(running.then_some((file, damage)))? {
             None => self.live(None)?,
             said => said,
         };
         if kind == "archived.json" {
             ensure!(said.is_none(), "the note means nothing, and it says: {said:?}");
-            // An identity in capital letters is the same one.
+            // Identifiers are case-insensitive, so a flip that only changes case is harmless.
             let wrong = Some(&*turned).filter(|turned| !turned.eq_ignore_ascii_case(&before));
             self.written_anew(file, wrong)?;
         }
         let Some(said) = said else { return Ok(Outcome::Harmless) };
         if kind.ends_with(".json") && matches!(damage, Damage::Bit { .. }) {
-            // An identity of which a bit turned is another's, and so is the branch then.
+            // A flipped bit in an identifier makes the directory appear to belong to another node or branch.
             ensure!(
                 says(&said, file) || says_whose(&said),
                 "it does not say whose it is, and what to do: {said}"
@@ -233,14 +232,14 @@ impl Game {
             return self.rebuilt().with_context(|| format!("it said: {said}"));
         }
         if kind == "log" && said.contains(mending::LOST) {
-            // Damage in the last frame looks like the end that a power cut leaves. The checkpoint knows better.
+            // A corrupt last frame looks like a write torn by a power cut, but the checkpoint shows that entries are missing.
             return self.repaired().with_context(|| format!("it said: {said}"));
         }
         ensure!(says(&said, file), "it does not say which file it is, and what to do: {said}");
         self.mended(file, kind, damage).with_context(|| format!("it said: {said}"))
     }
 
-    /// Turns a bit of the segment that the node writes, between two of its writes.
+    /// Flips a bit in the open WAL segment between two writes.
     fn damaged_at_work(mut self, random: &mut StdRng) -> Result<Outcome> {
         let Self { world, players, config, .. } = &mut self;
         let (mut file, mut damage) = (PathBuf::new(), Damage::Unreadable);
@@ -251,7 +250,7 @@ impl Game {
                     player.play(&node, random).await?;
                 }
             }
-            // Until the log says that its last frame was synced: before, that one looks like a write that a power cut tore.
+            // Wait until the WAL records that its last frame was synced. Before that, corruption in it looks like a torn write.
             tokio::time::sleep(Duration::from_secs(1)).await;
             let log = config.node.data.join("wal");
             let is_segment =
@@ -282,7 +281,7 @@ impl Game {
         self.mended(&file, "log", damage).context(what)
     }
 
-    /// One life of the node: starts it, damages a file then, and reads everything; what it said of the damage.
+    /// Starts the node, optionally corrupts a file, and reads everything. Returns the error that the node reported, if any.
     fn live(&mut self, damaged: Option<(&Path, Damage)>) -> Result<Option<String>> {
         let Self { world, players, config, .. } = self;
         let life = world.live(async {
@@ -293,7 +292,7 @@ impl Game {
                     Damage::Unreadable => world.disk.set_unreadable(file, true),
                 };
                 match done {
-                    // The start has written the open segment anew.
+                    // The start has replaced the open segment.
                     Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                     done => done?,
                 }
@@ -320,7 +319,7 @@ enum Outcome {
     Rebuilt,
 }
 
-/// What kind of file it is; `None` for one that holds nothing.
+/// Classifies a file of the data directory. Returns `None` for a file that holds no data.
 fn kind(data: &Path, file: &Path) -> Option<&'static str> {
     let below: PathBuf = file.strip_prefix(data).ok()?.to_owned();
     match below.to_str()? {
@@ -335,15 +334,15 @@ fn kind(data: &Path, file: &Path) -> Option<&'static str> {
     }
 }
 
-/// Whether a report names the file and something to do.
+/// Whether an error message names the file and a remedy.
 fn says(report: &str, file: &Path) -> bool {
     let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    // What waited to become a segment may be one by then.
+    // A spare file may have become a segment by now.
     let named = report.contains(name) || name.starts_with("spare-") && report.contains(".wal");
     named && ["duramen-restore", "delete", "restore it", "disk"].iter().any(|todo| report.contains(todo))
 }
 
-/// Whether a report names an identity that is not the expected one, and something to do.
+/// Whether an error message names an identity mismatch and a remedy.
 fn says_whose(report: &str) -> bool {
     let whose = ["node", "cluster", "archive", "branch", "format version"];
     let todo = [

@@ -1,6 +1,7 @@
-//! Weeks of an archive that expires: nodes, branches, drills, slow restores, and runs that are killed, doubled or misled.
+//! Simulates weeks of archive expiry, with nodes, branches, restore drills, slow restores, and expiry runs that are killed, overlap or get
+//! misleading input.
 //!
-//! The store checks each DELETE against a model of what is promised. See docs/TESTING.md.
+//! The store checks each DELETE against a model of the data that must be retained. See docs/TESTING.md.
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 
@@ -29,7 +30,7 @@ fn main() -> Result<()> {
     }
     let Some(seed) = support::setting(SEED) else {
         let first: u64 = support::setting("DURAMEN_SIM_FIRST").unwrap_or(0);
-        // In this history, segments that a branch has saved become dispensable a second time.
+        // Regression seed: segments that a branch kept from expiring become eligible a second time.
         runner::again(SEED, 632)?;
         let count: u64 = support::setting("DURAMEN_EXPIRY_SEEDS").unwrap_or(24);
         return runner::for_each(first..first + count, |seed| {

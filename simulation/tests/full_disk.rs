@@ -1,10 +1,10 @@
-//! The disk is full from every single operation of a node on: at appends, seals, checkpoints, index files, purges, notes, when the
-//! data directory is made and bound, during a start, and during a restore and a repair.
+//! Fills the disk at each disk operation of a node: appends, seals, checkpoints, index files, purges, metadata files, creating and binding
+//! the data directory, startup, restore and repair.
 //!
-//! Whenever it was: what has no place is refused with `disk_full` and has no effect, reads, followers and the archive go on,
-//! and once there is space the node goes on too, whether it ran on, was stopped, was killed or lost its power meanwhile.
-//! Nothing that was acknowledged is lost, and nothing is there twice. What can't be done on a full disk says which file it
-//! could not write, and is done when it is run again. See docs/TESTING.md for what can be set.
+//! In every case, writes that don't fit are rejected with `disk_full` and have no effect, while reads, tailing readers and archiving
+//! continue. Once space is available the node resumes, whether it kept running, was stopped, was killed or lost power in the meantime. No
+//! acknowledged record is lost or duplicated. An operation that fails on a full disk names the file that it could not write, and succeeds
+//! when it is run again. See docs/TESTING.md for the settings.
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 
@@ -25,7 +25,7 @@ use anyhow::{Context, Result, ensure};
 use self::game::Game;
 use self::life::Then;
 
-/// With this variable the program plays the game of one seed only: the runner starts one for each.
+/// If this variable is set, the binary runs only that seed. The runner starts one process per seed.
 const GAME: &str = "DURAMEN_FULL_DISK_GAME";
 
 fn main() -> Result<()> {
@@ -51,12 +51,12 @@ fn main() -> Result<()> {
     restoring::repairing_with_little_space()
 }
 
-/// One game, on a disk that is full from some operation on.
+/// Runs one seed's workload repeatedly, filling the disk at about `tried` different operations.
 fn play(seed: u64, tried: u64) -> Result<()> {
     let total = support::seeded(seed, || Game::new(seed).play_undisturbed())?;
     let step = (total / tried.max(1)).max(1);
     let (mut games, mut failed) = (0, Vec::new());
-    // Not always the same ones: each seed begins elsewhere.
+    // Each seed starts at a different offset, so that the seeds cover different operations.
     for at in (1 + seed % step..=total).step_by(usize::try_from(step)?) {
         let turn = usize::try_from(at / step + seed)?;
         let played = full_at(seed, at, Then::ALL[turn % Then::ALL.len()], turn.is_multiple_of(7));

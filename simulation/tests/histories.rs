@@ -1,9 +1,8 @@
-//! Random histories of a node on a simulated machine, beside a faulty object store: operations of several clients, followers,
-//! crashes, power cuts, syncs that fail or take long, clocks that jump, reads of the past and restores, all of it compared
-//! with a model.
+//! Random histories of a single node with a faulty object store, checked against a model. They combine several clients, tailing readers,
+//! crashes, power cuts, failed and slow syncs, clock jumps, `as_of` reads and restores.
 //!
-//! Without a seed this program is the runner: each seed is a process of its own, every 25th one runs twice and must have the
-//! same history both times. See docs/TESTING.md.
+//! Without a seed, this binary runs each seed in a child process. Every 25th seed runs twice and must produce the same history. See
+//! docs/TESTING.md.
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 

@@ -1,9 +1,8 @@
-//! The power fails at every single operation of a node's disk: at appends, seals, checkpoints, index files, purges, when the
-//! data directory is made and bound, when a branch is entered, and during the recovery from an earlier power cut. And every
-//! single sync fails, alone, before a kill or a power cut.
+//! Cuts the power at each disk operation of a node: appends, seals, checkpoints, index files, purges, creating and binding the data
+//! directory, entering a branch, and recovery from an earlier power cut. It also fails each sync once, followed by a kill or a power cut.
 //!
-//! Whenever it was: what was acknowledged is all back, at its offsets, with cursors and trims; the archive verifies; and the
-//! node goes on. See docs/TESTING.md for what can be set.
+//! In every case, all acknowledged records must be back at their offsets together with cursors and trims, the archive must verify, and the
+//! node must resume. See docs/TESTING.md for the settings.
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 
@@ -29,7 +28,7 @@ use self::game::{End, Game, ROUNDS};
 /// How many rounds follow a recovery.
 const AFTERWARDS: u64 = 4;
 
-/// With this variable the program plays the game of one seed only: the runner starts one for each.
+/// If this variable is set, the binary runs only that seed. The runner starts one process per seed.
 const GAME: &str = "DURAMEN_POWER_CUT_GAME";
 
 fn main() -> Result<()> {
@@ -56,12 +55,12 @@ fn main() -> Result<()> {
     entering_a_branch()
 }
 
-/// One game, cut again and again.
+/// Runs one seed's workload repeatedly, each time with a power cut or a failed sync at a different operation.
 fn play(seed: u64) -> Result<()> {
     let cuts: u64 = support::setting("DURAMEN_POWER_CUTS").unwrap_or(100);
     let total = support::seeded(seed, || Game::new(seed).play_undisturbed())?;
     let step = (total / cuts.max(1)).max(1);
-    // Not always the same ones: each seed begins elsewhere.
+    // Each seed starts at a different offset, so that the seeds cover different operations.
     for at in (1 + seed % step..=total).step_by(usize::try_from(step)?) {
         cut_at(seed, at, (at / step).is_multiple_of(10))?;
     }
@@ -95,8 +94,8 @@ impl Game {
         self.finish()
     }
 
-    /// Lets the power fail at each operation of the next start, each time on a copy of the world, and starts again; gives how
-    /// many operations that were.
+    /// Cuts the power at each operation of the next start, each time on a copy of the world, and then restarts. Returns the number of
+    /// operations tried.
     fn cut_next_start(&self) -> Result<u64> {
         for at in 1.. {
             let mut game = self.fork(at);
@@ -119,7 +118,7 @@ impl Game {
         Ok(0)
     }
 
-    /// A node that has been there before starts without its archive: nothing that it needs for that is only there.
+    /// Checks that a node that has run before can start while the store is down, using only its local state.
     fn start_without_store(&self, seed: u64) -> Result<()> {
         let mut world = self.world.fork(seed);
         let store = FaultyStore::new(Arc::clone(&world.objects) as _, seed);
@@ -132,7 +131,7 @@ impl Game {
     }
 }
 
-/// A node on an empty disk enters a branch of what another one wrote.
+/// Cuts the power while a node with an empty disk starts on a branch of another node's archive.
 fn entering_a_branch() -> Result<()> {
     let name = BranchName::parse("experiment")?;
     let mut game = Game::new(7);

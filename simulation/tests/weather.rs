@@ -1,7 +1,7 @@
-//! A node, its archiver, its reader, and every part of a restore, through a store that fails in all the ways that stores do.
+//! Runs a node, its archiver, its reads and every restore operation against an object store with injected faults.
 //!
-//! A failure is worth another attempt, never another result: whatever succeeds in bad weather is right, and once the weather is
-//! better everything is archived, verifies, and can be restored. Each seed is a game of its own; see docs/TESTING.md.
+//! A fault may force a retry but must never change a result. Every operation that succeeds must be correct. Once the faults are cleared,
+//! all data must be archived, verify and be restorable. Each seed is an independent run. See docs/TESTING.md.
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 
@@ -26,9 +26,9 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng, SeedableRng};
 
-/// How often the weather changes while operations are played.
+/// How many times the fault settings change while the clients run.
 const ROUNDS: u32 = 8;
-/// How often something is tried in bad weather; nothing needs more than a part of it.
+/// Maximum number of attempts under fault injection. Operations normally need far fewer.
 const ATTEMPTS: u32 = 200;
 const SHUTDOWN: Duration = Duration::from_secs(20);
 
@@ -59,7 +59,7 @@ struct Game {
     config: Config,
 }
 
-/// What was restored, and the instant of it.
+/// The results of the restores, and the point in time that they restored.
 struct Restored {
     time: HybridTime,
     branch: BranchName,
@@ -68,7 +68,7 @@ struct Restored {
 
 impl Game {
     fn new(seed: u64) -> Self {
-        // Each has an outcome whatever the store does.
+        // These levels are acknowledged regardless of the store.
         let levels = [None, Some(Acknowledgement::Local), Some(Acknowledgement::Quorum)];
         let player =
             |n: u64, names: &[&str]| (Player::new(names, &levels), StdRng::seed_from_u64(seed * 10 + n));
@@ -85,7 +85,7 @@ impl Game {
         }
     }
 
-    /// Plays to the end, and gives the number of faults.
+    /// Runs all phases and returns the number of injected faults.
     fn play(mut self) -> Result<u64> {
         self.operate().context("operations in bad weather")?;
         let restored = self.restore().context("restoring in bad weather")?;
@@ -95,7 +95,7 @@ impl Game {
         Ok(self.store.faults())
     }
 
-    /// A node serves, archives, and reads what is archived, in whatever weather.
+    /// Runs a node that serves clients, archives and reads archived data under random store faults.
     fn operate(&mut self) -> Result<()> {
         let Self { world, store, players, random, config, .. } = self;
         world.live(async {
@@ -110,7 +110,7 @@ impl Game {
                     }
                     ensure!(player.uncertain().is_none(), "{:?}", player.uncertain());
                 }
-                // They succeed or say that they can't.
+                // These may fail, as long as they return.
                 let _ = node.archive_flush().await;
                 let _ = node.snapshot().await;
                 for (player, _) in &*players {
@@ -126,7 +126,7 @@ impl Game {
         })
     }
 
-    /// Restores to the archive and to a disk; each part is tried until it succeeds.
+    /// Restores to a branch and to a disk, retrying each step until it succeeds.
     fn restore(&mut self) -> Result<Restored> {
         let Self { world, store, players, random, config, seed } = self;
         world.live(async {
@@ -179,7 +179,7 @@ impl Game {
         })
     }
 
-    /// Everything is there, is archived, verifies, and so is what was restored.
+    /// Checks without faults that the node and both restores have the right data, and that all branches verify.
     fn finish(&mut self, restored: &Restored) -> Result<()> {
         let Self { world, store, players, random, config, .. } = self;
         store.set(Weather::clear());
@@ -217,7 +217,7 @@ impl Game {
 }
 
 impl Game {
-    /// A log that is damaged becomes whole again from the archive.
+    /// Corrupts the WAL and repairs it from the archive.
     fn repair(&mut self) -> Result<()> {
         let Self { world, store, players, random, config, .. } = self;
         let log = config.node.data.join("wal");
@@ -235,7 +235,7 @@ impl Game {
             let repaired =
                 until_it_succeeds(weather, || duramen_restore::repair(&archive, data, &options)).await;
             let repaired = repaired.with_context(what)?;
-            // Ticks are not archived for their own sake.
+            // Only ticks may be lost, because they don't trigger archiving by themselves.
             let is_idle = repaired.gone.iter().all(|gone| gone.records == 0 && gone.changes == 0);
             ensure!(is_idle, "{}: all was archived: {repaired:?}", what());
             store.set(Weather::clear());
@@ -248,7 +248,7 @@ impl Game {
         })
     }
 
-    /// What is altered on the way here does not hide what is altered there.
+    /// Checks that corruption in transit doesn't hide corruption of a stored object.
     fn damage(&mut self) -> Result<()> {
         let Self { world, store, random, config, .. } = self;
         world.live(async {
@@ -284,7 +284,7 @@ impl Game {
     }
 }
 
-/// Weather in which something succeeds at times.
+/// Limits the fault rates so that an operation eventually succeeds.
 fn bearable(weather: Weather) -> Weather {
     let most = |rate: u32| rate.min(60);
     Weather {
@@ -302,7 +302,7 @@ fn bearable(weather: Weather) -> Weather {
     }
 }
 
-/// Tries again, in other weather each time.
+/// Retries `work` until it succeeds, with new fault settings for each attempt.
 async fn until_it_succeeds<T, E: Into<anyhow::Error>, F: Future<Output = Result<T, E>>>(
     mut weather: impl FnMut(),
     mut work: impl FnMut() -> F,
@@ -319,7 +319,7 @@ async fn until_it_succeeds<T, E: Into<anyhow::Error>, F: Future<Output = Result<
     Err(last.context("it was tried")?)
 }
 
-/// Archives everything; requests that were made in worse weather may still hang, and pauses be long.
+/// Archives everything. Retries, because requests from before the faults were cleared may still hang and backoffs may be long.
 async fn flush(node: &Node) -> Result<()> {
     let mut attempts = 0;
     while let Err(error) = node.archive_flush().await {
@@ -330,7 +330,7 @@ async fn flush(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Whether a read of the past failed, in a way that it may; not a comparison.
+/// Whether an `as_of` read failed with an error that store faults can cause, rather than with a mismatch.
 fn may_fail(error: &anyhow::Error) -> bool {
     let error = error.downcast_ref::<duramen_api::Error>();
     error.is_some_and(|error| matches!(error.code, Code::Unavailable | Code::FutureTime | Code::Corruption))

@@ -1,4 +1,4 @@
-//! The command line, and what is wrong with it before anything is measured.
+//! Command-line options, and their validation before anything is measured.
 
 use std::fs::File;
 use std::io;
@@ -115,7 +115,7 @@ fn level(text: &str) -> Result<Acknowledgement, &'static str> {
     Acknowledgement::parse(text).ok_or("local, quorum or archived is expected")
 }
 
-/// Seconds, from a tenth of one to a day.
+/// Parses a number of seconds between 0.1 and one day.
 fn duration(text: &str) -> Result<Duration, String> {
     match text.parse::<f64>() {
         Ok(seconds) if (0.1..=86_400.0).contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
@@ -124,17 +124,17 @@ fn duration(text: &str) -> Result<Duration, String> {
 }
 
 impl Cli {
-    /// For the node that runs already.
+    /// Returns the credentials for the external node given by `--node`.
     pub fn credentials(&self) -> Result<Credentials, duramen_client::Error> {
         Credentials::from_files_or_environment(self.token_file.as_deref(), self.ca.as_deref())
     }
 
-    /// Where our own nodes keep their files.
+    /// Returns the directory in which managed nodes keep their files.
     pub fn directory(&self) -> PathBuf {
         self.directory.clone().unwrap_or_else(std::env::temp_dir)
     }
 
-    /// Refuses what would fail or mislead only after minutes of measuring.
+    /// Rejects options that would otherwise fail or mislead only after minutes of measuring.
     pub async fn check(&self, workloads: &[Workload]) -> Result<()> {
         if let Some(url) = &self.node {
             if let Some(own) = workloads.iter().find(|each| !each.runs_anywhere()) {
@@ -157,7 +157,7 @@ impl Cli {
         if let Some(pid) = self.pid.filter(|pid| !Path::new(&format!("/proc/{pid}")).exists()) {
             bail!("--pid: there is no process {pid} on this machine");
         }
-        // A bare name is looked for in PATH.
+        // A bare name is looked up in PATH.
         if let Some(program) = self.program.as_ref().filter(|program| program.components().count() > 1) {
             program.metadata().with_context(|| program.display().to_string())?;
         }
@@ -174,14 +174,14 @@ impl Cli {
     }
 }
 
-/// Whether a file can be written, which stays as it is: what an earlier run wrote, or not there.
+/// Checks that `path` is writable without changing it: an existing file keeps its contents, and a missing file stays missing.
 fn writable(path: &Path) -> io::Result<()> {
     let is_new = path.symlink_metadata().is_err();
     File::options().create(true).append(true).open(path)?;
     if is_new { std::fs::remove_file(path) } else { Ok(()) }
 }
 
-/// Whether the directory is on a tmpfs. One that can't be asked is taken for a disk: its first use will tell.
+/// Whether the directory is on a tmpfs. Returns false if `statfs` fails, because the first use of the directory will report the error.
 fn in_memory(directory: &Path) -> bool {
     const TMPFS_MAGIC: u64 = 0x0102_1994;
     rustix::fs::statfs(directory).is_ok_and(|found| u64::try_from(found.f_type) == Ok(TMPFS_MAGIC))

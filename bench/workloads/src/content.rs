@@ -1,4 +1,4 @@
-//! Records as the workloads append them.
+//! Generates the records that the workloads append.
 
 use bytes::Bytes;
 use clap::ValueEnum;
@@ -20,10 +20,10 @@ pub enum Content {
     Mixed,
 }
 
-/// Enough different records that a compressor doesn't find the same one twice in its window of a block.
+/// Number of distinct records. It is large enough that a compressor never sees the same record twice within a block.
 const DIFFERENT: usize = 4096;
 
-/// Records of one size, made once and given out in turn; stamped with the time at which they were made.
+/// A pool of equally sized records that are generated once and handed out round-robin. Their timestamp is the pool's creation time.
 #[derive(Debug)]
 pub struct Records {
     all: Vec<Record>,
@@ -31,7 +31,7 @@ pub struct Records {
 }
 
 impl Records {
-    /// Records with values of `bytes` bytes; the same for the same `seed`.
+    /// Generates records with values of `bytes` bytes. The same `seed` gives the same values.
     pub fn new(content: Content, bytes: usize, seed: u64) -> Self {
         let now = milliseconds(SystemClock::new().now());
         let mut random = SmallRng::seed_from_u64(seed);
@@ -52,18 +52,18 @@ impl Records {
         &self.all[self.next]
     }
 
-    /// `count` records that follow each other; their bytes are shared.
+    /// Returns the next `count` records, which share their bytes with the pool.
     pub fn batch(&mut self, count: usize) -> Vec<Record> {
         (0..count).map(|_| self.next().clone()).collect()
     }
 }
 
-/// A record of a value and a timestamp in milliseconds.
+/// Builds a record from a value and a timestamp in milliseconds.
 pub fn record(value: impl Into<Bytes>, timestamp: i64) -> Record {
     Record { value: Some(value.into()), timestamp, ..Record::default() }
 }
 
-/// An instant as records have it.
+/// Converts a time to a record timestamp.
 pub fn milliseconds(time: HybridTime) -> i64 {
     i64::try_from(time.as_micros() / 1000).unwrap_or(i64::MAX)
 }

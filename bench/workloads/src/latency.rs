@@ -1,4 +1,4 @@
-//! How long things took: a histogram, and what is said of it.
+//! Latency histograms and their summaries.
 
 use std::time::Duration;
 
@@ -6,17 +6,17 @@ use anyhow::Result;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// A minute, in nanoseconds: what takes longer is counted as that.
+/// One minute in nanoseconds. Longer latencies are clamped to this value.
 const LONGEST: u64 = 60_000_000_000;
 
-/// What a latency was measured from.
+/// The point from which a latency is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum From {
-    /// From the moment at which the request was due by its schedule: time that it waited for earlier ones counts, so
-    /// a stall is felt by all that it holds up (no coordinated omission).
+    /// From the time at which the request was scheduled. Time spent waiting for earlier requests counts, so a stall shows in every request
+    /// that it delays (no coordinated omission).
     Schedule,
-    /// From the call. A producer that waits for each answer before its next call has no schedule to be late for.
+    /// From the call. A producer that waits for each response before its next call has no schedule to fall behind.
     Call,
 }
 
@@ -26,7 +26,7 @@ pub struct Latencies {
     histogram: Histogram<u64>,
 }
 
-/// The percentiles of some latencies, in milliseconds.
+/// Latency percentiles in milliseconds.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct Summary {
     pub from: From,

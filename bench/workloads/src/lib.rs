@@ -71,8 +71,8 @@ fn measure(cli: &Cli, version: &'static str) -> Result<()> {
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
         let mut hang_up = if outlives_terminal() { None } else { Some(signal(SignalKind::hangup())?) };
-        // What is dropped then takes its processes and directories with it. A step that blocks, such as the start of a node, ends
-        // first.
+        // On a signal, dropping the future kills its processes and removes its directories. A blocking step, such as starting a node,
+        // finishes first.
         tokio::select! {
             done = run_workloads(cli, &workloads, version) => done,
             _ = interrupt.recv() => bail!("interrupted"),
@@ -82,14 +82,14 @@ fn measure(cli: &Cli, version: &'static str) -> Result<()> {
     })
 }
 
-/// Whether this was started to go on when its terminal is closed, as by `nohup`: SIGHUP, the first signal, is ignored.
+/// Whether the process was started with SIGHUP ignored, as `nohup` does. SIGHUP is the lowest bit of the mask.
 fn outlives_terminal() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     ignored.is_some_and(|mask| u64::from_str_radix(mask.trim(), 16).is_ok_and(|mask| mask & 1 == 1))
 }
 
-/// Prints a text; whether there is still somebody who reads it.
+/// Prints a line to stdout. Returns false if the reader has closed the pipe.
 fn say(text: &str) -> Result<bool> {
     match writeln!(io::stdout(), "{text}") {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
@@ -159,7 +159,7 @@ async fn run_workloads(cli: &Cli, workloads: &[Workload], version: &'static str)
         }
         let goes_on = say(&format!("{}\n", report::table(&measured)))?;
         report.measurements.extend(measured);
-        // After each, so that one that fails takes nothing with it.
+        // Write the report after each workload, so that a later failure doesn't lose earlier results.
         write(cli, &report)?;
         if !goes_on {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The node that is measured: one that runs already, or one of our own, in a process of its own.
+//! The node under test: either an external node that is already running, or a managed node in a child process.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -17,40 +17,40 @@ use tempfile::TempDir;
 use crate::secure::Secure;
 use crate::usage;
 
-/// How long a node may take to start or to stop.
+/// How long a node may take to start or stop, in seconds.
 const PATIENCE: u64 = 300;
-/// How often a starting node is asked whether it is ready.
+/// How often a starting node is polled for readiness.
 const LOOK: Duration = Duration::from_millis(2);
 
-/// Where a node is reached, and its process if it is on this machine.
+/// A node's addresses, and its process id if it runs on this machine.
 #[derive(Debug, Clone)]
 pub struct Target {
     pub url: String,
-    /// The operators' address: how far the archive is.
+    /// URL of the admin port, which reports the archive lag.
     pub admin: Option<String>,
     pub pid: Option<u32>,
-    /// What its producers ask for.
+    /// The acknowledgement level that producers request.
     pub ack: Option<Acknowledgement>,
     pub credentials: Credentials,
-    /// `None`: the default one.
+    /// `None` selects the default tenant.
     pub tenant: Option<TenantName>,
 }
 
-/// How our own nodes are made.
+/// Creates managed nodes.
 #[derive(Debug, Clone)]
 pub struct Maker {
-    /// Where their files go.
+    /// The parent directory for the nodes' files.
     pub directory: PathBuf,
-    /// The `duramen` program; `None`: this program, which is one as well.
+    /// The `duramen` binary. `None` uses the current binary, which embeds a node.
     pub program: Option<PathBuf>,
     /// Settings, like `wal.cache=64MiB`.
     pub settings: Vec<String>,
-    /// What their producers ask for.
+    /// The acknowledgement level that producers request.
     pub ack: Option<Acknowledgement>,
     pub secure: Option<Arc<Secure>>,
 }
 
-/// A node of our own. Its files go when it is dropped.
+/// A node that the benchmark starts and stops. Its files are deleted on drop.
 #[derive(Debug)]
 pub struct OwnNode {
     maker: Maker,
@@ -67,7 +67,7 @@ struct Running {
     admin: SocketAddr,
 }
 
-/// An object store of our own, with a bucket.
+/// An object store bucket for use as an archive.
 #[derive(Debug)]
 pub struct Archive {
     pub bucket: Bucket,
@@ -75,7 +75,7 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// A fresh bucket on a MinIO, or on the server that `DURAMEN_TEST_S3_ENDPOINT` names.
+    /// Creates a bucket on MinIO, or on the server that `DURAMEN_TEST_S3_ENDPOINT` names.
     pub fn new() -> Result<Self> {
         let server: Arc<S3Server> = s3_server()?;
         if server.kind() == ServerKind::InProcess {
@@ -91,14 +91,14 @@ impl Archive {
         self.bucket.archive_url(&self.prefix)
     }
 
-    /// What a program needs besides the URL.
+    /// Returns the environment variables that a process needs to access the bucket.
     pub fn environment(&self) -> Vec<(String, String)> {
         self.bucket.environment()
     }
 }
 
 impl Maker {
-    /// A node in a fresh directory, started and ready.
+    /// Starts a node in a new directory and waits until it is ready.
     pub fn start(&self, archive: Option<&Archive>, settings: &[&str]) -> Result<OwnNode> {
         let mut node = self.prepare()?;
         if let Some(archive) = archive {
@@ -109,8 +109,7 @@ impl Maker {
         Ok(node)
     }
 
-    /// Refuses a workload that would take this much of the disk where there is not half as much again: a full disk
-    /// would be measured, and others use it too.
+    /// Fails unless the disk has 1.5 times `bytes` free. Otherwise the workload would measure a full disk, which other processes use too.
     pub fn need(&self, bytes: u64) -> Result<()> {
         let free = RealDisk.available(&self.directory).context("the disk's free space")?;
         let needed = bytes / 2 * 3;
@@ -125,7 +124,7 @@ impl Maker {
         Ok(())
     }
 
-    /// A fresh directory for a node that isn't started yet.
+    /// Creates a node with a new directory, without starting it.
     pub fn prepare(&self) -> Result<OwnNode> {
         let directory = tempfile::Builder::new().prefix("duramen-bench-").tempdir_in(&self.directory);
         let directory =
@@ -141,24 +140,24 @@ impl Maker {
 }
 
 impl OwnNode {
-    /// The archive that it uses from its next start on.
+    /// Sets the archive for the node's next start.
     pub fn set_archive(&mut self, archive: &Archive) {
         self.settings.push(format!("archive.url={}", archive.url()));
         self.environment = archive.environment();
     }
 
-    /// Adds a setting for its next start.
+    /// Adds a setting for the node's next start.
     pub fn set(&mut self, setting: impl Into<String>) {
         self.settings.push(setting.into());
     }
 
-    /// Starts it; gives how long it took from the start of the process until it said that it is ready.
+    /// Starts the node and returns the time from process start until it reported ready.
     pub fn start(&mut self) -> Result<Duration> {
         let mut command = match &self.maker.program {
             Some(program) => Command::new(program),
             None => Command::new(std::env::current_exe().context("this program's own file")?),
         };
-        // A setting of the shell must not become one of the measurement.
+        // Settings in the caller's environment must not affect the measurement.
         for (name, _) in std::env::vars_os() {
             if name.to_str().is_some_and(|name| name.starts_with("DURAMEN_") || name.starts_with("AWS_")) {
                 command.env_remove(name);
@@ -171,7 +170,7 @@ impl OwnNode {
         {
             command.args(["--set", setting]);
         }
-        // As the unit and the image have it.
+        // Matches the systemd unit and the container image.
         command.env("MALLOC_ARENA_MAX", "2");
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         let clock = SystemClock::new();
@@ -194,7 +193,7 @@ impl OwnNode {
         self.directory.path().join("data")
     }
 
-    /// Asks it to stop, and waits until it has.
+    /// Stops the node with SIGTERM and waits for it to exit.
     pub fn stop(&mut self) -> Result<()> {
         let Some(mut running) = self.running.take() else { return Ok(()) };
         running.process.signal(Signal::Terminate)?;
@@ -205,7 +204,7 @@ impl OwnNode {
         Ok(())
     }
 
-    /// Ends it as `kill -9` does.
+    /// Kills the node with SIGKILL.
     pub fn kill(&mut self) -> Result<()> {
         if let Some(mut running) = self.running.take() {
             running.process.kill_9()?;
@@ -233,13 +232,13 @@ impl OwnNode {
 }
 
 impl Target {
-    /// A connection of its own.
+    /// Opens a new connection.
     pub async fn connect(&self) -> Result<Client> {
         let client = Client::connect_as(&self.url, &self.credentials, ConnectOptions::default()).await?;
         Ok(self.tenant.clone().map(|tenant| client.with_tenant(tenant)).unwrap_or(client))
     }
 
-    /// `options` with the acknowledgement that is asked for.
+    /// Returns `options` with the requested acknowledgement level.
     pub fn options(&self, options: &AppenderOptions) -> AppenderOptions {
         let idempotent = options.idempotent && self.ack != Some(Acknowledgement::Local);
         AppenderOptions { acknowledgement: self.ack, idempotent, ..options.clone() }
@@ -253,7 +252,7 @@ impl Target {
         usage::memory(self.pid?).ok()
     }
 
-    /// What a page of the operators' port says.
+    /// Fetches a JSON document from the admin port.
     pub fn page(&self, path: &str) -> Result<serde_json::Value> {
         if self.credentials.token().is_some() {
             return self.ask(Method::GET, path);
@@ -261,7 +260,7 @@ impl Target {
         Ok(serde_json::from_str(&get(&self.admin_url(path)?)?)?)
     }
 
-    /// Has the node do something, by the operators' port.
+    /// Sends a POST request to the admin port.
     pub fn post(&self, path: &str) -> Result<()> {
         self.ask(Method::POST, path).map(drop)
     }
@@ -282,25 +281,25 @@ impl Target {
             }
             Ok(request.send().await?.error_for_status()?.json().await?)
         };
-        // The caller may be on a runtime, or on none.
+        // Use a separate thread and runtime, because the caller may or may not be inside a runtime.
         let apart = || tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(ask);
         std::thread::scope(|scope| scope.spawn(apart).join().expect("a request doesn't panic"))
     }
 
-    /// Bytes that were acknowledged and are not in the archive.
+    /// Returns the number of acknowledged bytes that are not yet archived.
     pub fn lag(&self) -> Result<u64> {
         let status = self.page("/admin/archive/status")?;
         status.get("lag_bytes").and_then(serde_json::Value::as_u64).context("lag_bytes is missing")
     }
 }
 
-/// The body of a page that answers 200.
+/// Fetches `url` and returns the body. An error status is a failure.
 fn get(url: &str) -> Result<String> {
     let agent = ureq::get(url).config().timeout_global(Some(Duration::from_secs(30))).build();
     Ok(agent.call()?.body_mut().read_to_string()?)
 }
 
-/// The two addresses of the log line with which a node says that it serves.
+/// Parses the client and admin addresses from the log line that a node writes when it starts serving.
 fn listening(line: &str) -> Option<(SocketAddr, SocketAddr)> {
     let line: serde_json::Value = serde_json::from_str(line).ok()?;
     let address = |key| line.get(key)?.as_str()?.parse().ok();

@@ -1,5 +1,5 @@
-//! A schedule that is kept to a few microseconds. The runtime's own timers tick once a millisecond: requests would go out
-//! in bursts of one tick, and the wait for the tick would be taken for the node's.
+//! A timer that keeps a schedule to within a few microseconds. Tokio's timers tick once per millisecond, so requests would go out in bursts
+//! and the wait for the tick would be counted as the node's latency.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use rustix::time::{
 };
 use tokio::io::unix::AsyncFd;
 
-/// Waits for the moments of a schedule, on the runtime's own event loop.
+/// Waits for scheduled times on the runtime's event loop.
 #[derive(Debug)]
 pub struct Pacer {
     timer: AsyncFd<std::os::fd::OwnedFd>,
@@ -29,7 +29,7 @@ impl Pacer {
         Ok(Self { timer: AsyncFd::new(timer).context("a timer")?, clock })
     }
 
-    /// Waits until `moment` of the clock; gives the turn away once if it is past.
+    /// Waits until the clock reaches `moment`. Yields once if that time has already passed.
     pub async fn until(&self, moment: Duration) -> Result<()> {
         let left = moment.saturating_sub(self.clock.monotonic());
         if left.is_zero() {

@@ -1,4 +1,4 @@
-//! Latency against rate, as an SVG.
+//! Plots latency against rate as an SVG.
 
 use std::path::Path;
 

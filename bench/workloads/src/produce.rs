@@ -16,15 +16,15 @@ use crate::node::Target;
 use crate::pace::Pacer;
 use crate::report::{Counted, Measurement, Running};
 
-/// The bytes at the beginning of a record of a schedule that say when it was due, on the schedule's own clock.
+/// Length of the prefix of a scheduled record that holds its due time on the schedule's clock.
 pub const DUE_BYTES: usize = 8;
 
-/// What waits for its acknowledgement: when it began, and the place that it has until then.
+/// An append in flight: its start time, its acknowledgement, and the permit that it holds until it is acknowledged.
 type Sent = (Duration, AckFuture, Option<OwnedSemaphorePermit>);
 
 const NOBODY: &str = "nobody waits for answers any more";
 
-/// Notes each acknowledgement when it comes, whatever the sender does meanwhile.
+/// Records the latency of each acknowledgement as it arrives, independently of the sender.
 async fn acknowledged(mut answers: mpsc::UnboundedReceiver<Sent>, clock: SystemClock) -> Result<Latencies> {
     let mut latencies = Latencies::new()?;
     while let Some((begun, answer, _place)) = answers.recv().await {
@@ -34,12 +34,12 @@ async fn acknowledged(mut answers: mpsc::UnboundedReceiver<Sent>, clock: SystemC
     Ok(latencies)
 }
 
-/// A stream of a workload.
+/// Returns the name of a workload's stream.
 pub fn stream(workload: &str, number: usize) -> Result<StreamName> {
     Ok(StreamName::parse(&format!("bench-{workload}-{number}"))?)
 }
 
-/// Each with a session and a stream of its own, opened by a first record; spread over `connections`.
+/// Creates `count` producers spread over `connections`. Each has its own session and stream, which a first record opens.
 async fn producers(
     target: &Target,
     workload: &str,
@@ -56,19 +56,19 @@ async fn producers(
     .await
 }
 
-/// How single records are sent.
+/// Options for producers of single records.
 #[derive(Debug, Clone, Copy)]
 pub struct Singles {
     pub producers: usize,
-    /// What they share at most.
+    /// Maximum number of connections that the producers share.
     pub connections: usize,
     pub record_bytes: usize,
-    /// Whether each record is a call of its own, and not part of a session.
+    /// Whether each record is sent as a unary call instead of through a session.
     pub as_calls: bool,
     pub seconds: Duration,
 }
 
-/// Producers that each send a record when the one before it is acknowledged.
+/// Runs producers that each send a record once the previous one is acknowledged.
 pub async fn one_at_a_time(target: &Target, workload: &str, how: Singles) -> Result<Measurement> {
     let Singles { producers: count, connections, record_bytes, as_calls, seconds } = how;
     let all = producers(target, workload, count, connections, &AppenderOptions::default()).await?;
@@ -118,26 +118,26 @@ pub async fn one_at_a_time(target: &Target, workload: &str, how: Singles) -> Res
     Ok(Measurement { latencies: Some(latencies), ..running.end(workload, setting, counted) })
 }
 
-/// How batches are sent.
+/// Options for producers of batches.
 #[derive(Debug, Clone, Copy)]
 pub struct Batches {
     pub producers: usize,
     /// Records in each batch, and bytes of each record.
     pub records: usize,
     pub record_bytes: usize,
-    /// Batches of one producer that wait for their acknowledgement at once.
+    /// Maximum number of unacknowledged batches per producer.
     pub in_flight: usize,
     pub content: Content,
-    /// MiB of values a second, of all producers together; as fast as they are taken where there is none.
+    /// Total rate of all producers in MiB of values per second. `None` sends as fast as the node accepts.
     pub rate: Option<f64>,
-    /// When it is enough, whatever comes first.
+    /// The run stops at `seconds` or `bytes`, whichever is reached first.
     pub seconds: Duration,
     pub bytes: u64,
 }
 
-/// Producers that send batches, several at once.
+/// Runs producers that send pipelined batches.
 ///
-/// Where there is a rate, latencies count from the moment at which a batch was due.
+/// If a rate is set, latency is measured from the time a batch was due.
 #[expect(clippy::cast_precision_loss, reason = "sizes are far below that")]
 pub async fn batches(target: &Target, workload: &str, how: Batches) -> Result<Measurement> {
     let options = AppenderOptions {
@@ -221,22 +221,22 @@ pub async fn batches(target: &Target, workload: &str, how: Batches) -> Result<Me
 #[derive(Debug, Clone, Copy)]
 pub struct Schedule {
     pub producers: usize,
-    /// Records a second, of all producers together.
+    /// Total rate of all producers in records per second.
     pub rate: f64,
     pub record_bytes: usize,
     pub seconds: Duration,
-    /// Where the schedule's time comes from: [`DUE_BYTES`] of each record say when it was due.
+    /// The schedule's clock. The first [`DUE_BYTES`] of each record hold its due time on this clock.
     pub clock: SystemClock,
 }
 
-/// Producers that send single records on a schedule, whether earlier ones are acknowledged or not.
+/// Runs producers that send single records on a schedule, without waiting for earlier acknowledgements.
 ///
-/// Latencies count from the moment at which a record was due.
+/// Latency is measured from the time a record was due.
 pub async fn scheduled(target: &Target, workload: &str, how: Schedule) -> Result<Measurement> {
     scheduled_until(target, workload, how, &Arc::default()).await
 }
 
-/// The same, which ends early once it is `enough`.
+/// Like [`scheduled`], but stops early once `enough` is set.
 pub async fn scheduled_until(
     target: &Target,
     workload: &str,
@@ -245,7 +245,7 @@ pub async fn scheduled_until(
 ) -> Result<Measurement> {
     let options = AppenderOptions { max_in_flight: 64, idempotent: false, ..AppenderOptions::default() };
     let all = producers(target, workload, how.producers, how.producers, &options).await?;
-    // Before the schedule begins: making them takes longer than many a record's latency.
+    // Generate the records before the schedule starts, because that takes longer than a typical append.
     let value_bytes = how.record_bytes.saturating_sub(DUE_BYTES);
     let records: Vec<_> =
         (0..how.producers).map(|seed| Records::new(Content::Text, value_bytes, seed as u64)).collect();

@@ -1,4 +1,4 @@
-//! What was measured: for people as tables, for programs as JSON.
+//! Benchmark results, rendered as tables or as JSON.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,43 +18,43 @@ const MIB: f64 = 1_048_576.0;
 #[derive(Debug, Clone, Serialize)]
 pub struct Measurement {
     pub workload: String,
-    /// How it was done: connections, streams, sizes.
+    /// The workload's parameters: connections, streams and sizes.
     pub setting: String,
     pub seconds: f64,
-    /// Records, and bytes of their values.
+    /// The number of records, and the total size of their values.
     pub records: u64,
     pub bytes: u64,
     pub records_per_second: f64,
     pub mib_per_second: f64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency: Option<Summary>,
-    /// Those of producers, to be counted together with their other turns.
+    /// The producers' full histogram, kept so that it can be merged with those of other turns.
     #[serde(skip)]
     pub latencies: Option<Latencies>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server: Option<Usage>,
     pub client: Usage,
-    /// What else was found; the unit is in the name.
+    /// Additional figures. Each name includes its unit.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub found: BTreeMap<&'static str, f64>,
-    /// Shares of the ceilings that bound it; of a latency more than 1.
+    /// The result as a ratio of each relevant ceiling. A latency ratio is normally above 1.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub of_ceiling: BTreeMap<&'static str, f64>,
 }
 
-/// What a process used while a workload ran.
+/// The resources that a process used during a workload.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 pub struct Usage {
-    /// Of one core: 2 is two cores busy all the time.
+    /// Average CPU use in cores: 2 means that two cores were busy throughout.
     pub cores: f64,
-    /// Processor time for each MiB of values; none where no values moved.
+    /// CPU time per MiB of values. `None` if no values were transferred.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_ms_per_mib: Option<f64>,
     pub resident_mib: f64,
     pub peak_mib: f64,
 }
 
-/// A measurement that runs.
+/// A measurement in progress.
 #[derive(Debug)]
 pub struct Running<'t> {
     target: Option<&'t Target>,
@@ -63,7 +63,7 @@ pub struct Running<'t> {
     client_cpu: Duration,
 }
 
-/// What a workload itself counted.
+/// The totals that a workload counts itself.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counted {
     pub records: u64,
@@ -72,7 +72,7 @@ pub struct Counted {
 }
 
 impl<'t> Running<'t> {
-    /// Begins now; `target` is the process that serves.
+    /// Starts measuring. `target` is the node whose resource use is recorded.
     pub fn begin(target: Option<&'t Target>) -> Self {
         let me = std::process::id();
         if let Some(pid) = target.and_then(|target| target.pid) {
@@ -87,7 +87,7 @@ impl<'t> Running<'t> {
         }
     }
 
-    /// Ends now.
+    /// Stops measuring and computes the rates and resource use.
     #[expect(clippy::cast_precision_loss, reason = "a report has fewer digits than that")]
     pub fn end(self, workload: &str, setting: String, counted: Counted) -> Measurement {
         let took = self.clock.monotonic();
@@ -124,14 +124,14 @@ impl<'t> Running<'t> {
 }
 
 impl Measurement {
-    /// Adds what else was found; the unit is in the name.
+    /// Adds a further figure. `name` includes the unit.
     #[must_use]
     pub fn with(mut self, name: &'static str, value: f64) -> Self {
         self.found.insert(name, value);
         self
     }
 
-    /// Adds a share of a ceiling, where that was measured.
+    /// Adds the ratio of `value` to `ceiling`, if the ceiling was measured.
     #[must_use]
     pub fn share(mut self, name: &'static str, value: f64, ceiling: Option<f64>) -> Self {
         if let Some(ceiling) = ceiling.filter(|ceiling| *ceiling > 0.0) {
@@ -140,7 +140,7 @@ impl Measurement {
         self
     }
 
-    /// Adds how its latencies compare with those of an echo, where both were measured.
+    /// Adds the ratios of the p50 and p99 latencies to those of a gRPC echo, if both were measured.
     #[must_use]
     pub fn beside(self, echo: Option<Echo>) -> Self {
         let Some(own) = self.latency else { return self };
@@ -153,7 +153,7 @@ impl Measurement {
     }
 }
 
-/// Everything of one run.
+/// The complete results of one run.
 #[derive(Debug, Serialize)]
 pub struct Report {
     /// Version and commit.
@@ -166,7 +166,7 @@ pub struct Report {
     pub measurements: Vec<Measurement>,
 }
 
-/// The machine, as far as it says.
+/// A description of the machine. Values that can't be read are empty or zero.
 #[derive(Debug, Serialize)]
 pub struct Machine {
     pub processor: String,
@@ -192,7 +192,7 @@ impl Machine {
     }
 }
 
-/// The measurements as a table.
+/// Renders the measurements as a table.
 pub fn table(measurements: &[Measurement]) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
@@ -238,12 +238,12 @@ pub fn table(measurements: &[Measurement]) -> String {
     table.to_string()
 }
 
-/// A number, or nothing for zero: what a workload doesn't have.
+/// Formats a number, leaving the cell empty for zero, which marks a figure that doesn't apply to the workload.
 fn some(value: f64) -> String {
     if value == 0.0 { String::new() } else { three(value) }
 }
 
-/// A number with about three digits that mean something.
+/// Formats a number with about three significant digits.
 fn three(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 => format!("{value:.0}"),

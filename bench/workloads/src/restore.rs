@@ -1,4 +1,4 @@
-//! Restores, in processes of their own: so that their memory and processor time are theirs alone.
+//! Runs each restore in a child process, so that its memory and CPU time can be measured in isolation.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,38 +15,38 @@ use serde::{Deserialize, Serialize};
 use crate::node::Archive;
 use crate::usage;
 
-/// The arguments with which this program restores: then the archive's URL, the new branch, and for `hydrate` a directory.
+/// The arguments that make this binary run a restore. They are followed by the archive URL, the new branch and, for `hydrate`, a directory.
 pub const BRANCH: &str = "restore-branch";
 pub const HYDRATE: &str = "restore-hydrate";
-/// The same for the verification of an archive: its URL, and the branch that is verified.
+/// The argument that makes this binary verify an archive. It is followed by the archive URL and the branch to verify.
 pub const VERIFY: &str = "restore-verify";
 
 const PARENT: &str = "main";
 const LONGEST: u64 = 280;
 
-/// What a restore took.
+/// The time and resources that a restore used.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Done {
-    /// Of the work itself, without the start of the process.
+    /// Duration of the restore itself, excluding process startup.
     pub took: Duration,
     pub objects: u64,
     pub bytes: u64,
     pub cpu: Duration,
-    /// Bytes of resident memory at most.
+    /// Peak resident memory in bytes.
     pub peak: u64,
 }
 
-/// Makes a branch at the archive's end.
+/// Creates a branch at the end of the archive.
 pub fn branch(archive: &Archive, name: &str) -> Result<Done> {
     run(archive, &[BRANCH, &archive.url(), name])
 }
 
-/// Makes a branch at the archive's end, and a data directory with all that it reaches.
+/// Creates a branch at the end of the archive and hydrates a data directory from it.
 pub fn hydrate(archive: &Archive, name: &str, to: &Path) -> Result<Done> {
     run(archive, &[HYDRATE, &archive.url(), name, &to.display().to_string()])
 }
 
-/// Verifies every byte of every object; an error where something is wrong.
+/// Verifies every byte of every object. Fails if the archive is corrupt.
 pub fn verify(archive: &Archive) -> Result<Done> {
     run(archive, &[VERIFY, &archive.url(), PARENT])
 }
@@ -59,7 +59,7 @@ fn run(archive: &Archive, arguments: &[&str]) -> Result<Done> {
     process.wait_for_line(deadline, |line| serde_json::from_str(line).ok())
 }
 
-/// What the process of [`branch`], [`hydrate`] and [`verify`] does; prints a [`Done`].
+/// Entry point of the child process of [`branch`], [`hydrate`] and [`verify`]. Prints a [`Done`] as JSON.
 pub fn main(arguments: &[String]) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let (took, reach) = runtime.block_on(restore(arguments))?;

@@ -1,4 +1,4 @@
-//! Certificates and a first token for our own nodes.
+//! TLS certificates and a bootstrap token for managed nodes.
 
 use std::io::Write as _;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Settings that take turns, so that a host whose speed changes slows them all alike.
+//! Measures configurations in alternating turns, so that changes in the host's speed affect them all equally.
 
 use std::time::Duration;
 
@@ -7,13 +7,13 @@ use anyhow::{Context as _, Result};
 use crate::latency::Latencies;
 use crate::report::{Measurement, Usage};
 
-/// Cuts `total` into turns of at most `longest`.
+/// Splits `total` into equal turns of at most `longest`.
 pub fn turns(total: Duration, longest: Duration) -> impl Iterator<Item = Duration> {
     let count = u32::try_from(total.as_nanos().div_ceil(longest.as_nanos())).unwrap_or(u32::MAX);
     (0..count).map(move |_| total / count)
 }
 
-/// One measurement of all turns. Percentiles are of all records together.
+/// Merges the turns into one measurement. Percentiles are computed over all records.
 pub fn together(turns: &[Measurement]) -> Result<Measurement> {
     let mut all = turns.last().context("nothing was measured")?.clone();
     let mut latencies = Latencies::new()?;
@@ -42,13 +42,13 @@ fn used(turns: Vec<Usage>) -> Option<Usage> {
     })
 }
 
-/// The same, with its p99 as a multiple of that of `base`: of all records, and the median of the pairs of turns.
+/// Merges the turns and adds the ratio of their p99 to that of `base`, both over all records and as the median over pairs of turns.
 pub fn against(turns: &[Measurement], base: &[Measurement]) -> Result<Measurement> {
     let p99 = |measured: &Measurement| measured.latency.map_or(f64::NAN, |latency| latency.p99);
     compared(turns, base, "p99 against the first row", p99)
 }
 
-/// The same of its records a second.
+/// Like [`against`], but compares records per second.
 pub fn rate_against(turns: &[Measurement], base: &[Measurement]) -> Result<Measurement> {
     compared(turns, base, "records/s against the row above", |measured| measured.records_per_second)
 }

@@ -1,24 +1,24 @@
-//! What a process on this machine uses, from `/proc`.
+//! Reads the CPU and memory use of a local process from `/proc`.
 
 use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-/// The kernel's tick of process times, on every Linux that counts.
+/// The unit of process times in `/proc` (`USER_HZ`), which is 100 on all common Linux platforms.
 const TICKS_PER_SECOND: u64 = 100;
 
-/// The memory that a process has resident, in bytes: now, and at most since its start or [`forget_peak`].
+/// A process's resident memory in bytes: the current value, and the peak since it started or since [`forget_peak`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Memory {
     pub resident: u64,
     pub peak: u64,
 }
 
-/// The processor time that a process has used, in user and kernel mode, of all its threads.
+/// Returns the user and kernel CPU time of all of a process's threads.
 pub fn cpu(pid: u32) -> Result<Duration> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).context("the process is gone")?;
-    // The name, in brackets, may hold anything.
+    // The process name is in parentheses and may contain any character.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
     let mut ticks = fields.split_whitespace().skip(11).map_while(|field| field.parse::<u64>().ok());
     let (user, system) = (ticks.next(), ticks.next());
@@ -40,11 +40,11 @@ pub fn memory(pid: u32) -> Result<Memory> {
     })
 }
 
-/// Begins the peak anew; without effect where that is not permitted.
+/// Resets the process's peak resident memory. Does nothing if that is not permitted.
 pub fn forget_peak(pid: u32) {
     use std::io::Write as _;
     let file = fs::OpenOptions::new().write(true).open(format!("/proc/{pid}/clear_refs"));
-    // The peak then reaches further back, and is reported as what it is.
+    // If this fails, the reported peak covers a longer period.
     let _ = file.and_then(|mut file| file.write_all(b"5"));
 }
 

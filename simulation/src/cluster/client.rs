@@ -1,4 +1,4 @@
-//! A client of the cluster: it appends to one stream, now through this node and now through that one, and remembers what it was told.
+//! A cluster client that appends to one stream through varying nodes and records every response.
 
 use std::collections::BTreeMap;
 
@@ -15,16 +15,16 @@ use super::machine::Machine;
 use super::producers::Producers;
 use crate::stream_ref;
 
-/// What a client was told of a record.
+/// The outcome that a client was given for a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Told {
-    /// It is at this offset.
+    /// The record is committed at this offset.
     At(u64),
-    /// It will be at this offset, unless the entry of this answer is displaced.
+    /// The record will be at this offset unless the acknowledged entry is displaced.
     Provisional(u64, Appended),
-    /// It has had no effect.
+    /// The append was rejected and had no effect.
     Refused,
-    /// Nobody knows.
+    /// The outcome is unknown.
     Nothing,
 }
 
@@ -32,9 +32,9 @@ pub enum Told {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Manner {
     Plain,
-    /// Plain, and asks for `local`.
+    /// Not idempotent, with the `local` acknowledgement level.
     Local,
-    /// Asks for `local` too, and must be answered at the commit all the same.
+    /// Idempotent. It also requests `local`, but must not be acknowledged before the commit.
     Idempotent,
 }
 
@@ -51,7 +51,7 @@ pub struct Client {
     pub told: BTreeMap<String, Told>,
     /// The log's time of each record that was acknowledged at an offset.
     times: BTreeMap<String, HybridTime>,
-    /// The end of what it was told is in the stream.
+    /// The end offset of the records that were acknowledged to this client as committed.
     pub tail: u64,
     /// The log's time of its last acknowledged append.
     pub time: HybridTime,
@@ -67,9 +67,9 @@ struct Asked {
 enum Answer {
     Append(oneshot::Receiver<Result<Appended, Error>>),
     Producer(oneshot::Receiver<Result<ProducerId, Error>>),
-    /// The tail that a node shows, which can't be before this offset.
+    /// A request for the stream's tail, which must be at least this offset.
     Tail(u64, oneshot::Receiver<Result<u64, Error>>),
-    /// An idempotent producer asks once more.
+    /// The append is waiting to be sent, or to be retried by an idempotent producer.
     Again,
 }
 
@@ -123,12 +123,12 @@ impl Client {
         Ok(())
     }
 
-    /// Whether it waits for nothing.
+    /// Whether the client has no request outstanding.
     pub const fn is_idle(&self) -> bool {
         self.asked.is_none()
     }
 
-    /// Asks `machine` for something; `tail` is the end of what anybody was told is in the stream.
+    /// Sends the client's next request to `machine`. `tail` is the highest end offset acknowledged to any client of the stream.
     pub fn ask(&mut self, machine: &Machine, tail: u64, random: &mut StdRng) {
         let Some(node) = machine.node() else { return };
         let stream = stream_ref(&self.stream);
@@ -183,7 +183,7 @@ impl Client {
         asked.answer = Answer::Append(answer);
     }
 
-    /// Takes an answer that has come. An error is one that no log may give.
+    /// Processes the response to the outstanding request, if it has arrived. Fails on a response that a correct log would never give.
     pub fn listen(&mut self) -> Result<()> {
         let Some(asked) = &mut self.asked else { return Ok(()) };
         match &mut asked.answer {
@@ -224,7 +224,7 @@ impl Client {
         Ok(())
     }
 
-    /// `None`: the process died that was asked.
+    /// Records the outcome of an append. `None` means that the process died before responding.
     fn take(&mut self, answer: Option<Result<Appended, Error>>) -> Result<()> {
         let Some(asked) = &mut self.asked else { return Ok(()) };
         let told = match answer {

@@ -1,4 +1,4 @@
-//! What must hold at every moment.
+//! Safety invariants that are checked at every step of the simulation.
 
 use std::collections::BTreeMap;
 
@@ -6,31 +6,31 @@ use anyhow::{Result, ensure};
 use duramen_node::Position;
 use duramen_types::{ChainValue, Index, ShardId, Term};
 
-/// By machine, and then by shard; `None` for a machine that can't be looked into.
+/// Replica positions by machine and then by shard. `None` for a machine that can't be inspected.
 type Positions = Vec<Option<Vec<Position>>>;
 
-/// All that was seen of a cluster's replicas.
+/// The observed history of a cluster's replicas.
 #[derive(Debug, Default)]
 pub struct Invariants {
-    /// On how many disks a committed entry has to lie; 0 while the cluster is founded.
+    /// How many disks must hold a committed entry. It is 0 while the cluster bootstraps.
     pub majority: usize,
     last: Positions,
-    /// Who led each term of each shard.
+    /// The leader of each term of each shard.
     leaders: BTreeMap<(ShardId, u64), usize>,
-    /// What was applied at each index, by whichever node.
+    /// The entry that was applied at each index, on any node.
     applied: BTreeMap<(ShardId, Index), (Term, ChainValue)>,
-    /// The furthest that each machine has ever synced.
+    /// The highest index that each machine has ever synced.
     synced: BTreeMap<(usize, ShardId), Index>,
     archived: BTreeMap<ShardId, Index>,
 }
 
 impl Invariants {
-    /// The next process on this machine applies its log anew.
+    /// Forgets the machine's last positions, because its next process applies the Raft log again.
     pub fn process_ends(&mut self, machine: usize) {
         self.last.get_mut(machine).map(Option::take);
     }
 
-    /// The chain value of the last entry of the last shard: another history has another one.
+    /// Returns the chain value of the last entry of the last shard, which identifies the history.
     pub fn chain(&self) -> Option<ChainValue> {
         self.applied.values().last().map(|(_, chain)| *chain)
     }
@@ -54,7 +54,7 @@ impl Invariants {
         changed.iter().try_for_each(|position| self.check_order(position))
     }
 
-    /// A term has one leader, and whoever has applied an entry has the same one, with the same history.
+    /// Checks that each term has one leader, and that all nodes apply the same entry with the same chain value at each index.
     fn note(&mut self, at: usize, position: &Position) -> Result<()> {
         let shard = position.shard;
         if position.leads {

@@ -1,4 +1,4 @@
-//! One of a cluster's machines: its disk and clock outlive the processes that run on it, one after the other.
+//! A machine of a cluster. Its disk and clock outlive the successive processes that run on it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,15 +17,15 @@ use super::corruption::Corruption;
 use super::wires::Wires;
 use crate::{FaultyStore, SimClock, driver};
 
-/// How long a write and its sync take on a disk that is well.
+/// How long a write and its sync take on a healthy disk.
 pub const DISK_LATENCY: Duration = Duration::from_micros(300);
 const SHUTDOWN: Duration = Duration::from_secs(10);
 
-/// How a process ends that nobody asked to.
+/// The ways in which a process can be terminated abruptly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     Killed,
-    /// What wasn't synced may be gone.
+    /// Unsynced writes may be lost.
     PowerCut,
     /// The disk is empty afterwards.
     Wiped,
@@ -36,9 +36,9 @@ pub struct Machine {
     pub address: String,
     pub disk: SimDisk,
     pub clock: Arc<SimClock>,
-    /// Its own way to the archive.
+    /// This machine's connection to the archive, with its own faults.
     pub store: Arc<FaultyStore>,
-    /// For the next start.
+    /// The configuration for the next start.
     pub config: Config,
     /// How long a write and its sync take.
     latency: Arc<Mutex<Duration>>,
@@ -51,7 +51,7 @@ pub struct Machine {
 struct Process {
     runtime: Runtime,
     state: Arc<Mutex<State>>,
-    /// It does nothing before then, as after `SIGSTOP`.
+    /// The process is paused until this time, as by `SIGSTOP`.
     frozen_until: Duration,
 }
 
@@ -82,7 +82,7 @@ impl Machine {
         }
     }
 
-    /// Gives the machine another address, while no process runs.
+    /// Changes the machine's address. Call it while no process runs.
     pub fn move_to(&mut self, address: &str) {
         address.clone_into(&mut self.address);
         self.config.listen.peers = Some(address.to_owned());
@@ -108,7 +108,7 @@ impl Machine {
         self.failures_since_corruption.is_some()
     }
 
-    /// Lets the process stand still until the machine's clock shows `until`.
+    /// Pauses the process until the machine's clock shows `until`.
     pub const fn freeze(&mut self, until: Duration) {
         if let Some(process) = &mut self.process {
             process.frozen_until = until;
@@ -120,7 +120,7 @@ impl Machine {
         self.process.as_ref().map_or(Duration::ZERO, |process| process.frozen_until)
     }
 
-    /// Starts a process, as the machine's clock shows `now`.
+    /// Starts a process at the machine's monotonic time `now`.
     pub fn start(&mut self, now: Duration, wires: &Wires, random: &Random) {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime needs nothing here");
@@ -142,13 +142,13 @@ impl Machine {
                 Ok(node) => {
                     *told.lock() = State::Runs(node.clone());
                     let failure = node.failed().await;
-                    // One that stops has no shards any more.
+                    // A node that is shutting down has no shards left, which is not a failure.
                     let mut told = told.lock();
                     if matches!(*told, State::Runs(_)) {
                         *told = State::Failed(failure.to_string());
                     }
                 }
-                // As it should: the next start has all that it had.
+                // Exiting on a full disk is correct: no data is lost, and the next start recovers it all.
                 Err(StartError::DiskFull { .. }) => *told.lock() = State::Stopped,
                 Err(error) => *told.lock() = State::Failed(error.to_string()),
             }
@@ -156,7 +156,7 @@ impl Machine {
         self.process = Some(Process { runtime, state, frozen_until: Duration::ZERO });
     }
 
-    /// Lets the process go on until the machine's clock shows `now`.
+    /// Runs the process until the machine's clock shows `now`.
     pub fn run(&self, now: Duration) {
         let Some(process) = self.process.as_ref().filter(|process| process.frozen_until <= now) else {
             return;
@@ -164,14 +164,14 @@ impl Machine {
         process.runtime.block_on(async {
             let until = self.clock.instant(now);
             if process.frozen_until == now {
-                // All its timers are late at once.
+                // After a pause, all overdue timers fire at once.
                 tokio::time::advance(until.saturating_duration_since(tokio::time::Instant::now())).await;
             }
             tokio::time::sleep_until(until).await;
         });
     }
 
-    /// Why the node could not start or go on.
+    /// Returns the error with which the node failed to start, run or stop.
     pub fn failure(&self) -> Option<String> {
         match &*self.process.as_ref()?.state.lock() {
             State::Failed(reason) => Some(reason.clone()),
@@ -187,15 +187,15 @@ impl Machine {
         }
     }
 
-    /// What the node shows, by its own clock; `None` where none runs.
+    /// Inspects the node inside its runtime. Returns `None` if no node is running.
     pub fn look<T>(&self, what: impl FnOnce(&Node) -> T) -> Option<T> {
         let node = self.node()?;
-        // Elsewhere the time would be that of the real machine.
+        // Outside the runtime, the clock would read the host's real time.
         let _inside = self.process.as_ref()?.runtime.enter();
         Some(what(&node))
     }
 
-    /// How far its replicas are, also while it stops.
+    /// Returns the positions of the node's replicas, even during shutdown.
     pub fn positions(&self) -> Option<Vec<Position>> {
         match &*self.process.as_ref()?.state.lock() {
             State::Runs(node) | State::Stops(node) => Some(node.positions()),
@@ -207,14 +207,14 @@ impl Machine {
         self.process.is_some()
     }
 
-    /// Does something in the process; it ends with that.
+    /// Spawns a task in the process. The task is dropped when the process exits.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         if let Some(process) = &self.process {
             process.runtime.spawn(work);
         }
     }
 
-    /// Tells the process to stop; [`Self::has_stopped`] says when it has.
+    /// Starts a graceful shutdown. [`Self::has_stopped`] reports when it is complete.
     pub fn stop(&self) {
         let Some(process) = &self.process else { return };
         let Some(node) = self.node() else { return };
@@ -233,10 +233,10 @@ impl Machine {
         self.process.as_ref().is_some_and(|process| matches!(*process.state.lock(), State::Stopped))
     }
 
-    /// Ends the process at once.
+    /// Terminates the process immediately.
     pub fn end(&mut self, how: End, wires: &Wires, seed: u64) {
         wires.unplug(&self.address);
-        // With its runtime all that it does is gone.
+        // Dropping the runtime drops all of the process's tasks.
         self.process = None;
         match how {
             End::Killed => self.disk.kill(),

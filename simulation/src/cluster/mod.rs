@@ -1,7 +1,7 @@
 //! Several nodes on simulated machines, with a network between them.
 //!
-//! Each process has a runtime of its own, whose clock goes only where the simulation goes; all of them run in turn on one thread. So a
-//! process can end at any moment with all that it does, and the same seed gives the same history.
+//! Each process has its own runtime, whose clock advances only when the simulation advances it. The runtimes take turns on one thread. A
+//! process can therefore be killed at any moment with all of its tasks, and the same seed gives the same history.
 
 mod client;
 mod corruption;
@@ -31,7 +31,7 @@ pub use machine::{DISK_LATENCY, End, Machine};
 pub use restore::RestoreMethod;
 pub use wires::{Traffic, Wires};
 
-/// How far time goes before the next process has its turn.
+/// How far simulated time advances in each turn.
 const TURN: Duration = Duration::from_millis(1);
 const ANSWERED: Duration = Duration::from_secs(30);
 /// A node with a corrupted disk may exit in order to rejoin. More failures than this are a crash loop.
@@ -45,14 +45,14 @@ pub struct Cluster {
     random: Random,
     now: Duration,
     pub invariants: Invariants,
-    /// A machine that a test has spoiled: its node may fail, and its history may differ.
+    /// A machine that a test has deliberately broken. Its node may fail, and its history may diverge.
     pub spoiled: Option<usize>,
     /// How far the log's time may be ahead of the true time. Set it only while a majority of the clocks is right.
     pub max_time_ahead: Option<Duration>,
 }
 
 impl Cluster {
-    /// Machines that share an archive, none of them started.
+    /// Creates machines that share an archive, without starting them.
     pub fn new(machines: usize, seed: u64) -> Self {
         let address = |at: usize| format!("10.0.0.{}:7701", at + 1);
         let join = (0..machines).map(address).collect::<Vec<_>>().join(",");
@@ -95,7 +95,7 @@ impl Cluster {
         }
     }
 
-    /// Lets every process have its turn.
+    /// Advances time by one step, runs every process and checks the invariants.
     pub fn turn(&mut self) -> Result<()> {
         self.now += TURN;
         self.wires.deliver(self.now);
@@ -147,7 +147,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Goes on until `holds`, for at most so long.
+    /// Runs the simulation until `holds` returns true. Fails after `longest`.
     pub fn until(
         &mut self,
         what: &str,
@@ -169,7 +169,7 @@ impl Cluster {
         self.until("time passes", time, |cluster| Ok(cluster.now >= later))
     }
 
-    /// Whether each node is up, and calls a cluster healthy that consists of them all.
+    /// Whether every node is up and reports a healthy cluster that consists of exactly these nodes.
     pub fn is_healthy(&self) -> bool {
         let numbers: BTreeSet<_> = self.machines.iter().map(|machine| machine.look(Node::number)).collect();
         self.machines.iter().all(|machine| {
@@ -179,7 +179,8 @@ impl Cluster {
         })
     }
 
-    /// Whether it is healthy, and each node has applied the same. It is looked at now and then only.
+    /// Whether the cluster is healthy and all nodes have applied the same entries. This is evaluated only every 50 ms of simulated time,
+    /// and is false in between.
     pub fn is_whole(&self) -> bool {
         if !self.now.subsec_millis().is_multiple_of(50) || !self.is_healthy() {
             return false;
@@ -191,7 +192,7 @@ impl Cluster {
         positions.all(|one| one == first)
     }
 
-    /// Every node's view, for a message.
+    /// Describes every node's view of the cluster, for a failure message.
     pub fn describe(&self) -> String {
         let of = |machine: &Machine| {
             let view = machine.look(|node| (node.number(), node.cluster(), node.positions()));
@@ -200,7 +201,7 @@ impl Cluster {
         self.machines.iter().map(of).collect::<Vec<_>>().join("\n")
     }
 
-    /// Does something in the process of a node, and goes on until it is done.
+    /// Runs `work` in a node's process, and advances the simulation until it completes.
     pub fn ask<T, F>(&mut self, machine: usize, what: &str, work: impl FnOnce(Node) -> F) -> Result<T>
     where
         T: Send + 'static,

@@ -1,4 +1,4 @@
-//! The network between simulated nodes: messages take their time, get lost, damaged or repeated, and may pass in one direction only.
+//! The network between simulated nodes. Messages can be delayed, lost, corrupted or duplicated, and partitions can be one-way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -18,21 +18,21 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// A connection on which nothing comes back is given up after so long.
+/// A connection on which no response arrives is closed after this time.
 const KEEP_ALIVE: Duration = Duration::from_secs(4);
 
 type Slot = oneshot::Sender<Result<Bytes, Failed>>;
 
-/// How messages fare.
+/// The network's delay and fault rates.
 #[derive(Debug, Clone, Copy)]
 pub struct Traffic {
-    /// The longest that one takes.
+    /// Maximum delay of a message.
     pub longest: Duration,
-    /// How many of a thousand get lost with their connection.
+    /// Messages per thousand that are lost, breaking their connection.
     pub lost: u32,
-    /// How many of a thousand have a bit flipped.
+    /// Messages per thousand that have a bit flipped.
     pub damaged: u32,
-    /// How many of a thousand arrive twice.
+    /// Messages per thousand that are delivered twice.
     pub repeated: u32,
 }
 
@@ -40,19 +40,19 @@ impl Traffic {
     pub const FREE: Self = Self { longest: Duration::from_millis(2), lost: 0, damaged: 0, repeated: 0 };
 }
 
-/// All that is between the nodes; clones are the same.
+/// The simulated network. Clones share the same state.
 #[derive(Clone)]
 pub struct Wires(Arc<Mutex<Inner>>);
 
 struct Inner {
     now: Duration,
     traffic: Traffic,
-    /// From where to where nothing passes.
+    /// The (source, destination) pairs that are partitioned.
     cuts: BTreeSet<(String, String)>,
     doors: BTreeMap<String, Door>,
     on_the_way: BTreeMap<(Duration, u64), Parcel>,
     sent: u64,
-    /// Those whose message vanished, and when they learn that nobody is there any more.
+    /// Callers whose message a partition dropped, each with the time at which its connection times out.
     unheard: Vec<(Duration, Slot)>,
     random: StdRng,
 }
@@ -90,7 +90,7 @@ impl Wires {
         })))
     }
 
-    /// One node's end.
+    /// Returns the network endpoint of the node at `address`.
     pub fn end(&self, address: &str) -> Arc<dyn Network> {
         Arc::new(End { wires: self.clone(), address: address.to_owned() })
     }
@@ -99,7 +99,7 @@ impl Wires {
         self.0.lock().traffic = traffic;
     }
 
-    /// Lets nothing pass from one to the other; the way back is another one.
+    /// Drops all messages from `from` to `to`. The opposite direction is unaffected.
     pub fn cut(&self, from: &str, to: &str) {
         self.0.lock().cuts.insert((from.to_owned(), to.to_owned()));
     }
@@ -117,17 +117,17 @@ impl Wires {
         self.heal();
     }
 
-    /// Whether somebody still waits for a message that a cut has taken.
+    /// Whether a caller is still waiting for a message that a partition dropped.
     pub fn is_missing_any(&self) -> bool {
         !self.0.lock().unheard.is_empty()
     }
 
-    /// The process there is gone: nobody is answered any more.
+    /// Removes the listener at `address`, so that further requests to it fail to connect.
     pub fn unplug(&self, address: &str) {
         self.0.lock().doors.remove(address);
     }
 
-    /// Brings what has arrived by `now`.
+    /// Delivers all messages that are due by `now`.
     pub fn deliver(&self, now: Duration) {
         self.0.lock().now = now;
         loop {
@@ -155,7 +155,7 @@ impl Wires {
             inner.doors.get(&to).cloned()
         };
         match (what, door) {
-            // Who has given up doesn't hear it.
+            // The caller may have timed out already.
             (What::Answer(answer), _) => drop(slot.send(answer)),
             (What::Request(_), None) => {
                 let refused = Err(Failed::Unsent(format!("{to}: connection refused")));
@@ -176,10 +176,11 @@ impl Wires {
         let mut inner = self.0.lock();
         let Traffic { lost, damaged, repeated, .. } = inner.traffic;
         if inner.random.random_ratio(lost, 1000) {
-            // Its slot is dropped: the connection broke.
+            // Dropping the reply channel looks like a broken connection to the caller.
             return;
         }
-        // An entry that is passed on twice is appended twice. No connection does that, and no node sends one again that it may not.
+        // Proposals are never duplicated, because a duplicate would be appended twice. A real connection doesn't duplicate requests, and a
+        // node never resends a proposal that is unsafe to retry.
         if let What::Request(request) = &parcel.what
             && inner.random.random_ratio(repeated, 1000)
             && Request::decode(request).is_ok_and(|request| request.kind != Kind::Propose)

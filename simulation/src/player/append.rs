@@ -1,4 +1,4 @@
-//! Appends: with conditions, with and without the fencing token, and as an idempotent producer.
+//! Random appends: conditional or not, with or without the fencing token, and from idempotent producers.
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
@@ -15,19 +15,19 @@ use crate::appends::{Attempt, Known, Remembered, Verdict};
 use crate::observe::patiently;
 use crate::{Seen, Stream};
 
-/// Of the ids that a player was given, so many are in use.
+/// How many of a player's most recent producer ids are in use.
 const PRODUCERS: usize = 3;
 
-/// An append of an idempotent producer that has had no answer: it is asked for again until there is one.
+/// An idempotent producer's append that is retried until it is acknowledged.
 #[derive(Debug, Clone)]
 pub(super) struct Owed {
     request: AppendRequest,
-    /// Where its first record must be.
+    /// The offset that its first record must get.
     base: u64,
     to: Stream,
-    /// Whether it was asked for before.
+    /// Whether it has been sent before.
     again: bool,
-    /// Whether it is in the stream; it counts where no change is pending.
+    /// Whether the batch is in the stream. Only meaningful while no change is pending.
     pub made: bool,
 }
 
@@ -81,7 +81,7 @@ impl Player {
         }
     }
 
-    /// Asks for the append that has had no answer, once more or for the first time.
+    /// Sends the stream's unacknowledged append, for the first time or as a retry.
     pub(super) async fn insist(&mut self, node: &Node, name: &str) -> Result<bool> {
         let stream = self.streams.get_mut(name).expect("the stream is this player's");
         let owed = stream.owed.as_mut().context("nothing is owed")?;
@@ -120,7 +120,7 @@ impl Player {
                 Ok(false)
             }
             Err(error) if error.code.is_retryable() => {
-                // It says nothing of an earlier attempt.
+                // This rejection doesn't resolve the outcome of an earlier attempt.
                 if known {
                     stream.pending = None;
                 }
@@ -130,8 +130,8 @@ impl Player {
         }
     }
 
-    /// Appends again what is remembered of each producer, the oldest and the newest: each must be answered as at first, whatever
-    /// token is asked for. It changes nothing.
+    /// Resends the oldest and the newest retained batch of each producer. Each must get its original response, regardless of the stream's
+    /// fencing token. No stream changes.
     pub async fn check_remembered(&mut self, node: &Node) -> Result<()> {
         let mut repeated = Vec::new();
         for (name, stream) in self.streams() {
@@ -164,7 +164,7 @@ impl Player {
         }
     }
 
-    /// Mostly what will be accepted; and of all that is refused, something.
+    /// Generates a random append. Most are valid, but every kind of rejection occurs.
     fn attempt(&self, stream: &Stream, random: &mut StdRng) -> Attempt {
         let mut attempt = Attempt {
             records: random.random_range(1..40),
@@ -198,7 +198,7 @@ impl Player {
         let values: Vec<String> = (0..attempt.records)
             .map(|_| {
                 self.written += 1;
-                // Some text that compresses and some length, so that segments have several blocks.
+                // Compressible values of varying length, so that segments have several blocks.
                 format!("{name} {} {}", self.written, "x".repeat((self.written % 700) as usize))
             })
             .collect();
@@ -222,7 +222,7 @@ impl Player {
     }
 }
 
-/// Makes the append a producer's, in its turn or not.
+/// Assigns the append to an idempotent producer, with a valid or invalid epoch and sequence.
 fn produce(attempt: &mut Attempt, id: ProducerId, known: Option<&Known>, random: &mut StdRng) {
     let Some(known) = known else {
         let sequence = if random.random_bool(0.1) { random.random_range(1..50) } else { 0 };
@@ -233,12 +233,12 @@ fn produce(attempt: &mut Attempt, id: ProducerId, known: Option<&Known>, random:
     let (epoch, sequence) = match random.random_range(0..100) {
         0..12 => {
             let batch = known.batches.choose(random).expect("a known producer has a batch");
-            // One more than at first is another batch.
+            // With one more record, the batch is no longer a duplicate.
             attempt.records = batch.records + u32::from(random.random_bool(0.2));
             (epoch, batch.sequence)
         }
         12..16 => (epoch, next + random.random_range(1..5)),
-        // What is not remembered any more, or the first batch.
+        // The first batch, which the stream may no longer retain.
         16..18 => (epoch, 0),
         18..22 => (epoch.saturating_sub(1), if random.random_bool(0.5) { next } else { 0 }),
         22..28 => (epoch + random.random_range(1..3), 0),
@@ -252,7 +252,7 @@ pub(super) async fn acknowledged(node: &Node, request: AppendRequest) -> Result<
     node.append_and_wait(request).await
 }
 
-/// An append that leaves everything as it is; whether that was answered.
+/// Sends an append that must not change the stream. Returns whether it got a definite response.
 async fn without_effect(
     node: &Node,
     request: AppendRequest,

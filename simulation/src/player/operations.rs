@@ -1,4 +1,4 @@
-//! Operations that are no appends.
+//! Random operations other than appends.
 
 use anyhow::{Result, bail, ensure};
 use duramen_api::{Code, StreamConfigPatch};
@@ -26,7 +26,7 @@ impl Player {
         Ok(self.change(node, name, None, delete).await?.is_some())
     }
 
-    /// What must be refused: a second creation, and an append of a producer whose id nobody was given.
+    /// Checks two requests that must be rejected: creating an existing stream, and appending with a producer id that was never allocated.
     pub(super) async fn conflict(&mut self, node: &Node, name: &str) -> Result<bool> {
         match node.create_stream(&stream_ref(name), StreamConfig::default()).await {
             Err(error) if error.code == Code::StreamExists => {}
@@ -43,7 +43,7 @@ impl Player {
         }
     }
 
-    /// Sets, replaces or takes away the fencing token, or tries to without knowing the one in force.
+    /// Sets, replaces or clears the fencing token, or tries to do so with the wrong current token.
     pub(super) async fn set_token(
         &mut self,
         node: &Node,

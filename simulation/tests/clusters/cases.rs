@@ -1,4 +1,4 @@
-//! Mishaps that chance would seldom bring about.
+//! Scripted cluster scenarios that random fault injection would rarely produce.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::game::Game;
 
 pub type Case = (&'static str, fn() -> Result<Game>);
 
-/// Each ends as a random history does: with all nodes up, and nothing lost.
+/// Each case ends with the same checks as a random history: all nodes are up and no data is lost.
 pub const ALL: [Case; 28] = [
     ("seven nodes go on without three", seven_nodes),
     ("a disk that was rolled back doesn't vote acknowledged records away", rolled_back),
@@ -52,7 +52,7 @@ pub const SECOND: Duration = Duration::from_secs(1);
 pub const PATIENCE: Duration = Duration::from_secs(30);
 const SHARD: ShardId = ShardId::new(1);
 
-/// Three nodes with some records. The first one leads all shards.
+/// Starts three nodes and appends some records. The first node leads all shards.
 pub fn three() -> Result<Game> {
     found(unspread(3))
 }
@@ -89,7 +89,7 @@ pub fn stop(cluster: &mut Cluster, at: usize) -> Result<()> {
     cluster.until("it stops", PATIENCE, |cluster| Ok(!cluster.machines[at].is_up()))
 }
 
-/// Starts a node that has to end with `reason`, also the second time; then does as it says.
+/// Starts a node twice and checks that it exits with `reason` both times. Then wipes its disk, so that it can rejoin as a new node.
 pub fn is_refused(cluster: &mut Cluster, at: usize, reason: &str) -> Result<()> {
     cluster.spoiled = Some(at);
     for _ in 0..2 {
@@ -104,12 +104,12 @@ pub fn is_refused(cluster: &mut Cluster, at: usize, reason: &str) -> Result<()> 
     Ok(())
 }
 
-/// Whether the machine has set the files of a former member aside.
+/// Whether the machine has moved the files of a former member to `.lost`.
 pub fn has_rejoined(machine: &Machine) -> bool {
     machine.disk.content(&machine.config.node.data.join(".lost/node.json")).is_ok()
 }
 
-/// Starts a node with corrupt files, and waits until it has replaced its former self.
+/// Starts a node with corrupt files, and waits until it has rejoined as a new member.
 pub fn rejoins(cluster: &mut Cluster, at: usize) -> Result<()> {
     cluster.start(at);
     cluster.until("it rejoins", PATIENCE, |cluster| {
@@ -127,7 +127,7 @@ fn seven_nodes() -> Result<Game> {
 fn rolled_back() -> Result<Game> {
     let mut game = three()?;
     let yesterday = game.cluster.machines[1].disk.fork(1);
-    // The third node hears how far the second is, and gets none of these records.
+    // The third node learns the second node's position, but receives none of these records.
     let [first, third] = [0, 2].map(|at| game.cluster.machines[at].address.clone());
     game.cluster.wires.cut(&first, &third);
     game.work(4 * SECOND)?;
@@ -173,7 +173,7 @@ fn diverged() -> Result<Game> {
         .windows(32)
         .position(|bytes| bytes == chain.as_bytes())
         .context("a state has its chain")?;
-    // Damage in the shape of its own polynomial passes a CRC-32, as damage in memory does.
+    // Corruption that matches the CRC-32 polynomial passes the checksum. This simulates corruption in memory.
     for bit in (0..33_u8).filter(|bit| (0x1_db71_0641_u64 >> bit) & 1 == 1) {
         disk.flip_bit(&file, at as u64 + u64::from(bit / 8), bit % 8)?;
     }
@@ -181,7 +181,7 @@ fn diverged() -> Result<Game> {
     Ok(game)
 }
 
-/// Where the log of each shard begins on a machine.
+/// Returns the first index of each shard's local Raft log on a machine.
 pub fn firsts(cluster: &mut Cluster, at: usize) -> Result<Vec<u64>> {
     let status = cluster.ask(at, "its status", |node| async move { node.status().await })?;
     Ok(status.shards.iter().map(|shard| shard.local_first).collect())
@@ -204,7 +204,7 @@ fn damaged_log() -> Result<Game> {
     let disk = &game.cluster.machines[1].disk;
     let newest =
         disk.files().into_iter().filter(|file| file.extension().is_some_and(|end| end == "wal")).max();
-    // In the first frame, behind the file's header.
+    // Corrupt the first frame, which follows the segment header.
     disk.flip_bit(&newest.context("it has a log")?, 4096 + 50, 0)?;
     rejoins(&mut game.cluster, 1)?;
     Ok(game)
@@ -268,7 +268,7 @@ fn power_cut_while_catching_up() -> Result<Game> {
         cluster.machines[at].look(|node| node.positions()[1].applied).flatten()
     };
     for step in 0.. {
-        // The leader's log begins behind the end of the third node's.
+        // Append until the leader has purged past the end of the third node's Raft log.
         let had = applied(&game.cluster, 0).context("it has a log")?.index.get();
         game.cluster.end(2, End::Killed);
         let until = game.cluster.now() + PATIENCE;
@@ -307,7 +307,7 @@ fn one_moves() -> Result<Game> {
 
 fn all_move() -> Result<Game> {
     let mut game = three()?;
-    // Two of them get an address that another one had.
+    // Two nodes get an address that previously belonged to another node.
     let addresses = ["10.0.0.2:7701", "10.0.0.3:7701", "10.0.0.4:7701"];
     for (at, address) in addresses.iter().enumerate() {
         game.cluster.end(at, End::PowerCut);
@@ -333,7 +333,7 @@ fn wiped_while_all_are_down() -> Result<Game> {
     Ok(game)
 }
 
-/// Waits until the first node leads nothing, and says why.
+/// Waits until the first node leads no shard and a peer reports `reason` for it.
 fn steps_back(game: &mut Game, reason: &str) -> Result<()> {
     game.cluster.until("it leads nothing", 5 * SECOND, |cluster| Ok(led(cluster, 0) == 0))?;
     // The peer learns the reason in the next status exchange.
@@ -359,7 +359,7 @@ fn disk_full() -> Result<Game> {
     let mut game = three()?;
     let disk = game.cluster.machines[0].disk.clone();
     disk.set_capacity(disk.used() + (1 << 20));
-    // Without the store it can free nothing, and soon its last file is full.
+    // Without the store, the node can't purge anything, so its last segment soon fills up.
     game.cluster.machines[0].store.set(Weather { down: true, ..Weather::clear() });
     game.work(SECOND)?;
     steps_back(&mut game, "disk")?;
@@ -435,7 +435,7 @@ fn flush_and_snapshot() -> Result<Game> {
     Ok(game)
 }
 
-/// Starts a node, and asks it for a change as soon as it has run for `time`.
+/// Starts a node, lets it run for `time`, and then sends it a write request.
 pub fn first_change(cluster: &mut Cluster, at: usize, time: Duration) -> Result<api::Result<()>> {
     cluster.start(at);
     cluster.until("it runs", PATIENCE, |cluster| Ok(cluster.machines[at].node().is_some()))?;
@@ -476,18 +476,18 @@ fn cut_off_leader() -> Result<Game> {
     let cluster = &mut game.cluster;
     cluster.wait(3 * SECOND)?;
     cut_off(cluster, 0);
-    // The second record seals the segment of the first, which retention then wants archived.
+    // The second record seals the first record's segment, and local retention then asks for that segment to be archived.
     for _ in 0..2 {
         let node = cluster.machines[0].node().context("it runs")?;
         let record = Record { value: Some(vec![b'.'; 30 << 10].into()), ..Record::default() };
         let request =
             api::AppendRequest::new(stream_ref("orders"), api::AppendPayload::Records(vec![record]));
-        // With a condition, so that it is not rescued.
+        // A conditional append is not rescued.
         let request = api::AppendRequest { match_offset: Some(duramen_types::Offset::ZERO), ..request };
         cluster.machines[0].spawn(async move { drop(node.append_and_wait(request).await) });
         cluster.wait(SECOND / 50)?;
     }
-    // Nobody else archives meanwhile.
+    // Keep the other nodes from archiving in the meantime.
     (1..3).for_each(|at| cluster.machines[at].store.set(Weather { down: true, ..Weather::clear() }));
     cluster.wait(12 * SECOND)?;
     (1..3).for_each(|at| cluster.machines[at].store.set(Weather::clear()));

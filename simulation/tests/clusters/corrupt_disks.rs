@@ -1,4 +1,4 @@
-//! Scripted corruption: cut WAL tails, unreadable entries, and members that rejoin.
+//! Scripted corruption: truncated WAL tails, unreadable entries, and members that rejoin.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -55,7 +55,7 @@ fn has_needle(cluster: &mut Cluster, at: usize) -> Result<bool> {
     Ok(log.get(STREAM).is_some_and(|seen| seen.values.iter().any(|value| value == NEEDLE)))
 }
 
-/// The WAL segment that holds `value`, and its offset there.
+/// Returns the WAL segment that holds `value`, and the value's offset in the file.
 pub fn find_in_wal(machine: &Machine, value: &str) -> Result<(PathBuf, u64)> {
     let mut files = [FileKind::SealedSegment, FileKind::NewestSegment]
         .map(|kind| machine.files(kind))
@@ -77,7 +77,7 @@ fn contents(machine: &Machine) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
     files.map(|file| Ok((file.clone(), machine.disk.content(&file)?))).collect()
 }
 
-/// Leaves what a power cut does in the middle of a write that was never acknowledged.
+/// Simulates a power cut in the middle of a write that was never acknowledged.
 fn tear_next_frame(machine: &Machine) -> Result<()> {
     let file = machine.files(FileKind::NewestSegment).pop().context("it has a WAL")?;
     let end = machine.frames(&file)?.last().map_or(4096, |frame| frame.body.end.next_multiple_of(4096));

@@ -1,7 +1,7 @@
 //! Corruption on a minority of the disks: while the node runs, after a crash, and while other nodes are down.
 //!
-//! One fault is left out, because no node can detect it: frames that vanish without a trace within a second of a power
-//! cut. After a power cut, only the records of a frame are corrupted, and its header stays.
+//! One fault is omitted because no node can detect it: frames that vanish without a trace within a second of a power cut. After a power
+//! cut, only a frame's records are corrupted, and its header stays intact.
 
 use std::ops::Range;
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::operator;
 /// After a voter has been unreachable for this long, the others sync their mark before every acknowledgement.
 const EXACT_MARK_AFTER: Duration = Duration::from_secs(7);
 
-/// Whether the node can know how long its WAL was.
+/// Whether the sync mark tells the node how long its WAL was.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mark {
     Current,

@@ -150,14 +150,14 @@ fn clear_faults(cluster: &mut Cluster) {
     }
 }
 
-/// Lets something happen to a machine, and says what.
+/// Injects a random fault into the machine `at`, or starts it if it is down. Returns the name of the fault.
 fn happen(cluster: &mut Cluster, at: usize, profile: &Profile, random: &mut StdRng) -> &'static str {
     if !cluster.machines[at].is_up() {
         cluster.start(at);
         return "was started";
     }
     match random.random_range(0..10) {
-        // A disk may go where the others have a majority without it.
+        // A disk may only be lost if the other nodes form a majority without it.
         0 if is_exposed(&profile.bad_disks, at) && cluster.is_healthy() => lose_disk(cluster, at, random),
         0..4 => to_process(cluster, at, random),
         4..6 => to_machine(cluster, at, profile, random),
@@ -176,7 +176,7 @@ fn lose_disk(cluster: &mut Cluster, at: usize, random: &mut StdRng) -> &'static 
     cluster.start(at);
     let other = &cluster.machines[(at + 1) % cluster.machines.len()];
     let Some((node, number)) = other.node().zip(number) else { return "lost its disk" };
-    // If that is refused, the new node takes its place.
+    // If the removal is rejected, the new node replaces the old one.
     other.spawn(async move { drop(node.remove_node(number).await) });
     "lost its disk and left"
 }

@@ -1,4 +1,4 @@
-//! A cluster with its clients, and what must hold after whatever happened to it.
+//! A cluster with its clients, and the checks that must pass at the end of every history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,9 +22,9 @@ const STREAMS: [&str; 2] = ["orders", "late-books"];
 const CLIENTS: [Manner; 6] =
     [Manner::Plain, Manner::Idempotent, Manner::Idempotent, Manner::Local, Manner::Local, Manner::Local];
 const THINK_TIME: u32 = 40;
-/// After the last fault, each client appends again within this time.
+/// After the last fault, each client must be able to append again within this time.
 const APPENDS_AGAIN: Duration = Duration::from_secs(10);
-/// And every node has the log again.
+/// After the last fault, every node must catch up within this time.
 const WHOLE_AGAIN: Duration = Duration::from_secs(90);
 
 pub struct Game {
@@ -36,7 +36,7 @@ pub struct Game {
 }
 
 impl Game {
-    /// Starts the machines a moment after each other, and waits until they are one cluster.
+    /// Starts the machines at short random intervals, and waits until they have bootstrapped one cluster.
     pub fn found(mut cluster: Cluster, seed: u64) -> Result<Self> {
         let mut random = StdRng::seed_from_u64(seed);
         for machine in 0..cluster.machines.len() {
@@ -54,7 +54,7 @@ impl Game {
         })
     }
 
-    /// Lets the clients append for so long.
+    /// Lets the clients append for `time`.
     pub fn work(&mut self, time: Duration) -> Result<()> {
         let end = self.cluster.now() + time;
         self.work_until("time passes", time, |cluster| cluster.now() >= end)
@@ -77,7 +77,7 @@ impl Game {
         })
     }
 
-    /// Goes on until each client has appended once more, and none waits for an answer.
+    /// Runs until each client has had a new append acknowledged and no request is outstanding.
     pub fn append(&mut self) -> Result<()> {
         self.append_while(|_| {})
     }
@@ -85,7 +85,7 @@ impl Game {
     fn append_while(&mut self, meanwhile: impl Fn(&mut Cluster)) -> Result<()> {
         let Self { cluster, clients, random, .. } = self;
         clients.iter_mut().for_each(|client| client.appends = 0);
-        // The first answer may have been on its way.
+        // Require two acknowledgements, because the first may already have been in flight.
         let is_due = |client: &Client| !client.is_idle() || client.appends < 2;
         cluster.until("every client appends", APPENDS_AGAIN, |cluster| {
             meanwhile(cluster);
@@ -94,7 +94,7 @@ impl Game {
         })
     }
 
-    /// Starts all nodes, and holds what each of them has against what the clients were told.
+    /// Starts all nodes and checks each node's contents against the responses that the clients received.
     pub fn finish(mut self) -> Result<String> {
         let size = self.cluster.machines.len();
         let start_all = |cluster: &mut Cluster| (0..size).for_each(|machine| cluster.start(machine));
@@ -131,7 +131,7 @@ impl Game {
     }
 }
 
-/// The end of what anybody was told is in the stream.
+/// Returns the highest end offset of the stream that was acknowledged to any client.
 fn tail_of(clients: &[Client], stream: &str) -> u64 {
     clients
         .iter()
@@ -141,7 +141,7 @@ fn tail_of(clients: &[Client], stream: &str) -> u64 {
         .unwrap_or_default()
 }
 
-/// Each client takes its answer, and some of those that have something to ask do so.
+/// Lets each client process its response. Clients for which `asks` is true send a request with probability 1 / `think_time`.
 fn turn(
     cluster: &Cluster,
     clients: &mut [Client],
@@ -162,7 +162,7 @@ fn turn(
     Ok(())
 }
 
-/// The cluster's archive, as a tool finds it.
+/// Opens the cluster's archive as an external tool would.
 pub fn store(cluster: &Cluster) -> Store {
     Store::new(
         Arc::clone(&cluster.objects) as _,
@@ -172,14 +172,14 @@ pub fn store(cluster: &Cluster) -> Store {
     )
 }
 
-/// Through which instant the archive has all shards.
+/// Returns the closed timestamp, up to which the archive is complete for all shards.
 pub fn closed(cluster: &Cluster) -> Result<HybridTime> {
     let (store, branch) = (store(cluster), cluster.branch());
     let read = async { ClosedTimes::of(&BranchView::open(&store, &branch).await?).await };
     Ok(tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(read)?.latest())
 }
 
-/// The leaders have written one history between them, and a restore of the latest soon has every record, as each node says.
+/// Checks that the archive verifies as one history, that its closed timestamp soon covers every record, and that every node reports this.
 fn check_archive(cluster: &mut Cluster, clients: &[Client]) -> Result<()> {
     let store = store(cluster);
     let options = VerifyOptions { record: false, ..VerifyOptions::new(Depth::Full) };
@@ -208,7 +208,7 @@ fn check_archive(cluster: &mut Cluster, clients: &[Client]) -> Result<()> {
     Ok(())
 }
 
-/// Whether only records of nodes that are gone are possibly lost.
+/// Whether every possibly lost provisional window belongs to a node that is no longer a member.
 pub fn has_rescued(cluster: &Cluster) -> bool {
     let mut views = cluster.machines.iter().filter_map(|machine| machine.look(Node::cluster));
     views.all(|view| {
@@ -220,7 +220,7 @@ pub fn windows(cluster: &mut Cluster, machine: usize) -> Result<Vec<WindowStatus
     Ok(cluster.ask(machine, "the windows", |node| async move { node.rescued().await })??)
 }
 
-/// A node with a corrupt file may be unavailable for the records in it, until they are archived.
+/// Reads all streams from a node. Retries if the node has a corrupt file, whose records may be unavailable until they are archived.
 fn read_log(cluster: &mut Cluster, machine: usize) -> Result<Log> {
     let until = cluster.now() + WHOLE_AGAIN;
     loop {
@@ -234,8 +234,8 @@ fn read_log(cluster: &mut Cluster, machine: usize) -> Result<Log> {
     }
 }
 
-/// Everything that was acknowledged is in its place, rescued, or reported; and nothing else is there but what nobody knew of. Gives how
-/// many provisional records were rescued, and how many only reported.
+/// Checks that every acknowledged record is at its offset, rescued or reported, and that any other record had an unknown outcome. Returns
+/// how many provisional records were rescued and how many were only reported.
 fn check(cluster: &mut Cluster, machine: usize, clients: &[Client]) -> Result<[usize; 2]> {
     let windows = windows(cluster, machine)?;
     let log = read_log(cluster, machine)?;

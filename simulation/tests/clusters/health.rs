@@ -1,4 +1,4 @@
-//! Scripted clock jumps and membership changes, and what health checks and errors say about them.
+//! Scripted clock jumps and membership changes, and how health checks and errors report them.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ fn minority_clock_ahead() -> Result<Game> {
     game.cluster.max_time_ahead = Some(Duration::from_millis(300));
     game.cluster.machines[0].clock.jump(HOUR);
     game.work(3 * SECOND)?;
-    // Every node in turn boots with the wrong clock, beside one other node only.
+    // Each node in turn boots with the wrong clock while only one other node is up.
     for wrong in 0..3 {
         (0..3).for_each(|at| game.cluster.end(at, End::Killed));
         game.cluster.machines.iter().for_each(|machine| machine.clock.set_right());
@@ -232,7 +232,7 @@ fn stalled_removal() -> Result<Game> {
     let mut game = three()?;
     let cluster = &mut game.cluster;
     let number = cluster.machines[2].look(Node::number).context("it runs")?;
-    // It responds to greetings and heartbeats at first, and can't store the new membership.
+    // Node 1 still responds to status exchanges and heartbeats at first, but can't persist the new membership.
     cluster.machines[1].set_disk_latency(25 * SECOND);
     let removal = cluster.ask(2, "its removal", |node| async move { node.remove_node(number).await })?;
     ensure!(removal.as_ref().is_err_and(|error| error.code == Code::UnknownOutcome), "{removal:?}");

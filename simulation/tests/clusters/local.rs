@@ -1,4 +1,4 @@
-//! Answers ahead of the commit, and what becomes of them. docs/GUARANTEES.md names these cases.
+//! Provisional acknowledgements, which are sent before the commit, and the outcome of their records. docs/GUARANTEES.md names these cases.
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ fn append(cluster: &mut Cluster, at: usize, request: AppendRequest) -> Result<Re
     cluster.ask(at, "an append", |node| async move { node.append_and_wait(request).await })
 }
 
-/// Whether the first node answers ahead, at once.
+/// Whether the first node immediately acknowledges the append provisionally.
 fn is_ahead(cluster: &mut Cluster, request: AppendRequest) -> Result<bool> {
     let answer = cluster.ask(0, "an append", |node| async move {
         tokio::time::timeout(SECOND / 50, node.append_and_wait(request)).await
@@ -64,7 +64,7 @@ fn is_ahead(cluster: &mut Cluster, request: AppendRequest) -> Result<bool> {
     Ok(matches!(answer, Ok(Ok(Appended { provisional: true, .. }))))
 }
 
-/// A record of each level, all of them replicated.
+/// Appends one record at each acknowledgement level. All of them are replicated.
 fn prepared(mut game: Game) -> Result<Game> {
     for level in [Acknowledgement::Local, Acknowledgement::Archived, Acknowledgement::Quorum] {
         append(&mut game.cluster, 0, request("kept", level))??;
@@ -72,7 +72,7 @@ fn prepared(mut game: Game) -> Result<Game> {
     Ok(game)
 }
 
-/// The first node is cut off, and has answered records that only it has.
+/// Isolates the first node and has it acknowledge records that no other node has.
 fn answered_alone() -> Result<(Game, Appended)> {
     let mut game = prepared(three()?)?;
     cut_off(&game.cluster, 0);
@@ -86,7 +86,7 @@ fn answered_alone() -> Result<(Game, Appended)> {
     Ok((game, answers[0]))
 }
 
-/// A reader finds so many records in the stream, and these beside it.
+/// Checks that the stream has `kept` records and that its rescue stream has exactly `rescued`.
 fn holds(cluster: &mut Cluster, at: usize, kept: usize, rescued: &[&str]) -> Result<()> {
     let log = cluster.ask(at, "the log is read", |node| async move { observe::now(&node).await })??;
     let values = |name: &str| log.get(name).map(|seen| seen.values.clone()).unwrap_or_default();
@@ -95,7 +95,7 @@ fn holds(cluster: &mut Cluster, at: usize, kept: usize, rescued: &[&str]) -> Res
     Ok(())
 }
 
-/// The second node reports the window of this answer.
+/// Checks that the second node reports the provisional window of `answer` with the outcome `fate`.
 fn is_reported(cluster: &mut Cluster, answer: &Appended, fate: WindowFate) -> Result<()> {
     let all = windows(cluster, 1)?;
     let mut of_it =
@@ -126,7 +126,7 @@ fn is_rescued(mut game: Game) -> Result<Game> {
 fn only_plain_batches() -> Result<Game> {
     let mut game = prepared(three()?)?;
     let cluster = &mut game.cluster;
-    // The leader's disk is done before any other.
+    // Make the leader's disk faster than the followers' disks.
     (1..3).for_each(|at| cluster.machines[at].set_disk_latency(SECOND / 20));
     ensure!(append(cluster, 1, local("through a follower"))??.provisional);
     ensure!(
@@ -362,14 +362,14 @@ fn all_lose_disks() -> Result<Game> {
         machine.config.archive.branch = Some(name.clone());
     }
     comes_back(&mut cluster)?;
-    // The `archived` record, and the one before it.
+    // Only the `archived` record and the one before it survive.
     holds(&mut cluster, 1, 2, &[])?;
     let all = windows(&mut cluster, 1)?;
     ensure!(!all.is_empty() && all.iter().all(|window| window.fate == WindowFate::GivenUp), "{all:?}");
     three()
 }
 
-/// `DURAMEN_SIM_CHANGES` says how often. Every tenth leader loses its disk.
+/// Forces `DURAMEN_SIM_CHANGES` leader changes. Every tenth leader loses its disk.
 fn forced_changes() -> Result<Game> {
     let mut game = three()?;
     for change in 0..setting("DURAMEN_SIM_CHANGES").unwrap_or(10_usize) {

@@ -1,4 +1,4 @@
-//! What a cluster leaves to its operator after disk faults.
+//! The manual steps that an operator takes after disk faults.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub fn delete_lost_files(machine: &Machine) {
 
 /// Starts all nodes, and accepts the tail loss of those that wait for a member whose disk is gone. Returns their number.
 ///
-/// Only nodes with an intact disk are told to, so the cut tail is a torn write and no acknowledged record may be lost.
+/// Only nodes with an intact disk accept the loss. Their truncated tail is therefore a torn write, and no acknowledged record may be lost.
 pub fn release_stuck_nodes(game: &mut Game) -> Result<u32> {
     // A node that could not reach the store may be slow to start. Corrupt and new nodes may need a majority first.
     restart_until(game, START_TIMEOUT, |cluster| {

@@ -1,4 +1,4 @@
-//! Doing what a node advises where something is damaged.
+//! Applies the remedies that a node recommends for corrupt files.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use duramen_wal::sim::SimDisk;
 
 use super::{Damage, Game, Outcome, SHUTDOWN};
 
-/// What a node says whose checkpoint ends behind its log.
+/// Part of the error of a node whose checkpoint is ahead of its WAL.
 pub const LOST: &str = "the log has lost entries. Run `duramen-restore repair";
 
 impl Game {
-    /// A node with an archive notes anew what it can't read or can't believe.
+    /// Checks that a node with an archive rewrites `file` if it is unreadable or invalid.
     pub fn written_anew(&self, file: &Path, wrong: Option<&[u8]>) -> Result<()> {
         let Self { world, config, .. } = self;
         world.live(async {
@@ -34,11 +34,11 @@ impl Game {
         Ok(())
     }
 
-    /// Does what the node said.
+    /// Applies the remedy for this kind of file.
     pub fn mended(mut self, file: &Path, kind: &str, damage: Damage) -> Result<Outcome> {
         if let Damage::Unreadable = damage {
             let mut moved = self.fork(self.seed);
-            // Whatever name it has by then.
+            // The file may have been renamed by now.
             for file in moved.world.disk.files() {
                 moved.world.disk.set_unreadable(&file, false)?;
             }
@@ -48,7 +48,7 @@ impl Game {
         match kind {
             "index" => {
                 self.world.disk.remove(file)?;
-                // What only it led to is in the archive before long.
+                // Entries that only this index file located become readable once they are archived.
                 let Self { world, config, .. } = &self;
                 world.live(async {
                     let node = Node::start_in(world.environment(), config).await?;
@@ -101,8 +101,8 @@ impl Game {
         })
     }
 
-    /// Rebuilds the node on another disk, as it is advised where a repair finds nothing, and where a description is damaged: all
-    /// that is archived is there.
+    /// Rebuilds the node on a new disk and checks that all archived data is there. This is the remedy if a repair finds nothing to fix or a
+    /// metadata file is corrupt.
     pub fn rebuilt(self) -> Result<Outcome> {
         let Self { seed, world, players, mut config, archived } = self;
         let disk = SimDisk::new(seed);

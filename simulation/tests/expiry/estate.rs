@@ -1,4 +1,4 @@
-//! An archive with its branches' nodes, and a machine that runs expiry.
+//! An archive, the nodes of its branches, and a machine that runs expiry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub struct Estate<'a> {
     pub model: Arc<Mutex<Model>>,
     pub disks: BTreeMap<BranchName, SimDisk>,
     pub config: Config,
-    /// How expiry reaches the store, and by how much its clock is ahead.
+    /// The expiry machine's connection to the store, and how far its clock is ahead.
     pub way: Arc<FaultyStore>,
     pub ahead: Duration,
 }
@@ -67,7 +67,7 @@ impl<'a> Estate<'a> {
             }
         });
         let mut config = duramen_simulation::config();
-        // Segments end where the game says.
+        // Segments end only when the test flushes.
         config.archive.segment_age = Duration::from_secs(3600);
         config.archive.recovery_window = DAY * 1000;
         let (random, disks) = (StdRng::seed_from_u64(seed), [(main(), world.disk.clone())].into());
@@ -90,7 +90,7 @@ impl<'a> Estate<'a> {
         Floor::newest(&self.store).await?.context("there is no floor")
     }
 
-    /// The archive as expiry's machine sees it, without the model's checks.
+    /// Returns the archive as the expiry machine sees it, but without the model's checks.
     pub fn store_ahead(&self) -> Store {
         let clock = Arc::new(Ahead(Arc::clone(&self.world.clock), self.ahead));
         Store::new(Arc::clone(&self.world.objects) as _, "".into(), clock, self.world.random.clone())
@@ -107,7 +107,7 @@ impl<'a> Estate<'a> {
         Ok(Box::pin(Node::start_in(self.world.beside(self.disks[branch].clone()), &config)).await?)
     }
 
-    /// Appends, trims and deletes at random; `snapshots` is the chance of one after each cut.
+    /// Appends, trims and deletes at random. `snapshots` is the probability of a snapshot after each flush.
     pub async fn work(&mut self, node: &Node, branch: &BranchName, snapshots: f64) -> Result<()> {
         let mut moment = self.last(branch);
         for _ in 0..self.random.random_range(1..=3) {
@@ -133,7 +133,7 @@ impl<'a> Estate<'a> {
             records.choose(&mut self.random).map(|record| record.offset + 1),
             self.random.random_range(0..10),
         ) {
-            // The records of one stream outlive the window by weeks.
+            // Stream `d` is never deleted, so its records outlive the retention window by weeks.
             (Some(_), 0) if name != "d" => {
                 moment.time = node.delete_stream(&stream).await?;
                 records.clear();
@@ -143,7 +143,7 @@ impl<'a> Estate<'a> {
                 records.retain(|record| record.offset >= to);
             }
             _ => {
-                // So large that the local log lets go of them.
+                // The values are large enough for the WAL to purge them.
                 let values = [(); 2].map(|()| format!("{:<2000}", self.random.random::<u32>()));
                 let batch = values
                     .clone()
@@ -164,14 +164,14 @@ impl<'a> Estate<'a> {
         Ok(())
     }
 
-    /// A node of `main` works, and stops.
+    /// Starts a node on `main`, runs some operations, and stops it.
     pub async fn shift(&mut self) -> Result<()> {
         let node = self.start(&main()).await?;
         self.work(&node, &main(), 0.8).await?;
         stop(node).await
     }
 
-    /// Days on which all goes well.
+    /// Simulates days without faults, each with some operations and one expiry run.
     pub async fn days(&mut self, days: u32) -> Result<()> {
         for _ in 0..days {
             self.shift().await?;
@@ -181,7 +181,7 @@ impl<'a> Estate<'a> {
         Ok(())
     }
 
-    /// A new disk for `branch`, and how to restore to it.
+    /// Creates a disk for `branch` and returns the options for hydrating onto it.
     pub fn hydrating(&mut self, branch: &BranchName) -> HydrateOptions {
         let disk = SimDisk::new(self.random.random());
         self.disks.insert(branch.clone(), disk.clone());
@@ -201,7 +201,7 @@ impl<'a> Estate<'a> {
         model.lines.insert(branch.clone(), Line { moments, written: self.now() });
     }
 
-    /// The node has the model's last moment, and gives any other that has not expired.
+    /// Checks that the node has the model's latest state, and that it can read a random past state unless that state has expired.
     pub async fn check_node(&mut self, node: &Node, branch: &BranchName) -> Result<()> {
         let with_records =
             |values: Values| values.into_iter().filter(|(_, values)| !values.is_empty()).collect::<Values>();
@@ -218,7 +218,8 @@ impl<'a> Estate<'a> {
         Ok(())
     }
 
-    /// Every moment from the floor on restores, on every branch; the one before does too, or has expired.
+    /// Checks on every branch that each state from the retention horizon on can be restored. The state just before it must be restorable or
+    /// expired.
     pub async fn check_restores(&self) -> Result<()> {
         let (floor, lines) = (self.floor().await?, self.model.lock().lines.clone());
         for (name, line) in lines {

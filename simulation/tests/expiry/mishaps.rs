@@ -1,4 +1,4 @@
-//! What has made other backups lose data, or never expire. Each history begins with one of these.
+//! Scenarios in which other backup systems have lost data or stopped expiring. Each history starts with one of them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub async fn play(estate: &mut Estate<'_>, seed: u64) -> Result<&'static str> {
     outcome.context(name).map(|()| name)
 }
 
-/// Lives on until a dry run says so.
+/// Simulates days until the report of a dry run satisfies `says`.
 async fn until(estate: &mut Estate<'_>, says: impl Fn(&Report) -> bool) -> Result<Report> {
     for _ in 0..60 {
         let report = estate.expire(DRY).await?;
@@ -76,7 +76,7 @@ async fn the_wait(estate: &mut Estate<'_>) -> Result<()> {
 async fn kills(estate: &mut Estate<'_>) -> Result<()> {
     until(estate, is_due).await?;
     estate.way.set(SLOW);
-    // After the probe, after the floor, and then each run gets one note or delete further.
+    // Kill the run after the probe, then after it writes the retention horizon, and then one note or delete further each time.
     for writes in [1, 2].into_iter().chain([3; 50]) {
         let last = estate.model.lock().writes + writes;
         let kill = async {
@@ -94,7 +94,7 @@ async fn kills(estate: &mut Estate<'_>) -> Result<()> {
 }
 
 async fn clock_ahead(estate: &mut Estate<'_>) -> Result<()> {
-    // A drill on that machine doesn't vouch for its clock.
+    // A restore drill on the same machine must not count as evidence that its clock is right.
     estate.ahead = DAY * 60;
     let (store, drill) = (estate.store_ahead(), BranchName::parse("copy-ahead")?);
     duramen_restore::branch(&store, &main(), Some(&drill), &Target::Latest, &BranchOptions::default())
@@ -123,7 +123,7 @@ async fn keys(store: &Store, part: &str) -> Result<Vec<ObjectKey>> {
         .collect())
 }
 
-/// The other shards go on for 31 days; what shard 1 uploaded then is taken out again, as if it had been refused.
+/// Shard 1 is stuck for 31 days while the others continue. Its uploads are deleted afterwards, as if the store had rejected them.
 async fn stuck_shard(estate: &mut Estate<'_>) -> Result<()> {
     let archived = keys(&estate.store, "shard-0001").await?;
     for _ in 0..31 {
@@ -144,7 +144,7 @@ async fn stuck_shard(estate: &mut Estate<'_>) -> Result<()> {
     duramen_restore::hydrate(&estate.store, &main(), &Target::Latest, &estate.config.node.data, &options)
         .await?;
     estate.branched(&main(), latest, &name);
-    // Its node is lost.
+    // The node of `main` is lost.
     estate.model.lock().lines.remove(&main());
     Ok(())
 }
@@ -180,7 +180,7 @@ async fn half_copied(estate: &mut Estate<'_>) -> Result<()> {
     }
     ensure!(estate.model.lock().writes == writes, "it wrote to an archive that is not whole");
     Hold::release(&estate.store, hold.id).await?;
-    // Without the snapshot at its floor, a shard keeps all that is left until the floor has passed two others.
+    // Without the snapshot at its retention horizon, a shard keeps all remaining data until the horizon has passed two other snapshots.
     let rows = BranchView::open(&estate.store, &main()).await?.shard(ShardId::new(1)).await?;
     let snapshots = rows.snapshots().await?;
     let floor = estate.expire(DRY).await?.floor;
@@ -191,7 +191,7 @@ async fn half_copied(estate: &mut Estate<'_>) -> Result<()> {
     estate.expire(Options { lost: &[key.to_string()], ..DELETE }).await?;
     estate.days(2).await?;
     estate.store.create(&key, bytes).await?;
-    // Without notes, what was deleted looks lost.
+    // Without the expiry notes, deleted segments look lost.
     until(estate, is_due).await?;
     estate.expire(DELETE).await?;
     for key in keys(&estate.store, "/expired/").await? {
@@ -207,7 +207,7 @@ async fn half_copied(estate: &mut Estate<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A store whose requests take time, and an observer that tells of the first step of whoever uses it.
+/// Returns a slow store, an observer, and a notification that fires when the observer first sees progress.
 fn watched(estate: &Estate<'_>) -> (Store, Observer, Arc<Notify>) {
     let (slow, begun) =
         (FaultyStore::new(Arc::clone(&estate.world.objects) as _, 1), Arc::new(Notify::new()));
@@ -284,7 +284,8 @@ async fn drills(estate: &mut Estate<'_>) -> Result<()> {
     stop(node).await
 }
 
-/// As a tool of 0.1.0 makes one, or `--ignore-floor`: within the week, that undoes the notes.
+/// Creates a branch before the retention horizon, as release 0.1.0 or `--ignore-floor` can. Within the week's wait, this cancels the expiry
+/// notes.
 async fn late_branch(estate: &mut Estate<'_>) -> Result<()> {
     until(estate, is_due).await?;
     let moments = estate.model.lock().lines[&main()].moments.clone();
@@ -304,10 +305,10 @@ async fn late_branch(estate: &mut Estate<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Without checkpoints, a node takes its state from the archive.
+/// A node without checkpoints loads its state from the archive.
 async fn old_local_log(estate: &mut Estate<'_>) -> Result<()> {
     estate.days(4).await?;
-    // Local segments go after a round, which needs the node to run for so long.
+    // Local segments are deleted after an archive cycle, so the node must run long enough for one.
     estate.config.archive.segment_age = Duration::from_secs(1);
     let node = estate.start(&main()).await?;
     while node.status().await.shards[1..].iter().any(|shard| shard.local_first == 0) {
@@ -325,7 +326,7 @@ async fn old_local_log(estate: &mut Estate<'_>) -> Result<()> {
     stop(node).await
 }
 
-/// The maker is paused after its plan until the floor has passed its cut.
+/// Pauses the creation of a branch after its planning, until the retention horizon has passed its restore position.
 async fn passed_meanwhile(estate: &mut Estate<'_>) -> Result<()> {
     let (name, parent, target) =
         (BranchName::parse("passed")?, main(), Target::Time(estate.last(&main()).time));
@@ -357,7 +358,7 @@ async fn passed_meanwhile(estate: &mut Estate<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Retention looks for the oldest record to keep, from a time whose segments have expired.
+/// Stream retention searches for the oldest record to keep, starting from a time whose segments have expired.
 async fn longer_retention(estate: &mut Estate<'_>) -> Result<()> {
     estate.days(20).await?;
     let node = estate.start(&main()).await?;

@@ -1,4 +1,4 @@
-//! What was written, and what of it is promised. It knows nothing of floors.
+//! A model of the written data and of the part that must stay restorable. It is independent of retention horizons.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,11 +13,11 @@ pub const WINDOW: Duration = DAY.saturating_mul(2);
 pub struct Record {
     pub offset: u64,
     pub value: String,
-    /// Where its entry is.
+    /// The branch, shard and index of the record's entry.
     pub place: (BranchName, ShardId, Index),
 }
 
-/// The streams that have records at an instant.
+/// The state at one point in time: all streams that have records.
 #[derive(Debug, Clone, Default)]
 pub struct Moment {
     pub time: HybridTime,
@@ -40,7 +40,7 @@ impl Moment {
     }
 }
 
-/// A branch's archived moments, with those of its ancestors.
+/// A branch's archived states, including those inherited from its ancestors.
 #[derive(Debug, Clone, Default)]
 pub struct Line {
     pub moments: Vec<Moment>,
@@ -50,15 +50,16 @@ pub struct Line {
 #[derive(Debug, Default)]
 pub struct Model {
     pub lines: BTreeMap<BranchName, Line>,
-    /// What readers are reading.
+    /// The states that in-progress readers need.
     pub reading: Vec<Moment>,
-    /// PUTs and DELETEs of expiry, and the segments that it deleted.
+    /// The number of PUTs and DELETEs that expiry has sent, and the number of segments that it has deleted.
     pub writes: u64,
     pub deleted: u64,
 }
 
 impl Model {
-    /// The moments within the window, and the last of each branch; nothing of a copy that was left alone for a window.
+    /// Returns the states that must be restorable: those within the retention window, and the latest of each branch. A copy branch that has
+    /// not been written for a whole window is excluded.
     pub fn promised(&self, now: HybridTime) -> impl Iterator<Item = (&BranchName, &Moment)> {
         let begin = now.before(WINDOW);
         let alive =

@@ -1,4 +1,4 @@
-//! Two weeks in which anything happens.
+//! About two weeks of random operations and faults.
 
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ async fn one_day(estate: &mut Estate<'_>, day: u32) -> Result<()> {
     stop(node).await
 }
 
-/// Often at an instant that this very run passes.
+/// Creates a branch while expiry runs, often at a time that this run's retention horizon passes.
 async fn branch_during_a_run(
     estate: &mut Estate<'_>,
     parent: &BranchName,

@@ -1,4 +1,4 @@
-//! A node whose disk fills up while it starts or runs, and what comes of it.
+//! Checks the behaviour of a node whose disk fills up while it starts or runs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use tokio::time::timeout;
 use super::game::{End, Game, ROUNDS, SHUTDOWN};
 use super::probe::{Follower, Probe, read, refused_for_space};
 
-/// How many rounds follow once there is space again.
+/// How many rounds run after space is available again.
 const AFTERWARDS: u64 = 3;
-/// How many appends a full disk takes at most, into what was written ahead.
+/// Maximum number of appends that a full disk may still accept into preallocated space.
 const APPENDS: u32 = 200;
-/// How long a node may take to go on once there is space, and the longest that a start, a flush or a shutdown takes.
+/// Time limits for resuming once space is available, and for a start, a flush or a shutdown.
 const SOON: Duration = Duration::from_secs(30);
 const LONG: Duration = Duration::from_secs(120);
 
-/// What happens to a node while its disk is full.
+/// What happens to the node while its disk is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Then {
     SpaceIsGiven,
@@ -55,7 +55,7 @@ impl Game {
         world.live(async { probe.check(&Node::start_in(world.environment(), config).await?).await })
     }
 
-    /// One life of the node's process, that ends after the disk has become full, or with the game.
+    /// Runs the node's process once, until the disk has filled up or the workload reaches its restart or its end.
     fn live_on_full_disk(&mut self, then: Then, probe: &mut Probe) -> Result<()> {
         let seed = self.world.disk.operations();
         let store = Arc::new(FaultyStore::new(Arc::clone(&self.world.objects) as _, seed));
@@ -71,12 +71,12 @@ impl Game {
             };
             for (player, _) in &mut *players {
                 match player.check(&node).await {
-                    // It asks again for what had no outcome.
+                    // The check sends requests that write, and the full disk may reject them.
                     Err(error) if disk.is_full() && error.downcast_ref().is_some_and(allowed) => {}
                     checked => checked?,
                 }
             }
-            // The first append makes the stream.
+            // The first append creates the stream.
             let follower = match probe.append(&node).await {
                 Ok(()) => Some(Follower::start(&node).await?),
                 Err(error) if disk.is_full() && allowed(&error) => None,
@@ -88,7 +88,7 @@ impl Game {
                 match *round % 8 {
                     _ if disk.is_full() => break,
                     3 => match node.archive_flush().await {
-                        // It has become full just now, and what closes the archive has no place.
+                        // The disk has just filled up, so the entry that closes the archive doesn't fit.
                         Err(error) if disk.is_full() => {
                             ensure!(
                                 refused_for_space(&error) || error.to_string().contains("is full"),
@@ -105,7 +105,7 @@ impl Game {
                 }
             }
             if disk.is_full() {
-                // What is archived goes, and what takes its place needs no space: without the store there is an end to that.
+                // Archived segments are recycled without needing new space. Take the store down so that the node really runs out.
                 store.set(Weather { down: true, ..Weather::clear() });
                 is_refused(&node, players, probe).await.context("appending on the full disk")?;
                 store.set(Weather::clear());
@@ -131,8 +131,7 @@ impl Game {
         life.with_context(|| format!("round {round}"))
     }
 
-    /// Lets the disk be full from each operation of the next start on, each time on a copy of the world, and starts again
-    /// with space.
+    /// Fills the disk at each operation of the next start, each time on a copy of the world, and then restarts with free space.
     fn fill_next_start(&self, probe: &Probe) -> Result<()> {
         for at in 1.. {
             let mut game = self.fork(at);
@@ -158,7 +157,7 @@ impl Game {
     }
 }
 
-/// Everybody does one operation.
+/// Lets each player apply one operation.
 async fn play(node: &Node, players: &mut [(Player, StdRng)]) -> Result<()> {
     for played in join_all(players.iter_mut().map(|(player, random)| player.play(node, random))).await {
         played?;
@@ -166,7 +165,7 @@ async fn play(node: &Node, players: &mut [(Player, StdRng)]) -> Result<()> {
     Ok(())
 }
 
-/// What has no place on a full disk is refused, once what was written ahead is full, and the node says what is wrong.
+/// Checks that writes are rejected once the preallocated space is used up, and that the node reports the full disk.
 async fn is_refused(node: &Node, players: &mut [(Player, StdRng)], probe: &mut Probe) -> Result<()> {
     let mut refused = false;
     for _ in 0..APPENDS {
@@ -187,7 +186,7 @@ async fn is_refused(node: &Node, players: &mut [(Player, StdRng)], probe: &mut P
         ensure!(refused_for_space(&error), "refused at first, an append was then answered {error:?}");
         play(node, players).await?;
     }
-    // Nobody waits for the refusal of all those before.
+    // Concurrent appends must not wait for the earlier ones to be rejected.
     for answer in probe.append_at_once(node, 60).await {
         let error = answer.err().context("one of many appends found space again")?;
         ensure!(refused_for_space(&error), "one of many appends was answered {error:?}");
@@ -198,7 +197,7 @@ async fn is_refused(node: &Node, players: &mut [(Player, StdRng)], probe: &mut P
     Ok(())
 }
 
-/// What a node owes on a full disk: reads, followers and the archive go on.
+/// Checks that reads, tailing readers and archiving continue on a full disk.
 async fn goes_on_full(
     node: &Node,
     players: &[(Player, StdRng)],
@@ -210,7 +209,7 @@ async fn goes_on_full(
         follower.check(probe).await?;
     }
     let archived = async {
-        // What is archived can't be closed without an entry in the log; to the archive it goes all the same.
+        // The closed timestamp can't advance without a new entry, but existing entries must still be archived.
         while node.archive_flush().await.is_err() && node.archive_status().await?.lag_entries > 0 {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -221,7 +220,7 @@ async fn goes_on_full(
     runs(node).await
 }
 
-/// Reads what is certain.
+/// Reads and checks every stream that has no change pending.
 async fn is_there(node: &Node, players: &[(Player, StdRng)], probe: &Probe) -> Result<()> {
     for (player, _) in players {
         for (name, stream) in player.streams() {
@@ -233,7 +232,7 @@ async fn is_there(node: &Node, players: &[(Player, StdRng)], probe: &Probe) -> R
     probe.check(node).await
 }
 
-/// What it owes when there is space again.
+/// Checks that the node resumes once space is available.
 async fn goes_on(
     node: &Node,
     players: &mut [(Player, StdRng)],
@@ -248,7 +247,7 @@ async fn goes_on(
         Ok(())
     };
     timeout(SOON, again).await.context("appends do not go on")??;
-    // What was on its way has arrived by then.
+    // Wait for in-flight operations to complete.
     tokio::time::sleep(SOON).await;
     for (player, _) in &mut *players {
         player.check(node).await?;
@@ -271,7 +270,7 @@ async fn goes_on(
     runs(node).await
 }
 
-/// Nothing has happened after which the process must end.
+/// Checks that the node has had no fatal failure.
 async fn runs(node: &Node) -> Result<()> {
     match timeout(Duration::from_secs(1), node.failed()).await {
         Ok(failure) => bail!("the node has failed: {failure}"),
@@ -283,7 +282,7 @@ fn allowed(error: &duramen_api::Error) -> bool {
     refused_for_space(error) || error.code == Code::UnknownOutcome
 }
 
-/// A start that is refused says that the disk is full, which file had no place, and what to do.
+/// Checks that a failed start reports the full disk, and names the file that didn't fit or the setting to change.
 fn says(error: &StartError, data: &str) -> Result<()> {
     let said = format!("{error:#}");
     let names = said.matches(data).count() >= 2 || said.contains("wal.reserve");

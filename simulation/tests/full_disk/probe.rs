@@ -1,4 +1,4 @@
-//! A stream beside those of the players, of which every append's answer is known.
+//! A stream, separate from the players' streams, for which the response to every append is recorded.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -20,28 +20,28 @@ async fn acknowledged(node: &Node, request: AppendRequest) -> Result<Appended, E
 }
 
 const NAME: &str = "probe";
-/// The longest that a follower may take for what is there.
+/// How long a tailing reader may take to receive the existing records.
 const SOON: Duration = Duration::from_secs(60);
 
-/// What was appended to the stream, and what became of it.
+/// The appends to the probe stream and their outcomes.
 #[derive(Debug, Clone, Default)]
 pub struct Probe {
     asked: u64,
-    /// By offset.
+    /// The acknowledged values with their offsets.
     acknowledged: Vec<(u64, String)>,
-    /// What had no outcome.
+    /// The values whose outcome is unknown.
     uncertain: BTreeSet<String>,
 }
 
 impl Probe {
-    /// Appends one record, and gives the answer.
+    /// Appends one record and returns the result.
     pub async fn append(&mut self, node: &Node) -> Result<(), Error> {
         let (value, request) = self.next();
         let answer = acknowledged(node, request).await;
         self.note(value, answer)
     }
 
-    /// The same for `count` records at once.
+    /// Appends `count` records concurrently and returns their results.
     pub async fn append_at_once(&mut self, node: &Node, count: usize) -> Vec<Result<(), Error>> {
         let (values, requests): (Vec<_>, Vec<_>) = (0..count).map(|_| self.next()).unzip();
         let answers = join_all(requests.into_iter().map(|request| acknowledged(node, request))).await;
@@ -76,10 +76,10 @@ impl Probe {
         }
     }
 
-    /// What the node shows of the stream: everything acknowledged, at its offset, and nothing that was refused, or twice.
+    /// Checks that the stream has every acknowledged record at its offset, no rejected record and no duplicate.
     pub async fn check(&self, node: &Node) -> Result<()> {
         let values = match read(node, NAME).await {
-            // The disk was full before its first append.
+            // The disk filled up before the first append.
             Err(error) if unknown(&error) && self.acknowledged.is_empty() => return Ok(()),
             values => values?,
         };
@@ -101,7 +101,7 @@ impl Probe {
     }
 }
 
-/// Follows the probe's stream from its beginning.
+/// Tails the probe stream from its start.
 pub struct Follower {
     given: Arc<Mutex<Vec<String>>>,
     task: tokio::task::JoinHandle<Result<()>>,
@@ -122,7 +122,7 @@ impl Follower {
         Ok(Self { given, task })
     }
 
-    /// Waits until the follower was given all that is acknowledged, each at its place, and that it goes on.
+    /// Waits until the reader has received every acknowledged record. Checks the offsets, and that the reader is still running.
     pub async fn check(&self, probe: &Probe) -> Result<()> {
         let last = probe.acknowledged.last().map_or(0, |(offset, _)| *offset);
         let arrive = async {
@@ -148,7 +148,7 @@ impl Drop for Follower {
     }
 }
 
-/// Whether it is a refusal for want of space that says what to do.
+/// Whether the error is a retryable `disk_full` rejection that tells the user what to do.
 pub fn refused_for_space(error: &Error) -> bool {
     error.code == Code::DiskFull
         && error.code.is_retryable()
@@ -157,7 +157,7 @@ pub fn refused_for_space(error: &Error) -> bool {
         && error.message.contains("once space is freed")
 }
 
-/// All that a stream has; unlike what the model observes, this writes nothing.
+/// Reads all values of a stream. Unlike `observe::now`, this never writes.
 pub async fn read(node: &Node, stream: &str) -> Result<Vec<String>> {
     let mut session = node.read(request(stream, false)).await?;
     let mut found = Vec::new();
@@ -180,7 +180,7 @@ fn request(stream: &str, follow: bool) -> ReadRequest {
     }
 }
 
-/// The values of those of the batch's records that were asked for.
+/// Returns the values of the batch's records whose offsets are in `asked`.
 fn values(asked: Range<Offset>, batch: Bytes) -> Result<Vec<String>> {
     let (base, bytes) = normalise(batch)?;
     let mut found = Vec::new();

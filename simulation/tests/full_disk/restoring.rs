@@ -14,14 +14,14 @@ use duramen_wal::sim::SimDisk;
 use super::game::{Game, SHUTDOWN};
 use super::support;
 
-/// A game that was played to its end, and all of which is archived.
+/// Runs the workload to its end, so that all of its data is archived.
 fn played(seed: u64) -> Result<Game> {
     let mut game = Game::new(seed);
     game.play_undisturbed()?;
     Ok(game)
 }
 
-/// `hydrate` on a disk that is full from some operation of its own on, and again with space; tries about so many of them.
+/// Fills the disk at about `tried` different operations of `hydrate`, and reruns it with free space each time.
 pub fn hydrating(tried: u64) -> Result<()> {
     support::seeded(11, || {
         let mut game = played(11)?;
@@ -46,7 +46,7 @@ pub fn hydrating(tried: u64) -> Result<()> {
     })
 }
 
-/// The same of `repair`, of a damaged log.
+/// Fills the disk at about `tried` different operations of a `repair` of a corrupt WAL, and reruns it with free space each time.
 pub fn repairing(tried: u64) -> Result<()> {
     support::seeded(12, || {
         let mut game = played(12)?;
@@ -57,7 +57,7 @@ pub fn repairing(tried: u64) -> Result<()> {
     })
 }
 
-/// The disk has some space, and not enough: it is never taken for a repair that a part of the log had no place.
+/// Runs `repair` with increasing amounts of free space. It must never report success if part of the WAL didn't fit.
 pub fn repairing_with_little_space() -> Result<()> {
     support::seeded(13, || {
         let mut game = played(13)?;
@@ -87,8 +87,8 @@ pub fn repairing_with_little_space() -> Result<()> {
     })
 }
 
-/// Does `work` on a disk that is full from some operation of it on, each time on a copy of the world, then again with space;
-/// gives how many operations it has.
+/// Fills the disk at about `tried` operations of `work`, each time on a copy of the world, and reruns `work` with free space. Returns the
+/// number of disk operations that `work` takes.
 fn fill_during(game: &Game, tried: u64, work: impl Fn(&Game) -> Result<()>) -> Result<u64> {
     let undisturbed = game.fork(0);
     let before = undisturbed.world.disk.operations();
@@ -126,7 +126,7 @@ fn repair(game: &Game) -> Result<()> {
     Ok(())
 }
 
-/// Lets the node write what the archive does not get, kills it, and turns a bit in the oldest file of its log.
+/// Has the node write unarchived entries, kills it, and flips a bit in its oldest WAL segment.
 fn damage(game: &mut Game) -> Result<()> {
     let store = FaultyStore::new(Arc::clone(&game.world.objects) as _, 1);
     let mut world = game.world.fork(1);
@@ -156,7 +156,7 @@ fn damage(game: &mut Game) -> Result<()> {
     anyhow::bail!("no bit of the log damages it")
 }
 
-/// A node on the directory holds everything, and goes on.
+/// Checks that a node starts on the directory, has all data and accepts operations.
 fn starts(game: &mut Game) -> Result<()> {
     let Game { world, players, config, .. } = game;
     world.live(async {
@@ -170,7 +170,7 @@ fn starts(game: &mut Game) -> Result<()> {
     })
 }
 
-/// A node refuses what is half restored, or half repaired.
+/// Checks that a node won't start on a partly restored directory.
 fn starts_not_by_half(game: &Game) -> Result<()> {
     let Game { world, config, .. } = game;
     let has = |name: &str| world.disk.files().iter().any(|file| file.ends_with(name));
@@ -188,7 +188,7 @@ fn starts_not_by_half(game: &Game) -> Result<()> {
     Ok(())
 }
 
-/// The error is that the disk is full, and names a file in the directory.
+/// Checks that the error reports a full disk and names a file in the data directory.
 fn says(error: &anyhow::Error, data: &Path) -> Result<()> {
     let said = format!("{error:#}");
     let below = format!("{}/", data.display());

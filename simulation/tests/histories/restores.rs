@@ -1,4 +1,4 @@
-//! Restores at random instants: to a branch or to a disk, broken off at times, and what goes on there.
+//! Point-in-time restores to a branch or to a disk, some of them interrupted, followed by operations on the restored node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,8 @@ use rand::{Rng, SeedableRng};
 use super::{Life, Report, SHUTDOWN};
 
 impl Life<'_> {
-    /// Restores some instant, and starts a node on that, on another machine: it holds what there was, and clients of then go on.
+    /// Restores a random point in time and starts a node on it on another machine. The node must have that time's data, and the clients
+    /// must be able to continue from there.
     pub(super) async fn restore(
         &self,
         node: &Node,
@@ -29,7 +30,7 @@ impl Life<'_> {
         let Some(player) = players.get(random.random_range(0..players.len())) else { return Ok(()) };
         let Some(time) = player.0.some_instant(random) else { return Ok(()) };
         self.store.set(Weather::clear());
-        // As far as that the history must be closed.
+        // The closed timestamp must reach the restore time.
         let mut attempts = 0;
         while let Err(error) = node.archive_flush().await {
             attempts += 1;
@@ -37,7 +38,7 @@ impl Life<'_> {
                 return Ok(());
             }
             ensure!(attempts < 6 && error.code.is_retryable(), "the archive can't be flushed: {error}");
-            // Requests that were made in worse weather may still be hanging, and pauses be long.
+            // Requests from before the faults were cleared may still hang, and backoffs may be long.
             tokio::time::sleep(Duration::from_secs(20)).await;
         }
         let mut config = self.config.clone();
@@ -53,7 +54,7 @@ impl Life<'_> {
         };
         match made {
             Ok(()) => {}
-            // The clock was set back: for it, the instant is still to come.
+            // The clock was set back, so the restore time is in its future.
             Err(_) if time > self.world.clock.now() => return Ok(()),
             Err(error) => return Err(error.context(format!("{what} at {time}"))),
         }
@@ -72,7 +73,7 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// Fills the disk, in as many attempts as it takes: the first ones may be killed, or lose their power.
+    /// Hydrates the disk. Up to two earlier attempts are interrupted by a kill or a power cut.
     async fn hydrate(
         &self,
         config: &Config,
@@ -111,13 +112,13 @@ impl Life<'_> {
         }
         match duramen_restore::hydrate(&store, parent, &target, data, &options).await {
             Ok(_) => Ok(()),
-            // The attempt before had done everything, and didn't live to say so.
+            // The previous attempt finished its work but was killed before it could return.
             Err(Error::AlreadyRestored { .. }) if is_there(disk, config, "activated.json") => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Nothing starts where a restore has begun and is not done.
+    /// Checks that a node won't start on an unfinished restore.
     async fn refuses_half(&self, config: &Config, disk: &SimDisk) -> Result<()> {
         if is_there(disk, config, "restore.json") && !is_there(disk, config, "activated.json") {
             let started = Node::start_in(self.world.beside(disk.fork(0)), config).await;
@@ -126,7 +127,7 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// What was there at `time` is there, and its clients go on with it.
+    /// Checks that the restored node has the data of `time`, and continues the clients' operations on it.
     async fn go_on(
         &self,
         config: &Config,

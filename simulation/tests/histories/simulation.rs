@@ -28,20 +28,20 @@ use rand::{Rng, SeedableRng};
 const SHUTDOWN: Duration = Duration::from_secs(20);
 const STREAMS: [&[&str]; 3] = [&["orders", "payments", "ci"], &["us", "a.b_c-d"], &["events", "audit"]];
 
-/// How a life is to end.
+/// How a process is terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Death {
-    /// Stopped as an operator does.
+    /// A graceful shutdown.
     Stop,
-    /// Killed, after some time.
+    /// Killed after some time.
     Kill,
-    /// The power fails, after some operations of the disk.
+    /// The power fails after some disk operations.
     PowerCut,
-    /// A sync fails, after some operations of the disk, and the process ends itself, or is killed after some time.
+    /// A sync fails after some disk operations. The process then exits by itself or is killed after some time.
     FailedSync,
 }
 
-/// What a history came to.
+/// Statistics of one history.
 #[derive(Debug, Default)]
 pub struct Report {
     history: u64,
@@ -49,13 +49,13 @@ pub struct Report {
     lives: BTreeMap<String, u64>,
     faults: u64,
     restores: u64,
-    /// How many of them filled a disk, and how often that was broken off.
+    /// How many of the restores hydrated a disk, and how many attempts were interrupted.
     hydrated: u64,
     broken_off: u64,
     reads_of_the_past: u64,
     followed: u64,
     disk_operations: u64,
-    /// How often appends came to what: see [`Player::outcomes`].
+    /// Counts of append outcomes. See [`Player::outcomes`].
     appends: BTreeMap<String, u64>,
 }
 
@@ -83,7 +83,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// What followers were given, by shard, stream id and offset: it can't be taken back.
+/// The values delivered to tailing readers, by shard, stream id and offset. A delivered record must never change.
 type Followed = Arc<Mutex<BTreeMap<(ShardId, u64, u64), String>>>;
 
 pub struct Simulation {
@@ -185,7 +185,7 @@ impl Simulation {
         *self.report.lives.entry(format!("{death:?}")).or_default() += 1;
         match death {
             Death::PowerCut => disk.power_cut(),
-            // The machine goes on: what was written is still to be seen, whether it is on the disk or not.
+            // The machine stays up, so unsynced writes remain visible.
             Death::Kill | Death::FailedSync => disk.kill(),
             Death::Stop => {}
         }
@@ -196,7 +196,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// All faults are over: everything is there, is archived, verifies, and can be restored.
+    /// Clears all faults, and checks that all data is present, is archived, verifies and can be restored.
     fn finish(&mut self) -> Result<()> {
         self.store.set(Weather::clear());
         let life = Life {
@@ -231,12 +231,12 @@ impl Simulation {
     }
 }
 
-/// One life of the node's process.
+/// One run of the node's process, from start to exit.
 struct Life<'a> {
     death: Death,
-    /// The disk's operation that fails.
+    /// The number of the disk operation that fails.
     disk_fails_at: Option<u64>,
-    /// Whether the store fails when the life begins.
+    /// Whether store faults are active when the process starts.
     in_weather: bool,
     span: Duration,
     world: &'a World,
@@ -254,7 +254,7 @@ impl Life<'_> {
     ) -> Result<()> {
         let node = match Node::start_in(self.world.environment(), self.config).await {
             Ok(node) => node,
-            // A first start needs the store, and so does one that has lost its state.
+            // A first start needs the store, and so does a start after the node has lost its state.
             Err(error) if self.in_weather && is_about_the_archive(&error) => return Ok(()),
             Err(_) if self.is_dying() => return Ok(()),
             Err(error) => return Err(error.into()),
@@ -283,12 +283,12 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// Whether the disk has failed, so that nothing can be asked of the node any more.
+    /// Whether the disk has failed, so that any request to the node may fail.
     fn is_dying(&self) -> bool {
         self.disk_fails_at.is_some_and(|at| self.world.disk.operations() >= at)
     }
 
-    /// Lets the clients work for the life's span, and meanwhile makes things happen.
+    /// Runs the clients for the process's lifetime, interleaved with faults, flushes, snapshots, `as_of` reads and restores.
     async fn direct(
         &self,
         node: &Node,
@@ -317,7 +317,7 @@ impl Life<'_> {
             }));
             let clients = join_all(players.iter_mut().map(|(player, random)| client(node, player, random)));
             let all = join(clients, followers);
-            // The clients are cut off in the middle of what they do, and their operations are left without an answer.
+            // The timeout cancels the clients mid-operation, which leaves those operations without a response.
             if let Ok((clients, _)) = tokio::time::timeout(stretch, all).await {
                 clients.into_iter().collect::<Result<Vec<()>>>()?;
             }
@@ -333,7 +333,7 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// What may fail while the store does: it is tried again, or given up.
+    /// Ignores a retryable error, and any error while the store or the disk is failing.
     fn tolerate(&self, result: duramen_api::Result<()>) -> Result<()> {
         match result {
             Err(error) if error.code.is_retryable() || !self.store.is_clear() || self.is_dying() => Ok(()),
@@ -362,7 +362,7 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// Follows a stream from its beginning until it is stopped, deleted, or the store has failed.
+    /// Tails a stream from its start until the task is cancelled, the stream is deleted or the store fails.
     async fn follow(&self, node: &Node, name: &str) {
         let Ok(info) = node.describe_stream(&stream_ref(name)).await else { return };
         let request = ReadRequest {
@@ -412,7 +412,7 @@ impl Life<'_> {
             match player.check_as_of(node, time).await {
                 Ok(()) => report.reads_of_the_past += 1,
                 Err(error) if has_code(&error, Code::FutureTime) && time > self.world.clock.now() => {}
-                // An archive that was not to be reached a moment ago may not be open yet.
+                // An archive that was unreachable a moment ago may not be open yet.
                 Err(error) if has_code(&error, Code::Unavailable) => {}
                 Err(error) if (!clear || !self.store.is_clear() || self.is_dying()) && is_failure(&error) => {
                 }
@@ -423,7 +423,7 @@ impl Life<'_> {
     }
 }
 
-/// One client: operations, with pauses.
+/// Runs one client's operations, with random pauses.
 async fn client(node: &Node, player: &mut Player, random: &mut StdRng) -> Result<()> {
     for _ in 0..random.random_range(1..30) {
         player.play(node, random).await?;

@@ -1,8 +1,7 @@
-//! One sync fails, of a file or of a directory, and the next one succeeds, although what the first was for may be gone.
+//! Fails one sync of a file or directory. The next sync succeeds, although the data of the failed one may be lost.
 //!
-//! Where that could cost something acknowledged the process ends itself; where it could not, as for a checkpoint or an index file,
-//! nobody notices. In either case the process is killed or the power fails before long, and nothing that was half made is
-//! believed then.
+//! If acknowledged data could be lost, the process exits. Otherwise, as with a checkpoint or an index file, clients don't notice. In both
+//! cases a kill or a power cut follows soon, and recovery must not trust any partly written file.
 
 use std::sync::Arc;
 
@@ -16,12 +15,12 @@ use duramen_wal::sim::SimDisk;
 use super::game::{End, Game, ROUNDS};
 use super::{AFTERWARDS, support};
 
-/// What ends the process, if it does not do so itself.
+/// How the process is terminated if it doesn't exit by itself.
 #[derive(Debug, Clone, Copy)]
 enum Then {
     PowerFails,
     ItIsKilled,
-    /// The machine goes on with what only its memory holds, and loses that later.
+    /// After the kill, unsynced data stays in the page cache. A later power cut loses it.
     ItIsKilledAndPowerFails,
 }
 
@@ -29,7 +28,7 @@ impl Then {
     const ALL: [Self; 3] = [Self::PowerFails, Self::ItIsKilled, Self::ItIsKilledAndPowerFails];
 }
 
-/// Lets syncs of a game fail, each in a game of its own: about `tried` of them, evenly spread.
+/// Fails about `tried` evenly spaced syncs of the workload, each in a separate run.
 pub(super) fn play(seed: u64, total: u64, tried: u64) -> Result<()> {
     let step = (total / tried.max(1)).max(1);
     let (mut games, mut at) = (0, 1 + seed % step);
@@ -41,12 +40,12 @@ pub(super) fn play(seed: u64, total: u64, tried: u64) -> Result<()> {
     Ok(())
 }
 
-/// The same with every end of one game, and with a power cut at each operation of the start that follows.
+/// Repeats one failed sync with every kind of termination, and with a power cut at each operation of the following start.
 pub(super) fn again(seed: u64, at: u64) -> Result<()> {
     Then::ALL.into_iter().try_for_each(|then| fail_at(seed, at, then, true).map(drop))
 }
 
-/// Lets the first sync from operation `at` on fail; gives its operation, if there was one.
+/// Fails the first sync at or after operation `at`. Returns that sync's operation number, if there was one.
 fn fail_at(seed: u64, at: u64, then: Then, thoroughly: bool) -> Result<Option<u64>> {
     support::seeded(seed, || Game::new(seed).play_with_failed_sync(at, then, thoroughly)).with_context(|| {
         format!("a sync failed at operation {at}, {then:?}; again with DURAMEN_FAILED_SYNC={seed}:{at}")
@@ -56,7 +55,7 @@ fn fail_at(seed: u64, at: u64, then: Then, thoroughly: bool) -> Result<Option<u6
 impl Game {
     fn play_with_failed_sync(mut self, at: u64, then: Then, thoroughly: bool) -> Result<Option<u64>> {
         self.world.disk.fail_sync_at(at);
-        // At once, or after some rounds.
+        // Kill the process either at once or some rounds later.
         self.killed_after = at * 7 % 200;
         while self.world.disk.failed_sync().is_none() && self.round < ROUNDS {
             self.live()?;
@@ -67,7 +66,7 @@ impl Game {
             Then::ItIsKilled => self.world.disk.kill(),
             Then::ItIsKilledAndPowerFails => {
                 self.world.disk.kill();
-                // What a first start writes down decides who the node is.
+                // The files of a first start determine the node's identity.
                 if thoroughly || self.round == 0 {
                     self.cut_next_start().context("after a failed sync")?;
                 }
@@ -88,7 +87,7 @@ impl Game {
     }
 }
 
-/// Each sync of a `hydrate` fails, which is run again then: what it finds there is believed, and outlives a power cut.
+/// Fails each sync of `hydrate` and then reruns it. The rerun reuses the files that it finds, and they must survive a power cut.
 pub(super) fn hydrating() -> Result<()> {
     support::seeded(8, || {
         let mut game = Game::new(8);

@@ -338,7 +338,7 @@ impl Rescue {
             machine.clock.jump(self.micros_elapsed());
         }
         cluster.machines[0].disk = self.disk.clone();
-        // The invariants know no log that starts at a restore position.
+        // The invariants don't support a Raft log that starts at a restore position.
         cluster.spoiled = Some(0);
         Scenario::boot(cluster)
     }
@@ -364,7 +364,7 @@ impl Rescue {
         Ok(String::from_utf8(out)?)
     }
 
-    /// Checks that a new cluster serves exactly `expected`, takes appends, and archives all of it, and that nothing else changed.
+    /// Checks that a new cluster serves exactly `expected`, accepts appends and archives everything, and that the inputs are unchanged.
     pub fn check_cluster(
         &mut self,
         report: &SalvageReport,

@@ -1,5 +1,5 @@
-//! A fixed game: two clients play against one node whose files are so small that everything happens, and it can be stopped,
-//! copied and gone on with at any moment.
+//! A fixed workload in which two clients use one node. The node's files are so small that every code path runs. The harness can be stopped,
+//! copied and resumed at any point.
 
 use std::time::Duration;
 
@@ -16,27 +16,27 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::timeout;
 
-/// How many rounds of operations the players do.
+/// How many rounds of operations the players run.
 pub const ROUNDS: u64 = 40;
-/// After which the node is stopped and started in an orderly way.
+/// The round after which the node is gracefully restarted.
 const RESTART: u64 = 22;
 pub const SHUTDOWN: Duration = Duration::from_secs(20);
 
-/// Two clients, their operations, and the machine that they work on.
+/// Two clients, the state of their workload, and the machine that they use.
 pub struct Game {
     pub world: World,
     pub players: Vec<(Player, StdRng)>,
     pub random: StdRng,
     pub config: Config,
     pub round: u64,
-    /// After how many more operations of the disk the process is killed, once a sync has failed.
+    /// How many disk operations after a failed sync the process is killed.
     pub killed_after: u64,
 }
 
-/// How a life ended.
+/// How a process exited.
 #[derive(Debug, PartialEq, Eq)]
 pub enum End {
-    /// The power failed; or a sync did, and the process ended itself or was killed.
+    /// The power failed, or a sync failed and the process exited or was killed.
     Cut,
     Stopped,
 }
@@ -53,7 +53,7 @@ impl Game {
             |n: u64, names: &[&str]| (Player::new(names, &levels), StdRng::seed_from_u64(seed * 10 + n));
         let mut config = config();
         if seed.is_multiple_of(2) {
-            // No checkpoint is due by itself: those that there are are taken because local segments go.
+            // Disable size-triggered checkpoints, so that checkpoints are only taken to delete local segments.
             config.wal.checkpoint_bytes = bytesize::ByteSize::mib(64);
         }
         Self {
@@ -66,7 +66,7 @@ impl Game {
         }
     }
 
-    /// Plays to the end, and gives the number of the disk's operations.
+    /// Runs the whole workload without faults and returns the number of disk operations.
     pub fn play_undisturbed(&mut self) -> Result<u64> {
         while self.round < ROUNDS {
             ensure!(self.live()? == End::Stopped, "nobody cut the power");
@@ -91,7 +91,7 @@ impl Game {
         }
     }
 
-    /// One life of the node's process: starts it, compares what is there, and plays rounds.
+    /// Runs the node's process once: starts it, compares its contents with the model, and runs rounds of operations.
     pub fn live(&mut self) -> Result<End> {
         let Self { world, players, random, config, round, killed_after } = self;
         let disk = &world.disk;
@@ -124,7 +124,7 @@ impl Game {
                     match *round % 8 {
                         3 => drop(node.archive_flush().await?),
                         7 => drop(node.snapshot().await?),
-                        // Time passes: rounds of archiving come, and local segments go.
+                        // Let time pass, so that archive cycles run and local segments are deleted.
                         _ => tokio::time::sleep(Duration::from_millis(random.random_range(0..600))).await,
                     }
                     if *round == RESTART {
@@ -135,7 +135,7 @@ impl Game {
                 Ok(End::Stopped)
             };
             match played.await {
-                // Whoever is refused something because of a failed sync sees the process end.
+                // If a request fails because of a failed sync, the process must exit.
                 Err(error) if disk.failed_sync().is_some() && is_failure(&error) => {
                     timeout(SHUTDOWN, node.failed()).await.map(|_| End::Cut).map_err(|_| error)
                 }
@@ -143,7 +143,7 @@ impl Game {
             }
         });
         match life {
-            // What is said without power is heard by nobody; that the log said something wrong before is another matter.
+            // No client would see a failure after the power is off. A mismatch with the model is still an error.
             Err(error) if disk.is_off() && is_failure(&error) => Ok(End::Cut),
             Err(error) => Err(error.context(format!("round {round}"))),
             Ok(_) if disk.is_off() => Ok(End::Cut),
@@ -151,7 +151,7 @@ impl Game {
         }
     }
 
-    /// The last life: everything is there, now and as of before, and in the archive.
+    /// Starts the node a last time and checks its current data, its past data and the archive.
     pub fn finish(&mut self) -> Result<()> {
         let Self { world, players, random, config, .. } = self;
         world.live(async {

@@ -1,21 +1,21 @@
-//! Makes a test program repeat itself: the random bytes that it gets from the operating system come from a seed.
+//! Makes a test binary deterministic by replacing the operating system's random bytes with seeded ones.
 //!
-//! Hash maps, the runtime's choices and every library draw from those bytes, so that with a paused clock and one thread the same
-//! seed gives the same history. The programs have no test harness: it would run other tests beside.
+//! Hash maps, the runtime's scheduling and all libraries draw from those bytes. With a paused clock and one thread, the same seed therefore
+//! gives the same history. These binaries don't use the standard test harness, because it would run other tests concurrently.
 
 use std::ffi::c_uint;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 static STATE: AtomicU64 = AtomicU64::new(0);
 
-/// Stands in front of the C library's function of this name, from which all randomness of the process comes.
+/// Overrides the C library's `getrandom`, which is the source of all randomness in the process.
 #[expect(unsafe_code, reason = "the C library's interface: a pointer and a length")]
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: c_uint) -> isize {
     if buffer.is_null() {
         return -1;
     }
-    // SAFETY: the caller gives `length` bytes that it owns, as for the function that this one stands for.
+    // SAFETY: the contract of `getrandom` requires the caller to pass a buffer of `length` writable bytes.
     let buffer = unsafe { std::slice::from_raw_parts_mut(buffer, length) };
     for piece in buffer.chunks_mut(8) {
         let bytes = next().to_le_bytes();
@@ -33,12 +33,12 @@ fn next() -> u64 {
     z ^ (z >> 31)
 }
 
-/// Runs `body` so that it draws the same random bytes each time that it is run with `seed`.
+/// Runs `body` so that it draws the same random bytes on every run with the same `seed`.
 ///
-/// On a thread of its own: hash maps keep what they drew first for as long as their thread lives.
+/// It runs on a new thread, because a thread caches the random keys of its hash maps for its whole lifetime.
 pub fn seeded<T: Send>(seed: u64, body: impl FnOnce() -> T + Send) -> T {
     STATE.store(seed, Ordering::Relaxed);
-    // As a main thread has: without optimisation, a node's start takes megabytes.
+    // Use the stack size of a main thread. In an unoptimised build, starting a node needs megabytes of stack.
     let thread = std::thread::Builder::new().stack_size(8 << 20);
     std::thread::scope(|scope| match thread.spawn_scoped(scope, body).expect("a thread can be had").join() {
         Ok(result) => result,
@@ -46,7 +46,7 @@ pub fn seeded<T: Send>(seed: u64, body: impl FnOnce() -> T + Send) -> T {
     })
 }
 
-/// Whether the test program of this name is to run, as far as its arguments say; then its logs are set up.
+/// Returns whether the command-line filters select the test binary `name`, and sets up logging if they do.
 pub fn begins(name: &str) -> bool {
     let named = |argument: String| argument.starts_with('-') || name.contains(&argument);
     let begins = std::env::args().skip(1).all(named);
@@ -56,7 +56,7 @@ pub fn begins(name: &str) -> bool {
     begins
 }
 
-/// Prints the logs that `DURAMEN_SIM_LOG` asks for, like `info` or `duramen=debug`, to standard error.
+/// Prints logs to standard error if `DURAMEN_SIM_LOG` has a filter, such as `info` or `duramen=debug`.
 fn log() {
     if let Ok(filter) = std::env::var("DURAMEN_SIM_LOG") {
         let filter = tracing_subscriber::EnvFilter::new(filter);
@@ -65,7 +65,7 @@ fn log() {
     }
 }
 
-/// A setting of the test from the environment.
+/// Reads a test setting from the environment. Panics if the value is invalid.
 pub fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
     let value = std::env::var(name).ok()?;
     match value.parse() {

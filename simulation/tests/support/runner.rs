@@ -1,4 +1,4 @@
-//! Parts of a test program side by side, as processes of their own.
+//! Runs parts of a test binary in parallel, each in its own process.
 
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
 
-/// Does something for each number, on as many threads as there are processors; the first failure ends it.
+/// Calls `work` for each number, on one thread per CPU. Stops at the first failure.
 pub fn for_each(numbers: Range<u64>, work: impl Fn(u64) -> Result<()> + Sync) -> Result<()> {
     let next = AtomicU64::new(numbers.start);
     let work = || {
@@ -29,7 +29,7 @@ pub fn for_each(numbers: Range<u64>, work: impl Fn(u64) -> Result<()> + Sync) ->
     })
 }
 
-/// Runs this program once more, as a process of its own, with one more variable; gives what it printed.
+/// Runs this binary in a child process with `variable` set to `value`, and returns its standard output.
 pub fn again(variable: &str, value: u64) -> Result<String> {
     let mut program = Command::new(std::env::current_exe()?);
     let output = program.env(variable, value.to_string()).output().context("this program can't be run")?;

@@ -1,4 +1,4 @@
-//! Histories by their seeds, each in a process of its own.
+//! Runs a range of seeds, each in its own process.
 
 use std::collections::BTreeSet;
 
@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 
 use crate::{runner, support};
 
-/// Plays `count` seeds from `DURAMEN_SIM_FIRST` on, by running this program again with `variable`.
+/// Runs `count` seeds, starting at `DURAMEN_SIM_FIRST`. Each runs in a child process with `variable` set to the seed.
 ///
-/// Every 25th seed is played twice, and must give the same history. A failure doesn't stop the run: the error lists all failed seeds.
+/// Every 25th seed runs twice and must give the same history. A failure doesn't stop the run: the error lists all failed seeds.
 pub fn play(variable: &str, count: u64) -> Result<()> {
     let first: u64 = support::setting("DURAMEN_SIM_FIRST").unwrap_or(1);
     let failed = Mutex::new(BTreeSet::new());

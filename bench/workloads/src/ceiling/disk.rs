@@ -1,4 +1,4 @@
-//! The disk alone, as the log uses it.
+//! Measures the raw disk with the write pattern of the WAL.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -10,11 +10,11 @@ use duramen_types::{Clock as _, SystemClock};
 use super::Disk;
 use crate::latency::{From, Latencies};
 
-/// The size that the file is written ahead to; longer runs begin at its start again.
+/// Size of the preallocated file. Longer runs wrap around to its start.
 const FILE: u64 = 512 << 20;
 const MIB: u64 = 1 << 20;
 
-/// Writes of `size` bytes with an fdatasync each, for about `each`.
+/// Measures writes of `size` bytes, each followed by an fdatasync, for about `each`.
 #[expect(clippy::cast_precision_loss, reason = "a report has fewer digits than that")]
 pub fn measure(directory: &Path, size: usize, each: Duration) -> Result<Disk> {
     let file = tempfile::tempfile_in(directory).context("a file for the disk's ceiling")?;

@@ -1,4 +1,4 @@
-//! A gRPC server without a log behind it, in a process of its own as a node is.
+//! A gRPC echo server with no log behind it. Like a node, it runs in its own process.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -30,11 +30,11 @@ use proto::echo_client::EchoClient;
 use proto::echo_server::{Echo as Service, EchoServer};
 use proto::{Ping, Pong};
 
-/// The argument with which this program is the server.
+/// The command-line argument that runs this binary as the echo server.
 pub const ARGUMENT: &str = "serve-echo";
-/// How long a schedule runs before what is counted.
+/// How long a schedule runs before measurement starts.
 const WARM_UP: Duration = Duration::from_millis(200);
-/// What the server prints before its address.
+/// The prefix of the output line that gives the server's address.
 const LISTENING: &str = "listening on ";
 
 struct Answers;
@@ -49,7 +49,7 @@ impl Service for Answers {
     }
 }
 
-/// Serves until the process is ended.
+/// Serves until the process is killed.
 pub fn serve() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -57,7 +57,7 @@ pub fn serve() -> Result<()> {
         println!("{LISTENING}{}", listener.local_addr()?);
         let incoming = TcpListenerStream::new(listener).inspect(|socket| {
             if let Ok(socket) = socket {
-                // Without it the measurement is of Nagle's algorithm; a socket that refuses is only slower.
+                // Without TCP_NODELAY we would measure Nagle's algorithm. If setting it fails, the socket is only slower.
                 let _ = socket.set_nodelay(true);
             }
         });
@@ -88,7 +88,7 @@ impl Server {
     }
 }
 
-/// Messages of `size` bytes for about `each`, `in_flight` at once on each of `connections`.
+/// Measures echoes of `size` bytes for about `each`, with `in_flight` messages outstanding on each of `connections`.
 #[expect(clippy::cast_precision_loss, reason = "a report has fewer digits than that")]
 pub async fn measure(
     server: &Server,
@@ -119,10 +119,10 @@ pub async fn measure(
     })
 }
 
-/// Messages of `size` bytes, `rate` a second on a schedule over one connection, whether earlier ones are answered or not.
+/// Measures echoes of `size` bytes, sent at `rate` per second over one connection without waiting for earlier responses.
 ///
-/// Latencies count from the moment at which a message was due, as those of a node's records do: what the machine's own pauses
-/// make of a schedule.
+/// Latency is measured from the time a message was due, as it is for a node's records. The result shows how much the machine's own pauses
+/// delay a schedule.
 #[expect(clippy::cast_precision_loss, reason = "a report has fewer digits than that")]
 pub async fn measure_schedule(server: &Server, rate: f64, size: usize, each: Duration) -> Result<Echo> {
     let endpoint = Endpoint::from_shared(format!("http://{}", server.address))?.tcp_nodelay(true);

@@ -1,4 +1,4 @@
-//! What bounds a node on this machine, measured in the same run: the disk, the object store, a call over loopback.
+//! The limits that this machine puts on a node, measured in the same run: the disk, the object store and loopback gRPC.
 
 mod disk;
 pub mod echo;
@@ -16,18 +16,18 @@ use crate::latency::Summary;
 use crate::node::Archive;
 use crate::workload::{STEADY_BYTES, STEADY_RATE, TAIL_RATE};
 
-/// The ceilings; none of a part that was not measured.
+/// The machine's performance ceilings. A field is `None` if it was not measured.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Ceilings {
-    /// 4 KiB writes, each with fdatasync, one after the other, into a file that was written ahead.
+    /// Sequential 4 KiB writes to a preallocated file, each followed by an fdatasync.
     pub disk_4k: Option<Disk>,
-    /// The same with 1 MiB writes.
+    /// Like `disk_4k`, with 1 MiB writes.
     pub disk_1m: Option<Disk>,
     /// One 1 KiB message in flight on one connection.
     pub echo_1: Option<Echo>,
-    /// One on each of ten connections.
+    /// One 1 KiB message in flight on each of ten connections.
     pub echo_10: Option<Echo>,
-    /// One on each of a hundred connections.
+    /// One 1 KiB message in flight on each of a hundred connections.
     pub echo_100: Option<Echo>,
     /// Messages of 100 KiB, 32 in flight on each of two connections.
     pub echo_bulk: Option<Echo>,
@@ -36,14 +36,14 @@ pub struct Ceilings {
     /// 1 KiB messages on the schedule of the tail workload.
     pub echo_tail: Option<Echo>,
     pub store: Option<Store>,
-    /// What the machine itself takes from threads that could run.
+    /// Time that runnable threads lose to the machine itself.
     pub pauses: Option<Pauses>,
 }
 
-/// Times in which a thread on each core did not run though nothing else wanted to, of all cores together.
+/// Periods in which a spinning thread did not run although nothing competed for its core, summed over all cores.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct Pauses {
-    /// Of more than half a millisecond.
+    /// Only pauses of more than half a millisecond count.
     pub per_second: f64,
     pub longest_ms: f64,
     pub ms_per_second: f64,
@@ -63,7 +63,7 @@ pub struct Echo {
     pub latency: Summary,
 }
 
-/// Objects of 64 MiB, four at once.
+/// Object store throughput for 64 MiB objects, four at a time.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct Store {
     pub put_mib_per_second: f64,
@@ -71,7 +71,7 @@ pub struct Store {
 }
 
 impl Ceilings {
-    /// Measures for about `each` per figure; the store only if there is an archive.
+    /// Measures each ceiling for about `each`. The object store is measured only if there is an archive.
     pub async fn measure(directory: &Path, each: Duration, archive: Option<&Archive>) -> Result<Self> {
         let (small, large) = {
             let directory = directory.to_owned();

@@ -1,6 +1,6 @@
-//! What the machine takes for itself: how long a thread that does nothing but read the clock, one for each core, does not run.
+//! Measures the machine's own pauses: how long a thread that only reads the clock, one per core, is kept from running.
 //!
-//! What jHiccup by Gil Tene shows of a virtual machine's host. No latency that is measured here can be free of it.
+//! Gil Tene's jHiccup shows the same about the host of a virtual machine. Every latency measured here includes these pauses.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use duramen_types::{Clock as _, SystemClock};
 
 use super::Pauses;
 
-/// A gap between two looks at the clock that counts as a pause.
+/// A longer gap between two clock readings counts as a pause.
 const PAUSE: Duration = Duration::from_micros(500);
-/// Pauses are some in a second: a measurement takes at least this long.
+/// Minimum length of a measurement, because there are only a few pauses per second.
 const LEAST: Duration = Duration::from_secs(5);
 
 pub fn measure(each: Duration) -> Result<Pauses> {

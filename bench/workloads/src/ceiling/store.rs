@@ -1,4 +1,4 @@
-//! The object store alone, with the client that the archive uses.
+//! Measures the raw object store through the client that the archive uses.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -15,7 +15,7 @@ const OBJECT: usize = 64 << 20;
 const OBJECTS: usize = 12;
 const AT_ONCE: usize = 4;
 
-/// Puts objects, reads them back and removes them.
+/// Uploads objects, reads them back and deletes them.
 #[expect(clippy::cast_precision_loss, reason = "a report has fewer digits than that")]
 pub async fn measure(archive: &Archive) -> Result<Store> {
     let store = archive.bucket.store();

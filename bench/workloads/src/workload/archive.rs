@@ -14,17 +14,17 @@ use crate::report::{Counted, Measurement, Running};
 use crate::restore;
 
 const MIB: f64 = 1_048_576.0;
-/// How often the archive's lag is asked for.
+/// How often the archive lag is polled.
 const LOOK: Duration = Duration::from_millis(100);
-/// How long the archive may take to hold everything.
+/// How long the archive may take to catch up.
 const PATIENCE: Duration = Duration::from_secs(280);
 
-/// Local segments go as soon as they may, so that the disk holds little.
+/// Settings that delete local segments as early as possible, to keep disk use low.
 const KEEP_NOTHING: [&str; 2] = ["local_retention.bytes=0", "wal.segment_size=64MiB"];
 
 pub async fn sustained(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let mut all = Vec::new();
-    // What is kept locally, and what the archive gets of what can't be compressed.
+    // Space for the local retention, plus the archived copy of the incompressible records.
     bench.maker.need((2 << 30) + bench.sustained.as_secs() * (100 << 20))?;
     for (content, rate) in [(Content::Text, 150.0), (Content::Random, 100.0)] {
         let (node, _archive) = bench.archived(&["local_retention.bytes=1GiB"])?;
@@ -60,7 +60,7 @@ pub async fn cold(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>>
     let (mut node, archive) = bench.archived(&KEEP_NOTHING)?;
     local::fill(&node.target()?, &name, bench, bench.batch_records, bytes).await?;
     until_archived(&node.target()?).await?;
-    // A node on a branch has nothing but the archive to read from.
+    // A node on a new branch has no local data, so it must read from the archive.
     node.stop()?;
     restore::branch(&archive, "cold")?;
     let mut branched = node_on_branch(bench, &archive, "cold")?;
@@ -76,7 +76,7 @@ pub async fn cold(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>>
     )])
 }
 
-/// A node for a branch of the archive, with an empty directory and not started.
+/// Prepares a node with an empty directory for a branch of the archive, without starting it.
 fn node_on_branch(bench: &Bench, archive: &Archive, branch: &str) -> Result<OwnNode> {
     let mut node = bench.maker.prepare()?;
     node.set_archive(archive);
@@ -84,7 +84,8 @@ fn node_on_branch(bench: &Bench, archive: &Archive, branch: &str) -> Result<OwnN
     Ok(node)
 }
 
-/// A stopped node, its archive of `--archive-bytes` or of what came in four minutes, and the bytes of values in that.
+/// Fills an archive with `--archive-bytes`, or for at most four minutes. Returns the stopped node, the archive and the bytes of values
+/// written.
 async fn filled(bench: &Bench, name: &str, content: Content) -> Result<(OwnNode, Archive, u64)> {
     let (mut node, archive) = bench.archived(&KEEP_NOTHING)?;
     let how =
@@ -103,7 +104,7 @@ fn branched(archive: &Archive, bytes: u64, name: &str) -> Result<Measurement> {
 }
 
 pub async fn branch(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
-    // In the archive, where text takes a part of itself, and in the log until it is there.
+    // Space for the compressed text in the archive, and for the WAL until it is archived.
     bench.maker.need(bench.archive_bytes)?;
     let (_, archive, bytes) = filled(bench, &workload.name(), Content::Text).await?;
     let mut all = Vec::new();
@@ -117,7 +118,7 @@ pub async fn branch(bench: &Bench, workload: Workload) -> Result<Vec<Measurement
 
 pub async fn hydrate(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let name = workload.name();
-    // In the archive, in the log until it is there, and rebuilt.
+    // Space for three copies: the archive, the WAL until it is archived, and the hydrated directory.
     bench.maker.need(3 * bench.archive_bytes)?;
     let (_, archive, bytes) = filled(bench, &name, Content::Mixed).await?;
     let mut all = vec![branched(&archive, bytes, "elsewhere")?];
@@ -139,7 +140,7 @@ pub async fn hydrate_trimmed(bench: &Bench, workload: Workload) -> Result<Vec<Me
         let tail = client.describe_stream(&stream).await?.tail;
         client.trim_stream(&stream, Offset::new(tail.get() / 10 * 9)).await?;
     }
-    // A restore replays all that follows the last snapshot.
+    // Take a snapshot, because a restore replays everything after the latest one.
     target.post("/admin/archive/flush")?;
     target.post("/admin/snapshot")?;
     node.stop()?;
@@ -148,7 +149,7 @@ pub async fn hydrate_trimmed(bench: &Bench, workload: Workload) -> Result<Vec<Me
     Ok(vec![whole, trimmed.with("% of the time for all", share * 100.0)])
 }
 
-/// Hydrates the archive's end as `branch`, into a directory that goes afterwards.
+/// Measures hydrating the end of the archive as `branch` into a temporary directory.
 fn rebuilt(bench: &Bench, archive: &Archive, name: &str, branch: &str) -> Result<Measurement> {
     let directory = tempfile::tempdir_in(&bench.maker.directory)?;
     let running = Running::begin(None);
@@ -166,7 +167,7 @@ fn rebuilt(bench: &Bench, archive: &Archive, name: &str, branch: &str) -> Result
     ))
 }
 
-/// What `rclone copy` takes for the same objects, where there is an rclone.
+/// Measures `rclone copy` of the same objects for comparison. Returns `None` if rclone is missing or fails.
 fn rclone(bench: &Bench, archive: &Archive) -> Result<Option<Measurement>> {
     let directory = tempfile::tempdir_in(&bench.maker.directory)?;
     let environment = archive.environment();
@@ -178,7 +179,7 @@ fn rclone(bench: &Bench, archive: &Archive) -> Result<Option<Measurement>> {
         .args(["copy", "--transfers", "16", "--config", "/dev/null"])
         .arg(format!(":s3:{}", archive.bucket.name()))
         .arg(directory.path())
-        // It can't take one for a server without TLS.
+        // rclone can't use a CA bundle with a server that has no TLS.
         .env_remove("AWS_CA_BUNDLE")
         .env("RCLONE_S3_PROVIDER", "Minio")
         .env("RCLONE_S3_ENDPOINT", archive.bucket.server().endpoint())
@@ -221,7 +222,7 @@ pub async fn archiver(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
     };
     let filled = produce::batches(&node.target()?, &name, how).await?;
     node.stop()?;
-    // The log is there and the archive is empty, as after an outage of the store.
+    // The WAL holds data and the archive is empty, as after an object store outage.
     let archive = Archive::new()?;
     node.set_archive(&archive);
     node.start()?;
@@ -253,7 +254,7 @@ pub async fn until_archived(target: &Target) -> Result<Duration> {
     }
 }
 
-/// Looks at the archive's lag while a workload runs.
+/// Tracks the maximum archive lag while a workload runs.
 struct Lag(tokio::task::JoinHandle<()>, std::sync::Arc<std::sync::atomic::AtomicU64>);
 
 impl Lag {
@@ -263,7 +264,7 @@ impl Lag {
         let task = tokio::spawn(async move {
             loop {
                 let target = target.clone();
-                // A call that fails is made again: the number is for people.
+                // A failed poll is ignored, because the figure is only informational.
                 if let Ok(Ok(lag)) = tokio::task::spawn_blocking(move || target.lag()).await {
                     seen.fetch_max(lag, std::sync::atomic::Ordering::Relaxed);
                 }

@@ -1,4 +1,4 @@
-//! Three nodes: the pause when a leader dies, the cost of doing nothing, a wiped node, a stopped one, and restarts.
+//! Three-node workloads: failover, idle cost, rejoining after a wipe, a stopped follower and rolling restarts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,16 +23,16 @@ use crate::turns::{against, together, turns};
 const NODES: usize = 3;
 const STREAM: &str = "bench-failover";
 const MIB: f64 = 1_048_576.0;
-/// How long a cluster keeps the place of a node that is away.
+/// How long a cluster waits for an unreachable node before it can be replaced.
 const PLACE_KEPT: Duration = Duration::from_secs(15);
 const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(50);
-/// Records that are acknowledged after a death before its pause is taken.
+/// How many records must be acknowledged after a failover before its pause is recorded.
 const AFTERWARDS: u64 = 20;
-/// How long the cluster is left alone after each death: the next one finds it at work.
+/// Delay between kills, so that each one hits a cluster that is serving appends.
 const REST: Duration = Duration::from_millis(500);
 
-/// What the producer has seen.
+/// The producer's progress and its longest pause.
 #[derive(Debug, Default)]
 struct Seen {
     records: u64,
@@ -53,7 +53,7 @@ pub async fn failover(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
         let leader = leader(&nodes, &StreamName::parse(STREAM)?)?;
         let mut node = nodes.swap_remove(leader);
         seen.lock().longest = Duration::ZERO;
-        // Started again at once, as a service manager does; the producer has the runtime meanwhile.
+        // Restart at once, as a service manager would. Use a blocking task so that the producer keeps running.
         let node = tokio::task::spawn_blocking(move || {
             node.kill()?;
             node.start()?;
@@ -61,7 +61,7 @@ pub async fn failover(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
         });
         nodes.push(node.await??);
         until_healthy(&nodes).await?;
-        // A pause is known once it is over.
+        // The length of a pause is only known once appends resume.
         let before = seen.lock().records;
         while seen.lock().records < before + AFTERWARDS && !producer.is_finished() {
             tokio::time::sleep(LOOK).await;
@@ -138,7 +138,7 @@ pub async fn rejoin(bench: &Bench, workload: Workload) -> Result<Vec<Measurement
     Ok(vec![measured.with("voter after s", seconds).with("mib sent to it", sent / MIB)])
 }
 
-/// Two clusters take turns; one of them has a follower stopped throughout.
+/// Measures two clusters in alternating turns. One of them has a stopped follower throughout.
 pub async fn stopped_follower(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     const TURN: Duration = Duration::from_secs(20);
     let name = workload.name();
@@ -173,7 +173,7 @@ pub async fn stopped_follower(bench: &Bench, workload: Workload) -> Result<Vec<M
     ])
 }
 
-/// An append that fails ends it with an error.
+/// Restarts each node repeatedly under load. Any failed append fails the workload.
 pub async fn rolling_restart(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     const ROUNDS: usize = 10;
     let (_archive, mut nodes) = cluster(bench)?;
@@ -202,13 +202,13 @@ pub async fn rolling_restart(bench: &Bench, workload: Workload) -> Result<Vec<Me
     Ok(vec![measured])
 }
 
-/// For clients that know all nodes.
+/// Returns a target that lists the addresses of all nodes.
 fn all(nodes: &[OwnNode]) -> Result<Target> {
     let urls = nodes.iter().map(|node| Ok(node.target()?.url)).collect::<Result<Vec<_>>>()?;
     Ok(Target { url: urls.join(","), pid: None, ..nodes[0].target()? })
 }
 
-/// An archive in a directory, and the nodes of its cluster, each with addresses that it keeps.
+/// Starts a cluster with an archive in a temporary directory. Each node keeps its addresses across restarts.
 fn cluster(bench: &Bench) -> Result<(TempDir, Vec<OwnNode>)> {
     let archive = tempfile::Builder::new().prefix("duramen-bench-").tempdir_in(&bench.maker.directory)?;
     let addresses = free_addresses::<{ 2 * NODES }>()?.map(|address| address.to_string());
@@ -244,7 +244,7 @@ async fn until_healthy(nodes: &[OwnNode]) -> Result<()> {
     }
 }
 
-/// Which of the nodes leads the shard of the stream.
+/// Returns the index of the node that leads the stream's shard.
 fn leader(nodes: &[OwnNode], stream: &StreamName) -> Result<usize> {
     let shards = nodes[0].target()?.page("/status")?["shards"].as_array().map_or(0, |all| all.len() - 1);
     let shard = shard_of(&TenantName::parse("default")?, stream, u16::try_from(shards)?);
@@ -255,11 +255,11 @@ fn leader(nodes: &[OwnNode], stream: &StreamName) -> Result<usize> {
     nodes.iter().position(leads).with_context(|| format!("no node leads shard {shard}"))
 }
 
-/// Appends one record after the other, and notes the longest time between two answers.
+/// Appends one record at a time and tracks the longest gap between acknowledgements.
 async fn produce(target: Target, record_bytes: usize, seen: Arc<Mutex<Seen>>) -> Result<()> {
     let options = ConnectOptions { connect_timeout: Duration::from_secs(1), ..ConnectOptions::default() };
     let client = Client::connect_as(&target.url, &target.credentials, options).await?;
-    // Idempotent whatever is asked for: else each kill would fail an append.
+    // The producer is idempotent at every acknowledgement level. Otherwise each kill would fail an append.
     let options = AppenderOptions { acknowledgement: target.ack, ..AppenderOptions::default() };
     let appender = client.appender(&StreamName::parse(STREAM)?, options);
     let clock = SystemClock::new();

@@ -1,4 +1,4 @@
-//! Producers that send all they can.
+//! Producers that send as fast as they can.
 
 use std::time::Duration;
 

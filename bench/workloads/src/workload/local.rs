@@ -1,4 +1,4 @@
-//! Workloads that need nothing but a node.
+//! Workloads that need only a node.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use crate::node::Target;
 use crate::produce::{self, Batches, DUE_BYTES, Schedule};
 use crate::report::{Counted, Measurement, Running};
 
-/// What a catch-up reads, in bytes of values.
+/// Bytes of values that the catch-up workload reads.
 const CATCH_UP_BYTES: u64 = 1 << 30;
-/// Batches of one record take longer to write.
+/// A smaller amount for single-record batches, which take longer to write.
 const CATCH_UP_SINGLE_BYTES: u64 = 256 << 20;
-/// A rate is too much for the node once a record waits this long.
+/// The sweep stops at the first rate whose median latency exceeds this limit.
 const TOO_LATE_MS: f64 = 50.0;
 
 pub async fn append(bench: &Bench, workload: Workload, producers: usize) -> Result<Vec<Measurement>> {
@@ -105,7 +105,7 @@ pub async fn tail(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>>
     let clock = SystemClock::new();
     let delivered = tokio::spawn(async move {
         let mut latencies = Latencies::new()?;
-        // Until it is stopped: it has read everything by then, or the count tells.
+        // Read until the end marker. The report includes the count, so missing records would show.
         while let Some(batch) = follow.next_batch().await? {
             for record in &batch.decode()? {
                 let value = record?.value.and_then(|value| value.first_chunk::<DUE_BYTES>());
@@ -152,7 +152,7 @@ pub async fn catch_up(bench: &Bench, workload: Workload, records: usize) -> Resu
     Ok(vec![measured.share("of gRPC echo", rate, bench.ceilings.echo_bulk.map(|echo| echo.mib_per_second))])
 }
 
-/// Gives one stream this many bytes of values.
+/// Appends `bytes` of values to one stream.
 pub async fn fill(
     target: &Target,
     name: &str,
@@ -171,7 +171,7 @@ pub async fn fill(
     produce::batches(target, name, how).await
 }
 
-/// Reads a stream from its first record to its tail, and looks at every record.
+/// Reads a stream from its first record to its tail, decoding every record.
 pub async fn read_all(
     target: &Target,
     name: &str,

@@ -1,4 +1,4 @@
-//! What is measured, by name.
+//! The list of workloads, and the options that they share.
 
 mod archive;
 mod cluster;
@@ -22,10 +22,10 @@ use crate::report::Measurement;
 /// The rate of the steady workloads: 10 MiB/s of 8 KiB records.
 pub const STEADY_RATE: f64 = 1280.0;
 pub const STEADY_BYTES: usize = 8 << 10;
-/// Records a second of the tail workload.
+/// The rate of the tail workload in records per second.
 pub const TAIL_RATE: f64 = 10_000.0;
 
-/// A workload. Those that start, stop or fill a node of their own can't be run against another one.
+/// A workload. Workloads that start, stop or fill a managed node can't run against an external node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
     /// One producer, one record at a time
@@ -89,7 +89,7 @@ pub enum Workload {
     RollingRestart,
 }
 
-/// Those that run against any node: what is done when nothing is named.
+/// The workloads that run if none is named. All of them can run against an external node.
 const ANYWHERE: [Workload; 8] = [
     Workload::Append1,
     Workload::Append10,
@@ -101,7 +101,7 @@ const ANYWHERE: [Workload; 8] = [
     Workload::CatchUpSingle,
 ];
 
-/// All workloads with what they are, one a line.
+/// Lists all workloads with their descriptions, one per line.
 pub fn list() -> String {
     let line = |workload: &Workload| {
         let value = workload.to_possible_value()?;
@@ -111,7 +111,7 @@ pub fn list() -> String {
     Workload::value_variants().iter().filter_map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// The workloads that are named; `all` are all, and without a name it is those that run against any node.
+/// Resolves workload names. `all` selects every workload, and an empty list selects the defaults.
 pub fn named(names: &[String]) -> Result<Vec<Workload>> {
     if names.is_empty() {
         return Ok(ANYWHERE.to_vec());
@@ -126,38 +126,38 @@ pub fn named(names: &[String]) -> Result<Vec<Workload>> {
     names.iter().map(find).collect()
 }
 
-/// What all workloads share.
+/// The options and measured ceilings that all workloads share.
 #[derive(Debug)]
 pub struct Bench {
-    /// The node to measure; `None`: nodes of our own.
+    /// The external node to measure. If `None`, workloads start managed nodes.
     pub target: Option<Target>,
     pub maker: Maker,
     pub ceilings: Ceilings,
-    /// Whether nodes of workloads that don't need one have an archive.
+    /// Whether nodes get an archive even in workloads that don't need one.
     pub archive: bool,
     pub seconds: Duration,
     pub sustained: Duration,
     pub soak: Duration,
-    /// What the producers of single records share at most.
+    /// Maximum number of connections that the producers of single records share.
     pub connections: usize,
     pub record_bytes: usize,
     pub content: Content,
-    /// Of the batches workloads.
+    /// Number of producers in the batch workloads.
     pub producers: usize,
     pub batch_records: usize,
     pub in_flight: usize,
     pub local_bytes: u64,
     pub archive_bytes: u64,
-    /// Of the failover workload.
+    /// How many times the failover workload kills the leader.
     pub kills: usize,
 }
 
-/// The node of one workload; one of our own ends with it.
+/// The node that one workload measures. A managed node is stopped on drop.
 enum Subject {
     Other(Target),
     Own {
         node: Box<OwnNode>,
-        /// Lives as long as the node.
+        /// Kept alive for as long as the node runs.
         _archive: Option<Archive>,
     },
 }
@@ -172,7 +172,7 @@ impl Subject {
 }
 
 impl Workload {
-    /// Whether it needs an object store.
+    /// Whether the workload needs an object store.
     pub const fn has_archive(self) -> bool {
         matches!(
             self,
@@ -191,12 +191,12 @@ impl Workload {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// Whether it can be run against a node that runs already.
+    /// Whether the workload can run against an external node.
     pub fn runs_anywhere(self) -> bool {
         ANYWHERE.contains(&self) || self == Self::Sweep
     }
 
-    /// Runs it.
+    /// Runs the workload.
     pub async fn run(self, bench: &Bench) -> Result<Vec<Measurement>> {
         match self {
             Self::Append1 => local::append(bench, self, 1).await,
@@ -232,7 +232,7 @@ impl Workload {
 }
 
 impl Bench {
-    /// The node to measure, or a fresh one of our own, with an archive if one is asked for.
+    /// Returns the external node if there is one, and otherwise starts a managed node.
     fn subject(&self) -> Result<Subject> {
         if let Some(target) = &self.target {
             return Ok(Subject::Other(target.clone()));
@@ -241,7 +241,7 @@ impl Bench {
         Ok(Subject::Own { node: Box::new(node), _archive })
     }
 
-    /// A fresh node of our own, with an archive if one is asked for.
+    /// Starts a managed node, with an archive if `--archive` was given.
     fn fresh(&self, settings: &[&str]) -> Result<(OwnNode, Option<Archive>)> {
         self.fresh_of(&self.maker, settings)
     }
@@ -251,7 +251,7 @@ impl Bench {
         Ok((maker.start(archive.as_ref(), settings)?, archive))
     }
 
-    /// A fresh node of our own with a fresh archive.
+    /// Starts a managed node with a new archive.
     fn archived(&self, settings: &[&str]) -> Result<(OwnNode, Archive)> {
         let archive = Archive::new()?;
         Ok((self.maker.start(Some(&archive), settings)?, archive))

@@ -1,4 +1,4 @@
-//! What one tenant's loop costs another.
+//! Measures how one tenant's load affects another tenant's latency.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use crate::produce::{self, Schedule};
 use crate::report::Measurement;
 use crate::turns::{against, together, turns};
 
-/// The lowest that a node takes by default, and one that is a load by itself.
+/// The lowest rate limit that a node accepts by default, and a limit high enough to be a significant load.
 const LIMITS: [&str; 2] = ["limits.append_rate=2MiB", "limits.append_rate=10MiB"];
-/// The noise begins this much earlier, and ends as much later.
+/// The noisy tenant starts this long before the measurement and stops this long after it.
 const MARGIN: Duration = Duration::from_secs(1);
 const TURN: Duration = Duration::from_secs(5);
 
-/// A node for each noise, and one without, take turns.
+/// Measures in alternating turns: one node without a noisy tenant, and one node for each kind of noise.
 pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let (batches, singles) = (Load::Batches(bench.batches()), Load::Singles(bench.singles(10)));
     let (lone, _archive) = bench.fresh(&LIMITS[..1])?;
@@ -42,7 +42,7 @@ pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> 
     for (setting, _, _, measured, _) in limited {
         all.push(Measurement { setting, ..against(&measured, &alone)? });
     }
-    // It fills the disk: so it comes last, and has one turn.
+    // The unlimited load fills the disk, so it runs last and for only one turn.
     let (node, _archive) = bench.fresh(&[])?;
     let noisy = neighbour(&node.target()?).await?;
     let measured = beside(bench, workload, batches, &noisy, bench.seconds.min(TURN)).await?;
@@ -72,7 +72,7 @@ async fn beside(
     seconds: Duration,
 ) -> Result<Measurement> {
     let (target, noisy) = (Target { tenant: None, ..noisy.clone() }, noisy.clone());
-    // On a thread of its own, as another program would be.
+    // Run the noise on its own thread, like a separate client process.
     let noise = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(load.run(&noisy, "noise", seconds + 2 * MARGIN))

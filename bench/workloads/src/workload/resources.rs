@@ -1,4 +1,4 @@
-//! Starts, and what a node takes that does nothing or little.
+//! Measures startup time, and the resource use of an idle or lightly loaded node.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use crate::report::{Counted, Measurement, Running};
 
 const STREAMS: usize = 100_000;
 const CONNECTIONS: usize = 10_000;
-/// Calls at once while streams are created.
+/// Number of concurrent calls that create streams.
 const CREATORS: usize = 64;
-/// How long a node is left alone before it is looked at.
+/// How long a node settles before it is measured.
 const REST: Duration = Duration::from_secs(2);
 
 pub async fn restart(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
@@ -48,7 +48,7 @@ pub async fn restart(bench: &Bench, workload: Workload) -> Result<Vec<Measuremen
     measured(&mut node, &format!("{mib} MiB local, after a stop"))?;
     node.kill()?;
     measured(&mut node, &format!("{mib} MiB local, after kill -9 of an idle node"))?;
-    // The open segment has frames, and the state has moved on since its checkpoint.
+    // Append more, so that the open segment has frames and the state is ahead of its checkpoint.
     let how = produce::Batches { bytes: 200 << 20, ..how };
     produce::batches(&node.target()?, &name, how).await?;
     node.kill()?;
@@ -65,7 +65,7 @@ pub async fn idle(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>>
     tokio::time::sleep(bench.seconds.max(Duration::from_secs(10))).await;
     let setting = "a fresh node, no clients".to_owned();
     let fresh = running.end(&workload.name(), setting, Counted::default());
-    // After work: what was taken for it is given back, or not.
+    // Measure again after load, to show whether the node releases its resources.
     produce::batches(&target, &workload.name(), bench.batches()).await?;
     tokio::time::sleep(REST).await;
     let running = Running::begin(Some(&target));
@@ -110,7 +110,7 @@ pub async fn connections(bench: &Bench, workload: Workload) -> Result<Vec<Measur
     let mut open = Vec::with_capacity(CONNECTIONS);
     while open.len() < CONNECTIONS {
         let more = try_join_all((0..100).map(|_| target.connect())).await?;
-        // A first call, so that the node has everything that a connection in use has.
+        // Make one call on each connection, so that the node allocates everything that an active connection needs.
         try_join_all(more.iter().map(|client| client.list_streams("", 1, None))).await?;
         open.extend(more);
     }

@@ -1,4 +1,4 @@
-//! What TLS and tokens cost.
+//! Measures the overhead of TLS and tokens.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use crate::report::Measurement;
 use crate::secure::Secure;
 use crate::turns::{rate_against, together, turns};
 
-/// A shared host changes its speed from one second to the next.
+/// Turns are short because a shared host's speed changes from one second to the next.
 const TURN: Duration = Duration::from_millis(200);
-/// How long a node is under load before a new one takes its place: batches fill the disk.
+/// How long a node is under load before it is replaced, because batches fill the disk.
 const LIFE: Duration = Duration::from_secs(10);
 
-/// For each load, a node with both and one with neither take turns.
+/// Measures each load in alternating turns on a node with TLS and tokens and a node with neither.
 pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let makers = [None, Some(Secure::new()?)].map(|secure| Maker { secure, ..bench.maker.clone() });
     let mut all = Vec::new();
@@ -28,7 +28,7 @@ pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> 
         for life in turns(bench.seconds, LIFE) {
             let nodes = [bench.fresh_of(&makers[0], &[])?, bench.fresh_of(&makers[1], &[])?];
             for (turn, seconds) in turns(life, TURN).enumerate() {
-                // Each goes first as often as the other.
+                // Alternate which node goes first.
                 for side in [turn % 2, 1 - turn % 2] {
                     let target = nodes[side].0.target()?;
                     measured[side].push(load.run(&target, &workload.name(), seconds).await?);

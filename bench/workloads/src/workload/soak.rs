@@ -1,5 +1,5 @@
-//! Hours in the life of a node, in minutes: mixed load with an archive, far less kept locally than is written, consumers
-//! at the tail and far behind. What grows that should not is an error.
+//! A soak test that simulates hours of operation in minutes. It runs a mixed load with an archive, retains far less locally than it writes,
+//! and has one consumer at the tail and one far behind. It fails if memory, archive lag or local disk use keeps growing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,27 +18,26 @@ use crate::report::Measurement;
 use crate::restore;
 
 const MIB: u64 = 1 << 20;
-/// What is written: batches of three streams, and single records of a fourth.
+/// The load consists of batches to three streams and single records to a fourth.
 const BATCHES_MIB_PER_SECOND: f64 = 8.0;
 const BATCH_STREAMS: usize = 3;
 const SINGLES: Duration = Duration::from_millis(5);
-/// What is kept locally of it: half a minute's worth.
+/// Local retention holds about half a minute of the load.
 const SETTINGS: [&str; 4] = [
     "local_retention.bytes=256MiB",
     "wal.segment_size=32MiB",
     "archive.segment_size=32MiB",
     "archive.snapshot_schedule=0 */2 * * * *",
 ];
-/// The consumer that is far behind begins this long after the producers, so that much of what it reads is in the archive
-/// only, and reads on at their pace.
+/// The lagging consumer starts this long after the producers and then reads at their rate, so much of its data is only in the archive.
 const BEHIND: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_secs(1);
-/// How many records the consumer at the tail takes before it commits its cursor and trims the stream.
+/// How many records the tailing consumer reads between committing its cursor and trimming the stream.
 const NOTED: u64 = 1000;
 const SLACK: u64 = 8 * MIB;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What was seen of the node at one moment, in bytes.
+/// One sample of the node's resource use, in bytes.
 #[derive(Debug, Clone, Copy)]
 struct Seen {
     resident: u64,
@@ -100,7 +99,7 @@ fn single_stream() -> Result<StreamName> {
     Ok(StreamName::parse("bench-soak-single")?)
 }
 
-/// Appends numbered records one at a time; gives how many were acknowledged.
+/// Appends numbered records one at a time and returns how many were acknowledged.
 async fn singles(target: Target, seconds: Duration) -> Result<u64> {
     let client = target.connect().await?;
     let appender = client.appender(&single_stream()?, target.options(&AppenderOptions::default()));
@@ -116,7 +115,7 @@ async fn singles(target: Target, seconds: Duration) -> Result<u64> {
     Ok(number)
 }
 
-/// Follows them until the total is known and all are there; each must come once, in order.
+/// Tails the numbered records until `total` is set and reached. Each record must arrive exactly once and in order.
 async fn follow(target: Target, total: Arc<AtomicU64>) -> Result<()> {
     let client = target.connect().await?;
     let stream = single_stream()?;
@@ -144,7 +143,7 @@ async fn follow(target: Target, total: Arc<AtomicU64>) -> Result<()> {
             ensure!(number == Some(next), "the consumer at the tail got {number:?} where {next} was due");
             next += 1;
         }
-        // A consumer's life: where it is, and that what lies behind it may go.
+        // Commit the cursor and trim older records, as a real consumer would.
         if next >= noted + NOTED {
             noted = next;
             client.commit_cursor(&stream, &cursor, Offset::new(next)).await?;
@@ -154,11 +153,11 @@ async fn follow(target: Target, total: Arc<AtomicU64>) -> Result<()> {
     Ok(())
 }
 
-/// Reads a stream of batches from its beginning, at the pace at which it is written; gives the bytes of values.
+/// Reads a stream of batches from its start at the rate at which it is written. Returns the bytes of values read.
 async fn far_behind(target: Target, name: String, seconds: Duration) -> Result<u64> {
     tokio::time::sleep(BEHIND.min(seconds / 4)).await;
     let client = target.connect().await?;
-    // One that does not follow ends at what was the tail when it began.
+    // Without `follow`, the reader would stop at the tail as of its start.
     let options = ReadOptions { from: ReadFrom::Earliest, follow: true, ..ReadOptions::default() };
     let mut reader = client.reader(&produce::stream(&name, 0)?, options);
     let pace = BATCHES_MIB_PER_SECOND * MIB as f64 / BATCH_STREAMS as f64;
@@ -182,7 +181,7 @@ async fn far_behind(target: Target, name: String, seconds: Duration) -> Result<u
     Ok(bytes)
 }
 
-/// Looks at the node every second, and says every minute what it saw.
+/// Samples the node every second and prints a progress line every minute.
 async fn watch(target: Target, data: std::path::PathBuf, seconds: Duration) -> Result<Vec<Seen>> {
     let clock = SystemClock::new();
     let mut all = Vec::new();
@@ -209,14 +208,14 @@ async fn watch(target: Target, data: std::path::PathBuf, seconds: Duration) -> R
     Ok(all)
 }
 
-/// Of files that may go while it looks.
+/// Returns the total size of a directory's files, skipping any that are deleted during the scan.
 fn bytes_in(directory: &std::path::Path) -> u64 {
     let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
     files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
 }
 
-/// The median of the last third must not exceed that of the middle one by more than a tenth and [`SLACK`]; what a round of
-/// the archiver holds at its peak comes and goes.
+/// Fails if the median of the last third of the samples exceeds that of the middle third by more than 10% plus [`SLACK`]. Medians ignore
+/// the temporary peak of each archive cycle.
 fn flat(what: &str, seen: &[Seen], value: fn(&Seen) -> u64) -> Result<()> {
     let third = seen.len().div_ceil(3).max(1);
     let median = |from: usize| {
