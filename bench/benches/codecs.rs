@@ -18,16 +18,17 @@ use duramen_types::{
 use duramen_wal::{Fsync, RealDisk, Record, Wal, WalOptions};
 
 const SHARD: ShardId = ShardId::new(1);
-const RECORD: usize = 1024;
+const RECORD_BYTES: usize = 1024;
 /// Number of entries between purges of the WAL.
-const KEPT: u64 = 2048;
+const PURGE_INTERVAL: u64 = 2048;
 
 /// Builds a batch of partly compressible records.
 fn batch_of(records: usize) -> Batch {
     let mut builder = BatchBuilder::new(Limits::default());
     for number in 0..records {
-        let value: Vec<u8> =
-            (0..RECORD).map(|at| if at % 4 == 0 { (number * 31 + at * 7) as u8 } else { b'a' }).collect();
+        let value: Vec<u8> = (0..RECORD_BYTES)
+            .map(|at| if at % 4 == 0 { (number * 31 + at * 7) as u8 } else { b'a' })
+            .collect();
         builder.push(1_700_000_000_000, None, Some(&value), []).expect("records are within the limits");
     }
     builder.finish(Options::default()).expect("there are records")
@@ -50,7 +51,7 @@ fn batches(criterion: &mut Criterion) {
         let bytes = batch.bytes().clone();
         group.throughput(Throughput::Bytes(bytes.len() as u64));
         group.bench_with_input(BenchmarkId::new("encode", records), &records, |bencher, records| {
-            let value = vec![b'a'; RECORD];
+            let value = vec![b'a'; RECORD_BYTES];
             bencher.iter(|| {
                 let mut builder = BatchBuilder::new(Limits::default());
                 for _ in 0..*records {
@@ -176,7 +177,7 @@ fn wal(criterion: &mut Criterion) {
                     );
                     wal.drive().expect("the log writes it");
                     index += 1;
-                    if index % KEPT == 0 {
+                    if index % PURGE_INTERVAL == 0 {
                         let purged = Record::Purged { shard: SHARD, id };
                         wal.submit(vec![purged], Box::new(|written| written.expect("the log takes it")));
                         wal.drive().expect("the log writes it");

@@ -13,7 +13,7 @@ fn bench(line: &str) -> Command {
 }
 
 #[test]
-fn mistakes_are_told_before_anything_is_measured() -> Result<()> {
+fn usage_errors_are_reported_before_measuring() -> Result<()> {
     for (line, part) in [
         ("--seconds=-1 append-1", "from 0.1 to 86400"),
         ("--seconds nan append-1", "from 0.1 to 86400"),
@@ -38,7 +38,7 @@ fn mistakes_are_told_before_anything_is_measured() -> Result<()> {
 }
 
 #[test]
-fn a_run_that_is_interrupted_leaves_nothing_behind() -> Result<()> {
+fn interrupted_run_removes_its_files() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let is_empty = || Ok::<_, std::io::Error>(directory.path().read_dir()?.next().is_none());
     for signal in [Signal::Interrupt, Signal::Terminate, Signal::HangUp] {
@@ -60,7 +60,7 @@ fn a_run_that_is_interrupted_leaves_nothing_behind() -> Result<()> {
 }
 
 #[test]
-fn a_run_that_is_to_outlive_its_terminal_goes_on() -> Result<()> {
+fn run_under_nohup_survives_sighup() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let mut command = Command::new("nohup");
     command.arg(env!("CARGO_BIN_EXE_duramen-bench")).args(["--no-ceilings", "--seconds=1", "append-1"]);
@@ -77,7 +77,7 @@ fn a_run_that_is_to_outlive_its_terminal_goes_on() -> Result<()> {
 }
 
 #[test]
-fn a_reader_that_has_enough_is_no_failure() -> Result<()> {
+fn closed_stdout_is_not_an_error() -> Result<()> {
     let mut running = bench("--list").stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     drop(running.stdout.take());
     let mut said = String::new();

@@ -8,21 +8,21 @@ use duramen_types::{HybridTime, Producer};
 use crate::Stream;
 
 /// Sequence numbers have 31 bits.
-const SEQUENCES: u32 = 1 << 31;
+const SEQUENCE_MODULUS: u32 = 1 << 31;
 /// How many of a producer's batches a stream retains for deduplication.
-const REMEMBERED: usize = 5;
+const RETAINED_BATCHES: usize = 5;
 
 /// A stream's deduplication state for one idempotent producer. It always has at least one batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Known {
+pub struct ProducerState {
     pub epoch: u16,
     /// The most recent batches, oldest first.
-    pub batches: Vec<Remembered>,
+    pub batches: Vec<AcceptedBatch>,
 }
 
 /// An accepted batch of an idempotent producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Remembered {
+pub struct AcceptedBatch {
     pub sequence: u32,
     pub records: u32,
     pub base: u64,
@@ -41,27 +41,27 @@ pub struct Attempt {
 
 /// The response that the node must give to an append.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum AppendOutcome {
     /// The records are appended at the tail.
     Appended,
     /// The batch was already appended.
-    Duplicate(Remembered),
-    Refused(Refusal),
+    Duplicate(AcceptedBatch),
+    Refused(Rejection),
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for AppendOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Appended => write!(f, "appended"),
             Self::Duplicate(_) => write!(f, "repeated"),
-            Self::Refused(refusal) => write!(f, "{}", refusal.code.as_str()),
+            Self::Refused(rejection) => write!(f, "{}", rejection.code.as_str()),
         }
     }
 }
 
 /// The error code and details of a rejected append.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub struct Rejection {
     code: Code,
     tail: Option<u64>,
     sequence: Option<u32>,
@@ -69,7 +69,7 @@ pub struct Refusal {
     token: Option<String>,
 }
 
-impl Refusal {
+impl Rejection {
     fn new(code: Code) -> Self {
         Self { code, tail: None, sequence: None, epoch: None, token: None }
     }
@@ -80,7 +80,7 @@ impl Refusal {
     }
 }
 
-impl From<&Error> for Refusal {
+impl From<&Error> for Rejection {
     fn from(error: &Error) -> Self {
         let more = error.more();
         Self {
@@ -93,10 +93,10 @@ impl From<&Error> for Refusal {
     }
 }
 
-impl Known {
+impl ProducerState {
     /// Returns the first sequence number of the producer's next batch in the same epoch.
     pub fn next_sequence(&self) -> u32 {
-        let after = |last: &Remembered| (last.sequence + last.records) % SEQUENCES;
+        let after = |last: &AcceptedBatch| (last.sequence + last.records) % SEQUENCE_MODULUS;
         self.batches.last().map_or(0, after)
     }
 }
@@ -107,55 +107,56 @@ impl Stream {
     }
 
     /// Returns the expected outcome of an append to the stream in its current state.
-    pub fn judge(&self, attempt: &Attempt) -> Verdict {
+    pub fn judge(&self, attempt: &Attempt) -> AppendOutcome {
         if let Some(first) =
-            attempt.producer.and_then(|producer| self.first_answer(producer, attempt.records))
+            attempt.producer.and_then(|producer| self.find_duplicate(producer, attempt.records))
         {
-            return Verdict::Duplicate(first);
+            return AppendOutcome::Duplicate(first);
         }
         if self.token.is_some() && self.token != attempt.token {
-            return Verdict::Refused(Refusal::fenced(self.token.as_ref()));
+            return AppendOutcome::Refused(Rejection::fenced(self.token.as_ref()));
         }
-        if let Some(refusal) = attempt.producer.and_then(|producer| self.out_of_turn(producer)) {
-            return Verdict::Refused(refusal);
+        if let Some(rejection) = attempt.producer.and_then(|producer| self.check_sequence(producer)) {
+            return AppendOutcome::Refused(rejection);
         }
         if attempt.match_offset.is_some_and(|offset| offset != self.tail()) {
             let tail = Some(self.tail());
-            return Verdict::Refused(Refusal { tail, ..Refusal::new(Code::OffsetMismatch) });
+            return AppendOutcome::Refused(Rejection { tail, ..Rejection::new(Code::OffsetMismatch) });
         }
-        Verdict::Appended
+        AppendOutcome::Appended
     }
 
-    fn first_answer(&self, producer: Producer, records: u32) -> Option<Remembered> {
+    fn find_duplicate(&self, producer: Producer, records: u32) -> Option<AcceptedBatch> {
         let known = self.producers.get(&producer.id.get()).filter(|known| known.epoch == producer.epoch)?;
-        let same = |batch: &&Remembered| batch.sequence == producer.sequence && batch.records == records;
+        let same = |batch: &&AcceptedBatch| batch.sequence == producer.sequence && batch.records == records;
         known.batches.iter().find(same).copied()
     }
 
-    fn out_of_turn(&self, producer: Producer) -> Option<Refusal> {
+    fn check_sequence(&self, producer: Producer) -> Option<Rejection> {
         let expected = match self.producers.get(&producer.id.get()) {
             None if producer.sequence == 0 => return None,
-            None => return Some(Refusal::new(Code::UnknownProducer)),
+            None => return Some(Rejection::new(Code::UnknownProducer)),
             Some(known) if producer.epoch < known.epoch => {
-                return Some(Refusal { epoch: Some(known.epoch), ..Refusal::new(Code::ProducerFenced) });
+                return Some(Rejection { epoch: Some(known.epoch), ..Rejection::new(Code::ProducerFenced) });
             }
             Some(known) if producer.epoch > known.epoch => 0,
             Some(known) => known.next_sequence(),
         };
-        let refusal = Refusal { sequence: Some(expected), ..Refusal::new(Code::OutOfOrderSequence) };
-        (producer.sequence != expected).then_some(refusal)
+        let rejection = Rejection { sequence: Some(expected), ..Rejection::new(Code::OutOfOrderSequence) };
+        (producer.sequence != expected).then_some(rejection)
     }
 
     /// Appends `values`. The caller must have checked with [`Stream::judge`] that the append is accepted.
     pub fn append(&mut self, producer: Option<Producer>, values: Vec<String>) {
         if let Some(Producer { id, epoch, sequence }) = producer {
-            let known = self.producers.entry(id.get()).or_insert(Known { epoch, batches: Vec::new() });
+            let known =
+                self.producers.entry(id.get()).or_insert(ProducerState { epoch, batches: Vec::new() });
             if known.epoch != epoch {
-                *known = Known { epoch, batches: Vec::new() };
+                *known = ProducerState { epoch, batches: Vec::new() };
             }
             let (records, base) = (values.len() as u32, self.values.len() as u64);
-            known.batches.push(Remembered { sequence, records, base, time: None });
-            let forgotten = known.batches.len().saturating_sub(REMEMBERED);
+            known.batches.push(AcceptedBatch { sequence, records, base, time: None });
+            let forgotten = known.batches.len().saturating_sub(RETAINED_BATCHES);
             known.batches.drain(..forgotten);
         }
         self.values.extend(values);

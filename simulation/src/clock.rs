@@ -20,64 +20,70 @@ struct Inner {
     /// Time that elapsed before the current process started.
     before: Duration,
     /// When the current process started, on its runtime's clock.
-    born: Option<Instant>,
+    process_start: Option<Instant>,
     /// Offset of the wall clock from the true time, in microseconds.
-    set_off: i64,
+    offset_micros: i64,
 }
 
 impl Inner {
     fn elapsed(&self) -> Duration {
-        self.before + self.born.map_or(Duration::ZERO, |born| born.elapsed())
+        self.before + self.process_start.map_or(Duration::ZERO, |process_start| process_start.elapsed())
     }
 }
 
 impl SimClock {
     /// Moves the wall clock forwards or backwards. Monotonic time is unaffected.
     pub fn jump(&self, micros: i64) {
-        self.inner.lock().set_off += micros;
+        self.inner.lock().offset_micros += micros;
     }
 
     /// Undoes all jumps.
     pub fn set_right(&self) {
-        self.inner.lock().set_off = 0;
+        self.inner.lock().offset_micros = 0;
     }
 
     /// Whether the wall clock shows the true time.
     pub fn is_right(&self) -> bool {
-        self.inner.lock().set_off == 0
+        self.inner.lock().offset_micros == 0
     }
 
     /// A clock that always shows the true time of a simulation of this age.
     pub(crate) fn stopped_at(age: Duration) -> Self {
-        Self { inner: Mutex::new(Inner { before: age, born: None, set_off: 0 }) }
+        Self { inner: Mutex::new(Inner { before: age, process_start: None, offset_micros: 0 }) }
     }
 
     /// Returns an independent copy of the clock. Call it while no process runs.
     pub(crate) fn fork(&self) -> Self {
         let inner = self.inner.lock();
-        Self { inner: Mutex::new(Inner { before: inner.elapsed(), born: None, set_off: inner.set_off }) }
+        Self {
+            inner: Mutex::new(Inner {
+                before: inner.elapsed(),
+                process_start: None,
+                offset_micros: inner.offset_micros,
+            }),
+        }
     }
 
-    pub(crate) fn begin_life(&self) {
-        self.inner.lock().born = Some(Instant::now());
+    pub(crate) fn start_process(&self) {
+        self.inner.lock().process_start = Some(Instant::now());
     }
 
     /// Attaches the clock to a new process's runtime when the machine's monotonic time is `age`.
-    pub(crate) fn begin_life_at(&self, age: Duration) {
+    pub(crate) fn start_process_at(&self, age: Duration) {
         let mut inner = self.inner.lock();
-        (inner.before, inner.born) = (age, Some(Instant::now()));
+        (inner.before, inner.process_start) = (age, Some(Instant::now()));
     }
 
     /// Converts the machine's monotonic time `age` to an `Instant` of the current process's runtime.
     pub(crate) fn instant(&self, age: Duration) -> Instant {
         let inner = self.inner.lock();
-        inner.born.unwrap_or_else(Instant::now) + age.saturating_sub(inner.before)
+        inner.process_start.unwrap_or_else(Instant::now) + age.saturating_sub(inner.before)
     }
 
-    pub(crate) fn end_life(&self) {
+    pub(crate) fn end_process(&self) {
         let mut inner = self.inner.lock();
         inner.before = inner.elapsed();
-        inner.born = None;
+        inner.process_start = None;
     }
 }
 
@@ -85,7 +91,7 @@ impl Clock for SimClock {
     fn now(&self) -> HybridTime {
         let inner = self.inner.lock();
         let elapsed = u64::try_from(inner.elapsed().as_micros()).unwrap_or(u64::MAX);
-        HybridTime::from_micros((EPOCH + elapsed).saturating_add_signed(inner.set_off))
+        HybridTime::from_micros((EPOCH + elapsed).saturating_add_signed(inner.offset_micros))
     }
 
     fn monotonic(&self) -> Duration {

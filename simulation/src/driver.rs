@@ -8,7 +8,7 @@ use duramen_wal::Progress;
 use tokio::sync::Notify;
 
 /// How long the WAL must be idle before it publishes its synced position. A real node uses the same delay.
-const IDLE: Duration = Duration::from_millis(100);
+const IDLE_DELAY: Duration = Duration::from_millis(100);
 
 /// Returns a driver that writes the WAL whenever records are waiting. Each write takes `latency()`, so records submitted in the meantime
 /// are grouped into one frame, as on a real disk.
@@ -27,9 +27,9 @@ pub fn driver(latency: impl Fn() -> Duration + Send + Sync + 'static) -> LogDriv
                 };
                 match progress {
                     Progress::Wrote => {}
-                    Progress::Blocked => tokio::time::sleep(IDLE).await,
+                    Progress::Blocked => tokio::time::sleep(IDLE_DELAY).await,
                     Progress::Idle => {
-                        if tokio::time::timeout(IDLE, work.notified()).await.is_err()
+                        if tokio::time::timeout(IDLE_DELAY, work.notified()).await.is_err()
                             && wal.publish().is_ok_and(|progress| progress == Progress::Idle)
                         {
                             work.notified().await;

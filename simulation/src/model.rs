@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use duramen_types::HybridTime;
 
-use crate::appends::Known;
+use crate::appends::ProducerState;
 
 /// One stream as its users see it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -16,7 +16,7 @@ pub struct Stream {
     pub cursors: BTreeMap<String, u64>,
     pub token: Option<String>,
     /// Deduplication state by producer id. It can only be observed through the response to a retried append.
-    pub producers: BTreeMap<u64, Known>,
+    pub producers: BTreeMap<u64, ProducerState>,
 }
 
 /// The observable state of a stream.

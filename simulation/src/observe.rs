@@ -13,8 +13,8 @@ use crate::player::stream_ref;
 use crate::{Log, Seen};
 
 /// How many times a request is retried after a retryable error.
-const ATTEMPTS: u32 = 3;
-const PAUSE: Duration = Duration::from_secs(1);
+const MAX_RETRIES: u32 = 3;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether the error is a failed request or start, which faults may cause, rather than a mismatch with the model.
 pub fn is_failure(error: &anyhow::Error) -> bool {
@@ -57,7 +57,7 @@ pub async fn now(node: &Node) -> Result<Log> {
 async fn token(node: &Node, stream: &StreamRef) -> Result<String> {
     let other = FencingToken::parse("of nobody")?;
     let replaced =
-        patiently(|| node.set_fencing_token(stream, Some(other.clone()), Some(other.clone()))).await;
+        with_retries(|| node.set_fencing_token(stream, Some(other.clone()), Some(other.clone()))).await;
     match replaced {
         Err(error) if error.code == Code::Fenced => {
             let token = error.more().fencing_token.context("a stream that is said to be fenced is not")?;
@@ -69,12 +69,12 @@ async fn token(node: &Node, stream: &StreamRef) -> Result<String> {
 }
 
 /// Retries `ask` after retryable errors, which include unknown outcomes. Use it only for idempotent requests.
-pub(crate) async fn patiently<T, F: Future<Output = duramen_api::Result<T>>>(
+pub(crate) async fn with_retries<T, F: Future<Output = duramen_api::Result<T>>>(
     mut ask: impl FnMut() -> F,
 ) -> duramen_api::Result<T> {
-    for _ in 0..ATTEMPTS {
+    for _ in 0..MAX_RETRIES {
         match ask().await {
-            Err(error) if error.code.is_retryable() => tokio::time::sleep(PAUSE).await,
+            Err(error) if error.code.is_retryable() => tokio::time::sleep(RETRY_DELAY).await,
             answer => return answer,
         }
     }
@@ -91,14 +91,14 @@ pub async fn as_of(
     for name in streams {
         match read(node, &name, Some(time)).await {
             Ok(values) => drop(found.insert(name, values)),
-            Err(error) if unknown(&error) => {}
+            Err(error) if is_unknown_stream(&error) => {}
             Err(error) => return Err(error.context(format!("reading {name} as of {time}"))),
         }
     }
     Ok(found)
 }
 
-fn unknown(error: &anyhow::Error) -> bool {
+fn is_unknown_stream(error: &anyhow::Error) -> bool {
     error.downcast_ref::<duramen_api::Error>().is_some_and(|error| error.code == Code::UnknownStream)
 }
 

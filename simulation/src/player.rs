@@ -16,7 +16,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 
-use self::append::Owed;
+use self::append::UnackedAppend;
 use crate::{Log, Past, Seen, Stream, observe};
 
 const CURSORS: [&str; 3] = ["billing", "späte Leser", "audit"];
@@ -42,7 +42,7 @@ pub fn stream_ref(name: &str) -> StreamRef {
 /// which. The exception is an idempotent producer's append, which is retried until it gets a response.
 #[derive(Debug, Clone)]
 pub struct Player {
-    streams: BTreeMap<String, Tracked>,
+    streams: BTreeMap<String, TrackedStream>,
     acknowledgements: Vec<Option<Acknowledgement>>,
     /// The allocated producer ids, each with the time by which it was allocated.
     producers: Vec<(ProducerId, HybridTime)>,
@@ -53,16 +53,16 @@ pub struct Player {
 }
 
 #[derive(Debug, Clone, Default)]
-struct Tracked {
+struct TrackedStream {
     now: Option<Stream>,
-    pending: Option<Pending>,
-    owed: Option<Owed>,
+    pending: Option<PendingChange>,
+    unacked: Option<UnackedAppend>,
     past: Past,
 }
 
 /// A requested change with an unknown outcome, and the node's latest time before the request.
 #[derive(Debug, Clone)]
-struct Pending {
+struct PendingChange {
     to: Option<Stream>,
     after: HybridTime,
     /// The `UnknownOutcome` error, if the node returned one.
@@ -72,7 +72,7 @@ struct Pending {
 impl Player {
     /// Creates a player that owns the streams in `names`. Each append uses one of `acknowledgements`.
     pub fn new(names: &[&str], acknowledgements: &[Option<Acknowledgement>]) -> Self {
-        let streams = names.iter().map(|name| ((*name).to_owned(), Tracked::default())).collect();
+        let streams = names.iter().map(|name| ((*name).to_owned(), TrackedStream::default())).collect();
         Self {
             streams,
             acknowledgements: acknowledgements.to_vec(),
@@ -126,15 +126,15 @@ impl Player {
 
     /// Applies one random operation and returns whether it was acknowledged. Fails on a response that a correct log would never give.
     pub async fn play(&mut self, node: &Node, random: &mut StdRng) -> Result<bool> {
-        let open = |stream: &Tracked| stream.pending.is_none() || stream.owed.is_some();
+        let open = |stream: &TrackedStream| stream.pending.is_none() || stream.unacked.is_some();
         let open = self.streams.iter().filter(|(_, stream)| open(stream));
         let Some((name, tracked)) = open.choose(random) else { return Ok(false) };
-        let (name, owed) = (name.clone(), tracked.owed.is_some());
-        let stream = if owed { None } else { tracked.now.clone() };
+        let (name, unacked) = (name.clone(), tracked.unacked.is_some());
+        let stream = if unacked { None } else { tracked.now.clone() };
         (&name, node.latest_time()).hash(&mut self.history);
         let played = match stream {
             Some(stream) => self.play_on(node, &name, stream, random).await,
-            None if owed => self.insist(node, &name).await,
+            None if unacked => self.send_unacked(node, &name).await,
             None => self.create(node, &name).await,
         };
         (played.as_ref().ok(), node.latest_time()).hash(&mut self.history);
@@ -170,7 +170,7 @@ impl Player {
         operation: impl Future<Output = duramen_api::Result<T>>,
     ) -> Result<Option<T>> {
         let stream = self.streams.get_mut(name).expect("the stream is this player's");
-        stream.pending = Some(Pending { to, after: node.latest_time(), answer: None });
+        stream.pending = Some(PendingChange { to, after: node.latest_time(), answer: None });
         match operation.await {
             Ok(answer) => {
                 stream.made(node.latest_time());
@@ -178,7 +178,7 @@ impl Player {
             }
             Err(error) if error.code == Code::UnknownOutcome => {
                 stream.pending =
-                    stream.pending.take().map(|pending| Pending { answer: Some(error), ..pending });
+                    stream.pending.take().map(|pending| PendingChange { answer: Some(error), ..pending });
                 Ok(None)
             }
             Err(error) => {
@@ -200,20 +200,20 @@ impl Player {
     pub fn learn(&mut self, found: &Log, by: HybridTime) -> Result<()> {
         for (name, stream) in &mut self.streams {
             let seen = found.get(name);
-            if let Some(owed) = stream.owed.as_mut().filter(|_| stream.pending.is_some()) {
-                owed.made = owed.is_made(seen);
+            if let Some(unacked) = stream.unacked.as_mut().filter(|_| stream.pending.is_some()) {
+                unacked.made = unacked.is_applied(seen);
             }
             let expected = stream.now.as_ref().map(Stream::seen);
             let possible = stream.pending.as_ref().map(|pending| pending.to.as_ref().map(Stream::seen));
             if possible.as_ref().is_some_and(|possible| possible.as_ref() == seen) {
                 let was_made = true;
-                stream.settle(by, was_made);
+                stream.resolve(by, was_made);
             } else if expected.as_ref() == seen {
                 let was_made = false;
-                stream.settle(by, was_made);
+                stream.resolve(by, was_made);
             } else {
-                let (seen, expected) = (short(seen), short(expected.as_ref()));
-                let possible = possible.map(|possible| short(possible.as_ref()));
+                let (seen, expected) = (summarise(seen), summarise(expected.as_ref()));
+                let possible = possible.map(|possible| summarise(possible.as_ref()));
                 anyhow::bail!("stream {name} is {seen}, it should be {expected} (or {possible:?})");
             }
         }
@@ -232,7 +232,10 @@ impl Player {
                 fits || stream.may_be_changing(time),
                 "stream {name} as of {time} has {:?} records, it should be one of {:?}",
                 values.map(Vec::len),
-                possible.iter().map(|stream| short(stream.map(Stream::seen).as_ref())).collect::<Vec<_>>()
+                possible
+                    .iter()
+                    .map(|stream| summarise(stream.map(Stream::seen).as_ref()))
+                    .collect::<Vec<_>>()
             );
         }
         Ok(())
@@ -246,8 +249,11 @@ impl Player {
             ensure!(
                 possible.iter().any(|stream| is_seen(*stream, seen)) || stream.may_be_changing(time),
                 "stream {name} restored to {time} is {}, it should be one of {:?}",
-                short(seen),
-                possible.iter().map(|stream| short(stream.map(Stream::seen).as_ref())).collect::<Vec<_>>()
+                summarise(seen),
+                possible
+                    .iter()
+                    .map(|stream| summarise(stream.map(Stream::seen).as_ref()))
+                    .collect::<Vec<_>>()
             );
         }
         Ok(())
@@ -263,7 +269,10 @@ impl Player {
             if let Some(now) = possible.into_iter().find(|stream| is_seen(*stream, found.get(name))) {
                 let mut past = Past::default();
                 past.push(HybridTime::ZERO, time, now);
-                streams.insert(name.clone(), Tracked { now: now.cloned(), past, ..Tracked::default() });
+                streams.insert(
+                    name.clone(),
+                    TrackedStream { now: now.cloned(), past, ..TrackedStream::default() },
+                );
             }
         }
         let given = self.producers.iter().filter(|(_, by)| *by <= time).copied();
@@ -277,14 +286,14 @@ impl Player {
     }
 }
 
-impl Tracked {
+impl TrackedStream {
     /// Whether the pending change may have happened by `time`.
     fn may_be_changing(&self, time: HybridTime) -> bool {
         self.pending.as_ref().is_some_and(|pending| pending.after < time)
     }
 
     /// Records the time in the acknowledgement of a producer's latest batch.
-    fn note_answer(&mut self, producer: ProducerId, time: HybridTime) {
+    fn record_ack_time(&mut self, producer: ProducerId, time: HybridTime) {
         for stream in [self.now.as_mut(), self.past.latest_mut()].into_iter().flatten() {
             let known = stream.producers.get_mut(&producer.get());
             if let Some(batch) = known.and_then(|known| known.batches.last_mut()) {
@@ -294,12 +303,12 @@ impl Tracked {
     }
 
     /// Resolves the pending change, if there is one: either it happened by `by`, or it never happened.
-    fn settle(&mut self, by: HybridTime, was_made: bool) {
+    fn resolve(&mut self, by: HybridTime, was_made: bool) {
         if was_made { self.made(by) } else { self.pending = None }
     }
 
     fn made(&mut self, by: HybridTime) {
-        if let Some(Pending { to, after, .. }) = self.pending.take() {
+        if let Some(PendingChange { to, after, .. }) = self.pending.take() {
             self.now = to;
             self.past.push(after, by, self.now.as_ref());
         }
@@ -311,7 +320,7 @@ fn is_seen(stream: Option<&Stream>, seen: Option<&Seen>) -> bool {
 }
 
 /// Summarises a stream for a failure message, without listing its values.
-fn short(seen: Option<&Seen>) -> String {
+fn summarise(seen: Option<&Seen>) -> String {
     match seen {
         None => "absent".to_owned(),
         Some(seen) => {

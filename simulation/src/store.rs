@@ -112,13 +112,13 @@ enum Fault {
     Error,
     Throttled,
     Denied,
-    Refused,
-    LostAnswer,
+    BadRequest,
+    LostResponse,
     AlreadyExists,
-    Lies,
+    AckedButDropped,
     HangsBefore,
     HangsAfter,
-    Damaged,
+    CorruptBody,
 }
 
 impl FaultyStore {
@@ -158,7 +158,7 @@ impl FaultyStore {
         fault
     }
 
-    fn below(&self, end: usize) -> usize {
+    fn random_below(&self, end: usize) -> usize {
         self.state.lock().random.random_range(0..end.max(1))
     }
 }
@@ -188,17 +188,17 @@ impl State {
         } else if hit(weather.denied) {
             Fault::Denied
         } else if hit(weather.refused) {
-            Fault::Refused
+            Fault::BadRequest
         } else if hit(weather.throttled) {
             Fault::Throttled
         } else if hit(weather.hangs) {
             if self.random.random() { Fault::HangsBefore } else { Fault::HangsAfter }
         } else if writes && hit(weather.lost_answers) {
-            if self.random.random() { Fault::LostAnswer } else { Fault::AlreadyExists }
+            if self.random.random() { Fault::LostResponse } else { Fault::AlreadyExists }
         } else if writes && hit(weather.lies) {
-            Fault::Lies
+            Fault::AckedButDropped
         } else if !writes && hit(weather.damaged_bodies) {
-            Fault::Damaged
+            Fault::CorruptBody
         } else {
             Fault::None
         };
@@ -207,7 +207,7 @@ impl State {
     }
 }
 
-fn broken(kind: HttpErrorKind) -> Error {
+fn connection_error(kind: HttpErrorKind) -> Error {
     let cause = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
     Error::Generic { store: "simulated", source: Box::new(HttpError::new(kind, cause)) }
 }
@@ -216,10 +216,10 @@ fn broken(kind: HttpErrorKind) -> Error {
 fn refused(fault: Fault, path: &str) -> Option<Error> {
     let generic = |said: &'static str| Error::Generic { store: "simulated", source: said.into() };
     match fault {
-        Fault::Error => Some(broken(HttpErrorKind::Interrupted)),
+        Fault::Error => Some(connection_error(HttpErrorKind::Interrupted)),
         Fault::Throttled if path.len().is_multiple_of(2) => Some(generic("status code: 503, SlowDown")),
         Fault::Throttled => Some(generic("status code: 429, Too Many Requests")),
-        Fault::Refused => Some(generic("status code: 400 Bad Request: it makes no sense")),
+        Fault::BadRequest => Some(generic("status code: 400 Bad Request: it makes no sense")),
         Fault::Denied => Some(Error::PermissionDenied {
             path: path.to_owned(),
             source: "status code: 403, AccessDenied".into(),
@@ -254,15 +254,15 @@ impl ObjectStore for FaultyStore {
                 let _ = self.inner.put_opts(path, payload, options).await;
                 std::future::pending().await
             }
-            Fault::LostAnswer => {
+            Fault::LostResponse => {
                 let _ = self.inner.put_opts(path, payload, options).await;
-                Err(broken(HttpErrorKind::Timeout))
+                Err(connection_error(HttpErrorKind::Timeout))
             }
             Fault::AlreadyExists => {
                 let _ = self.inner.put_opts(path, payload, options).await;
                 Err(Error::AlreadyExists { path: path.to_string(), source: "status code: 412".into() })
             }
-            Fault::Lies => {
+            Fault::AckedButDropped => {
                 let answer = self.inner.put_opts(path, payload, options).await?;
                 self.inner.delete(path).await?;
                 Ok(answer)
@@ -288,17 +288,17 @@ impl ObjectStore for FaultyStore {
             std::future::pending::<()>().await;
         }
         let found = self.inner.get_opts(path, options).await?;
-        if fault != Fault::Damaged || found.range.is_empty() {
+        if fault != Fault::CorruptBody || found.range.is_empty() {
             return Ok(found);
         }
         let (meta, range, attributes, extensions) =
             (found.meta.clone(), found.range.clone(), found.attributes.clone(), found.extensions.clone());
         let mut body = found.bytes().await?.to_vec();
-        let at = self.below(body.len());
-        if self.below(2) == 0 {
+        let at = self.random_below(body.len());
+        if self.random_below(2) == 0 {
             body.truncate(at);
         } else if let Some(byte) = body.get_mut(at) {
-            *byte ^= 1 << self.below(8);
+            *byte ^= 1 << self.random_below(8);
         }
         let payload = GetResultPayload::Stream(stream::once(async { Ok(Bytes::from(body)) }).boxed());
         Ok(GetResult { payload, meta, range, attributes, extensions })
@@ -322,7 +322,9 @@ impl ObjectStore for FaultyStore {
                 inner.delete(&path).await?;
                 match fault {
                     Fault::HangsAfter => std::future::pending().await,
-                    Fault::LostAnswer | Fault::AlreadyExists => Err(broken(HttpErrorKind::Timeout)),
+                    Fault::LostResponse | Fault::AlreadyExists => {
+                        Err(connection_error(HttpErrorKind::Timeout))
+                    }
                     _ => Ok(path),
                 }
             }
@@ -331,7 +333,7 @@ impl ObjectStore for FaultyStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.listed(prefix, self.inner.list(prefix))
+        self.faulty_listing(prefix, self.inner.list(prefix))
     }
 
     fn list_with_offset(
@@ -339,7 +341,7 @@ impl ObjectStore for FaultyStore {
         prefix: Option<&Path>,
         offset: &Path,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.listed(prefix, self.inner.list_with_offset(prefix, offset))
+        self.faulty_listing(prefix, self.inner.list_with_offset(prefix, offset))
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
@@ -352,7 +354,7 @@ impl ObjectStore for FaultyStore {
 }
 
 impl FaultyStore {
-    fn listed(
+    fn faulty_listing(
         &self,
         prefix: Option<&Path>,
         list: BoxStream<'static, Result<ObjectMeta>>,

@@ -30,7 +30,7 @@ pub struct World {
     pub clock: Arc<SimClock>,
     pub random: Random,
     /// A wrapper through which nodes access the store, if one is set.
-    through: Option<Arc<dyn ObjectStore>>,
+    store_wrapper: Option<Arc<dyn ObjectStore>>,
     latency: Arc<dyn Fn() -> Duration + Send + Sync>,
 }
 
@@ -41,14 +41,14 @@ impl World {
             objects: Arc::new(InMemory::new()),
             clock: Arc::new(SimClock::default()),
             random: Random::from_seed(seed),
-            through: None,
+            store_wrapper: None,
             latency: Arc::new(|| DISK_LATENCY),
         }
     }
 
     /// Routes all store requests through `objects`.
     pub fn reach_store_through(&mut self, objects: Arc<dyn ObjectStore>) {
-        self.through = Some(objects);
+        self.store_wrapper = Some(objects);
     }
 
     /// Sets the maximum duration of a write and its sync, in microseconds. With `stalls`, one write in 300 takes up to 15 seconds.
@@ -66,7 +66,7 @@ impl World {
     /// The archive's store.
     pub fn store(&self) -> Store {
         let direct = || Arc::clone(&self.objects) as Arc<dyn ObjectStore>;
-        let objects = self.through.clone().unwrap_or_else(direct);
+        let objects = self.store_wrapper.clone().unwrap_or_else(direct);
         Store::new(objects, Path::default(), self.clock(), self.random.clone())
     }
 
@@ -96,9 +96,9 @@ impl World {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime needs nothing here");
         runtime.block_on(async {
-            self.clock.begin_life();
+            self.clock.start_process();
             let result = life.await;
-            self.clock.end_life();
+            self.clock.end_process();
             result
         })
     }
@@ -128,7 +128,7 @@ impl World {
             objects: Arc::new(self.objects.fork()),
             clock: Arc::new(self.clock.fork()),
             random: Random::from_seed(seed),
-            through: None,
+            store_wrapper: None,
             latency: Arc::clone(&self.latency),
         }
     }

@@ -14,8 +14,8 @@ mod corrupt_disks;
 mod disks;
 #[path = "clusters/faults.rs"]
 mod faults;
-#[path = "clusters/game.rs"]
-mod game;
+#[path = "clusters/harness.rs"]
+mod harness;
 #[path = "clusters/health.rs"]
 mod health;
 #[path = "clusters/local.rs"]
@@ -33,7 +33,7 @@ mod support;
 use anyhow::{Context as _, Result};
 
 fn main() -> Result<()> {
-    if !support::begins("clusters") {
+    if !support::is_selected("clusters") {
         return Ok(());
     }
     if let Some(seed) = support::setting::<u64>("DURAMEN_SIM_CLUSTER_SEED") {
@@ -51,7 +51,7 @@ fn main() -> Result<()> {
     }
     if support::setting::<u64>("DURAMEN_SIM_FIRST").is_none() {
         runner::for_each(0..cases.len() as u64, |number| {
-            println!("{}", runner::again("DURAMEN_SIM_CLUSTER_CASE", number)?);
+            println!("{}", runner::run_child("DURAMEN_SIM_CLUSTER_CASE", number)?);
             Ok(())
         })?;
     }

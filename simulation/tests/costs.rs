@@ -12,9 +12,9 @@ use duramen_simulation::{Bill, CountingStore, FaultyStore, Weather, World, local
 use duramen_types::{HybridTime, ShardId, shard_of};
 
 /// The period over which requests are counted, and how many such periods make an hour.
-const COUNTED: Duration = Duration::from_secs(600);
-const AN_HOUR: u64 = 6;
-const SHUTDOWN: Duration = Duration::from_secs(20);
+const SAMPLE_PERIOD: Duration = Duration::from_secs(600);
+const SAMPLES_PER_HOUR: u64 = 6;
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The default configuration with two changes: no hourly snapshots, which are counted separately, and smaller WAL segments for the
 /// simulated disk.
@@ -55,7 +55,7 @@ fn one_in_every_shard() -> Vec<String> {
 async fn hour(node: &Node, store: &CountingStore, streams: &[String], records: usize) -> Bill {
     let before = store.bill();
     let mut second = tokio::time::interval(Duration::from_secs(1));
-    for _ in 0..COUNTED.as_secs() {
+    for _ in 0..SAMPLE_PERIOD.as_secs() {
         second.tick().await;
         for stream in streams.iter().cycle().take(records * streams.len()) {
             append(node, stream).await;
@@ -63,7 +63,11 @@ async fn hour(node: &Node, store: &CountingStore, streams: &[String], records: u
     }
     second.tick().await;
     let counted = store.bill().since(before);
-    Bill { put: counted.put * AN_HOUR, get: counted.get * AN_HOUR, list: counted.list * AN_HOUR }
+    Bill {
+        put: counted.put * SAMPLES_PER_HOUR,
+        get: counted.get * SAMPLES_PER_HOUR,
+        list: counted.list * SAMPLES_PER_HOUR,
+    }
 }
 
 const LOADS: [&str; 4] = [
@@ -99,7 +103,7 @@ fn assert_documented(load: &str, found: Bill) {
 }
 
 #[test]
-fn a_months_price_is_that_of_its_requests() {
+fn documented_monthly_price_matches_request_counts() {
     for load in LOADS {
         let hour = documented(load);
         let thousandths = |requests: u64, dollars: f64| f64::from(u32::try_from(requests).unwrap()) * dollars;
@@ -109,7 +113,7 @@ fn a_months_price_is_that_of_its_requests() {
 }
 
 #[test]
-fn an_hour_takes_the_requests_that_the_document_says() {
+fn hourly_requests_match_the_documented_counts() {
     let (world, store) = world();
     world.live(async {
         let node = Node::start_in(world.environment(), &defaults()).await.unwrap();
@@ -136,12 +140,12 @@ fn an_hour_takes_the_requests_that_the_document_says() {
             idle,
             Bill { put: hour.put + run.put, get: hour.get + run.get, list: hour.list + run.list },
         );
-        node.shutdown(SHUTDOWN).await.unwrap();
+        node.shutdown(SHUTDOWN_TIMEOUT).await.unwrap();
     });
 }
 
 #[test]
-fn in_bad_weather_an_hour_takes_what_is_asked_again() {
+fn store_faults_add_less_than_a_quarter_more_requests() {
     let mut world = World::new(1);
     let faulty = FaultyStore::new(Arc::clone(&world.objects) as _, 1);
     // One request in ten fails.
@@ -159,7 +163,7 @@ fn in_bad_weather_an_hour_takes_what_is_asked_again() {
 }
 
 /// The number of archived segments that contain a record of the sparse stream.
-const SPARSE: u64 = 1000;
+const SPARSE_SEGMENTS: u64 = 1000;
 
 async fn read(node: &Node, stream: &str) -> u64 {
     let request = ReadRequest {
@@ -179,7 +183,7 @@ async fn read(node: &Node, stream: &str) -> u64 {
 }
 
 #[test]
-fn a_sparse_stream_is_read_with_two_requests_for_each_segment_that_has_it() {
+fn sparse_stream_read_takes_two_requests_per_segment() {
     let (world, store) = world();
     let mut config = defaults();
     config.cluster.shards = Some(1);
@@ -187,7 +191,7 @@ fn a_sparse_stream_is_read_with_two_requests_for_each_segment_that_has_it() {
     world.live(async {
         let node = Node::start_in(world.environment(), &config).await.unwrap();
         append(&node, "early").await;
-        for _ in 0..SPARSE {
+        for _ in 0..SPARSE_SEGMENTS {
             append(&node, "sparse").await;
             for _ in 0..3 {
                 append(&node, "dense").await;
@@ -196,7 +200,7 @@ fn a_sparse_stream_is_read_with_two_requests_for_each_segment_that_has_it() {
         }
         append(&node, "late").await;
         node.archive_flush().await.unwrap();
-        node.shutdown(SHUTDOWN).await.unwrap();
+        node.shutdown(SHUTDOWN_TIMEOUT).await.unwrap();
     });
     let store_of = |world: &World| world.store();
     let branch = |name: &str| duramen_types::BranchName::parse(name).unwrap();
@@ -217,7 +221,7 @@ fn a_sparse_stream_is_read_with_two_requests_for_each_segment_that_has_it() {
         for (stream, records, most) in [
             ("early", 1, documented("one record in one of 1,000 segments").get),
             ("late", 1, documented("one record in one of 1,000 segments").get),
-            ("sparse", SPARSE, documented("one record in each of 1,000 segments").get),
+            ("sparse", SPARSE_SEGMENTS, documented("one record in each of 1,000 segments").get),
         ] {
             let before = store.bill();
             assert_eq!(read(&node, stream).await, records, "{stream}");
@@ -228,7 +232,7 @@ fn a_sparse_stream_is_read_with_two_requests_for_each_segment_that_has_it() {
                 "{stream}: {bill:?}, at most {most}"
             );
         }
-        node.shutdown(SHUTDOWN).await.unwrap();
+        node.shutdown(SHUTDOWN_TIMEOUT).await.unwrap();
     });
 }
 
@@ -246,7 +250,7 @@ async fn archive_slowly(world: &World, node: &Node, records: u64) {
 }
 
 #[test]
-fn an_old_archive_is_opened_listed_and_verified_with_as_few_requests_as_a_young_one() {
+fn start_list_and_verify_costs_do_not_grow_with_archive_age() {
     let (world, store) = world();
     let mut config = defaults();
     config.cluster.shards = Some(1);
@@ -264,7 +268,7 @@ fn an_old_archive_is_opened_listed_and_verified_with_as_few_requests_as_a_young_
         world.live(async {
             let node = Node::start_in(world.environment(), &config).await.unwrap();
             archive_slowly(&world, &node, age - archived).await;
-            node.shutdown(SHUTDOWN).await.unwrap();
+            node.shutdown(SHUTDOWN_TIMEOUT).await.unwrap();
             verify(false).await;
         });
         let asked = world.live(async {
@@ -275,7 +279,7 @@ fn an_old_archive_is_opened_listed_and_verified_with_as_few_requests_as_a_young_
             }
             let started = store.bill();
             archive_slowly(&world, &node, 2).await;
-            node.shutdown(SHUTDOWN).await.unwrap();
+            node.shutdown(SHUTDOWN_TIMEOUT).await.unwrap();
             let stopped = store.bill();
             duramen_restore::list(&world.store()).await.unwrap();
             let listed = store.bill();

@@ -11,7 +11,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore as _, ObjectStoreExt as _};
 
 const SHARDS: u16 = 2;
-const SHUTDOWN: Duration = Duration::from_secs(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Appends one record to each of `streams`.
 async fn append_everywhere(node: &Node, streams: &[String]) -> Result<()> {
@@ -34,7 +34,7 @@ async fn objects(world: &World, folder: &str) -> Result<Vec<Path>> {
 }
 
 #[test]
-fn a_shard_that_can_not_be_archived_holds_up_no_other_and_goes_on_once_it_can() -> Result<()> {
+fn unarchivable_shard_blocks_no_other_and_later_resumes() -> Result<()> {
     let streams: Vec<String> = (1..=SHARDS)
         .filter_map(|shard| {
             let named = (0..1000).map(|n| format!("s{n}"));
@@ -89,13 +89,13 @@ fn a_shard_that_can_not_be_archived_holds_up_no_other_and_goes_on_once_it_can() 
         ensure!(archive.lag_entries == 0 && archive.troubles.is_empty(), "it does not recover: {archive:?}");
         ensure!(archive.closed_through > before, "what it archived is closed, too: {archive:?}");
         node.archive_flush().await?;
-        node.shutdown(SHUTDOWN).await?;
+        node.shutdown(SHUTDOWN_TIMEOUT).await?;
         Ok(())
     })
 }
 
 #[test]
-fn a_read_of_a_damaged_object_names_it_and_gives_nothing_wrong() -> Result<()> {
+fn read_of_corrupt_object_fails_and_names_the_object() -> Result<()> {
     let world = World::new(2);
     world.live(async {
         let node = Node::start_in(world.environment(), &config()).await?;
@@ -137,13 +137,13 @@ fn a_read_of_a_damaged_object_names_it_and_gives_nothing_wrong() -> Result<()> {
             "{} values",
             values.len()
         );
-        node.shutdown(SHUTDOWN).await?;
+        node.shutdown(SHUTDOWN_TIMEOUT).await?;
         Ok(())
     })
 }
 
 #[test]
-fn a_node_that_starts_writes_nothing_behind_a_missing_manifest() -> Result<()> {
+fn restarted_node_writes_nothing_past_a_missing_manifest() -> Result<()> {
     let world = World::new(3);
     let streams = ["orders".to_owned()];
     let shard = shard_of(&stream_ref("orders").tenant, &stream_ref("orders").name, SHARDS);
@@ -154,7 +154,7 @@ fn a_node_that_starts_writes_nothing_behind_a_missing_manifest() -> Result<()> {
             append_everywhere(&node, &streams).await?;
             node.archive_flush().await?;
         }
-        node.shutdown(SHUTDOWN).await?;
+        node.shutdown(SHUTDOWN_TIMEOUT).await?;
         let missing = objects(&world, &folder).await?.into_iter().nth_back(1).context("it is archived")?;
         let manifest = world.objects.get(&missing).await?.bytes().await?;
         world.objects.delete(&missing).await?;
@@ -172,7 +172,7 @@ fn a_node_that_starts_writes_nothing_behind_a_missing_manifest() -> Result<()> {
         tokio::time::sleep(Duration::from_secs(120)).await;
         let archive = node.archive_status().await?;
         ensure!(archive.lag_entries == 0 && archive.troubles.is_empty(), "it does not recover: {archive:?}");
-        node.shutdown(SHUTDOWN).await?;
+        node.shutdown(SHUTDOWN_TIMEOUT).await?;
         Ok(())
     })
 }

@@ -25,21 +25,21 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 const ROUNDS: u32 = 30;
-const SHUTDOWN: Duration = Duration::from_secs(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn main() -> Result<()> {
-    if !support::begins("damaged_copies") {
+    if !support::is_selected("damaged_copies") {
         return Ok(());
     }
     let seed: u64 = support::setting("DURAMEN_DAMAGE_SEED").unwrap_or(1);
     let bits: usize = support::setting("DURAMEN_DAMAGE_BITS").unwrap_or(2);
-    let counts = support::seeded(seed, || Game::new(seed)?.play(bits));
+    let counts = support::seeded(seed, || Harness::new(seed)?.play(bits));
     let counts = counts.with_context(|| format!("again with DURAMEN_DAMAGE_SEED={seed}"))?;
     println!("seed {seed}: {counts:?}");
     for (kind, count) in [("segments", counts.segments), ("snapshots", counts.snapshots)] {
         ensure!(count > 0, "there were no {kind} to damage");
     }
-    ensure!(counts.mended > 0, "no damage was ever met");
+    ensure!(counts.recovered > 0, "no damage was ever met");
     Ok(())
 }
 
@@ -49,24 +49,24 @@ struct Counts {
     segments: u32,
     snapshots: u32,
     harmless: u32,
-    mended: u32,
+    recovered: u32,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Damage {
+enum DiskFault {
     Bit { byte: usize, bit: u8 },
     Unreadable,
 }
 
 /// When the fault is injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum When {
+enum FaultTiming {
     BeforeTheFirstStart,
     BeforeALaterStart,
     WhileItRuns,
 }
 
-struct Game {
+struct Harness {
     world: World,
     players: Vec<Player>,
     config: Config,
@@ -74,7 +74,7 @@ struct Game {
     _directory: tempfile::TempDir,
 }
 
-impl Game {
+impl Harness {
     fn new(seed: u64) -> Result<Self> {
         let levels = [None, Some(Acknowledgement::Archived)];
         let directory = tempfile::tempdir()?;
@@ -94,18 +94,22 @@ impl Game {
         let (mut counts, mut failed) = (Counts::default(), Vec::new());
         for file in copies(&self.config.node.data.join("hydrated"))? {
             let content = std::fs::read(&file)?;
-            let mut damages = vec![Damage::Unreadable];
+            let mut damages = vec![DiskFault::Unreadable];
             for at in 0..bits {
                 let byte = if at == 0 { 0 } else { self.random.random_range(0..content.len()) };
-                damages.push(Damage::Bit { byte, bit: self.random.random_range(0..8) });
+                damages.push(DiskFault::Bit { byte, bit: self.random.random_range(0..8) });
             }
             for damage in damages {
-                for when in [When::BeforeTheFirstStart, When::BeforeALaterStart, When::WhileItRuns] {
-                    let world = if when == When::BeforeTheFirstStart { &fresh } else { &started };
-                    let mended = self.damaged(&world.fork(3), &file, damage, when);
-                    put_back(&file, &content)?;
-                    match mended.with_context(|| format!("{damage:?} in {}, {when:?}", file.display())) {
-                        Ok(true) => counts.mended += 1,
+                for when in [
+                    FaultTiming::BeforeTheFirstStart,
+                    FaultTiming::BeforeALaterStart,
+                    FaultTiming::WhileItRuns,
+                ] {
+                    let world = if when == FaultTiming::BeforeTheFirstStart { &fresh } else { &started };
+                    let recovered = self.run_with_fault(&world.fork(3), &file, damage, when);
+                    restore_file(&file, &content)?;
+                    match recovered.with_context(|| format!("{damage:?} in {}, {when:?}", file.display())) {
+                        Ok(true) => counts.recovered += 1,
                         Ok(false) => counts.harmless += 1,
                         Err(error) => failed.push(format!("{error:#}")),
                     }
@@ -134,34 +138,41 @@ impl Game {
             }
             node.archive_flush().await?;
             node.snapshot().await?;
-            node.shutdown(SHUTDOWN).await?;
+            node.shutdown(SHUTDOWN_TIMEOUT).await?;
             anyhow::Ok(())
         })?;
         world.restore(config, 1)?;
         world.disk.kill();
         let hydrated = config.node.data.join("hydrated");
         for file in world.disk.files().into_iter().filter(|file| file.starts_with(&hydrated)) {
-            put_back(&file, &world.disk.content(&file)?)?;
+            restore_file(&file, &world.disk.content(&file)?)?;
         }
         Ok(())
     }
 
     /// Injects one fault, and runs a repair if the node reports it. Returns whether a repair was needed.
-    fn damaged(&mut self, world: &World, file: &Path, damage: Damage, when: When) -> Result<bool> {
-        if when != When::WhileItRuns {
-            harm(file, damage)?;
+    fn run_with_fault(
+        &mut self,
+        world: &World,
+        file: &Path,
+        damage: DiskFault,
+        when: FaultTiming,
+    ) -> Result<bool> {
+        if when != FaultTiming::WhileItRuns {
+            inject_fault(file, damage)?;
         }
         // If the fault had no effect, restart once more: the node must either still be correct or report the fault then.
-        let running = (when == When::WhileItRuns).then_some((file, damage));
-        let said = match self.live(world, running)? {
+        let running = (when == FaultTiming::WhileItRuns).then_some((file, damage));
+        let reported = match self.live(world, running)? {
             None => self.live(world, None)?,
-            said => said,
+            reported => reported,
         };
-        let Some(said) = said else { return Ok(false) };
+        let Some(reported) = reported else { return Ok(false) };
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let says =
-            said.contains(name) && said.contains("hydrated/") && said.contains("duramen-restore repair");
-        ensure!(says, "it does not say which file it is, and what to do: {said}");
+        let says = reported.contains(name)
+            && reported.contains("hydrated/")
+            && reported.contains("duramen-restore repair");
+        ensure!(says, "it does not say which file it is, and what to do: {reported}");
         let options = RepairOptions { disk: Arc::new(world.disk.clone()), ..RepairOptions::default() };
         let data = &self.config.node.data;
         let repaired =
@@ -170,18 +181,18 @@ impl Game {
         ensure!(repaired.removed == [file] && repaired.lost_nothing(), "{repaired:?}");
         // The repair removed the file only from the simulated disk.
         remove(file)?;
-        let said = self.live(world, None)?;
-        ensure!(said.is_none(), "after the repair it says {said:?}");
+        let reported = self.live(world, None)?;
+        ensure!(reported.is_none(), "after the repair it says {reported:?}");
         Ok(true)
     }
 
     /// Starts the node and reads all current and some past data. Returns the error that the node reported, if any.
-    fn live(&mut self, world: &World, damaged: Option<(&Path, Damage)>) -> Result<Option<String>> {
+    fn live(&mut self, world: &World, run_with_fault: Option<(&Path, DiskFault)>) -> Result<Option<String>> {
         let Self { players, config, random, .. } = self;
         let life = world.live(async {
             let node = Node::start_in(world.environment(), config).await?;
-            if let Some((file, damage)) = damaged {
-                harm(file, damage)?;
+            if let Some((file, damage)) = run_with_fault {
+                inject_fault(file, damage)?;
             }
             for player in &mut *players {
                 player.check(&node).await?;
@@ -202,15 +213,15 @@ impl Game {
     }
 }
 
-fn harm(file: &Path, damage: Damage) -> Result<()> {
+fn inject_fault(file: &Path, damage: DiskFault) -> Result<()> {
     match damage {
-        Damage::Bit { byte, bit } => {
+        DiskFault::Bit { byte, bit } => {
             let mut content = std::fs::read(file)?;
             *content.get_mut(byte).context("it is within the file")? ^= 1 << bit;
             Ok(std::fs::write(file, content)?)
         }
         // A symlink to itself exists but can't be opened.
-        Damage::Unreadable => {
+        DiskFault::Unreadable => {
             std::fs::remove_file(file)?;
             Ok(std::os::unix::fs::symlink(file, file)?)
         }
@@ -225,7 +236,7 @@ fn remove(file: &Path) -> Result<()> {
     }
 }
 
-fn put_back(file: &Path, content: &[u8]) -> Result<()> {
+fn restore_file(file: &Path, content: &[u8]) -> Result<()> {
     remove(file)?;
     std::fs::create_dir_all(file.parent().context("it is in a folder")?)?;
     Ok(std::fs::write(file, content)?)

@@ -5,8 +5,8 @@
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 
-#[path = "damaged_disk/mending.rs"]
-mod mending;
+#[path = "damaged_disk/remedies.rs"]
+mod remedies;
 mod support;
 
 use std::collections::BTreeMap;
@@ -23,23 +23,23 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 /// How many rounds of operations are archived, and how many unarchived rounds follow them.
-const ARCHIVED: u32 = 24;
-const NOT_ARCHIVED: u32 = 4;
+const ARCHIVED_ROUNDS: u32 = 24;
+const UNARCHIVED_ROUNDS: u32 = 4;
 /// Seeds that are multiples of this number run on a hydrated directory.
-const RESTORED: u64 = 3;
+const RESTORED_SEED_INTERVAL: u64 = 3;
 const KINDS: &[&str] = &["log", "checkpoint", "index", "node.json", "archived.json"];
 const RESTORED_KINDS: &[&str] = &["log", "node.json", "restore.json", "activated.json", "archived.json"];
-const SHUTDOWN: Duration = Duration::from_secs(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn main() -> Result<()> {
-    if !support::begins("damaged_disk") {
+    if !support::is_selected("damaged_disk") {
         return Ok(());
     }
     let first: u64 = support::setting("DURAMEN_DAMAGE_SEED").unwrap_or(1);
     let count: u64 = support::setting("DURAMEN_DAMAGE_SEEDS").unwrap_or(3);
     let bits: usize = support::setting("DURAMEN_DAMAGE_BITS").unwrap_or(4);
     for seed in first..first.saturating_add(count) {
-        let counts = support::seeded(seed, || Game::new(seed).play(bits));
+        let counts = support::seeded(seed, || Harness::new(seed).play(bits));
         let counts = counts.with_context(|| {
             format!(
                 "seed {seed}; again with DURAMEN_DAMAGE_SEED={seed} DURAMEN_DAMAGE_SEEDS=1 \
@@ -47,7 +47,7 @@ fn main() -> Result<()> {
             )
         })?;
         println!("seed {seed}: {counts:?}");
-        let restored = seed.is_multiple_of(RESTORED);
+        let restored = seed.is_multiple_of(RESTORED_SEED_INTERVAL);
         let kinds = if restored { RESTORED_KINDS } else { KINDS };
         for kind in kinds {
             ensure!(counts.contains_key(*kind), "there was no {kind} to damage: {counts:?}");
@@ -62,7 +62,7 @@ struct Counts {
     /// The fault had no effect.
     harmless: u32,
     /// The fault was reported, and a repair or a restart recovered all data.
-    mended: u32,
+    recovered: u32,
     /// The fault was repaired, and data that only the corrupt file held was reported as lost.
     gone: u32,
     /// The fault was reported but can't be repaired, so the node was rebuilt from the archive.
@@ -73,8 +73,8 @@ impl Counts {
     fn count(&mut self, outcome: &Outcome) {
         *match outcome {
             Outcome::Harmless => &mut self.harmless,
-            Outcome::Mended => &mut self.mended,
-            Outcome::Gone => &mut self.gone,
+            Outcome::Recovered => &mut self.recovered,
+            Outcome::DataLost => &mut self.gone,
             Outcome::Rebuilt => &mut self.rebuilt,
         } += 1;
     }
@@ -82,12 +82,12 @@ impl Counts {
 
 /// A disk fault.
 #[derive(Debug, Clone, Copy)]
-enum Damage {
+enum DiskFault {
     Bit { byte: u64, bit: u8 },
     Unreadable,
 }
 
-struct Game {
+struct Harness {
     seed: u64,
     world: World,
     players: Vec<Player>,
@@ -96,7 +96,7 @@ struct Game {
     archived: HybridTime,
 }
 
-impl Game {
+impl Harness {
     fn new(seed: u64) -> Self {
         let levels = [None, Some(Acknowledgement::Local), Some(Acknowledgement::Archived)];
         let mut config = config();
@@ -116,7 +116,7 @@ impl Game {
     fn play(mut self, bits: usize) -> Result<BTreeMap<&'static str, Counts>> {
         self.operate().context("before any damage")?;
         self.world.disk.kill();
-        if self.seed.is_multiple_of(RESTORED) {
+        if self.seed.is_multiple_of(RESTORED_SEED_INTERVAL) {
             self.restore().context("before any damage")?;
         }
         let mut random = StdRng::seed_from_u64(self.seed);
@@ -127,17 +127,17 @@ impl Game {
             let content = self.world.disk.content(&file)?;
             // Skip the preallocated zeros at the end, which hold no data.
             let written = content.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-            let mut damages = vec![Damage::Unreadable];
+            let mut damages = vec![DiskFault::Unreadable];
             for at in 0..bits {
                 let byte = if at == 0 { 0 } else { random.random_range(0..written.max(1)) };
-                damages.push(Damage::Bit { byte: byte as u64, bit: random.random_range(0..8) });
+                damages.push(DiskFault::Bit { byte: byte as u64, bit: random.random_range(0..8) });
             }
             for damage in damages {
                 for running in [false, true] {
                     let seed = random.random();
-                    let game = self.fork(seed).damaged(&file, kind, damage, running);
+                    let harness = self.fork(seed).damaged(&file, kind, damage, running);
                     let what = || format!("{damage:?} in {}, running: {running}", file.display());
-                    match game.with_context(what) {
+                    match harness.with_context(what) {
                         Ok(outcome) => counts.entry(kind).or_default().count(&outcome),
                         Err(error) => failed.push(format!("{error:#}")),
                     }
@@ -146,7 +146,7 @@ impl Game {
         }
         for _ in 0..4 * bits {
             let seed = random.random();
-            match self.fork(seed).damaged_at_work(&mut StdRng::seed_from_u64(seed)) {
+            match self.fork(seed).corrupt_open_segment(&mut StdRng::seed_from_u64(seed)) {
                 Ok(outcome) => counts.entry("log at work").or_default().count(&outcome),
                 Err(error) => failed.push(format!("at work, {seed}: {error:#}")),
             }
@@ -161,8 +161,8 @@ impl Game {
         world.live(async {
             let mut random = StdRng::seed_from_u64(*seed);
             let node = Node::start_in(world.environment(), config).await?;
-            for round in 0..ARCHIVED + NOT_ARCHIVED {
-                if round == ARCHIVED {
+            for round in 0..ARCHIVED_ROUNDS + UNARCHIVED_ROUNDS {
+                if round == ARCHIVED_ROUNDS {
                     *archived = node.latest_time();
                     node.archive_flush().await?;
                 }
@@ -183,28 +183,28 @@ impl Game {
                 player.check(&node).await?;
             }
             node.archive_flush().await?;
-            node.shutdown(SHUTDOWN).await?;
+            node.shutdown(SHUTDOWN_TIMEOUT).await?;
             anyhow::Ok(())
         })?;
         world.restore(config, *seed)?;
-        let said = self.live(None)?;
-        ensure!(said.is_none(), "what was restored does not start: {said:?}");
+        let reported = self.live(None)?;
+        ensure!(reported.is_none(), "what was restored does not start: {reported:?}");
         Ok(())
     }
 
-    fn damage(&self, file: &Path, damage: Damage) -> Result<()> {
+    fn damage(&self, file: &Path, damage: DiskFault) -> Result<()> {
         match damage {
-            Damage::Bit { byte, bit } => self.world.disk.flip_bit(file, byte, bit)?,
-            Damage::Unreadable => self.world.disk.set_unreadable(file, true)?,
+            DiskFault::Bit { byte, bit } => self.world.disk.flip_bit(file, byte, bit)?,
+            DiskFault::Unreadable => self.world.disk.set_unreadable(file, true)?,
         }
         Ok(())
     }
 
-    fn damaged(mut self, file: &Path, kind: &str, damage: Damage, running: bool) -> Result<Outcome> {
+    fn damaged(mut self, file: &Path, kind: &str, damage: DiskFault, running: bool) -> Result<Outcome> {
         let before = self.world.disk.content(file)?;
-        let mut turned = before.clone();
-        if let Damage::Bit { byte, bit } = damage
-            && let Some(byte) = turned.get_mut(usize::try_from(byte)?)
+        let mut flipped = before.clone();
+        if let DiskFault::Bit { byte, bit } = damage
+            && let Some(byte) = flipped.get_mut(usize::try_from(byte)?)
         {
             *byte ^= 1 << bit;
         }
@@ -212,40 +212,43 @@ impl Game {
             self.damage(file, damage)?;
         }
         // If the fault had no effect, restart once more: the node must either still be correct or report the fault then.
-        let said = match self.live(running.then_some((file, damage)))? {
+        let reported = match self.live(running.then_some((file, damage)))? {
             None => self.live(None)?,
-            said => said,
+            reported => reported,
         };
         if kind == "archived.json" {
-            ensure!(said.is_none(), "the note means nothing, and it says: {said:?}");
+            ensure!(reported.is_none(), "the note means nothing, and it says: {reported:?}");
             // Identifiers are case-insensitive, so a flip that only changes case is harmless.
-            let wrong = Some(&*turned).filter(|turned| !turned.eq_ignore_ascii_case(&before));
-            self.written_anew(file, wrong)?;
+            let wrong = Some(&*flipped).filter(|flipped| !flipped.eq_ignore_ascii_case(&before));
+            self.check_rewritten(file, wrong)?;
         }
-        let Some(said) = said else { return Ok(Outcome::Harmless) };
-        if kind.ends_with(".json") && matches!(damage, Damage::Bit { .. }) {
+        let Some(reported) = reported else { return Ok(Outcome::Harmless) };
+        if kind.ends_with(".json") && matches!(damage, DiskFault::Bit { .. }) {
             // A flipped bit in an identifier makes the directory appear to belong to another node or branch.
             ensure!(
-                says(&said, file) || says_whose(&said),
-                "it does not say whose it is, and what to do: {said}"
+                names_file_and_remedy(&reported, file) || names_identity_and_remedy(&reported),
+                "it does not say whose it is, and what to do: {reported}"
             );
-            return self.rebuilt().with_context(|| format!("it said: {said}"));
+            return self.rebuilt().with_context(|| format!("it said: {reported}"));
         }
-        if kind == "log" && said.contains(mending::LOST) {
+        if kind == "log" && reported.contains(remedies::LOST_ENTRIES_MESSAGE) {
             // A corrupt last frame looks like a write torn by a power cut, but the checkpoint shows that entries are missing.
-            return self.repaired().with_context(|| format!("it said: {said}"));
+            return self.repaired().with_context(|| format!("it said: {reported}"));
         }
-        ensure!(says(&said, file), "it does not say which file it is, and what to do: {said}");
-        self.mended(file, kind, damage).with_context(|| format!("it said: {said}"))
+        ensure!(
+            names_file_and_remedy(&reported, file),
+            "it does not say which file it is, and what to do: {reported}"
+        );
+        self.apply_remedy(file, kind, damage).with_context(|| format!("it said: {reported}"))
     }
 
     /// Flips a bit in the open WAL segment between two writes.
-    fn damaged_at_work(mut self, random: &mut StdRng) -> Result<Outcome> {
+    fn corrupt_open_segment(mut self, random: &mut StdRng) -> Result<Outcome> {
         let Self { world, players, config, .. } = &mut self;
-        let (mut file, mut damage) = (PathBuf::new(), Damage::Unreadable);
+        let (mut file, mut damage) = (PathBuf::new(), DiskFault::Unreadable);
         let life = world.live(async {
             let node = Node::start_in(world.environment(), config).await?;
-            for _ in 0..NOT_ARCHIVED {
+            for _ in 0..UNARCHIVED_ROUNDS {
                 for player in &mut *players {
                     player.play(&node, random).await?;
                 }
@@ -258,7 +261,7 @@ impl Game {
             file = world.disk.files().into_iter().rfind(is_segment).context("the node has a log")?;
             let written = world.disk.content(&file)?.iter().rposition(|byte| *byte != 0).unwrap_or(0);
             let (byte, bit) = (random.random_range(0..=written as u64), random.random_range(0..8));
-            damage = Damage::Bit { byte, bit };
+            damage = DiskFault::Bit { byte, bit };
             world.disk.flip_bit(&file, byte, bit)?;
             for player in &mut *players {
                 player.check(&node).await?;
@@ -267,29 +270,32 @@ impl Game {
             anyhow::Ok(())
         });
         world.disk.kill();
-        let said = match life {
+        let reported = match life {
             Ok(()) => self.live(None)?,
             Err(error) if is_failure(&error) => Some(format!("{error:#}")),
             Err(error) => return Err(error),
         };
-        let Some(said) = said else { return Ok(Outcome::Harmless) };
-        let what = format!("{damage:?} in {}, it said: {said}", file.display());
-        if said.contains(mending::LOST) {
+        let Some(reported) = reported else { return Ok(Outcome::Harmless) };
+        let what = format!("{damage:?} in {}, it said: {reported}", file.display());
+        if reported.contains(remedies::LOST_ENTRIES_MESSAGE) {
             return self.repaired().context(what);
         }
-        ensure!(says(&said, &file), "it does not say which file it is, and what to do: {what}");
-        self.mended(&file, "log", damage).context(what)
+        ensure!(
+            names_file_and_remedy(&reported, &file),
+            "it does not say which file it is, and what to do: {what}"
+        );
+        self.apply_remedy(&file, "log", damage).context(what)
     }
 
     /// Starts the node, optionally corrupts a file, and reads everything. Returns the error that the node reported, if any.
-    fn live(&mut self, damaged: Option<(&Path, Damage)>) -> Result<Option<String>> {
+    fn live(&mut self, damaged: Option<(&Path, DiskFault)>) -> Result<Option<String>> {
         let Self { world, players, config, .. } = self;
         let life = world.live(async {
             let node = Node::start_in(world.environment(), config).await?;
             if let Some((file, damage)) = damaged {
                 let done = match damage {
-                    Damage::Bit { byte, bit } => world.disk.flip_bit(file, byte, bit),
-                    Damage::Unreadable => world.disk.set_unreadable(file, true),
+                    DiskFault::Bit { byte, bit } => world.disk.flip_bit(file, byte, bit),
+                    DiskFault::Unreadable => world.disk.set_unreadable(file, true),
                 };
                 match done {
                     // The start has replaced the open segment.
@@ -314,8 +320,8 @@ impl Game {
 #[derive(Debug)]
 enum Outcome {
     Harmless,
-    Mended,
-    Gone,
+    Recovered,
+    DataLost,
     Rebuilt,
 }
 
@@ -335,7 +341,7 @@ fn kind(data: &Path, file: &Path) -> Option<&'static str> {
 }
 
 /// Whether an error message names the file and a remedy.
-fn says(report: &str, file: &Path) -> bool {
+fn names_file_and_remedy(report: &str, file: &Path) -> bool {
     let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     // A spare file may have become a segment by now.
     let named = report.contains(name) || name.starts_with("spare-") && report.contains(".wal");
@@ -343,7 +349,7 @@ fn says(report: &str, file: &Path) -> bool {
 }
 
 /// Whether an error message names an identity mismatch and a remedy.
-fn says_whose(report: &str) -> bool {
+fn names_identity_and_remedy(report: &str) -> bool {
     let whose = ["node", "cluster", "archive", "branch", "format version"];
     let todo = [
         "use that one's",

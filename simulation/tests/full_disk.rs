@@ -8,68 +8,68 @@
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 
-#[path = "support/game.rs"]
-mod game;
-#[path = "full_disk/life.rs"]
-mod life;
+#[path = "support/harness.rs"]
+mod harness;
+#[path = "full_disk/node.rs"]
+mod node;
 #[path = "full_disk/probe.rs"]
 mod probe;
-#[path = "full_disk/restoring.rs"]
-mod restoring;
+#[path = "full_disk/restores.rs"]
+mod restores;
 #[path = "support/runner.rs"]
 mod runner;
 mod support;
 
 use anyhow::{Context, Result, ensure};
 
-use self::game::Game;
-use self::life::Then;
+use self::harness::Harness;
+use self::node::NextEvent;
 
 /// If this variable is set, the binary runs only that seed. The runner starts one process per seed.
-const GAME: &str = "DURAMEN_FULL_DISK_GAME";
+const SEED_VARIABLE: &str = "DURAMEN_FULL_DISK_GAME";
 
 fn main() -> Result<()> {
-    if !support::begins("full_disk") {
+    if !support::is_selected("full_disk") {
         return Ok(());
     }
     if let Some(full) = support::setting::<String>("DURAMEN_FULL_DISK") {
         let (seed, at) = full.split_once(':').context("DURAMEN_FULL_DISK is SEED:OPERATION")?;
         let (seed, at) = (seed.parse()?, at.parse()?);
-        return Then::ALL.into_iter().try_for_each(|then| full_at(seed, at, then, true));
+        return NextEvent::ALL.into_iter().try_for_each(|then| full_at(seed, at, then, true));
     }
     let tried: u64 = support::setting("DURAMEN_FULL_DISKS").unwrap_or(40);
-    if let Some(seed) = support::setting(GAME) {
+    if let Some(seed) = support::setting(SEED_VARIABLE) {
         return play(seed, tried);
     }
     let seeds: u64 = support::setting("DURAMEN_FULL_DISK_SEEDS").unwrap_or(2);
     runner::for_each(1..seeds + 1, |seed| {
-        println!("{}", runner::again(GAME, seed)?);
+        println!("{}", runner::run_child(SEED_VARIABLE, seed)?);
         Ok(())
     })?;
-    restoring::hydrating(tried)?;
-    restoring::repairing(tried)?;
-    restoring::repairing_with_little_space()
+    restores::hydrating(tried)?;
+    restores::repairing(tried)?;
+    restores::repairing_with_little_space()
 }
 
 /// Runs one seed's workload repeatedly, filling the disk at about `tried` different operations.
 fn play(seed: u64, tried: u64) -> Result<()> {
-    let total = support::seeded(seed, || Game::new(seed).play_undisturbed())?;
+    let total = support::seeded(seed, || Harness::new(seed).play_undisturbed())?;
     let step = (total / tried.max(1)).max(1);
-    let (mut games, mut failed) = (0, Vec::new());
+    let (mut runs, mut failed) = (0, Vec::new());
     // Each seed starts at a different offset, so that the seeds cover different operations.
     for at in (1 + seed % step..=total).step_by(usize::try_from(step)?) {
         let turn = usize::try_from(at / step + seed)?;
-        let played = full_at(seed, at, Then::ALL[turn % Then::ALL.len()], turn.is_multiple_of(7));
+        let played = full_at(seed, at, NextEvent::ALL[turn % NextEvent::ALL.len()], turn.is_multiple_of(7));
         failed.extend(played.err().map(|error| format!("{error:#}")));
-        games += 1;
+        runs += 1;
     }
-    ensure!(failed.is_empty(), "{} of {games} fail:\n{}", failed.len(), failed.join("\n"));
-    println!("seed {seed}: {total} operations, the disk was full from every {step}th on, {games} times");
+    ensure!(failed.is_empty(), "{} of {runs} fail:\n{}", failed.len(), failed.join("\n"));
+    println!("seed {seed}: {total} operations, the disk was full from every {step}th on, {runs} times");
     Ok(())
 }
 
-fn full_at(seed: u64, at: u64, then: Then, thoroughly: bool) -> Result<()> {
-    support::seeded(seed, || Game::new(seed).play_on_full_disk(at, then, thoroughly)).with_context(|| {
+fn full_at(seed: u64, at: u64, then: NextEvent, thoroughly: bool) -> Result<()> {
+    support::seeded(seed, || Harness::new(seed).play_on_full_disk(at, then, thoroughly)).with_context(|| {
         format!(
             "the disk was full from operation {at} on, {then:?}; again with DURAMEN_FULL_DISK={seed}:{at}"
         )

@@ -20,7 +20,7 @@ mod simulation;
 use simulation::Simulation;
 
 fn main() -> Result<()> {
-    if !support::begins("histories") {
+    if !support::is_selected("histories") {
         return Ok(());
     }
     match support::setting::<u64>("DURAMEN_SIM_SEED") {

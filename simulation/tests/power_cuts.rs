@@ -8,8 +8,8 @@
 
 #[path = "power_cuts/failed_syncs.rs"]
 mod failed_syncs;
-#[path = "support/game.rs"]
-mod game;
+#[path = "support/harness.rs"]
+mod harness;
 #[path = "support/runner.rs"]
 mod runner;
 mod support;
@@ -23,16 +23,16 @@ use duramen_simulation::{FaultyStore, Weather};
 use duramen_types::BranchName;
 use duramen_wal::sim::SimDisk;
 
-use self::game::{End, Game, ROUNDS};
+use self::harness::{End, Harness, ROUNDS};
 
 /// How many rounds follow a recovery.
-const AFTERWARDS: u64 = 4;
+const ROUNDS_AFTER_RECOVERY: u64 = 4;
 
 /// If this variable is set, the binary runs only that seed. The runner starts one process per seed.
-const GAME: &str = "DURAMEN_POWER_CUT_GAME";
+const SEED_VARIABLE: &str = "DURAMEN_POWER_CUT_GAME";
 
 fn main() -> Result<()> {
-    if !support::begins("power_cuts") {
+    if !support::is_selected("power_cuts") {
         return Ok(());
     }
     if let Some(cut) = support::setting::<String>("DURAMEN_POWER_CUT") {
@@ -43,12 +43,12 @@ fn main() -> Result<()> {
         let (seed, at) = failed.split_once(':').context("DURAMEN_FAILED_SYNC is SEED:OPERATION")?;
         return failed_syncs::again(seed.parse()?, at.parse()?);
     }
-    if let Some(seed) = support::setting(GAME) {
+    if let Some(seed) = support::setting(SEED_VARIABLE) {
         return play(seed);
     }
     let seeds: u64 = support::setting("DURAMEN_POWER_CUT_SEEDS").unwrap_or(2);
     runner::for_each(1..seeds + 1, |seed| {
-        println!("{}", runner::again(GAME, seed)?);
+        println!("{}", runner::run_child(SEED_VARIABLE, seed)?);
         Ok(())
     })?;
     failed_syncs::hydrating()?;
@@ -58,7 +58,7 @@ fn main() -> Result<()> {
 /// Runs one seed's workload repeatedly, each time with a power cut or a failed sync at a different operation.
 fn play(seed: u64) -> Result<()> {
     let cuts: u64 = support::setting("DURAMEN_POWER_CUTS").unwrap_or(100);
-    let total = support::seeded(seed, || Game::new(seed).play_undisturbed())?;
+    let total = support::seeded(seed, || Harness::new(seed).play_undisturbed())?;
     let step = (total / cuts.max(1)).max(1);
     // Each seed starts at a different offset, so that the seeds cover different operations.
     for at in (1 + seed % step..=total).step_by(usize::try_from(step)?) {
@@ -69,12 +69,12 @@ fn play(seed: u64) -> Result<()> {
 }
 
 fn cut_at(seed: u64, at: u64, thoroughly: bool) -> Result<()> {
-    support::seeded(seed, || Game::new(seed).play_with_power_cut(at, thoroughly)).with_context(|| {
+    support::seeded(seed, || Harness::new(seed).play_with_power_cut(at, thoroughly)).with_context(|| {
         format!("the power failed at operation {at}; again with DURAMEN_POWER_CUT={seed}:{at}")
     })
 }
 
-impl Game {
+impl Harness {
     fn play_with_power_cut(mut self, at: u64, thoroughly: bool) -> Result<()> {
         self.world.disk.fail_power_at(at);
         while !self.world.disk.is_off() && self.round < ROUNDS {
@@ -87,7 +87,7 @@ impl Game {
         if thoroughly {
             self.cut_next_start()?;
         }
-        self.round = self.round.max(ROUNDS - AFTERWARDS);
+        self.round = self.round.max(ROUNDS - ROUNDS_AFTER_RECOVERY);
         while self.round < ROUNDS {
             ensure!(self.live()? == End::Stopped, "nobody cut the power");
         }
@@ -98,18 +98,18 @@ impl Game {
     /// operations tried.
     fn cut_next_start(&self) -> Result<u64> {
         for at in 1.. {
-            let mut game = self.fork(at);
+            let mut harness = self.fork(at);
             let what = || format!("operation {at} of the start");
-            game.round = ROUNDS;
-            game.world.disk.fail_power_at(game.world.disk.operations() + at);
-            let end = game.live().with_context(what)?;
-            let done = !game.world.disk.is_off();
+            harness.round = ROUNDS;
+            harness.world.disk.fail_power_at(harness.world.disk.operations() + at);
+            let end = harness.live().with_context(what)?;
+            let done = !harness.world.disk.is_off();
             ensure!(done == (end == End::Stopped), "{}: {end:?}", what());
-            game.world.disk.power_cut();
-            game.round = ROUNDS - 1;
-            ensure!(game.live().with_context(what)? == End::Stopped, "nobody cut the power");
+            harness.world.disk.power_cut();
+            harness.round = ROUNDS - 1;
+            ensure!(harness.live().with_context(what)? == End::Stopped, "nobody cut the power");
             if done || at.is_multiple_of(16) {
-                game.finish().with_context(what)?;
+                harness.finish().with_context(what)?;
             }
             if done {
                 return Ok(at);
@@ -134,18 +134,18 @@ impl Game {
 /// Cuts the power while a node with an empty disk starts on a branch of another node's archive.
 fn entering_a_branch() -> Result<()> {
     let name = BranchName::parse("experiment")?;
-    let mut game = Game::new(7);
+    let mut harness = Harness::new(7);
     support::seeded(7, || {
-        game.play_undisturbed()?;
-        let world = &game.world;
+        harness.play_undisturbed()?;
+        let world = &harness.world;
         world.live(async {
-            let parent = game.config.archive.branch.clone().unwrap_or_default();
+            let parent = harness.config.archive.branch.clone().unwrap_or_default();
             let options = BranchOptions::default();
             duramen_restore::branch(&world.store(), &parent, Some(&name), &Target::Latest, &options).await
         })?;
-        game.config.archive.branch = Some(name.clone());
-        game.world.disk = SimDisk::new(7);
-        let operations = game.cut_next_start().context("the power failed while a branch was entered")?;
+        harness.config.archive.branch = Some(name.clone());
+        harness.world.disk = SimDisk::new(7);
+        let operations = harness.cut_next_start().context("the power failed while a branch was entered")?;
         println!("entering a branch: the power failed at each of {operations} operations");
         Ok(())
     })

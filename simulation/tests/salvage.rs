@@ -279,7 +279,7 @@ fn rerun_with_other_survivors_is_rejected() -> Result<()> {
 }
 
 /// Flips a bit in the payload of the `nth` newest append of shard 1, in each copy that a survivor's WAL has of it.
-fn damage_append(rescue: &mut Rescue, survivor: usize, nth: usize) -> Result<()> {
+fn corrupt_append(rescue: &mut Rescue, survivor: usize, nth: usize) -> Result<()> {
     let mut appends: BTreeMap<_, Vec<_>> = BTreeMap::new();
     duramen_wal::salvage(
         &rescue.disk,
@@ -301,11 +301,11 @@ fn damage_append(rescue: &mut Rescue, survivor: usize, nth: usize) -> Result<()>
 }
 
 #[test]
-fn damaged_survivor_is_read_to_its_gap_unless_another_fills_it() -> Result<()> {
+fn corrupt_survivor_is_read_to_its_gap_unless_another_fills_it() -> Result<()> {
     on_large_stack(|| {
         let mut old = half_archived()?;
         let mut alone = old.rescue(&[1])?;
-        damage_append(&mut alone, 1, 1)?;
+        corrupt_append(&mut alone, 1, 1)?;
         let report = alone.salvage(|_| {})?;
         ensure!(!report.is_complete() && !report.survivors[0].damage.is_empty(), "{report:?}");
         ensure!((beyond_archive(&report), left_out(&report)) == (4, 1), "{report:?}");
@@ -314,8 +314,8 @@ fn damaged_survivor_is_read_to_its_gap_unless_another_fills_it() -> Result<()> {
         alone.check_cluster(&report, &before_gap, 1)?;
 
         let mut both = old.rescue(&[1, 2])?;
-        damage_append(&mut both, 1, 1)?;
-        damage_append(&mut both, 2, 2)?;
+        corrupt_append(&mut both, 1, 1)?;
+        corrupt_append(&mut both, 2, 2)?;
         for dir in &both.from {
             let mut one = both.fork(0);
             one.from = vec![dir.clone()];
@@ -367,7 +367,7 @@ fn wrong_shard_count_in_node_json_is_rejected() -> Result<()> {
 }
 
 #[test]
-fn truncated_wal_is_reported_as_damage() -> Result<()> {
+fn truncated_wal_is_reported_as_corruption() -> Result<()> {
     on_large_stack(|| {
         let mut old = half_archived()?;
         let machine = &mut old.cluster.machines[1];

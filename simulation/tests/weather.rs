@@ -29,19 +29,19 @@ use rand::{Rng, SeedableRng};
 /// How many times the fault settings change while the clients run.
 const ROUNDS: u32 = 8;
 /// Maximum number of attempts under fault injection. Operations normally need far fewer.
-const ATTEMPTS: u32 = 200;
-const SHUTDOWN: Duration = Duration::from_secs(20);
+const MAX_ATTEMPTS: u32 = 200;
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn main() -> Result<()> {
-    if !support::begins("weather") {
+    if !support::is_selected("weather") {
         return Ok(());
     }
     let first: u64 = support::setting("DURAMEN_WEATHER_SEED").unwrap_or(1);
     let count: u64 = support::setting("DURAMEN_WEATHER_SEEDS").unwrap_or(24);
     let mut faults = 0;
     for seed in first..first.saturating_add(count) {
-        let game = support::seeded(seed, || Game::new(seed).play());
-        faults += game.with_context(|| {
+        let harness = support::seeded(seed, || Harness::new(seed).play());
+        faults += harness.with_context(|| {
             format!("seed {seed}; again with DURAMEN_WEATHER_SEED={seed} DURAMEN_WEATHER_SEEDS=1")
         })?;
     }
@@ -50,7 +50,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-struct Game {
+struct Harness {
     seed: u64,
     world: World,
     store: Arc<FaultyStore>,
@@ -66,7 +66,7 @@ struct Restored {
     disk: SimDisk,
 }
 
-impl Game {
+impl Harness {
     fn new(seed: u64) -> Self {
         // These levels are acknowledged regardless of the store.
         let levels = [None, Some(Acknowledgement::Local), Some(Acknowledgement::Quorum)];
@@ -91,7 +91,7 @@ impl Game {
         let restored = self.restore().context("restoring in bad weather")?;
         self.finish(&restored).context("when the weather is better")?;
         self.repair().context("repairing in bad weather")?;
-        self.damage().context("damage in bad weather")?;
+        self.corrupt_object().context("damage in bad weather")?;
         Ok(self.store.faults())
     }
 
@@ -121,7 +121,7 @@ impl Game {
                     }
                 }
             }
-            node.shutdown(SHUTDOWN).await?;
+            node.shutdown(SHUTDOWN_TIMEOUT).await?;
             Ok(())
         })
     }
@@ -136,11 +136,11 @@ impl Game {
                 player.check(&node).await?;
             }
             flush(&node).await?;
-            node.shutdown(SHUTDOWN).await?;
+            node.shutdown(SHUTDOWN_TIMEOUT).await?;
             let time = players.iter().find_map(|(player, _)| player.some_instant(random));
             let time = time.context("something was done")?;
             let (archive, parent) = (world.store(), &config.archive.branch.clone().unwrap_or_default());
-            let mut weather = || store.set(bearable(Weather::random(random)));
+            let mut weather = || store.set(limit_fault_rates(Weather::random(random)));
 
             let full = VerifyOptions::new(Depth::Full);
             let verified =
@@ -191,7 +191,7 @@ impl Game {
                     player.check_as_of(&node, time).await?;
                 }
             }
-            node.shutdown(SHUTDOWN).await?;
+            node.shutdown(SHUTDOWN_TIMEOUT).await?;
             let full = VerifyOptions { record: false, ..VerifyOptions::new(Depth::Full) };
             for (branch, disk) in [
                 (config.archive.branch.clone().unwrap_or_default(), None),
@@ -209,14 +209,14 @@ impl Game {
                 for (player, _) in &*players {
                     player.check_restored(&log, restored.time).with_context(what)?;
                 }
-                node.shutdown(SHUTDOWN).await?;
+                node.shutdown(SHUTDOWN_TIMEOUT).await?;
             }
             Ok(())
         })
     }
 }
 
-impl Game {
+impl Harness {
     /// Corrupts the WAL and repairs it from the archive.
     fn repair(&mut self) -> Result<()> {
         let Self { world, store, players, random, config, .. } = self;
@@ -231,7 +231,7 @@ impl Game {
         world.live(async {
             let (archive, data) = (world.store(), &config.node.data);
             let options = RepairOptions { disk: Arc::new(world.disk.clone()), ..RepairOptions::default() };
-            let weather = || store.set(bearable(Weather::random(random)));
+            let weather = || store.set(limit_fault_rates(Weather::random(random)));
             let repaired =
                 until_it_succeeds(weather, || duramen_restore::repair(&archive, data, &options)).await;
             let repaired = repaired.with_context(what)?;
@@ -243,13 +243,13 @@ impl Game {
             for (player, _) in &mut *players {
                 player.check(&node).await.with_context(what)?;
             }
-            node.shutdown(SHUTDOWN).await?;
+            node.shutdown(SHUTDOWN_TIMEOUT).await?;
             Ok(())
         })
     }
 
     /// Checks that corruption in transit doesn't hide corruption of a stored object.
-    fn damage(&mut self) -> Result<()> {
+    fn corrupt_object(&mut self) -> Result<()> {
         let Self { world, store, random, config, .. } = self;
         world.live(async {
             let branch = config.archive.branch.clone().unwrap_or_default();
@@ -274,7 +274,7 @@ impl Game {
 
             let full = VerifyOptions::new(Depth::Full);
             let archive = world.store();
-            let weather = || store.set(bearable(Weather::random(random)));
+            let weather = || store.set(limit_fault_rates(Weather::random(random)));
             let verified =
                 until_it_succeeds(weather, || duramen_restore::verify(&archive, &branch, &full)).await?;
             let found = verified.verdict.findings.iter().any(|finding| finding.key == path.as_ref());
@@ -285,7 +285,7 @@ impl Game {
 }
 
 /// Limits the fault rates so that an operation eventually succeeds.
-fn bearable(weather: Weather) -> Weather {
+fn limit_fault_rates(weather: Weather) -> Weather {
     let most = |rate: u32| rate.min(60);
     Weather {
         errors: most(weather.errors),
@@ -308,7 +308,7 @@ async fn until_it_succeeds<T, E: Into<anyhow::Error>, F: Future<Output = Result<
     mut work: impl FnMut() -> F,
 ) -> Result<T> {
     let mut last = None;
-    for _ in 0..ATTEMPTS {
+    for _ in 0..MAX_ATTEMPTS {
         weather();
         match work().await {
             Ok(done) => return Ok(done),

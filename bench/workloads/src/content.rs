@@ -21,7 +21,7 @@ pub enum Content {
 }
 
 /// Number of distinct records. It is large enough that a compressor never sees the same record twice within a block.
-const DIFFERENT: usize = 4096;
+const DISTINCT_RECORDS: usize = 4096;
 
 /// A pool of equally sized records that are generated once and handed out round-robin. Their timestamp is the pool's creation time.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl Records {
     pub fn new(content: Content, bytes: usize, seed: u64) -> Self {
         let now = milliseconds(SystemClock::new().now());
         let mut random = SmallRng::seed_from_u64(seed);
-        let different = DIFFERENT.min((64 << 20) / bytes.max(1)).max(2);
+        let different = DISTINCT_RECORDS.min((64 << 20) / bytes.max(1)).max(2);
         let all = (0..different).map(|number| {
             let value = match content {
                 Content::Random => noise(&mut random, bytes),
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_have_the_size_asked_for_and_differ() {
+    fn records_have_the_requested_size_and_differ() {
         for content in [Content::Text, Content::Random, Content::Mixed] {
             let mut records = Records::new(content, 1024, 1);
             let (first, second) = (records.next().clone(), records.next().clone());

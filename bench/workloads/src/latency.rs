@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 
 /// One minute in nanoseconds. Longer latencies are clamped to this value.
-const LONGEST: u64 = 60_000_000_000;
+const MAX_LATENCY_NANOS: u64 = 60_000_000_000;
 
 /// The point from which a latency is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -40,11 +40,11 @@ pub struct Summary {
 
 impl Latencies {
     pub fn new() -> Result<Self> {
-        Ok(Self { histogram: Histogram::new_with_bounds(1_000, LONGEST, 3)? })
+        Ok(Self { histogram: Histogram::new_with_bounds(1_000, MAX_LATENCY_NANOS, 3)? })
     }
 
     pub fn record(&mut self, took: Duration) {
-        self.histogram.saturating_record(u64::try_from(took.as_nanos()).unwrap_or(LONGEST));
+        self.histogram.saturating_record(u64::try_from(took.as_nanos()).unwrap_or(MAX_LATENCY_NANOS));
     }
 
     pub fn add(&mut self, other: &Self) -> Result<()> {

@@ -28,7 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::ceiling::Ceilings;
 use crate::cli::Cli;
-use crate::node::{Archive, Maker, Target};
+use crate::node::{Archive, NodeFactory, Target};
 use crate::report::{Machine, Report};
 use crate::workload::{Bench, Workload};
 
@@ -58,7 +58,7 @@ fn finish(result: Result<()>) -> ExitCode {
 
 fn measure(cli: &Cli, version: &'static str) -> Result<()> {
     if cli.list {
-        return say(&workload::list()).map(drop);
+        return print_line(&workload::list()).map(drop);
     }
     let workloads = workload::named(&cli.workloads)?;
     let runtime = match cli.threads.get() {
@@ -70,7 +70,7 @@ fn measure(cli: &Cli, version: &'static str) -> Result<()> {
     runtime.block_on(async {
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
-        let mut hang_up = if outlives_terminal() { None } else { Some(signal(SignalKind::hangup())?) };
+        let mut hang_up = if ignores_sighup() { None } else { Some(signal(SignalKind::hangup())?) };
         // On a signal, dropping the future kills its processes and removes its directories. A blocking step, such as starting a node,
         // finishes first.
         tokio::select! {
@@ -83,14 +83,14 @@ fn measure(cli: &Cli, version: &'static str) -> Result<()> {
 }
 
 /// Whether the process was started with SIGHUP ignored, as `nohup` does. SIGHUP is the lowest bit of the mask.
-fn outlives_terminal() -> bool {
+fn ignores_sighup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     ignored.is_some_and(|mask| u64::from_str_radix(mask.trim(), 16).is_ok_and(|mask| mask & 1 == 1))
 }
 
 /// Prints a line to stdout. Returns false if the reader has closed the pipe.
-fn say(text: &str) -> Result<bool> {
+fn print_line(text: &str) -> Result<bool> {
     match writeln!(io::stdout(), "{text}") {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
         printed => printed.context("the output can't be written").map(|()| true),
@@ -99,7 +99,7 @@ fn say(text: &str) -> Result<bool> {
 
 async fn run_workloads(cli: &Cli, workloads: &[Workload], version: &'static str) -> Result<()> {
     cli.check(workloads).await?;
-    let maker = Maker {
+    let factory = NodeFactory {
         directory: cli.directory(),
         program: cli.program.clone(),
         settings: cli.set.clone(),
@@ -120,8 +120,8 @@ async fn run_workloads(cli: &Cli, workloads: &[Workload], version: &'static str)
             None
         };
         let each = cli.seconds.min(Duration::from_secs(2));
-        let ceilings = Ceilings::measure(&maker.directory, each, archive.as_ref()).await?;
-        if !say(&format!("{}\n", ceilings.table()))? {
+        let ceilings = Ceilings::measure(&factory.directory, each, archive.as_ref()).await?;
+        if !print_line(&format!("{}\n", ceilings.table()))? {
             return Ok(());
         }
         report.ceilings = Some(ceilings);
@@ -136,7 +136,7 @@ async fn run_workloads(cli: &Cli, workloads: &[Workload], version: &'static str)
             tenant: None,
             credentials,
         }),
-        maker,
+        factory,
         ceilings: report.ceilings.clone().unwrap_or_default(),
         archive: cli.archive,
         seconds: cli.seconds,
@@ -157,11 +157,11 @@ async fn run_workloads(cli: &Cli, workloads: &[Workload], version: &'static str)
         if cli.archive && !workload.has_archive() {
             measured.iter_mut().for_each(|each| each.setting.push_str("; with an archive"));
         }
-        let goes_on = say(&format!("{}\n", report::table(&measured)))?;
+        let stdout_open = print_line(&format!("{}\n", report::table(&measured)))?;
         report.measurements.extend(measured);
         // Write the report after each workload, so that a later failure doesn't lose earlier results.
         write(cli, &report)?;
-        if !goes_on {
+        if !stdout_open {
             return Ok(());
         }
     }

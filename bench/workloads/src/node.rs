@@ -18,9 +18,9 @@ use crate::secure::Secure;
 use crate::usage;
 
 /// How long a node may take to start or stop, in seconds.
-const PATIENCE: u64 = 300;
+const START_STOP_TIMEOUT_SECS: u64 = 300;
 /// How often a starting node is polled for readiness.
-const LOOK: Duration = Duration::from_millis(2);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A node's addresses, and its process id if it runs on this machine.
 #[derive(Debug, Clone)]
@@ -38,7 +38,7 @@ pub struct Target {
 
 /// Creates managed nodes.
 #[derive(Debug, Clone)]
-pub struct Maker {
+pub struct NodeFactory {
     /// The parent directory for the nodes' files.
     pub directory: PathBuf,
     /// The `duramen` binary. `None` uses the current binary, which embeds a node.
@@ -52,16 +52,16 @@ pub struct Maker {
 
 /// A node that the benchmark starts and stops. Its files are deleted on drop.
 #[derive(Debug)]
-pub struct OwnNode {
-    maker: Maker,
+pub struct ManagedNode {
+    factory: NodeFactory,
     settings: Vec<String>,
     environment: Vec<(String, String)>,
-    running: Option<Running>,
+    running: Option<NodeProcess>,
     directory: TempDir,
 }
 
 #[derive(Debug)]
-struct Running {
+struct NodeProcess {
     process: Process,
     clients: SocketAddr,
     admin: SocketAddr,
@@ -97,9 +97,9 @@ impl Archive {
     }
 }
 
-impl Maker {
+impl NodeFactory {
     /// Starts a node in a new directory and waits until it is ready.
-    pub fn start(&self, archive: Option<&Archive>, settings: &[&str]) -> Result<OwnNode> {
+    pub fn start(&self, archive: Option<&Archive>, settings: &[&str]) -> Result<ManagedNode> {
         let mut node = self.prepare()?;
         if let Some(archive) = archive {
             node.set_archive(archive);
@@ -110,7 +110,7 @@ impl Maker {
     }
 
     /// Fails unless the disk has 1.5 times `bytes` free. Otherwise the workload would measure a full disk, which other processes use too.
-    pub fn need(&self, bytes: u64) -> Result<()> {
+    pub fn ensure_free_space(&self, bytes: u64) -> Result<()> {
         let free = RealDisk.available(&self.directory).context("the disk's free space")?;
         let needed = bytes / 2 * 3;
         anyhow::ensure!(
@@ -125,12 +125,12 @@ impl Maker {
     }
 
     /// Creates a node with a new directory, without starting it.
-    pub fn prepare(&self) -> Result<OwnNode> {
+    pub fn prepare(&self) -> Result<ManagedNode> {
         let directory = tempfile::Builder::new().prefix("duramen-bench-").tempdir_in(&self.directory);
         let directory =
             directory.with_context(|| format!("{} takes no directory", self.directory.display()))?;
-        Ok(OwnNode {
-            maker: self.clone(),
+        Ok(ManagedNode {
+            factory: self.clone(),
             settings: self.secure.iter().flat_map(|secure| secure.settings.clone()).collect(),
             environment: Vec::new(),
             running: None,
@@ -139,7 +139,7 @@ impl Maker {
     }
 }
 
-impl OwnNode {
+impl ManagedNode {
     /// Sets the archive for the node's next start.
     pub fn set_archive(&mut self, archive: &Archive) {
         self.settings.push(format!("archive.url={}", archive.url()));
@@ -153,7 +153,7 @@ impl OwnNode {
 
     /// Starts the node and returns the time from process start until it reported ready.
     pub fn start(&mut self) -> Result<Duration> {
-        let mut command = match &self.maker.program {
+        let mut command = match &self.factory.program {
             Some(program) => Command::new(program),
             None => Command::new(std::env::current_exe().context("this program's own file")?),
         };
@@ -166,7 +166,7 @@ impl OwnNode {
         command.arg("serve").arg("--data").arg(self.data());
         for setting in ["listen.clients=127.0.0.1:0", "listen.admin=127.0.0.1:0", "telemetry.log_format=json"]
             .into_iter()
-            .chain(self.settings.iter().chain(&self.maker.settings).map(String::as_str))
+            .chain(self.settings.iter().chain(&self.factory.settings).map(String::as_str))
         {
             command.args(["--set", setting]);
         }
@@ -175,17 +175,17 @@ impl OwnNode {
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         let clock = SystemClock::new();
         let mut process = Process::start("duramen serve", &mut command)?;
-        let deadline = Deadline::after_secs(PATIENCE);
-        let (clients, admin) = process.wait_for_line(deadline, listening)?;
+        let deadline = Deadline::after_secs(START_STOP_TIMEOUT_SECS);
+        let (clients, admin) = process.wait_for_line(deadline, parse_listen_addresses)?;
         let url = format!("http://{admin}/ready");
         while get(&url).is_err() {
             if deadline.has_passed() || !process.is_running() {
                 bail!("the node does not get ready:\n{}", process.output());
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(READY_POLL_INTERVAL);
         }
         let took = clock.monotonic();
-        self.running = Some(Running { process, clients, admin });
+        self.running = Some(NodeProcess { process, clients, admin });
         Ok(took)
     }
 
@@ -197,7 +197,7 @@ impl OwnNode {
     pub fn stop(&mut self) -> Result<()> {
         let Some(mut running) = self.running.take() else { return Ok(()) };
         running.process.signal(Signal::Terminate)?;
-        let status = running.process.wait(Deadline::after_secs(PATIENCE))?;
+        let status = running.process.wait(Deadline::after_secs(START_STOP_TIMEOUT_SECS))?;
         if !status.success() {
             bail!("the node ended with {status}:\n{}", running.process.output());
         }
@@ -218,7 +218,7 @@ impl OwnNode {
 
     pub fn target(&self) -> Result<Target> {
         let running = self.running.as_ref().context("the node is not running")?;
-        let secure = self.maker.secure.as_ref();
+        let secure = self.factory.secure.as_ref();
         let scheme = if secure.is_some() { "https" } else { "http" };
         Ok(Target {
             credentials: secure.map(|secure| secure.credentials.clone()).unwrap_or_default(),
@@ -226,7 +226,7 @@ impl OwnNode {
             url: format!("{scheme}://{}", running.clients),
             admin: Some(format!("{scheme}://{}", running.admin)),
             pid: Some(running.process.id()),
-            ack: self.maker.ack,
+            ack: self.factory.ack,
         })
     }
 }
@@ -255,22 +255,22 @@ impl Target {
     /// Fetches a JSON document from the admin port.
     pub fn page(&self, path: &str) -> Result<serde_json::Value> {
         if self.credentials.token().is_some() {
-            return self.ask(Method::GET, path);
+            return self.admin_request(Method::GET, path);
         }
         Ok(serde_json::from_str(&get(&self.admin_url(path)?)?)?)
     }
 
     /// Sends a POST request to the admin port.
     pub fn post(&self, path: &str) -> Result<()> {
-        self.ask(Method::POST, path).map(drop)
+        self.admin_request(Method::POST, path).map(drop)
     }
 
     fn admin_url(&self, path: &str) -> Result<String> {
         Ok(format!("{}{path}", self.admin.as_ref().context("the operators' address is not known")?))
     }
 
-    fn ask(&self, method: Method, path: &str) -> Result<serde_json::Value> {
-        let ask = async {
+    fn admin_request(&self, method: Method, path: &str) -> Result<serde_json::Value> {
+        let admin_request = async {
             let client = reqwest::Client::builder()
                 .no_proxy()
                 .tls_backend_preconfigured(self.credentials.tls()?)
@@ -282,7 +282,8 @@ impl Target {
             Ok(request.send().await?.error_for_status()?.json().await?)
         };
         // Use a separate thread and runtime, because the caller may or may not be inside a runtime.
-        let apart = || tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(ask);
+        let apart =
+            || tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(admin_request);
         std::thread::scope(|scope| scope.spawn(apart).join().expect("a request doesn't panic"))
     }
 
@@ -300,7 +301,7 @@ fn get(url: &str) -> Result<String> {
 }
 
 /// Parses the client and admin addresses from the log line that a node writes when it starts serving.
-fn listening(line: &str) -> Option<(SocketAddr, SocketAddr)> {
+fn parse_listen_addresses(line: &str) -> Option<(SocketAddr, SocketAddr)> {
     let line: serde_json::Value = serde_json::from_str(line).ok()?;
     let address = |key| line.get(key)?.as_str()?.parse().ok();
     Some((address("clients")?, address("admin")?))

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_moment_is_never_reached_early() {
+    async fn pacer_never_wakes_early() {
         let clock = SystemClock::new();
         let pacer = Pacer::new(clock).unwrap();
         for step in 1..=50_u32 {

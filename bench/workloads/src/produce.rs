@@ -14,21 +14,24 @@ use crate::content::{Content, Records, milliseconds, record};
 use crate::latency::{From, Latencies};
 use crate::node::Target;
 use crate::pace::Pacer;
-use crate::report::{Counted, Measurement, Running};
+use crate::report::{Measurement, Meter, Totals};
 
 /// Length of the prefix of a scheduled record that holds its due time on the schedule's clock.
 pub const DUE_BYTES: usize = 8;
 
 /// An append in flight: its start time, its acknowledgement, and the permit that it holds until it is acknowledged.
-type Sent = (Duration, AckFuture, Option<OwnedSemaphorePermit>);
+type PendingAppend = (Duration, AckFuture, Option<OwnedSemaphorePermit>);
 
-const NOBODY: &str = "nobody waits for answers any more";
+const RECEIVER_CLOSED: &str = "nobody waits for answers any more";
 
 /// Records the latency of each acknowledgement as it arrives, independently of the sender.
-async fn acknowledged(mut answers: mpsc::UnboundedReceiver<Sent>, clock: SystemClock) -> Result<Latencies> {
+async fn collect_latencies(
+    mut pending: mpsc::UnboundedReceiver<PendingAppend>,
+    clock: SystemClock,
+) -> Result<Latencies> {
     let mut latencies = Latencies::new()?;
-    while let Some((begun, answer, _place)) = answers.recv().await {
-        answer.await?;
+    while let Some((begun, ack, _permit)) = pending.recv().await {
+        ack.await?;
         latencies.record(clock.monotonic().saturating_sub(begun));
     }
     Ok(latencies)
@@ -74,7 +77,7 @@ pub async fn one_at_a_time(target: &Target, workload: &str, how: Singles) -> Res
     let all = producers(target, workload, count, connections, &AppenderOptions::default()).await?;
     let records: Vec<_> =
         (0..count).map(|seed| Records::new(Content::Text, record_bytes, seed as u64)).collect();
-    let running = Running::begin(Some(target));
+    let running = Meter::begin(Some(target));
     let clock = SystemClock::new();
     let tasks: Vec<_> = all
         .into_iter()
@@ -110,7 +113,7 @@ pub async fn one_at_a_time(target: &Target, workload: &str, how: Singles) -> Res
         connections.min(count),
         if as_calls { "callers" } else { "sessions" }
     );
-    let counted = Counted {
+    let counted = Totals {
         records: latencies.count(),
         bytes: latencies.count() * record_bytes as u64,
         latency: Some(latencies.summary(From::Call)),
@@ -158,7 +161,7 @@ pub async fn batches(target: &Target, workload: &str, how: Batches) -> Result<Me
         let mib = batch_bytes as f64 / f64::from(1 << 20);
         Duration::from_secs_f64(mib * how.producers as f64 / rate)
     });
-    let running = Running::begin(Some(target));
+    let running = Meter::begin(Some(target));
     let clock = SystemClock::new();
     let tasks: Vec<_> = all
         .into_iter()
@@ -166,8 +169,8 @@ pub async fn batches(target: &Target, workload: &str, how: Batches) -> Result<Me
         .map(|((client, appender), contents)| {
             let left = Arc::clone(&left);
             tokio::spawn(async move {
-                let places = Arc::new(Semaphore::new(how.in_flight));
-                let (told, answers) = mpsc::unbounded_channel();
+                let permits = Arc::new(Semaphore::new(how.in_flight));
+                let (sender, pending) = mpsc::unbounded_channel();
                 let sent = async {
                     let pacer = Pacer::new(clock)?;
                     for (turn, batch) in (0_u32..).zip(contents.iter().cycle()) {
@@ -175,23 +178,23 @@ pub async fn batches(target: &Target, workload: &str, how: Batches) -> Result<Me
                         if let Some(due) = due {
                             pacer.until(due).await?;
                         }
-                        let enough = left
+                        let stop = left
                             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
                                 left.checked_sub(batch_bytes)
                             })
                             .is_err();
-                        if enough || clock.monotonic() >= how.seconds {
+                        if stop || clock.monotonic() >= how.seconds {
                             break;
                         }
-                        let place = Arc::clone(&places).acquire_owned().await?;
+                        let permit = Arc::clone(&permits).acquire_owned().await?;
                         let begun = due.unwrap_or_else(|| clock.monotonic());
-                        let answer = appender.append_batch(batch).await?;
-                        told.send((begun, answer, Some(place))).ok().context(NOBODY)?;
+                        let ack = appender.append_batch(batch).await?;
+                        sender.send((begun, ack, Some(permit))).ok().context(RECEIVER_CLOSED)?;
                     }
-                    drop(told);
+                    drop(sender);
                     Ok::<_, anyhow::Error>(())
                 };
-                let (sent, latencies) = tokio::join!(sent, acknowledged(answers, clock));
+                let (sent, latencies) = tokio::join!(sent, collect_latencies(pending, clock));
                 drop(client);
                 sent?;
                 latencies
@@ -209,7 +212,7 @@ pub async fn batches(target: &Target, workload: &str, how: Batches) -> Result<Me
          {in_flight} in flight each{rate}"
     );
     let batches = latencies.count();
-    let counted = Counted {
+    let counted = Totals {
         records: batches * records as u64,
         bytes: batches * batch_bytes,
         latency: Some(latencies.summary(if how.rate.is_some() { From::Schedule } else { From::Call })),
@@ -236,12 +239,12 @@ pub async fn scheduled(target: &Target, workload: &str, how: Schedule) -> Result
     scheduled_until(target, workload, how, &Arc::default()).await
 }
 
-/// Like [`scheduled`], but stops early once `enough` is set.
+/// Like [`scheduled`], but stops early once `stop` is set.
 pub async fn scheduled_until(
     target: &Target,
     workload: &str,
     how: Schedule,
-    enough: &Arc<AtomicBool>,
+    stop: &Arc<AtomicBool>,
 ) -> Result<Measurement> {
     let options = AppenderOptions { max_in_flight: 64, idempotent: false, ..AppenderOptions::default() };
     let all = producers(target, workload, how.producers, how.producers, &options).await?;
@@ -249,17 +252,17 @@ pub async fn scheduled_until(
     let value_bytes = how.record_bytes.saturating_sub(DUE_BYTES);
     let records: Vec<_> =
         (0..how.producers).map(|seed| Records::new(Content::Text, value_bytes, seed as u64)).collect();
-    let running = Running::begin(Some(target));
+    let running = Meter::begin(Some(target));
     let begin = how.clock.monotonic() + Duration::from_millis(20);
     let tasks: Vec<_> = all
         .into_iter()
         .zip(records)
         .enumerate()
         .map(|(number, ((client, appender), records))| {
-            let ((due, answers), enough) = (mpsc::unbounded_channel(), Arc::clone(enough));
+            let ((due, pending), stop) = (mpsc::unbounded_channel(), Arc::clone(stop));
             tokio::spawn(async move {
-                let sent = send_on_schedule(&appender, records, how, begin, number, due, &enough);
-                let (sent, latencies) = tokio::join!(sent, acknowledged(answers, how.clock));
+                let sent = send_on_schedule(&appender, records, how, begin, number, due, &stop);
+                let (sent, latencies) = tokio::join!(sent, collect_latencies(pending, how.clock));
                 drop(client);
                 latencies.and_then(|latencies| sent.map(|()| latencies))
             })
@@ -273,7 +276,7 @@ pub async fn scheduled_until(
     let setting = format!(
         "{rate:.0} records/s of {record_bytes} B on a schedule, over {producers} connections and streams"
     );
-    let counted = Counted {
+    let counted = Totals {
         records: latencies.count(),
         bytes: latencies.count() * record_bytes as u64,
         latency: Some(latencies.summary(From::Schedule)),
@@ -287,8 +290,8 @@ async fn send_on_schedule(
     how: Schedule,
     begin: Duration,
     number: usize,
-    told: mpsc::UnboundedSender<Sent>,
-    enough: &AtomicBool,
+    sender: mpsc::UnboundedSender<PendingAppend>,
+    stop: &AtomicBool,
 ) -> Result<()> {
     let pacer = Pacer::new(how.clock)?;
     let now = milliseconds(how.clock.now());
@@ -296,15 +299,15 @@ async fn send_on_schedule(
     let first = begin.as_secs_f64() + step * number as f64 / how.producers as f64;
     for turn in 0_u32.. {
         let due = Duration::from_secs_f64(first + step * f64::from(turn));
-        if due >= begin + how.seconds || enough.load(Ordering::Relaxed) {
+        if due >= begin + how.seconds || stop.load(Ordering::Relaxed) {
             break;
         }
         pacer.until(due).await?;
         let mut value = Vec::with_capacity(how.record_bytes);
         value.extend_from_slice(&u64::try_from(due.as_nanos()).unwrap_or(u64::MAX).to_le_bytes());
         value.extend_from_slice(records.next().value.as_deref().unwrap_or_default());
-        let answer = appender.append(&record(value, now)).await?;
-        told.send((due, answer, None)).ok().context(NOBODY)?;
+        let ack = appender.append(&record(value, now)).await?;
+        sender.send((due, ack, None)).ok().context(RECEIVER_CLOSED)?;
     }
     Ok(())
 }

@@ -56,7 +56,7 @@ pub struct Usage {
 
 /// A measurement in progress.
 #[derive(Debug)]
-pub struct Running<'t> {
+pub struct Meter<'t> {
     target: Option<&'t Target>,
     clock: SystemClock,
     server_cpu: Option<Duration>,
@@ -65,20 +65,20 @@ pub struct Running<'t> {
 
 /// The totals that a workload counts itself.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Counted {
+pub struct Totals {
     pub records: u64,
     pub bytes: u64,
     pub latency: Option<Summary>,
 }
 
-impl<'t> Running<'t> {
+impl<'t> Meter<'t> {
     /// Starts measuring. `target` is the node whose resource use is recorded.
     pub fn begin(target: Option<&'t Target>) -> Self {
         let me = std::process::id();
         if let Some(pid) = target.and_then(|target| target.pid) {
-            usage::forget_peak(pid);
+            usage::reset_peak(pid);
         }
-        usage::forget_peak(me);
+        usage::reset_peak(me);
         Self {
             target,
             clock: SystemClock::new(),
@@ -89,7 +89,7 @@ impl<'t> Running<'t> {
 
     /// Stops measuring and computes the rates and resource use.
     #[expect(clippy::cast_precision_loss, reason = "a report has fewer digits than that")]
-    pub fn end(self, workload: &str, setting: String, counted: Counted) -> Measurement {
+    pub fn end(self, workload: &str, setting: String, counted: Totals) -> Measurement {
         let took = self.clock.monotonic();
         let seconds = took.as_secs_f64();
         let mib = counted.bytes as f64 / MIB;
@@ -142,7 +142,7 @@ impl Measurement {
 
     /// Adds the ratios of the p50 and p99 latencies to those of a gRPC echo, if both were measured.
     #[must_use]
-    pub fn beside(self, echo: Option<Echo>) -> Self {
+    pub fn compare_with_echo(self, echo: Option<Echo>) -> Self {
         let Some(own) = self.latency else { return self };
         let of = |latency: fn(&Summary) -> f64| echo.as_ref().map(|echo| latency(&echo.latency));
         self.share("p50 of gRPC echo's", own.p50, of(|latency| latency.p50)).share(
@@ -211,26 +211,26 @@ pub fn table(measurements: &[Measurement]) -> String {
     ]);
     for each in measurements {
         let latency = |value: fn(&Summary) -> f64| {
-            each.latency.as_ref().map_or(String::new(), |latency| three(value(latency)))
+            each.latency.as_ref().map_or(String::new(), |latency| format_significant(value(latency)))
         };
         let server = |value: fn(&Usage) -> f64| {
-            each.server.as_ref().map_or(String::new(), |usage| three(value(usage)))
+            each.server.as_ref().map_or(String::new(), |usage| format_significant(value(usage)))
         };
         let also = each
             .found
             .iter()
-            .map(|(name, value)| format!("{name} {}", three(*value)))
+            .map(|(name, value)| format!("{name} {}", format_significant(*value)))
             .chain(each.of_ceiling.iter().map(|(name, share)| format!("{name} {:.0} %", share * 100.0)));
         table.add_row(vec![
             format!("{}\n{}", each.workload, each.setting),
-            some(each.records_per_second),
-            some(each.mib_per_second),
+            format_nonzero(each.records_per_second),
+            format_nonzero(each.mib_per_second),
             latency(|latency| latency.p50),
             latency(|latency| latency.p99),
             latency(|latency| latency.p999),
             server(|usage| usage.cores),
             server(|usage| usage.cpu_ms_per_mib.unwrap_or_default()),
-            each.client.cpu_ms_per_mib.map_or(String::new(), three),
+            each.client.cpu_ms_per_mib.map_or(String::new(), format_significant),
             server(|usage| usage.peak_mib),
             also.collect::<Vec<_>>().join("\n"),
         ]);
@@ -239,12 +239,12 @@ pub fn table(measurements: &[Measurement]) -> String {
 }
 
 /// Formats a number, leaving the cell empty for zero, which marks a figure that doesn't apply to the workload.
-fn some(value: f64) -> String {
-    if value == 0.0 { String::new() } else { three(value) }
+fn format_nonzero(value: f64) -> String {
+    if value == 0.0 { String::new() } else { format_significant(value) }
 }
 
 /// Formats a number with about three significant digits.
-fn three(value: f64) -> String {
+fn format_significant(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 => format!("{value:.0}"),
         size if size >= 10.0 => format!("{value:.1}"),

@@ -21,12 +21,12 @@ pub const HYDRATE: &str = "restore-hydrate";
 /// The argument that makes this binary verify an archive. It is followed by the archive URL and the branch to verify.
 pub const VERIFY: &str = "restore-verify";
 
-const PARENT: &str = "main";
-const LONGEST: u64 = 280;
+const PARENT_BRANCH: &str = "main";
+const RESTORE_TIMEOUT_SECS: u64 = 280;
 
 /// The time and resources that a restore used.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Done {
+pub struct RestoreStats {
     /// Duration of the restore itself, excluding process startup.
     pub took: Duration,
     pub objects: u64,
@@ -37,34 +37,34 @@ pub struct Done {
 }
 
 /// Creates a branch at the end of the archive.
-pub fn branch(archive: &Archive, name: &str) -> Result<Done> {
+pub fn branch(archive: &Archive, name: &str) -> Result<RestoreStats> {
     run(archive, &[BRANCH, &archive.url(), name])
 }
 
 /// Creates a branch at the end of the archive and hydrates a data directory from it.
-pub fn hydrate(archive: &Archive, name: &str, to: &Path) -> Result<Done> {
+pub fn hydrate(archive: &Archive, name: &str, to: &Path) -> Result<RestoreStats> {
     run(archive, &[HYDRATE, &archive.url(), name, &to.display().to_string()])
 }
 
 /// Verifies every byte of every object. Fails if the archive is corrupt.
-pub fn verify(archive: &Archive) -> Result<Done> {
-    run(archive, &[VERIFY, &archive.url(), PARENT])
+pub fn verify(archive: &Archive) -> Result<RestoreStats> {
+    run(archive, &[VERIFY, &archive.url(), PARENT_BRANCH])
 }
 
-fn run(archive: &Archive, arguments: &[&str]) -> Result<Done> {
+fn run(archive: &Archive, arguments: &[&str]) -> Result<RestoreStats> {
     let mut command = Command::new(std::env::current_exe().context("this program's own file")?);
     command.args(arguments).envs(archive.environment());
     let mut process = Process::start("a restore", &mut command)?;
-    let deadline = Deadline::after_secs(LONGEST);
+    let deadline = Deadline::after_secs(RESTORE_TIMEOUT_SECS);
     process.wait_for_line(deadline, |line| serde_json::from_str(line).ok())
 }
 
-/// Entry point of the child process of [`branch`], [`hydrate`] and [`verify`]. Prints a [`Done`] as JSON.
+/// Entry point of the child process of [`branch`], [`hydrate`] and [`verify`]. Prints a [`RestoreStats`] as JSON.
 pub fn main(arguments: &[String]) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let (took, reach) = runtime.block_on(restore(arguments))?;
     let me = std::process::id();
-    let done = Done {
+    let done = RestoreStats {
         took,
         objects: reach.segments + reach.snapshots,
         bytes: reach.bytes,
@@ -79,7 +79,7 @@ async fn restore(arguments: &[String]) -> Result<(Duration, duramen_restore::Rea
     let [what, url, name, rest @ ..] = arguments else { anyhow::bail!("a restore needs a URL and a branch") };
     let clock = SystemClock::new();
     let store = Store::open(url, &StoreOptions::default(), Arc::new(clock), Random::from_system()).await?;
-    let (parent, name) = (BranchName::parse(PARENT)?, BranchName::parse(name)?);
+    let (parent, name) = (BranchName::parse(PARENT_BRANCH)?, BranchName::parse(name)?);
     if what == VERIFY {
         let report = duramen_restore::verify(&store, &name, &VerifyOptions::new(Depth::Full)).await?;
         anyhow::ensure!(report.is_clean(), "the archive is damaged: {report:?}");

@@ -14,7 +14,7 @@ pub fn turns(total: Duration, longest: Duration) -> impl Iterator<Item = Duratio
 }
 
 /// Merges the turns into one measurement. Percentiles are computed over all records.
-pub fn together(turns: &[Measurement]) -> Result<Measurement> {
+pub fn merge_turns(turns: &[Measurement]) -> Result<Measurement> {
     let mut all = turns.last().context("nothing was measured")?.clone();
     let mut latencies = Latencies::new()?;
     for turn in turns {
@@ -27,12 +27,12 @@ pub fn together(turns: &[Measurement]) -> Result<Measurement> {
     all.bytes = turns.iter().map(|turn| turn.bytes).sum();
     all.records_per_second = mean(|turn| turn.records_per_second);
     all.mib_per_second = mean(|turn| turn.mib_per_second);
-    all.server = used(turns.iter().filter_map(|turn| turn.server).collect());
-    all.client = used(turns.iter().map(|turn| turn.client).collect()).unwrap_or_default();
+    all.server = merge_usage(turns.iter().filter_map(|turn| turn.server).collect());
+    all.client = merge_usage(turns.iter().map(|turn| turn.client).collect()).unwrap_or_default();
     Ok(all)
 }
 
-fn used(turns: Vec<Usage>) -> Option<Usage> {
+fn merge_usage(turns: Vec<Usage>) -> Option<Usage> {
     let count = turns.len() as f64;
     Some(Usage {
         resident_mib: turns.last()?.resident_mib,
@@ -43,17 +43,17 @@ fn used(turns: Vec<Usage>) -> Option<Usage> {
 }
 
 /// Merges the turns and adds the ratio of their p99 to that of `base`, both over all records and as the median over pairs of turns.
-pub fn against(turns: &[Measurement], base: &[Measurement]) -> Result<Measurement> {
+pub fn compare_p99(turns: &[Measurement], base: &[Measurement]) -> Result<Measurement> {
     let p99 = |measured: &Measurement| measured.latency.map_or(f64::NAN, |latency| latency.p99);
-    compared(turns, base, "p99 against the first row", p99)
+    compare(turns, base, "p99 against the first row", p99)
 }
 
-/// Like [`against`], but compares records per second.
-pub fn rate_against(turns: &[Measurement], base: &[Measurement]) -> Result<Measurement> {
-    compared(turns, base, "records/s against the row above", |measured| measured.records_per_second)
+/// Like [`compare_p99`], but compares records per second.
+pub fn compare_rate(turns: &[Measurement], base: &[Measurement]) -> Result<Measurement> {
+    compare(turns, base, "records/s against the row above", |measured| measured.records_per_second)
 }
 
-fn compared(
+fn compare(
     turns: &[Measurement],
     base: &[Measurement],
     name: &'static str,
@@ -61,8 +61,8 @@ fn compared(
 ) -> Result<Measurement> {
     let mut pairs: Vec<_> = turns.iter().zip(base).map(|(turn, base)| figure(turn) / figure(base)).collect();
     pairs.sort_by(f64::total_cmp);
-    let all = together(turns)?;
-    let ratio = figure(&all) / figure(&together(base)?);
+    let all = merge_turns(turns)?;
+    let ratio = figure(&all) / figure(&merge_turns(base)?);
     let median = f64::midpoint(pairs[(pairs.len() - 1) / 2], pairs[pairs.len() / 2]);
     Ok(all.with(name, ratio).with("median of the pairs of turns", median))
 }
@@ -71,18 +71,18 @@ fn compared(
 mod tests {
     use super::*;
     use crate::latency::From;
-    use crate::report::{Counted, Running};
+    use crate::report::{Meter, Totals};
 
     fn turn(milliseconds: u64) -> Measurement {
         let mut latencies = Latencies::new().unwrap();
         (0..100).for_each(|_| latencies.record(Duration::from_millis(milliseconds)));
-        let counted = Counted { records: 100, bytes: 1, latency: Some(latencies.summary(From::Schedule)) };
-        Measurement { latencies: Some(latencies), ..Running::begin(None).end("", String::new(), counted) }
+        let counted = Totals { records: 100, bytes: 1, latency: Some(latencies.summary(From::Schedule)) };
+        Measurement { latencies: Some(latencies), ..Meter::begin(None).end("", String::new(), counted) }
     }
 
     #[test]
-    fn one_bad_turn_shows_in_the_percentiles_and_not_in_the_median() {
-        let all = against(&[turn(2), turn(20), turn(2)], &[turn(2), turn(2), turn(2)]).unwrap();
+    fn slow_turn_raises_p99_but_not_the_median_ratio() {
+        let all = compare_p99(&[turn(2), turn(20), turn(2)], &[turn(2), turn(2), turn(2)]).unwrap();
         assert_eq!(all.records, 300);
         assert_eq!(all.found["p99 against the first row"].round(), 10.0);
         assert_eq!(all.found["median of the pairs of turns"].round(), 1.0);

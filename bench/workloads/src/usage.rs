@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 /// The unit of process times in `/proc` (`USER_HZ`), which is 100 on all common Linux platforms.
 const TICKS_PER_SECOND: u64 = 100;
 
-/// A process's resident memory in bytes: the current value, and the peak since it started or since [`forget_peak`].
+/// A process's resident memory in bytes: the current value, and the peak since it started or since [`reset_peak`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Memory {
     pub resident: u64,
@@ -41,7 +41,7 @@ pub fn memory(pid: u32) -> Result<Memory> {
 }
 
 /// Resets the process's peak resident memory. Does nothing if that is not permitted.
-pub fn forget_peak(pid: u32) {
+pub fn reset_peak(pid: u32) {
     use std::io::Write as _;
     let file = fs::OpenOptions::new().write(true).open(format!("/proc/{pid}/clear_refs"));
     // If this fails, the reported peak covers a longer period.
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_uses_something() {
+    fn reads_memory_and_cpu_of_own_process() {
         let me = std::process::id();
         let memory = memory(me).unwrap();
         assert!(memory.resident > 100_000 && memory.peak >= memory.resident, "{memory:?}");

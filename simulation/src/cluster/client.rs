@@ -47,7 +47,7 @@ pub struct Client {
     pub appends: u64,
     producers: Producers,
     written: u64,
-    asked: Option<Asked>,
+    pending: Option<PendingRequest>,
     pub told: BTreeMap<String, Told>,
     /// The log's time of each record that was acknowledged at an offset.
     times: BTreeMap<String, HybridTime>,
@@ -58,19 +58,19 @@ pub struct Client {
 }
 
 #[derive(Debug)]
-struct Asked {
+struct PendingRequest {
     values: Vec<String>,
-    answer: Answer,
+    response: PendingResponse,
 }
 
 #[derive(Debug)]
-enum Answer {
+enum PendingResponse {
     Append(oneshot::Receiver<Result<Appended, Error>>),
     Producer(oneshot::Receiver<Result<ProducerId, Error>>),
     /// A request for the stream's tail, which must be at least this offset.
     Tail(u64, oneshot::Receiver<Result<u64, Error>>),
     /// The append is waiting to be sent, or to be retried by an idempotent producer.
-    Again,
+    Unsent,
 }
 
 impl Client {
@@ -82,7 +82,7 @@ impl Client {
             appends: 0,
             producers: Producers::new(1),
             written: 0,
-            asked: None,
+            pending: None,
             told: BTreeMap::new(),
             times: BTreeMap::new(),
             tail: 0,
@@ -125,31 +125,33 @@ impl Client {
 
     /// Whether the client has no request outstanding.
     pub const fn is_idle(&self) -> bool {
-        self.asked.is_none()
+        self.pending.is_none()
     }
 
     /// Sends the client's next request to `machine`. `tail` is the highest end offset acknowledged to any client of the stream.
     pub fn ask(&mut self, machine: &Machine, tail: u64, random: &mut StdRng) {
         let Some(node) = machine.node() else { return };
         let stream = stream_ref(&self.stream);
-        match &self.asked {
-            Some(Asked { answer: Answer::Again, .. }) => return self.append(machine),
+        match &self.pending {
+            Some(PendingRequest { response: PendingResponse::Unsent, .. }) => return self.append(machine),
             Some(_) => return,
             None => {}
         }
         if self.manner == Manner::Idempotent && !self.producers.choose(random) {
-            let (tell, answer) = oneshot::channel();
-            machine.spawn(async move { drop(tell.send(node.allocate_producer().await)) });
-            self.asked = Some(Asked { values: Vec::new(), answer: Answer::Producer(answer) });
+            let (sender, response) = oneshot::channel();
+            machine.spawn(async move { drop(sender.send(node.allocate_producer().await)) });
+            self.pending =
+                Some(PendingRequest { values: Vec::new(), response: PendingResponse::Producer(response) });
             return;
         }
         if tail > 0 && random.random_ratio(1, 5) {
-            let (tell, answer) = oneshot::channel();
+            let (sender, response) = oneshot::channel();
             machine.spawn(async move {
                 let shown = node.describe_stream(&stream).await.map(|info| info.next.get());
-                drop(tell.send(shown));
+                drop(sender.send(shown));
             });
-            self.asked = Some(Asked { values: Vec::new(), answer: Answer::Tail(tail, answer) });
+            self.pending =
+                Some(PendingRequest { values: Vec::new(), response: PendingResponse::Tail(tail, response) });
             return;
         }
         let records = if self.producers.are_short_lived() { 1 } else { random.random_range(1..4) };
@@ -158,48 +160,48 @@ impl Client {
             format!("{} {}", self.name, self.written)
         });
         let values = values.collect();
-        self.asked = Some(Asked { values, answer: Answer::Again });
+        self.pending = Some(PendingRequest { values, response: PendingResponse::Unsent });
         self.append(machine);
     }
 
     fn append(&mut self, machine: &Machine) {
-        let (Some(node), Some(asked)) = (machine.node(), &mut self.asked) else { return };
+        let (Some(node), Some(pending)) = (machine.node(), &mut self.pending) else { return };
         let record = |value: &String| Record {
             key: None,
             value: Some(Bytes::copy_from_slice(value.as_bytes())),
             headers: Vec::new(),
             timestamp: NO_TIMESTAMP,
         };
-        let records = asked.values.iter().map(record).collect();
+        let records = pending.values.iter().map(record).collect();
         let request = AppendRequest {
             acknowledgement: (self.manner != Manner::Plain).then_some(Acknowledgement::Local),
             producer: self.producers.current(),
             ..AppendRequest::new(stream_ref(&self.stream), AppendPayload::Records(records))
         };
-        let (tell, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         machine.spawn(async move {
-            drop(tell.send(node.append_and_wait(request).await));
+            drop(sender.send(node.append_and_wait(request).await));
         });
-        asked.answer = Answer::Append(answer);
+        pending.response = PendingResponse::Append(response);
     }
 
     /// Processes the response to the outstanding request, if it has arrived. Fails on a response that a correct log would never give.
     pub fn listen(&mut self) -> Result<()> {
-        let Some(asked) = &mut self.asked else { return Ok(()) };
-        match &mut asked.answer {
-            Answer::Again => {}
-            Answer::Producer(answer) => match answer.try_recv() {
+        let Some(pending) = &mut self.pending else { return Ok(()) };
+        match &mut pending.response {
+            PendingResponse::Unsent => {}
+            PendingResponse::Producer(response) => match response.try_recv() {
                 Err(oneshot::error::TryRecvError::Empty) => {}
                 Ok(Ok(id)) => {
                     self.producers.start(id);
-                    self.asked = None;
+                    self.pending = None;
                 }
                 Ok(Err(error)) if !error.code.is_retryable() => {
                     bail!("{}: a producer's id: {error}", self.name)
                 }
-                Ok(Err(_)) | Err(oneshot::error::TryRecvError::Closed) => self.asked = None,
+                Ok(Err(_)) | Err(oneshot::error::TryRecvError::Closed) => self.pending = None,
             },
-            Answer::Tail(least, answer) => match answer.try_recv() {
+            PendingResponse::Tail(least, response) => match response.try_recv() {
                 Err(oneshot::error::TryRecvError::Empty) => {}
                 Ok(Ok(tail)) => {
                     ensure!(
@@ -207,36 +209,36 @@ impl Client {
                         "{} ends at {tail}, and records to {least} were acknowledged",
                         self.stream
                     );
-                    self.asked = None;
+                    self.pending = None;
                 }
                 Ok(Err(error)) if !error.code.is_retryable() => bail!("{}: its tail: {error}", self.stream),
-                Ok(Err(_)) | Err(oneshot::error::TryRecvError::Closed) => self.asked = None,
+                Ok(Err(_)) | Err(oneshot::error::TryRecvError::Closed) => self.pending = None,
             },
-            Answer::Append(answer) => {
-                let answer = match answer.try_recv() {
+            PendingResponse::Append(response) => {
+                let response = match response.try_recv() {
                     Err(oneshot::error::TryRecvError::Empty) => return Ok(()),
                     Err(oneshot::error::TryRecvError::Closed) => None,
-                    Ok(answer) => Some(answer),
+                    Ok(response) => Some(response),
                 };
-                self.take(answer)?;
+                self.take(response)?;
             }
         }
         Ok(())
     }
 
     /// Records the outcome of an append. `None` means that the process died before responding.
-    fn take(&mut self, answer: Option<Result<Appended, Error>>) -> Result<()> {
-        let Some(asked) = &mut self.asked else { return Ok(()) };
-        let told = match answer {
+    fn take(&mut self, response: Option<Result<Appended, Error>>) -> Result<()> {
+        let Some(pending) = &mut self.pending else { return Ok(()) };
+        let told = match response {
             Some(Ok(appended)) => {
                 let count = appended.next.get() - appended.first.get();
                 ensure!(
-                    count == asked.values.len() as u64,
+                    count == pending.values.len() as u64,
                     "{}: {count} records of {:?}",
                     self.name,
-                    asked.values
+                    pending.values
                 );
-                for (value, offset) in asked.values.drain(..).zip(appended.first.get()..) {
+                for (value, offset) in pending.values.drain(..).zip(appended.first.get()..) {
                     if !appended.provisional {
                         self.times.insert(value.clone(), appended.time);
                     }
@@ -256,27 +258,27 @@ impl Client {
                 } else {
                     (self.time, self.tail) = (appended.time, self.tail.max(appended.next.get()));
                 }
-                self.asked = None;
+                self.pending = None;
                 return Ok(());
             }
             Some(Err(error)) if !error.code.is_retryable() => {
-                let context = || format!("{}: {:?} was rejected", self.name, asked.values);
+                let context = || format!("{}: {:?} was rejected", self.name, pending.values);
                 self.producers.rejected(&error).with_context(context)?;
-                self.told.extend(asked.values.drain(..).map(|value| (value, Told::Refused)));
-                self.asked = None;
+                self.told.extend(pending.values.drain(..).map(|value| (value, Told::Refused)));
+                self.pending = None;
                 return Ok(());
             }
             Some(Err(error)) if error.code != Code::UnknownOutcome => Told::Refused,
             Some(Err(_)) | None => Told::Nothing,
         };
         if self.manner == Manner::Idempotent {
-            asked.answer = Answer::Again;
+            pending.response = PendingResponse::Unsent;
             return Ok(());
         }
-        for value in asked.values.drain(..) {
+        for value in pending.values.drain(..) {
             self.told.insert(value, told);
         }
-        self.asked = None;
+        self.pending = None;
         Ok(())
     }
 }

@@ -19,7 +19,7 @@ use crate::{FaultyStore, SimClock, driver};
 
 /// How long a write and its sync take on a healthy disk.
 pub const DISK_LATENCY: Duration = Duration::from_micros(300);
-const SHUTDOWN: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The ways in which a process can be terminated abruptly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,16 +50,16 @@ pub struct Machine {
 #[derive(Debug)]
 struct Process {
     runtime: Runtime,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<ProcessState>>,
     /// The process is paused until this time, as by `SIGSTOP`.
     frozen_until: Duration,
 }
 
 #[derive(Debug)]
-enum State {
+enum ProcessState {
     Starting,
-    Runs(Node),
-    Stops(Node),
+    Running(Node),
+    Stopping(Node),
     Stopped,
     Failed(String),
 }
@@ -134,23 +134,24 @@ impl Machine {
             store: Some(Store::new(objects, Path::default(), clock, random.clone())),
             driver: Some(driver(move || *latency.lock())),
         };
-        let state = Arc::new(Mutex::new(State::Starting));
-        let (network, config, told) = (wires.end(&self.address), self.config.clone(), Arc::clone(&state));
-        runtime.block_on(async { self.clock.begin_life_at(now) });
+        let state = Arc::new(Mutex::new(ProcessState::Starting));
+        let (network, config, shared_state) =
+            (wires.end(&self.address), self.config.clone(), Arc::clone(&state));
+        runtime.block_on(async { self.clock.start_process_at(now) });
         runtime.spawn(async move {
             match Node::start_among(environment, network, &config).await {
                 Ok(node) => {
-                    *told.lock() = State::Runs(node.clone());
+                    *shared_state.lock() = ProcessState::Running(node.clone());
                     let failure = node.failed().await;
                     // A node that is shutting down has no shards left, which is not a failure.
-                    let mut told = told.lock();
-                    if matches!(*told, State::Runs(_)) {
-                        *told = State::Failed(failure.to_string());
+                    let mut shared_state = shared_state.lock();
+                    if matches!(*shared_state, ProcessState::Running(_)) {
+                        *shared_state = ProcessState::Failed(failure.to_string());
                     }
                 }
                 // Exiting on a full disk is correct: no data is lost, and the next start recovers it all.
-                Err(StartError::DiskFull { .. }) => *told.lock() = State::Stopped,
-                Err(error) => *told.lock() = State::Failed(error.to_string()),
+                Err(StartError::DiskFull { .. }) => *shared_state.lock() = ProcessState::Stopped,
+                Err(error) => *shared_state.lock() = ProcessState::Failed(error.to_string()),
             }
         });
         self.process = Some(Process { runtime, state, frozen_until: Duration::ZERO });
@@ -174,7 +175,7 @@ impl Machine {
     /// Returns the error with which the node failed to start, run or stop.
     pub fn failure(&self) -> Option<String> {
         match &*self.process.as_ref()?.state.lock() {
-            State::Failed(reason) => Some(reason.clone()),
+            ProcessState::Failed(reason) => Some(reason.clone()),
             _ => None,
         }
     }
@@ -182,7 +183,7 @@ impl Machine {
     /// The node, if it has started and was not told to stop.
     pub fn node(&self) -> Option<Node> {
         match &*self.process.as_ref()?.state.lock() {
-            State::Runs(node) => Some(node.clone()),
+            ProcessState::Running(node) => Some(node.clone()),
             _ => None,
         }
     }
@@ -198,7 +199,7 @@ impl Machine {
     /// Returns the positions of the node's replicas, even during shutdown.
     pub fn positions(&self) -> Option<Vec<Position>> {
         match &*self.process.as_ref()?.state.lock() {
-            State::Runs(node) | State::Stops(node) => Some(node.positions()),
+            ProcessState::Running(node) | ProcessState::Stopping(node) => Some(node.positions()),
             _ => None,
         }
     }
@@ -219,18 +220,18 @@ impl Machine {
         let Some(process) = &self.process else { return };
         let Some(node) = self.node() else { return };
         let state = Arc::clone(&process.state);
-        *state.lock() = State::Stops(node.clone());
+        *state.lock() = ProcessState::Stopping(node.clone());
         process.runtime.spawn(async move {
-            let stopped = node.shutdown(SHUTDOWN).await;
+            let stopped = node.shutdown(SHUTDOWN_TIMEOUT).await;
             *state.lock() = match stopped {
-                Ok(()) => State::Stopped,
-                Err(error) => State::Failed(format!("at its stop: {error}")),
+                Ok(()) => ProcessState::Stopped,
+                Err(error) => ProcessState::Failed(format!("at its stop: {error}")),
             };
         });
     }
 
     pub fn has_stopped(&self) -> bool {
-        self.process.as_ref().is_some_and(|process| matches!(*process.state.lock(), State::Stopped))
+        self.process.as_ref().is_some_and(|process| matches!(*process.state.lock(), ProcessState::Stopped))
     }
 
     /// Terminates the process immediately.

@@ -21,7 +21,7 @@ use tokio_util::task::TaskTracker;
 /// A connection on which no response arrives is closed after this time.
 const KEEP_ALIVE: Duration = Duration::from_secs(4);
 
-type Slot = oneshot::Sender<Result<Bytes, Failed>>;
+type ReplySender = oneshot::Sender<Result<Bytes, Failed>>;
 
 /// The network's delay and fault rates.
 #[derive(Debug, Clone, Copy)]
@@ -49,31 +49,31 @@ struct Inner {
     traffic: Traffic,
     /// The (source, destination) pairs that are partitioned.
     cuts: BTreeSet<(String, String)>,
-    doors: BTreeMap<String, Door>,
-    on_the_way: BTreeMap<(Duration, u64), Parcel>,
+    listeners: BTreeMap<String, Listener>,
+    in_flight: BTreeMap<(Duration, u64), Message>,
     sent: u64,
     /// Callers whose message a partition dropped, each with the time at which its connection times out.
-    unheard: Vec<(Duration, Slot)>,
+    dropped: Vec<(Duration, ReplySender)>,
     random: StdRng,
 }
 
 #[derive(Clone)]
-struct Door {
+struct Listener {
     runtime: Handle,
     answers: Arc<dyn Answers>,
-    asked: TaskTracker,
+    requests: TaskTracker,
 }
 
-struct Parcel {
+struct Message {
     from: String,
     to: String,
-    what: What,
-    slot: Slot,
+    payload: Payload,
+    reply: ReplySender,
 }
 
-enum What {
+enum Payload {
     Request(Bytes),
-    Answer(Result<Bytes, Failed>),
+    Response(Result<Bytes, Failed>),
 }
 
 impl Wires {
@@ -82,17 +82,17 @@ impl Wires {
             now: Duration::ZERO,
             traffic: Traffic::FREE,
             cuts: BTreeSet::new(),
-            doors: BTreeMap::new(),
-            on_the_way: BTreeMap::new(),
+            listeners: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             sent: 0,
-            unheard: Vec::new(),
+            dropped: Vec::new(),
             random: StdRng::seed_from_u64(seed),
         })))
     }
 
     /// Returns the network endpoint of the node at `address`.
     pub fn end(&self, address: &str) -> Arc<dyn Network> {
-        Arc::new(End { wires: self.clone(), address: address.to_owned() })
+        Arc::new(Endpoint { wires: self.clone(), address: address.to_owned() })
     }
 
     pub fn set_traffic(&self, traffic: Traffic) {
@@ -119,60 +119,60 @@ impl Wires {
 
     /// Whether a caller is still waiting for a message that a partition dropped.
     pub fn is_missing_any(&self) -> bool {
-        !self.0.lock().unheard.is_empty()
+        !self.0.lock().dropped.is_empty()
     }
 
     /// Removes the listener at `address`, so that further requests to it fail to connect.
     pub fn unplug(&self, address: &str) {
-        self.0.lock().doors.remove(address);
+        self.0.lock().listeners.remove(address);
     }
 
     /// Delivers all messages that are due by `now`.
     pub fn deliver(&self, now: Duration) {
         self.0.lock().now = now;
         loop {
-            let parcel = {
+            let message = {
                 let mut inner = self.0.lock();
-                inner.unheard.retain(|(until, slot)| now < *until && !slot.is_closed());
-                let Some(first) = inner.on_the_way.first_entry().filter(|first| first.key().0 <= now) else {
+                inner.dropped.retain(|(until, reply)| now < *until && !reply.is_closed());
+                let Some(first) = inner.in_flight.first_entry().filter(|first| first.key().0 <= now) else {
                     return;
                 };
                 first.remove()
             };
-            self.hand_over(parcel);
+            self.dispatch(message);
         }
     }
 
-    fn hand_over(&self, parcel: Parcel) {
-        let Parcel { from, to, what, slot } = parcel;
-        let door = {
+    fn dispatch(&self, message: Message) {
+        let Message { from, to, payload, reply } = message;
+        let listener = {
             let mut inner = self.0.lock();
             if inner.cuts.contains(&(from.clone(), to.clone())) {
                 let until = inner.now + KEEP_ALIVE;
-                inner.unheard.push((until, slot));
+                inner.dropped.push((until, reply));
                 return;
             }
-            inner.doors.get(&to).cloned()
+            inner.listeners.get(&to).cloned()
         };
-        match (what, door) {
+        match (payload, listener) {
             // The caller may have timed out already.
-            (What::Answer(answer), _) => drop(slot.send(answer)),
-            (What::Request(_), None) => {
+            (Payload::Response(answer), _) => drop(reply.send(answer)),
+            (Payload::Request(_), None) => {
                 let refused = Err(Failed::Unsent(format!("{to}: connection refused")));
-                self.send(Parcel { from: to, to: from, what: What::Answer(refused), slot });
+                self.send(Message { from: to, to: from, payload: Payload::Response(refused), reply });
             }
-            (What::Request(request), Some(Door { runtime, answers, asked })) => {
+            (Payload::Request(request), Some(Listener { runtime, answers, requests })) => {
                 let wires = self.clone();
-                let answered = asked.track_future(async move {
+                let answered = requests.track_future(async move {
                     let answer = answers.answer(request).await;
-                    wires.send(Parcel { from: to, to: from, what: What::Answer(Ok(answer)), slot });
+                    wires.send(Message { from: to, to: from, payload: Payload::Response(Ok(answer)), reply });
                 });
                 runtime.spawn(answered);
             }
         }
     }
 
-    fn send(&self, mut parcel: Parcel) {
+    fn send(&self, mut message: Message) {
         let mut inner = self.0.lock();
         let Traffic { lost, damaged, repeated, .. } = inner.traffic;
         if inner.random.random_ratio(lost, 1000) {
@@ -181,28 +181,33 @@ impl Wires {
         }
         // Proposals are never duplicated, because a duplicate would be appended twice. A real connection doesn't duplicate requests, and a
         // node never resends a proposal that is unsafe to retry.
-        if let What::Request(request) = &parcel.what
+        if let Payload::Request(request) = &message.payload
             && inner.random.random_ratio(repeated, 1000)
             && Request::decode(request).is_ok_and(|request| request.kind != Kind::Propose)
         {
-            let (from, to) = (parcel.from.clone(), parcel.to.clone());
-            inner.post(Parcel { from, to, what: What::Request(request.clone()), slot: oneshot::channel().0 });
+            let (from, to) = (message.from.clone(), message.to.clone());
+            inner.post(Message {
+                from,
+                to,
+                payload: Payload::Request(request.clone()),
+                reply: oneshot::channel().0,
+            });
         }
-        if let What::Request(bytes) | What::Answer(Ok(bytes)) = &mut parcel.what
+        if let Payload::Request(bytes) | Payload::Response(Ok(bytes)) = &mut message.payload
             && inner.random.random_ratio(damaged, 1000)
         {
             let at = inner.random.random_range(0..bytes.len());
             *bytes = bytes.iter().enumerate().map(|(here, byte)| byte ^ u8::from(here == at)).collect();
         }
-        inner.post(parcel);
+        inner.post(message);
     }
 }
 
 impl Inner {
-    fn post(&mut self, parcel: Parcel) {
+    fn post(&mut self, message: Message) {
         let took = self.random.random_range(Duration::ZERO..=self.traffic.longest);
         self.sent += 1;
-        self.on_the_way.insert((self.now + took, self.sent), parcel);
+        self.in_flight.insert((self.now + took, self.sent), message);
     }
 }
 
@@ -217,21 +222,21 @@ impl fmt::Debug for Wires {
 }
 
 #[derive(Debug)]
-struct End {
+struct Endpoint {
     wires: Wires,
     address: String,
 }
 
-impl Transport for End {
+impl Transport for Endpoint {
     fn send(
         &self,
         address: &str,
         request: Bytes,
         limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, Failed>> {
-        let (slot, answer) = oneshot::channel();
+        let (reply, answer) = oneshot::channel();
         let (from, to) = (self.address.clone(), address.to_owned());
-        self.wires.send(Parcel { from, to: to.clone(), what: What::Request(request), slot });
+        self.wires.send(Message { from, to: to.clone(), payload: Payload::Request(request), reply });
         async move {
             match tokio::time::timeout(limit, answer).await {
                 Ok(Ok(answer)) => answer,
@@ -243,27 +248,27 @@ impl Transport for End {
     }
 }
 
-impl Network for End {
+impl Network for Endpoint {
     fn bind(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Port>>> {
         let end = Self { wires: self.wires.clone(), address: address.to_string() };
         async move { Ok(Box::new(end) as Box<dyn Port>) }.boxed()
     }
 }
 
-impl Port for End {
+impl Port for Endpoint {
     fn address(&self) -> String {
         self.address.clone()
     }
 
     fn serve(self: Box<Self>, answers: Arc<dyn Answers>, stop: CancellationToken) -> BoxFuture<'static, ()> {
         async move {
-            let asked = TaskTracker::new();
-            let door = Door { runtime: Handle::current(), answers, asked: asked.clone() };
-            self.wires.0.lock().doors.insert(self.address.clone(), door);
+            let requests = TaskTracker::new();
+            let listener = Listener { runtime: Handle::current(), answers, requests: requests.clone() };
+            self.wires.0.lock().listeners.insert(self.address.clone(), listener);
             stop.cancelled().await;
             self.wires.unplug(&self.address);
-            asked.close();
-            asked.wait().await;
+            requests.close();
+            requests.wait().await;
         }
         .boxed()
     }

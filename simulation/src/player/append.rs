@@ -10,17 +10,17 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::{Pending, Player, TOKENS, stream_ref};
-use crate::appends::{Attempt, Known, Remembered, Verdict};
-use crate::observe::patiently;
+use super::{PendingChange, Player, TOKENS, stream_ref};
+use crate::appends::{AcceptedBatch, AppendOutcome, Attempt, ProducerState};
+use crate::observe::with_retries;
 use crate::{Seen, Stream};
 
 /// How many of a player's most recent producer ids are in use.
-const PRODUCERS: usize = 3;
+const ACTIVE_PRODUCERS: usize = 3;
 
 /// An idempotent producer's append that is retried until it is acknowledged.
 #[derive(Debug, Clone)]
-pub(super) struct Owed {
+pub(super) struct UnackedAppend {
     request: AppendRequest,
     /// The offset that its first record must get.
     base: u64,
@@ -31,8 +31,8 @@ pub(super) struct Owed {
     pub made: bool,
 }
 
-impl Owed {
-    pub fn is_made(&self, seen: Option<&Seen>) -> bool {
+impl UnackedAppend {
+    pub fn is_applied(&self, seen: Option<&Seen>) -> bool {
         seen == Some(&self.to.seen())
     }
 }
@@ -52,29 +52,30 @@ impl Player {
         let (mut request, values) = self.request(name, &attempt);
         request.acknowledgement = self.acknowledgements.choose(random).copied().flatten();
         match (stream.judge(&attempt), attempt.producer) {
-            (Verdict::Appended, None) => {
+            (AppendOutcome::Appended, None) => {
                 let base = stream.tail();
                 stream.append(None, values);
                 let append = async { acknowledged(node, request).await };
                 let Some(appended) = self.change(node, name, Some(stream), append).await? else {
                     return Ok(false);
                 };
-                check_place(&appended, base, attempt.records)?;
+                check_offsets(&appended, base, attempt.records)?;
                 ensure!(!appended.duplicate, "an append without a producer was called a duplicate");
                 self.count("appended");
                 Ok(true)
             }
-            (Verdict::Appended, producer) => {
+            (AppendOutcome::Appended, producer) => {
                 let base = stream.tail();
                 stream.append(producer, values);
                 let tracked = self.streams.get_mut(name).expect("the stream is this player's");
-                tracked.owed = Some(Owed { request, base, to: stream, again: false, made: false });
-                self.insist(node, name).await
+                tracked.unacked =
+                    Some(UnackedAppend { request, base, to: stream, again: false, made: false });
+                self.send_unacked(node, name).await
             }
-            (verdict, _) => {
-                let answered = without_effect(node, request, &attempt, &verdict).await?;
+            (outcome, _) => {
+                let answered = append_without_effect(node, request, &attempt, &outcome).await?;
                 if answered {
-                    self.count(verdict.to_string());
+                    self.count(outcome.to_string());
                 }
                 Ok(answered)
             }
@@ -82,23 +83,23 @@ impl Player {
     }
 
     /// Sends the stream's unacknowledged append, for the first time or as a retry.
-    pub(super) async fn insist(&mut self, node: &Node, name: &str) -> Result<bool> {
+    pub(super) async fn send_unacked(&mut self, node: &Node, name: &str) -> Result<bool> {
         let stream = self.streams.get_mut(name).expect("the stream is this player's");
-        let owed = stream.owed.as_mut().context("nothing is owed")?;
-        let Owed { request, base, to, again, made } = owed.clone();
-        owed.again = true;
+        let unacked = stream.unacked.as_mut().context("nothing is owed")?;
+        let UnackedAppend { request, base, to, again, made } = unacked.clone();
+        unacked.again = true;
         let known = stream.pending.is_none();
         if known && !made {
-            stream.pending = Some(Pending { to: Some(to), after: node.latest_time(), answer: None });
+            stream.pending = Some(PendingChange { to: Some(to), after: node.latest_time(), answer: None });
         }
         let producer = request.producer.context("it is a producer's")?;
         match acknowledged(node, request).await {
             Ok(appended) => {
-                stream.owed = None;
+                stream.unacked = None;
                 stream.made(node.latest_time());
-                stream.note_answer(producer.id, appended.time);
+                stream.record_ack_time(producer.id, appended.time);
                 let records = appended.next.get().saturating_sub(appended.first.get());
-                check_place(&appended, base, u32::try_from(records)?)?;
+                check_offsets(&appended, base, u32::try_from(records)?)?;
                 ensure!(
                     !known || appended.duplicate == made,
                     "of a batch whose presence is {made}, duplicate: {}",
@@ -135,7 +136,7 @@ impl Player {
     pub async fn check_remembered(&mut self, node: &Node) -> Result<()> {
         let mut repeated = Vec::new();
         for (name, stream) in self.streams() {
-            for (id, Known { epoch, batches }) in &stream.producers {
+            for (id, ProducerState { epoch, batches }) in &stream.producers {
                 let ends = batches.iter().take(1).chain(batches.iter().skip(1).next_back());
                 repeated.extend(ends.map(|batch| (name.to_owned(), *id, *epoch, *batch)));
             }
@@ -145,7 +146,7 @@ impl Player {
             let attempt =
                 Attempt { records: batch.records, token: None, producer: Some(producer), match_offset: None };
             let (request, _) = self.request(&name, &attempt);
-            let appended = patiently(|| acknowledged(node, request.clone())).await;
+            let appended = with_retries(|| acknowledged(node, request.clone())).await;
             let appended = appended.with_context(|| format!("stream {name}: {attempt:?} again"))?;
             check_duplicate(&appended, &batch).with_context(|| format!("stream {name}, {attempt:?}"))?;
         }
@@ -185,11 +186,11 @@ impl Player {
             7 => attempt.match_offset = Some(1 << 40),
             _ => {}
         }
-        let in_use = self.producers.len().saturating_sub(PRODUCERS);
+        let in_use = self.producers.len().saturating_sub(ACTIVE_PRODUCERS);
         if random.random_bool(0.6)
             && let Some((id, _)) = self.producers.get(in_use..).and_then(|in_use| in_use.choose(random))
         {
-            produce(&mut attempt, *id, stream.producers.get(&id.get()), random);
+            assign_producer(&mut attempt, *id, stream.producers.get(&id.get()), random);
         }
         attempt
     }
@@ -223,7 +224,12 @@ impl Player {
 }
 
 /// Assigns the append to an idempotent producer, with a valid or invalid epoch and sequence.
-fn produce(attempt: &mut Attempt, id: ProducerId, known: Option<&Known>, random: &mut StdRng) {
+fn assign_producer(
+    attempt: &mut Attempt,
+    id: ProducerId,
+    known: Option<&ProducerState>,
+    random: &mut StdRng,
+) {
     let Some(known) = known else {
         let sequence = if random.random_bool(0.1) { random.random_range(1..50) } else { 0 };
         attempt.producer = Some(Producer { id, epoch: random.random_range(0..3), sequence });
@@ -253,33 +259,33 @@ pub(super) async fn acknowledged(node: &Node, request: AppendRequest) -> Result<
 }
 
 /// Sends an append that must not change the stream. Returns whether it got a definite response.
-async fn without_effect(
+async fn append_without_effect(
     node: &Node,
     request: AppendRequest,
     attempt: &Attempt,
-    verdict: &Verdict,
+    outcome: &AppendOutcome,
 ) -> Result<bool> {
-    match (acknowledged(node, request).await, verdict) {
-        (Ok(appended), Verdict::Duplicate(first)) => {
+    match (acknowledged(node, request).await, outcome) {
+        (Ok(appended), AppendOutcome::Duplicate(first)) => {
             check_duplicate(&appended, first).with_context(|| format!("{attempt:?}"))?;
         }
-        (Err(error), Verdict::Refused(refusal)) if *refusal == (&error).into() => {}
+        (Err(error), AppendOutcome::Refused(rejection)) if *rejection == (&error).into() => {}
         (Err(error), _) if error.code.is_retryable() => return Ok(false),
-        (answer, _) => bail!("{attempt:?} should be {verdict:?}, and was answered {answer:?}"),
+        (answer, _) => bail!("{attempt:?} should be {outcome:?}, and was answered {answer:?}"),
     }
     Ok(true)
 }
 
-fn check_place(appended: &Appended, base: u64, records: u32) -> Result<()> {
+fn check_offsets(appended: &Appended, base: u64, records: u32) -> Result<()> {
     let (first, next) = (appended.first.get(), appended.next.get());
     ensure!(first == base, "an append at {base} was answered {first}");
     ensure!(next == base + u64::from(records), "{records} records from {base} are said to end at {next}");
     Ok(())
 }
 
-fn check_duplicate(appended: &Appended, first: &Remembered) -> Result<()> {
+fn check_duplicate(appended: &Appended, first: &AcceptedBatch) -> Result<()> {
     ensure!(appended.duplicate, "it is in the stream twice: {appended:?}, and at first {first:?}");
-    check_place(appended, first.base, first.records)?;
+    check_offsets(appended, first.base, first.records)?;
     let same = first.time.is_none_or(|time| time == appended.time);
     ensure!(same, "it was answered with another time: {appended:?}, at first {first:?}");
     Ok(())

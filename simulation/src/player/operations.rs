@@ -11,7 +11,7 @@ use rand::seq::IndexedRandom;
 use super::append::acknowledged;
 use super::{CURSORS, Player, TOKENS, stream_ref};
 use crate::Stream;
-use crate::appends::{Attempt, Refusal};
+use crate::appends::{Attempt, Rejection};
 
 impl Player {
     pub(super) async fn create(&mut self, node: &Node, name: &str) -> Result<bool> {
@@ -57,7 +57,7 @@ impl Player {
         let (reference, wanted) = (stream_ref(name), token.map(parse));
         if guessed != stream.token.as_deref() && random.random_bool(0.4) {
             return match node.set_fencing_token(&reference, guessed.map(parse), wanted).await {
-                Err(error) if Refusal::from(&error) == Refusal::fenced(stream.token.as_ref()) => Ok(true),
+                Err(error) if Rejection::from(&error) == Rejection::fenced(stream.token.as_ref()) => Ok(true),
                 Err(error) if error.code.is_retryable() => Ok(false),
                 answer => bail!("for {guessed:?}, not {:?}, a token gave {answer:?}", stream.token),
             };

@@ -12,89 +12,90 @@ use duramen_simulation::{Weather, observe, stream_ref};
 use duramen_types::ShardId;
 use duramen_types::batch::Record;
 
-use crate::game::Game;
+use crate::harness::Harness;
 
-pub type Case = (&'static str, fn() -> Result<Game>);
+pub type Case = (&'static str, fn() -> Result<Harness>);
 
 /// Each case ends with the same checks as a random history: all nodes are up and no data is lost.
 pub const ALL: [Case; 28] = [
-    ("seven nodes go on without three", seven_nodes),
-    ("a disk that was rolled back doesn't vote acknowledged records away", rolled_back),
-    ("a copied directory ends beside its original", copied),
-    ("a replica with another history ends", diverged),
-    ("a member with a corrupt checkpoint rejoins by itself", damaged_checkpoint),
-    ("a power cut at each step of going on from the archive", power_cut_while_catching_up),
-    ("a node comes back at another address", one_moves),
-    ("all nodes come back at other addresses", all_move),
+    ("seven nodes survive the loss of three", seven_nodes),
+    ("a rolled-back disk loses no acknowledged record", rolled_back),
+    ("a node on a copied data directory exits", copied),
+    ("a replica with a diverged history exits", diverged),
+    ("a member with a corrupt checkpoint rejoins by itself", corrupt_checkpoint),
+    ("a node survives a power cut at each step of catching up", power_cut_while_catching_up),
+    ("a node restarts at a new address", one_moves),
+    ("all nodes restart at new addresses", all_move),
     ("nodes find each other without cluster.join", without_join),
-    ("a node that was wiped while all were down takes its old place", wiped_while_all_are_down),
-    ("a node whose clock is off leads nothing", clock_off),
-    ("a node whose disk is full leads nothing and keeps its reserve", disk_full),
-    ("a node that the majority needs can't leave", needed_node_leaves),
-    ("a new node takes what is archived from the archive", history_from_the_archive),
-    ("a node that leads only idle shards closes them too", idle_leader),
+    ("a node wiped during a full outage rejoins", wiped_while_all_are_down),
+    ("a node with a skewed clock gives up leadership", clock_skewed),
+    ("a node with a full disk steps down and keeps its reserve", disk_full),
+    ("a removal that would break the quorum is rejected", needed_node_leaves),
+    ("a new node catches up from the archive", history_from_the_archive),
+    ("the closed timestamp advances on a leader of idle shards", idle_leader),
     ("flush and snapshot reach every leader, or fail", flush_and_snapshot),
-    ("a wiped founder without an archive begins no second log", wiped_founder),
-    ("a lone node takes appends while it gets company", gets_company),
-    ("a leader that is cut off archives nothing uncommitted", cut_off_leader),
-    ("a member without entries starts while the store is away", empty_member),
-    ("leaders are spread, also after a node comes back", spread),
-    ("a reader that follows is told that its node is cut off", follow_cut_off),
-    ("with one broken link the third node leads", broken_link),
-    ("a node that can't open the archive says so and is given no shard", archive_not_opened),
-    ("a new node at another address gets its vote once the old one is taken off", no_fourth_voter),
-    ("a follower that catches up slowly calls no election", no_election_while_catching_up),
-    ("a member with a flipped bit in its WAL rejoins by itself", damaged_log),
-    ("a wiped node gets its vote back beside a node that has none", wiped_beside_a_spare),
+    ("a wiped bootstrap node without an archive starts no new log", wiped_bootstrap_node),
+    ("a single node accepts appends while other nodes join", single_node_is_joined),
+    ("an isolated leader archives no uncommitted entry", isolated_leader),
+    ("a member without entries starts while the store is down", empty_member),
+    ("leaders are rebalanced after a node stops and returns", spread),
+    ("a tailing read fails when its node is isolated", tailing_read_isolated),
+    ("the third node leads when one link is broken", broken_link),
+    ("a node that can't open the archive is ineligible to lead", archive_not_opened),
+    ("a node at a new address votes once the old one is removed", no_fourth_voter),
+    ("a follower that catches up slowly starts no election", no_election_while_catching_up),
+    ("a member with a flipped bit in its WAL rejoins by itself", corrupt_wal),
+    ("a wiped node regains its vote ahead of a spare learner", wiped_with_spare),
 ];
 
 pub const SECOND: Duration = Duration::from_secs(1);
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const SHARD: ShardId = ShardId::new(1);
 
 /// Starts three nodes and appends some records. The first node leads all shards.
-pub fn three() -> Result<Game> {
-    found(unspread(3))
+pub fn three_nodes() -> Result<Harness> {
+    bootstrap(cluster_without_rebalancing(3))
 }
 
-pub fn unspread(machines: usize) -> Cluster {
+pub fn cluster_without_rebalancing(machines: usize) -> Cluster {
     let mut cluster = Cluster::new(machines, 1);
     cluster.machines.iter_mut().for_each(|machine| machine.config.cluster.spread_leaders = false);
     cluster
 }
 
-pub fn cut_off(cluster: &Cluster, at: usize) {
+pub fn isolate(cluster: &Cluster, at: usize) {
     for other in &cluster.machines {
         cluster.wires.cut(&cluster.machines[at].address, &other.address);
         cluster.wires.cut(&other.address, &cluster.machines[at].address);
     }
 }
 
-pub fn found(mut cluster: Cluster) -> Result<Game> {
+pub fn bootstrap(mut cluster: Cluster) -> Result<Harness> {
     cluster.start(0);
-    cluster.until("the founder runs", PATIENCE, |cluster| Ok(cluster.machines[0].node().is_some()))?;
-    let mut game = Game::found(cluster, 1)?;
-    game.append()?;
-    game.cluster.wait(2 * SECOND)?;
-    ensure!(led(&game.cluster, 0) == 3, "{}", game.cluster.describe());
-    Ok(game)
+    cluster.until("the founder runs", WAIT_TIMEOUT, |cluster| Ok(cluster.machines[0].node().is_some()))?;
+    let mut harness = Harness::bootstrap(cluster, 1)?;
+    harness.append()?;
+    harness.cluster.wait(2 * SECOND)?;
+    ensure!(shards_led(&harness.cluster, 0) == 3, "{}", harness.cluster.describe());
+    Ok(harness)
 }
 
-pub fn led(cluster: &Cluster, at: usize) -> usize {
+pub fn shards_led(cluster: &Cluster, at: usize) -> usize {
     cluster.machines[at].look(Node::positions).iter().flatten().filter(|position| position.leads).count()
 }
 
 pub fn stop(cluster: &mut Cluster, at: usize) -> Result<()> {
     cluster.machines[at].stop();
-    cluster.until("it stops", PATIENCE, |cluster| Ok(!cluster.machines[at].is_up()))
+    cluster.until("it stops", WAIT_TIMEOUT, |cluster| Ok(!cluster.machines[at].is_up()))
 }
 
 /// Starts a node twice and checks that it exits with `reason` both times. Then wipes its disk, so that it can rejoin as a new node.
-pub fn is_refused(cluster: &mut Cluster, at: usize, reason: &str) -> Result<()> {
+pub fn expect_exit_and_wipe(cluster: &mut Cluster, at: usize, reason: &str) -> Result<()> {
     cluster.spoiled = Some(at);
     for _ in 0..2 {
         cluster.start(at);
-        cluster.until("the node ends", PATIENCE, |cluster| Ok(cluster.machines[at].failure().is_some()))?;
+        cluster
+            .until("the node ends", WAIT_TIMEOUT, |cluster| Ok(cluster.machines[at].failure().is_some()))?;
         let said = cluster.machines[at].failure().unwrap_or_default();
         ensure!(said.contains(reason) && said.contains("Keep it"), "{said}");
         cluster.end(at, End::Killed);
@@ -110,31 +111,31 @@ pub fn has_rejoined(machine: &Machine) -> bool {
 }
 
 /// Starts a node with corrupt files, and waits until it has rejoined as a new member.
-pub fn rejoins(cluster: &mut Cluster, at: usize) -> Result<()> {
+pub fn wait_for_rejoin(cluster: &mut Cluster, at: usize) -> Result<()> {
     cluster.start(at);
-    cluster.until("it rejoins", PATIENCE, |cluster| {
+    cluster.until("it rejoins", WAIT_TIMEOUT, |cluster| {
         Ok(has_rejoined(&cluster.machines[at]) && cluster.is_whole())
     })
 }
 
-fn seven_nodes() -> Result<Game> {
-    let mut game = found(unspread(7))?;
-    (0..3).for_each(|at| game.cluster.end(at, End::PowerCut));
-    game.append()?;
-    Ok(game)
+fn seven_nodes() -> Result<Harness> {
+    let mut harness = bootstrap(cluster_without_rebalancing(7))?;
+    (0..3).for_each(|at| harness.cluster.end(at, End::PowerCut));
+    harness.append()?;
+    Ok(harness)
 }
 
-fn rolled_back() -> Result<Game> {
-    let mut game = three()?;
-    let yesterday = game.cluster.machines[1].disk.fork(1);
+fn rolled_back() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let yesterday = harness.cluster.machines[1].disk.fork(1);
     // The third node learns the second node's position, but receives none of these records.
-    let [first, third] = [0, 2].map(|at| game.cluster.machines[at].address.clone());
-    game.cluster.wires.cut(&first, &third);
-    game.work(4 * SECOND)?;
-    (0..2).for_each(|at| game.cluster.end(at, End::Killed));
-    game.cluster.wires.heal();
-    game.cluster.machines[1].disk = yesterday;
-    let cluster = &mut game.cluster;
+    let [first, third] = [0, 2].map(|at| harness.cluster.machines[at].address.clone());
+    harness.cluster.wires.cut(&first, &third);
+    harness.work(4 * SECOND)?;
+    (0..2).for_each(|at| harness.cluster.end(at, End::Killed));
+    harness.cluster.wires.heal();
+    harness.cluster.machines[1].disk = yesterday;
+    let cluster = &mut harness.cluster;
     cluster.spoiled = Some(1);
     cluster.start(1);
     cluster.until("it exits", 5 * SECOND, |cluster| Ok(cluster.machines[1].failure().is_some()))?;
@@ -142,29 +143,29 @@ fn rolled_back() -> Result<Game> {
     cluster.spoiled = None;
     cluster.start(1);
     cluster.wait(5 * SECOND)?;
-    ensure!(led(cluster, 2) == 0 && !has_rejoined(&cluster.machines[1]), "{}", cluster.describe());
+    ensure!(shards_led(cluster, 2) == 0 && !has_rejoined(&cluster.machines[1]), "{}", cluster.describe());
     cluster.start(0);
-    rejoins(cluster, 1)?;
-    Ok(game)
+    wait_for_rejoin(cluster, 1)?;
+    Ok(harness)
 }
 
-fn copied() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn copied() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     cluster.wait(3 * SECOND)?;
     let join = cluster.machines[1].config.cluster.join.clone().unwrap_or_default();
     let mut copy = Machine::new("10.0.0.9:7701", &join, Arc::clone(&cluster.objects) as _, 9);
     copy.disk = cluster.machines[1].disk.fork(9);
     cluster.machines.push(copy);
-    is_refused(cluster, 3, "copy")?;
+    expect_exit_and_wipe(cluster, 3, "copy")?;
     cluster.machines.pop();
-    Ok(game)
+    Ok(harness)
 }
 
-fn diverged() -> Result<Game> {
-    let mut game = three()?;
-    stop(&mut game.cluster, 2)?;
-    let Machine { disk, config, .. } = &game.cluster.machines[2];
+fn diverged() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    stop(&mut harness.cluster, 2)?;
+    let Machine { disk, config, .. } = &harness.cluster.machines[2];
     let folder = config.node.data.join("checkpoint");
     let chain = Checkpoint::load(disk, &folder, SHARD)?.context("a stop leaves a checkpoint")?.state.chain();
     let file = Checkpoint::path(&folder, SHARD);
@@ -177,42 +178,42 @@ fn diverged() -> Result<Game> {
     for bit in (0..33_u8).filter(|bit| (0x1_db71_0641_u64 >> bit) & 1 == 1) {
         disk.flip_bit(&file, at as u64 + u64::from(bit / 8), bit % 8)?;
     }
-    is_refused(&mut game.cluster, 2, "salvage --copy")?;
-    Ok(game)
+    expect_exit_and_wipe(&mut harness.cluster, 2, "salvage --copy")?;
+    Ok(harness)
 }
 
 /// Returns the first index of each shard's local Raft log on a machine.
-pub fn firsts(cluster: &mut Cluster, at: usize) -> Result<Vec<u64>> {
+pub fn first_indexes(cluster: &mut Cluster, at: usize) -> Result<Vec<u64>> {
     let status = cluster.ask(at, "its status", |node| async move { node.status().await })?;
     Ok(status.shards.iter().map(|shard| shard.local_first).collect())
 }
 
-fn damaged_checkpoint() -> Result<Game> {
-    let mut game = three()?;
-    game.work(3 * SECOND)?;
-    ensure!(firsts(&mut game.cluster, 0)?[1] > 0, "the whole log is there");
-    stop(&mut game.cluster, 0)?;
-    let Machine { disk, config, .. } = &game.cluster.machines[0];
+fn corrupt_checkpoint() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    harness.work(3 * SECOND)?;
+    ensure!(first_indexes(&mut harness.cluster, 0)?[1] > 0, "the whole log is there");
+    stop(&mut harness.cluster, 0)?;
+    let Machine { disk, config, .. } = &harness.cluster.machines[0];
     disk.flip_bit(&Checkpoint::path(&config.node.data.join("checkpoint"), SHARD), 40, 0)?;
-    rejoins(&mut game.cluster, 0)?;
-    Ok(game)
+    wait_for_rejoin(&mut harness.cluster, 0)?;
+    Ok(harness)
 }
 
-fn damaged_log() -> Result<Game> {
-    let mut game = three()?;
-    game.cluster.end(1, End::Killed);
-    let disk = &game.cluster.machines[1].disk;
+fn corrupt_wal() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    harness.cluster.end(1, End::Killed);
+    let disk = &harness.cluster.machines[1].disk;
     let newest =
         disk.files().into_iter().filter(|file| file.extension().is_some_and(|end| end == "wal")).max();
     // Corrupt the first frame, which follows the segment header.
     disk.flip_bit(&newest.context("it has a log")?, 4096 + 50, 0)?;
-    rejoins(&mut game.cluster, 1)?;
-    Ok(game)
+    wait_for_rejoin(&mut harness.cluster, 1)?;
+    Ok(harness)
 }
 
-fn no_fourth_voter() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn no_fourth_voter() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     let old = cluster.machines[2].look(Node::number).context("it runs")?;
     cluster.end(2, End::Wiped);
     cluster.machines[2].move_to("10.0.1.3:7701");
@@ -221,12 +222,12 @@ fn no_fourth_voter() -> Result<Game> {
     let nodes = cluster.machines[0].look(Node::cluster).context("it runs")?.nodes;
     ensure!(nodes.iter().map(|node| node.voter).eq([true, true, true, false]), "{nodes:?}");
     cluster.ask(0, "the old node leaves", |node| async move { node.remove_node(old).await })??;
-    Ok(game)
+    Ok(harness)
 }
 
-fn wiped_beside_a_spare() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn wiped_with_spare() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     let join = cluster.machines[0].config.cluster.join.clone().context("it names the others")?;
     cluster.machines.push(Machine::new("10.0.0.4:7701", &join, cluster.objects.clone(), 4));
     cluster.start(3);
@@ -241,50 +242,50 @@ fn wiped_beside_a_spare() -> Result<Game> {
     cluster.ask(0, "the spare leaves", |node| async move { node.remove_node(spare).await })??;
     cluster.end(3, End::Wiped);
     cluster.machines.pop();
-    Ok(game)
+    Ok(harness)
 }
 
-fn no_election_while_catching_up() -> Result<Game> {
-    let mut game = three()?;
+fn no_election_while_catching_up() -> Result<Harness> {
+    let mut harness = three_nodes()?;
     let terms = |cluster: &Cluster| {
         cluster.machines[0]
             .look(|node| node.positions().iter().map(|position| position.term).collect::<Vec<_>>())
     };
-    let before = terms(&game.cluster);
-    game.cluster.end(2, End::Killed);
-    game.work(3 * SECOND)?;
-    game.cluster.machines[2].set_disk_latency(Duration::from_millis(100));
-    game.cluster.start(2);
-    game.work(5 * SECOND)?;
-    game.cluster.machines[2].set_disk_latency(DISK_LATENCY);
-    game.cluster.until("it catches up", PATIENCE, |cluster| Ok(cluster.is_whole()))?;
-    ensure!(terms(&game.cluster) == before, "the terms were {before:?}\n{}", game.cluster.describe());
-    Ok(game)
+    let before = terms(&harness.cluster);
+    harness.cluster.end(2, End::Killed);
+    harness.work(3 * SECOND)?;
+    harness.cluster.machines[2].set_disk_latency(Duration::from_millis(100));
+    harness.cluster.start(2);
+    harness.work(5 * SECOND)?;
+    harness.cluster.machines[2].set_disk_latency(DISK_LATENCY);
+    harness.cluster.until("it catches up", WAIT_TIMEOUT, |cluster| Ok(cluster.is_whole()))?;
+    ensure!(terms(&harness.cluster) == before, "the terms were {before:?}\n{}", harness.cluster.describe());
+    Ok(harness)
 }
 
-fn power_cut_while_catching_up() -> Result<Game> {
-    let mut game = three()?;
+fn power_cut_while_catching_up() -> Result<Harness> {
+    let mut harness = three_nodes()?;
     let applied = |cluster: &Cluster, at: usize| {
         cluster.machines[at].look(|node| node.positions()[1].applied).flatten()
     };
     for step in 0.. {
         // Append until the leader has purged past the end of the third node's Raft log.
-        let had = applied(&game.cluster, 0).context("it has a log")?.index.get();
-        game.cluster.end(2, End::Killed);
-        let until = game.cluster.now() + PATIENCE;
-        while firsts(&mut game.cluster, 0)?[1] <= had + 2 {
-            ensure!(game.cluster.now() < until, "the leader purges nothing");
-            game.append()?;
-            game.cluster.wait(SECOND / 4)?;
+        let had = applied(&harness.cluster, 0).context("it has a log")?.index.get();
+        harness.cluster.end(2, End::Killed);
+        let until = harness.cluster.now() + WAIT_TIMEOUT;
+        while first_indexes(&mut harness.cluster, 0)?[1] <= had + 2 {
+            ensure!(harness.cluster.now() < until, "the leader purges nothing");
+            harness.append()?;
+            harness.cluster.wait(SECOND / 4)?;
         }
-        let cluster = &mut game.cluster;
+        let cluster = &mut harness.cluster;
         cluster.machines[2].store.set(Weather { latency: Duration::from_millis(1), ..Weather::clear() });
         cluster.start(2);
-        cluster.until("it runs", PATIENCE, |cluster| Ok(cluster.machines[2].node().is_some()))?;
+        cluster.until("it runs", WAIT_TIMEOUT, |cluster| Ok(cluster.machines[2].node().is_some()))?;
         let disk = cluster.machines[2].disk.clone();
         disk.fail_power_at(disk.operations() + 2 * step);
         let has_caught_up = |cluster: &Cluster| applied(cluster, 2) == applied(cluster, 0);
-        cluster.until("the power fails", PATIENCE, |cluster| {
+        cluster.until("the power fails", WAIT_TIMEOUT, |cluster| {
             Ok(!cluster.machines[2].is_up() || has_caught_up(cluster))
         })?;
         if cluster.machines[2].is_up() {
@@ -293,136 +294,137 @@ fn power_cut_while_catching_up() -> Result<Game> {
             break;
         }
         cluster.start(2);
-        cluster.until("it catches up", PATIENCE, |cluster| Ok(has_caught_up(cluster)))?;
+        cluster.until("it catches up", WAIT_TIMEOUT, |cluster| Ok(has_caught_up(cluster)))?;
     }
-    Ok(game)
+    Ok(harness)
 }
 
-fn one_moves() -> Result<Game> {
-    let mut game = three()?;
-    game.cluster.end(2, End::Killed);
-    game.cluster.machines[2].move_to("10.0.1.3:7701");
-    Ok(game)
+fn one_moves() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    harness.cluster.end(2, End::Killed);
+    harness.cluster.machines[2].move_to("10.0.1.3:7701");
+    Ok(harness)
 }
 
-fn all_move() -> Result<Game> {
-    let mut game = three()?;
+fn all_move() -> Result<Harness> {
+    let mut harness = three_nodes()?;
     // Two nodes get an address that previously belonged to another node.
     let addresses = ["10.0.0.2:7701", "10.0.0.3:7701", "10.0.0.4:7701"];
     for (at, address) in addresses.iter().enumerate() {
-        game.cluster.end(at, End::PowerCut);
-        game.cluster.machines[at].move_to(address);
-        game.cluster.machines[at].config.cluster.join = Some(addresses.join(","));
+        harness.cluster.end(at, End::PowerCut);
+        harness.cluster.machines[at].move_to(address);
+        harness.cluster.machines[at].config.cluster.join = Some(addresses.join(","));
     }
-    Ok(game)
+    Ok(harness)
 }
 
-fn without_join() -> Result<Game> {
-    let mut game = three()?;
+fn without_join() -> Result<Harness> {
+    let mut harness = three_nodes()?;
     for at in 0..3 {
-        game.cluster.end(at, End::PowerCut);
-        game.cluster.machines[at].config.cluster.join = None;
+        harness.cluster.end(at, End::PowerCut);
+        harness.cluster.machines[at].config.cluster.join = None;
     }
-    Ok(game)
+    Ok(harness)
 }
 
-fn wiped_while_all_are_down() -> Result<Game> {
-    let mut game = three()?;
-    game.cluster.end(0, End::Wiped);
-    (1..3).for_each(|at| game.cluster.end(at, End::PowerCut));
-    Ok(game)
+fn wiped_while_all_are_down() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    harness.cluster.end(0, End::Wiped);
+    (1..3).for_each(|at| harness.cluster.end(at, End::PowerCut));
+    Ok(harness)
 }
 
 /// Waits until the first node leads no shard and a peer reports `reason` for it.
-fn steps_back(game: &mut Game, reason: &str) -> Result<()> {
-    game.cluster.until("it leads nothing", 5 * SECOND, |cluster| Ok(led(cluster, 0) == 0))?;
+fn expect_step_down(harness: &mut Harness, reason: &str) -> Result<()> {
+    harness.cluster.until("it leads nothing", 5 * SECOND, |cluster| Ok(shards_led(cluster, 0) == 0))?;
     // The peer learns the reason in the next status exchange.
-    game.cluster.until("a peer reports why", 2 * SECOND, |cluster| {
+    harness.cluster.until("a peer reports why", 2 * SECOND, |cluster| {
         let status = format!("{:?}", cluster.machines[1].look(Node::cluster));
         Ok(status.contains(reason) && status.contains("healthy: false"))
     })
 }
 
-fn clock_off() -> Result<Game> {
-    let mut game = three()?;
-    game.cluster.machines[0].clock.jump(200_000);
-    game.cluster.wait(3 * SECOND)?;
-    ensure!(led(&game.cluster, 0) == 3, "200 ms are no reason");
-    game.cluster.machines[0].clock.jump(200_000);
-    steps_back(&mut game, "clock")?;
-    game.append()?;
-    game.cluster.machines[0].clock.set_right();
-    Ok(game)
+fn clock_skewed() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    harness.cluster.machines[0].clock.jump(200_000);
+    harness.cluster.wait(3 * SECOND)?;
+    ensure!(shards_led(&harness.cluster, 0) == 3, "200 ms are no reason");
+    harness.cluster.machines[0].clock.jump(200_000);
+    expect_step_down(&mut harness, "clock")?;
+    harness.append()?;
+    harness.cluster.machines[0].clock.set_right();
+    Ok(harness)
 }
 
-fn disk_full() -> Result<Game> {
-    let mut game = three()?;
-    let disk = game.cluster.machines[0].disk.clone();
+fn disk_full() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let disk = harness.cluster.machines[0].disk.clone();
     disk.set_capacity(disk.used() + (1 << 20));
     // Without the store, the node can't purge anything, so its last segment soon fills up.
-    game.cluster.machines[0].store.set(Weather { down: true, ..Weather::clear() });
-    game.work(SECOND)?;
-    steps_back(&mut game, "disk")?;
-    game.work(SECOND)?;
+    harness.cluster.machines[0].store.set(Weather { down: true, ..Weather::clear() });
+    harness.work(SECOND)?;
+    expect_step_down(&mut harness, "disk")?;
+    harness.work(SECOND)?;
     let flushed =
         |node: Node| async move { node.status().await.shards.iter().map(|shard| shard.flushed).sum::<u64>() };
-    let before = game.cluster.ask(0, "its status", flushed)?;
-    game.work(SECOND / 2)?;
-    ensure!(game.cluster.ask(0, "its status", flushed)? <= before, "it takes entries into its reserve");
-    let read = game.cluster.ask(0, "a read", |node| async move { observe::now(&node).await.map(drop) })?;
+    let before = harness.cluster.ask(0, "its status", flushed)?;
+    harness.work(SECOND / 2)?;
+    ensure!(harness.cluster.ask(0, "its status", flushed)? <= before, "it takes entries into its reserve");
+    let read = harness.cluster.ask(0, "a read", |node| async move { observe::now(&node).await.map(drop) })?;
     ensure!(read.as_ref().is_err_and(|error| error.to_string().contains("behind the leader")), "{read:?}");
     disk.set_capacity(u64::MAX);
-    game.cluster.machines[0].store.set(Weather::clear());
-    Ok(game)
+    harness.cluster.machines[0].store.set(Weather::clear());
+    Ok(harness)
 }
 
-fn needed_node_leaves() -> Result<Game> {
-    let mut game = three()?;
-    game.cluster.end(2, End::Killed);
-    game.cluster.wait(SECOND)?;
-    let number = game.cluster.machines[1].look(Node::number).context("it runs")?;
-    let left = game.cluster.ask(0, "a node leaves", |node| async move { node.remove_node(number).await })?;
+fn needed_node_leaves() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    harness.cluster.end(2, End::Killed);
+    harness.cluster.wait(SECOND)?;
+    let number = harness.cluster.machines[1].look(Node::number).context("it runs")?;
+    let left =
+        harness.cluster.ask(0, "a node leaves", |node| async move { node.remove_node(number).await })?;
     ensure!(left.as_ref().is_err_and(|error| error.message.contains("no majority")), "{left:?}");
-    game.append()?;
-    Ok(game)
+    harness.append()?;
+    Ok(harness)
 }
 
-fn history_from_the_archive() -> Result<Game> {
-    let mut cluster = unspread(3);
+fn history_from_the_archive() -> Result<Harness> {
+    let mut cluster = cluster_without_rebalancing(3);
     for machine in &mut cluster.machines {
         machine.config.local_retention.bytes = bytesize::ByteSize::gib(1);
     }
-    let mut game = found(cluster)?;
-    game.cluster.end(2, End::Wiped);
-    game.cluster.start(2);
-    game.cluster.wait(5 * SECOND)?;
-    let (leader, new) = (firsts(&mut game.cluster, 0)?, firsts(&mut game.cluster, 2)?);
+    let mut harness = bootstrap(cluster)?;
+    harness.cluster.end(2, End::Wiped);
+    harness.cluster.start(2);
+    harness.cluster.wait(5 * SECOND)?;
+    let (leader, new) = (first_indexes(&mut harness.cluster, 0)?, first_indexes(&mut harness.cluster, 2)?);
     ensure!(leader[1] == 0 && new[1] > 0, "the leader's logs begin at {leader:?}, the new node's at {new:?}");
-    Ok(game)
+    Ok(harness)
 }
 
-fn idle_leader() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn idle_leader() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     for _ in 0..50 {
         let leads_shard_0 = |machine: &Machine| machine.look(|node| node.positions()[0].leads) == Some(true);
         let leader = cluster.machines.iter().position(leads_shard_0).context("nobody leads")?;
-        if led(cluster, leader) == 1 {
+        if shards_led(cluster, leader) == 1 {
             cluster.wait(15 * SECOND)?;
-            return Ok(game);
+            return Ok(harness);
         }
         cluster.end(leader, End::Killed);
         cluster.wait(SECOND)?;
         cluster.start(leader);
-        cluster.until("it is whole", PATIENCE, |cluster| Ok(cluster.is_whole()))?;
+        cluster.until("it is whole", WAIT_TIMEOUT, |cluster| Ok(cluster.is_whole()))?;
     }
     anyhow::bail!("shard 0 never has a leader of its own")
 }
 
-fn flush_and_snapshot() -> Result<Game> {
-    let mut game = three()?;
-    game.append()?;
-    let cluster = &mut game.cluster;
+fn flush_and_snapshot() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    harness.append()?;
+    let cluster = &mut harness.cluster;
     let flush = |node: Node| async move { node.archive_flush().await };
     let status = cluster.ask(1, "a flush", flush)??;
     ensure!(status.lag_entries == 0 && status.closed_through.is_some(), "{status:?}");
@@ -432,50 +434,50 @@ fn flush_and_snapshot() -> Result<Game> {
     cluster.start(0);
     cluster.wait(SECOND)?;
     ensure!(cluster.ask(0, "a flush", flush)?.is_err(), "it flushes without a majority");
-    Ok(game)
+    Ok(harness)
 }
 
 /// Starts a node, lets it run for `time`, and then sends it a write request.
-pub fn first_change(cluster: &mut Cluster, at: usize, time: Duration) -> Result<api::Result<()>> {
+pub fn start_and_write(cluster: &mut Cluster, at: usize, time: Duration) -> Result<api::Result<()>> {
     cluster.start(at);
-    cluster.until("it runs", PATIENCE, |cluster| Ok(cluster.machines[at].node().is_some()))?;
+    cluster.until("it runs", WAIT_TIMEOUT, |cluster| Ok(cluster.machines[at].node().is_some()))?;
     cluster.wait(time)?;
     cluster.ask(at, "a change", |node| async move { node.allocate_producer().await.map(drop) })
 }
 
-fn wiped_founder() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn wiped_bootstrap_node() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     cluster.end(0, End::Wiped);
     let config = cluster.machines[0].config.clone();
     cluster.machines[0].config.cluster.join = None;
     cluster.machines[0].config.archive.url = None;
     cluster.spoiled = Some(0);
-    let changed = first_change(cluster, 0, Duration::ZERO)?;
+    let changed = start_and_write(cluster, 0, Duration::ZERO)?;
     ensure!(changed.as_ref().is_err_and(|error| error.message.contains("--join")), "{changed:?}");
     let read =
         cluster.ask(0, "a look", |node| async move { node.describe_stream(&stream_ref("orders")).await })?;
     ensure!(read.as_ref().is_err_and(|error| error.message.contains("--join")), "{read:?}");
     (1..3).for_each(|at| cluster.end(at, End::Killed));
-    ensure!(first_change(cluster, 0, 10 * SECOND)?.is_err(), "it forgot that it was missed");
+    ensure!(start_and_write(cluster, 0, 10 * SECOND)?.is_err(), "it forgot that it was missed");
     cluster.end(0, End::Wiped);
     (cluster.machines[0].config, cluster.spoiled) = (config, None);
-    Ok(game)
+    Ok(harness)
 }
 
-fn gets_company() -> Result<Game> {
-    let mut cluster = unspread(3);
+fn single_node_is_joined() -> Result<Harness> {
+    let mut cluster = cluster_without_rebalancing(3);
     cluster.machines[0].config.cluster.join = None;
-    first_change(&mut cluster, 0, Duration::ZERO)??;
-    first_change(&mut cluster, 1, 3 * SECOND)??;
-    found(cluster)
+    start_and_write(&mut cluster, 0, Duration::ZERO)??;
+    start_and_write(&mut cluster, 1, 3 * SECOND)??;
+    bootstrap(cluster)
 }
 
-fn cut_off_leader() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn isolated_leader() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     cluster.wait(3 * SECOND)?;
-    cut_off(cluster, 0);
+    isolate(cluster, 0);
     // The second record seals the first record's segment, and local retention then asks for that segment to be archived.
     for _ in 0..2 {
         let node = cluster.machines[0].node().context("it runs")?;
@@ -492,46 +494,46 @@ fn cut_off_leader() -> Result<Game> {
     cluster.wait(12 * SECOND)?;
     (1..3).for_each(|at| cluster.machines[at].store.set(Weather::clear()));
     cluster.wires.heal();
-    Ok(game)
+    Ok(harness)
 }
 
-fn empty_member() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn empty_member() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     cluster.end(2, End::Wiped);
     cluster.start(2);
     let described = cluster.machines[2].config.node.data.join("node.json");
-    cluster.until("it has a number", PATIENCE, |cluster| {
+    cluster.until("it has a number", WAIT_TIMEOUT, |cluster| {
         Ok(cluster.machines[2].disk.content(&described).is_ok())
     })?;
     cluster.end(2, End::Killed);
     cluster.machines[2].store.set(Weather { down: true, ..Weather::clear() });
     cluster.start(2);
-    cluster.until("it runs", PATIENCE, |cluster| Ok(cluster.machines[2].node().is_some()))?;
+    cluster.until("it runs", WAIT_TIMEOUT, |cluster| Ok(cluster.machines[2].node().is_some()))?;
     cluster.machines[2].store.set(Weather::clear());
-    Ok(game)
+    Ok(harness)
 }
 
-fn spread() -> Result<Game> {
+fn spread() -> Result<Harness> {
     let mut cluster = Cluster::new(3, 1);
     cluster.machines.iter_mut().for_each(|machine| machine.config.cluster.shards = Some(6));
-    let mut game = Game::found(cluster, 1)?;
+    let mut harness = Harness::bootstrap(cluster, 1)?;
     let loads = |cluster: &Cluster| {
         [0, 1, 2].map(|at| {
             cluster.machines[at].positions().iter().flatten().skip(1).filter(|one| one.leads).count()
         })
     };
-    ensure!(loads(&game.cluster) == [2, 2, 2], "{:?}", loads(&game.cluster));
-    stop(&mut game.cluster, 0)?;
-    ensure!(loads(&game.cluster) == [0, 3, 3], "{:?}", loads(&game.cluster));
-    game.cluster.start(0);
-    game.work(7 * SECOND)?;
-    ensure!(loads(&game.cluster) == [2, 2, 2], "{:?}", loads(&game.cluster));
-    Ok(game)
+    ensure!(loads(&harness.cluster) == [2, 2, 2], "{:?}", loads(&harness.cluster));
+    stop(&mut harness.cluster, 0)?;
+    ensure!(loads(&harness.cluster) == [0, 3, 3], "{:?}", loads(&harness.cluster));
+    harness.cluster.start(0);
+    harness.work(7 * SECOND)?;
+    ensure!(loads(&harness.cluster) == [2, 2, 2], "{:?}", loads(&harness.cluster));
+    Ok(harness)
 }
 
-fn follow_cut_off() -> Result<Game> {
-    let mut game = three()?;
+fn tailing_read_isolated() -> Result<Harness> {
+    let mut harness = three_nodes()?;
     for at in [1, 0] {
         let request = api::ReadRequest {
             stream: stream_ref("orders"),
@@ -542,42 +544,51 @@ fn follow_cut_off() -> Result<Game> {
             as_of: None,
             seen: duramen_types::HybridTime::ZERO,
         };
-        let mut read = game.cluster.ask(at, "a read", |node| async move { node.read(request).await })??;
-        cut_off(&game.cluster, at);
-        let end = game
+        let mut read =
+            harness.cluster.ask(at, "a read", |node| async move { node.read(request).await })??;
+        isolate(&harness.cluster, at);
+        let end = harness
             .cluster
             .ask(at, "its end", |_| async move { tokio::time::timeout(3 * SECOND, read.next()).await })??;
         ensure!(matches!(&end, Some(Err(error)) if error.code == api::Code::Unavailable), "{end:?}");
-        game.cluster.wires.heal();
+        harness.cluster.wires.heal();
     }
-    Ok(game)
+    Ok(harness)
 }
 
-pub fn troubles(cluster: &Cluster, at: usize) -> String {
+pub fn node_errors(cluster: &Cluster, at: usize) -> String {
     let nodes = cluster.machines[at].look(Node::cluster).into_iter().flat_map(|status| status.nodes);
     nodes.filter_map(|node| node.trouble).collect()
 }
 
-fn broken_link() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn broken_link() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     cluster.wires.cut(&cluster.machines[0].address, &cluster.machines[1].address);
     cluster.wait(10 * SECOND)?;
-    ensure!(led(cluster, 2) == 3 && troubles(cluster, 2).contains("doesn't reach"), "{}", cluster.describe());
-    game.append()?;
-    game.cluster.wires.heal();
-    Ok(game)
+    ensure!(
+        shards_led(cluster, 2) == 3 && node_errors(cluster, 2).contains("doesn't reach"),
+        "{}",
+        cluster.describe()
+    );
+    harness.append()?;
+    harness.cluster.wires.heal();
+    Ok(harness)
 }
 
-fn archive_not_opened() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn archive_not_opened() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     stop(cluster, 1)?;
     cluster.machines[1].store.set(Weather { denied: 1000, ..Weather::clear() });
     cluster.start(1);
     cluster.wait(5 * SECOND)?;
     stop(cluster, 0)?;
-    ensure!(led(cluster, 2) == 3 && troubles(cluster, 2).contains("archive"), "{}", cluster.describe());
+    ensure!(
+        shards_led(cluster, 2) == 3 && node_errors(cluster, 2).contains("archive"),
+        "{}",
+        cluster.describe()
+    );
     cluster.machines[1].store.set(Weather::clear());
-    Ok(game)
+    Ok(harness)
 }

@@ -12,28 +12,28 @@ use duramen_types::batch::Record;
 use duramen_wal::{Disk as _, durable};
 
 use crate::cases::{
-    Case, PATIENCE, SECOND, first_change, found, has_rejoined, is_refused, led, rejoins, stop, three,
-    troubles, unspread,
+    Case, SECOND, WAIT_TIMEOUT, bootstrap, cluster_without_rebalancing, expect_exit_and_wipe, has_rejoined,
+    node_errors, shards_led, start_and_write, stop, three_nodes, wait_for_rejoin,
 };
-use crate::game::Game;
+use crate::harness::Harness;
 use crate::operator;
 
 pub const ALL: [Case; 18] = [
-    ("a corrupt last frame costs no quorum write", corrupt_last_frame),
-    ("a suspect node elects nobody while its witness is down", suspect_waits_for_witness),
-    ("accepted tail loss resumes, and the witness keeps its files", tail_loss_accepted),
+    ("a corrupt last frame loses no quorum write", corrupt_last_frame),
+    ("a suspect node elects no leader while its witness is down", suspect_waits_for_witness),
+    ("accepting tail loss resumes, and the witness keeps its files", tail_loss_accepted),
     ("a suspect node votes only for a log that reaches the bound", suspect_respects_bound),
-    ("a torn write beside a dead node needs no operator", torn_write_beside_dead_node),
+    ("a torn write while a node is down needs no operator", torn_write_with_node_down),
     ("a commit without the suspect node clears it", cleared_by_commit),
     ("torn writes on all nodes need no operator", all_torn),
-    ("corrupt archived entries on two nodes stop nobody", corrupt_archived_entries),
+    ("corrupt archived entries on two nodes cause no outage", corrupt_archived_entries),
     ("a leader with a corrupt unarchived entry hands over", corrupt_unarchived_entry),
     ("a corrupt member waits while .lost is in use", lost_folder_in_use),
     ("a corrupt member that was removed does not rejoin", removed_member_stays_out),
     ("a member whose node.json is missing or corrupt rejoins", node_json_corrupt),
     ("two corrupt members keep their files", corrupt_majority),
     ("tail loss is not accepted if the archive has the tail", archive_has_the_tail),
-    ("an ignored node keeps records that it didn't know to be committed", ignored_node_returns),
+    ("an ignored node keeps records not known to be committed", ignored_node_returns),
     ("a member with a wrong shard count accepts no append", wrong_shard_count),
     ("a member whose first, unarchived entry is corrupt rejoins", first_entry_corrupt),
     ("an entry that only a learner has blocks no election", learner_is_ahead),
@@ -93,14 +93,14 @@ fn tear_next_frame(machine: &Machine) -> Result<()> {
 }
 
 /// Three nodes whose WAL keeps everything, in segments that are archived only on request.
-fn keeping_everything(segment_kib: u64) -> Result<Game> {
-    let mut cluster = unspread(3);
+fn keeping_everything(segment_kib: u64) -> Result<Harness> {
+    let mut cluster = cluster_without_rebalancing(3);
     for machine in &mut cluster.machines {
         machine.config.local_retention.bytes = bytesize::ByteSize::gib(1);
         machine.config.wal.checkpoint_bytes = bytesize::ByteSize::gib(1);
         machine.config.wal.segment_size = bytesize::ByteSize::kib(segment_kib);
     }
-    found(cluster)
+    bootstrap(cluster)
 }
 
 /// How far [`NEEDLE`] gets before the nodes crash.
@@ -113,9 +113,9 @@ enum Reached {
 }
 
 /// Only the first two nodes have [`NEEDLE`], and all three are down.
-fn acknowledged_by_two(reached: Reached) -> Result<Game> {
-    let mut game = keeping_everything(1024)?;
-    let cluster = &mut game.cluster;
+fn acknowledged_by_two(reached: Reached) -> Result<Harness> {
+    let mut harness = keeping_everything(1024)?;
+    let cluster = &mut harness.cluster;
     append(cluster, 0, "first")?;
     cluster.ask(0, "a flush", |node| async move { node.archive_flush().await })??;
     cluster.wait(SECOND / 2)?;
@@ -128,73 +128,84 @@ fn acknowledged_by_two(reached: Reached) -> Result<Game> {
         cluster.ask(0, "a flush", |node| async move { node.archive_flush().await })??;
     }
     (0..2).for_each(|at| cluster.end(at, End::Killed));
-    Ok(game)
+    Ok(harness)
 }
 
 /// The first node loses [`NEEDLE`] together with the sync mark, as after a power cut, and starts with the third node.
-fn suspect_and_stale(reached: Reached) -> Result<Game> {
-    let mut game = acknowledged_by_two(reached)?;
-    let machine = &mut game.cluster.machines[0];
+fn suspect_and_stale(reached: Reached) -> Result<Harness> {
+    let mut harness = acknowledged_by_two(reached)?;
+    let machine = &mut harness.cluster.machines[0];
     let (file, length) = find_in_wal(machine, NEEDLE)?;
     machine.corrupt(&file, &Corruption::Truncate { length })?;
     durable::remove_file(&machine.disk, &machine.files(FileKind::SyncMark)[0])?;
-    [0, 2].into_iter().for_each(|at| game.cluster.start(at));
-    game.cluster.wait(5 * SECOND)?;
-    ensure!(game.cluster.machines[0].node().is_some(), "the suspect node is not up");
-    ensure!(led(&game.cluster, 0) + led(&game.cluster, 2) == 0, "{}", game.cluster.describe());
-    Ok(game)
+    [0, 2].into_iter().for_each(|at| harness.cluster.start(at));
+    harness.cluster.wait(5 * SECOND)?;
+    ensure!(harness.cluster.machines[0].node().is_some(), "the suspect node is not up");
+    ensure!(
+        shards_led(&harness.cluster, 0) + shards_led(&harness.cluster, 2) == 0,
+        "{}",
+        harness.cluster.describe()
+    );
+    Ok(harness)
 }
 
-fn keeps_needle_once_whole(mut game: Game) -> Result<Game> {
-    let cluster = &mut game.cluster;
+fn keeps_needle_after_recovery(mut harness: Harness) -> Result<Harness> {
+    let cluster = &mut harness.cluster;
     (0..3).for_each(|at| cluster.start(at));
-    cluster.until("it is whole", PATIENCE, |cluster| Ok(cluster.is_whole()))?;
+    cluster.until("it is whole", WAIT_TIMEOUT, |cluster| Ok(cluster.is_whole()))?;
     for at in 0..3 {
         ensure!(has_needle(cluster, at)?, "machine {at} lacks the record");
     }
-    Ok(game)
+    Ok(harness)
 }
 
-fn corrupt_last_frame() -> Result<Game> {
-    let mut game = acknowledged_by_two(Reached::CommitRecord)?;
-    let cluster = &mut game.cluster;
+fn corrupt_last_frame() -> Result<Harness> {
+    let mut harness = acknowledged_by_two(Reached::CommitRecord)?;
+    let cluster = &mut harness.cluster;
     flip_needle(&cluster.machines[0])?;
     let before = contents(&cluster.machines[0])?;
     [0, 2].into_iter().for_each(|at| cluster.start(at));
     cluster.wait(40 * SECOND)?;
-    ensure!(led(cluster, 2) == 0 && troubles(cluster, 2).contains("corrupt"), "{}", cluster.describe());
+    ensure!(
+        shards_led(cluster, 2) == 0 && node_errors(cluster, 2).contains("corrupt"),
+        "{}",
+        cluster.describe()
+    );
     ensure!(contents(&cluster.machines[0])? == before, "the corrupt node changed its files without a proof");
-    let game = keeps_needle_once_whole(game)?;
-    ensure!(has_rejoined(&game.cluster.machines[0]) && warning_codes(&game.cluster, 1) == ["corruption"]);
-    Ok(game)
+    let harness = keeps_needle_after_recovery(harness)?;
+    ensure!(
+        has_rejoined(&harness.cluster.machines[0]) && warning_codes(&harness.cluster, 1) == ["corruption"]
+    );
+    Ok(harness)
 }
 
-fn suspect_waits_for_witness() -> Result<Game> {
-    let game = suspect_and_stale(Reached::CommitRecord)?;
-    ensure!(troubles(&game.cluster, 2).contains("WAL tail"), "{}", game.cluster.describe());
-    keeps_needle_once_whole(game)
+fn suspect_waits_for_witness() -> Result<Harness> {
+    let harness = suspect_and_stale(Reached::CommitRecord)?;
+    ensure!(node_errors(&harness.cluster, 2).contains("WAL tail"), "{}", harness.cluster.describe());
+    keeps_needle_after_recovery(harness)
 }
 
 /// The witness responds to the probes and dies again before it can lead.
-fn suspect_respects_bound() -> Result<Game> {
-    let mut game = suspect_and_stale(Reached::CommitRecord)?;
-    let cluster = &mut game.cluster;
+fn suspect_respects_bound() -> Result<Harness> {
+    let mut harness = suspect_and_stale(Reached::CommitRecord)?;
+    let cluster = &mut harness.cluster;
     // Without its `peers.json`, the witness doesn't expose the loss. Without the third node, it wins no election at once.
     let witness = &cluster.machines[1];
     durable::remove_file(&witness.disk, &witness.config.node.data.join("peers.json"))?;
     cluster.wires.cut(&witness.address, &cluster.machines[2].address);
     cluster.start(1);
-    cluster.until("it has a bound", PATIENCE, |cluster| Ok(troubles(cluster, 0).contains("caught up")))?;
+    cluster
+        .until("it has a bound", WAIT_TIMEOUT, |cluster| Ok(node_errors(cluster, 0).contains("caught up")))?;
     cluster.end(1, End::Killed);
     cluster.wires.heal();
     cluster.wait(5 * SECOND)?;
     ensure!(has_needle(cluster, 2).is_err(), "the shard has a leader without the record");
-    keeps_needle_once_whole(game)
+    keeps_needle_after_recovery(harness)
 }
 
-fn tail_loss_accepted() -> Result<Game> {
-    let mut game = suspect_and_stale(Reached::CommitRecord)?;
-    let cluster = &mut game.cluster;
+fn tail_loss_accepted() -> Result<Harness> {
+    let mut harness = suspect_and_stale(Reached::CommitRecord)?;
+    let cluster = &mut harness.cluster;
     let accept = |node: Node| async move { node.accept_tail_loss().await };
     let elsewhere = cluster.ask(2, "the override", accept)?;
     ensure!(elsewhere.is_err_and(|error| error.code == Code::InvalidArgument));
@@ -207,72 +218,72 @@ fn tail_loss_accepted() -> Result<Game> {
     ensure!(cluster.ask(0, "the override", accept)??.ignored_nodes.len() == 1);
     append(cluster, 0, "after the loss")?;
     ensure!(!has_needle(cluster, 2)?);
-    is_refused(cluster, 1, "salvage --copy")?;
-    Ok(game)
+    expect_exit_and_wipe(cluster, 1, "salvage --copy")?;
+    Ok(harness)
 }
 
-fn ignored_node_returns() -> Result<Game> {
-    let mut game = suspect_and_stale(Reached::Acknowledgement)?;
-    let cluster = &mut game.cluster;
+fn ignored_node_returns() -> Result<Harness> {
+    let mut harness = suspect_and_stale(Reached::Acknowledgement)?;
+    let cluster = &mut harness.cluster;
     cluster.invariants = Invariants::default();
     cluster.ask(0, "the override", |node| async move { node.accept_tail_loss().await })??;
     append(cluster, 0, "after the loss")?;
     // The third node alone must remember the exclusion.
     [0, 2].into_iter().for_each(|at| cluster.end(at, End::PowerCut));
     cluster.start(2);
-    is_refused(cluster, 1, "salvage --copy")?;
-    Ok(game)
+    expect_exit_and_wipe(cluster, 1, "salvage --copy")?;
+    Ok(harness)
 }
 
-fn archive_has_the_tail() -> Result<Game> {
-    let mut game = suspect_and_stale(Reached::Archive)?;
+fn archive_has_the_tail() -> Result<Harness> {
+    let mut harness = suspect_and_stale(Reached::Archive)?;
     let accepted =
-        game.cluster.ask(0, "the override", |node| async move { node.accept_tail_loss().await })?;
+        harness.cluster.ask(0, "the override", |node| async move { node.accept_tail_loss().await })?;
     ensure!(accepted.as_ref().is_err_and(|error| error.code == Code::InvalidArgument), "{accepted:?}");
-    keeps_needle_once_whole(game)
+    keeps_needle_after_recovery(harness)
 }
 
-fn torn_write_beside_dead_node() -> Result<Game> {
-    let mut game = three()?;
-    game.cluster.end(2, End::Killed);
-    game.work(8 * SECOND)?;
-    game.cluster.end(0, End::PowerCut);
-    tear_next_frame(&game.cluster.machines[0])?;
-    game.cluster.start(0);
-    game.append()?;
-    Ok(game)
+fn torn_write_with_node_down() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    harness.cluster.end(2, End::Killed);
+    harness.work(8 * SECOND)?;
+    harness.cluster.end(0, End::PowerCut);
+    tear_next_frame(&harness.cluster.machines[0])?;
+    harness.cluster.start(0);
+    harness.append()?;
+    Ok(harness)
 }
 
-fn cleared_by_commit() -> Result<Game> {
-    let mut game = found(unspread(5))?;
-    let cluster = &mut game.cluster;
+fn cleared_by_commit() -> Result<Harness> {
+    let mut harness = bootstrap(cluster_without_rebalancing(5))?;
+    let cluster = &mut harness.cluster;
     [3, 4].into_iter().for_each(|at| cluster.end(at, End::PowerCut));
     tear_next_frame(&cluster.machines[3])?;
     cluster.start(3);
-    cluster.until("it is suspect", SECOND, |cluster| Ok(troubles(cluster, 0).contains("WAL tail")))?;
-    cluster.until("it is cleared", 5 * SECOND, |cluster| Ok(troubles(cluster, 0).is_empty()))?;
+    cluster.until("it is suspect", SECOND, |cluster| Ok(node_errors(cluster, 0).contains("WAL tail")))?;
+    cluster.until("it is cleared", 5 * SECOND, |cluster| Ok(node_errors(cluster, 0).is_empty()))?;
     // Now the majority needs its vote.
     cluster.end(0, End::Killed);
-    game.append()?;
-    Ok(game)
+    harness.append()?;
+    Ok(harness)
 }
 
-fn all_torn() -> Result<Game> {
-    let mut game = three()?;
-    game.work(SECOND)?;
+fn all_torn() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    harness.work(SECOND)?;
     for at in 0..3 {
-        game.cluster.end(at, End::PowerCut);
-        tear_next_frame(&game.cluster.machines[at])?;
+        harness.cluster.end(at, End::PowerCut);
+        tear_next_frame(&harness.cluster.machines[at])?;
     }
-    (0..3).for_each(|at| game.cluster.start(at));
-    game.append()?;
-    ensure!(!game.cluster.machines.iter().any(has_rejoined));
-    Ok(game)
+    (0..3).for_each(|at| harness.cluster.start(at));
+    harness.append()?;
+    ensure!(!harness.cluster.machines.iter().any(has_rejoined));
+    Ok(harness)
 }
 
-fn learner_is_ahead() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn learner_is_ahead() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     cluster.end(2, End::Wiped);
     cluster.start(2);
     cluster.wait(2 * SECOND)?;
@@ -286,17 +297,17 @@ fn learner_is_ahead() -> Result<Game> {
     cluster.machines[0].set_disk_latency(DISK_LATENCY);
     cluster.wires.heal();
     tear_next_frame(&cluster.machines[1])?;
-    ensure!(operator::release_stuck_nodes(&mut game)? > 0);
-    game.cluster.ask(0, "a change", |node| async move { node.allocate_producer().await })??;
-    Ok(game)
+    ensure!(operator::release_stuck_nodes(&mut harness)? > 0);
+    harness.cluster.ask(0, "a change", |node| async move { node.allocate_producer().await })??;
+    Ok(harness)
 }
 
-fn first_entry_corrupt() -> Result<Game> {
-    let mut cluster = unspread(3);
+fn first_entry_corrupt() -> Result<Harness> {
+    let mut cluster = cluster_without_rebalancing(3);
     cluster.machines.iter_mut().for_each(|machine| machine.config.archive.segment_age = 20 * SECOND);
-    let mut game = found(cluster)?;
-    game.work(SECOND / 4)?;
-    let cluster = &mut game.cluster;
+    let mut harness = bootstrap(cluster)?;
+    harness.work(SECOND / 4)?;
+    let cluster = &mut harness.cluster;
     cluster.machines.iter().for_each(|machine| machine.store.set(Weather { down: true, ..Weather::clear() }));
     stop(cluster, 1)?;
     let (disk, mut copies) = (&cluster.machines[1].disk, Vec::new());
@@ -314,8 +325,8 @@ fn first_entry_corrupt() -> Result<Game> {
     ensure!(!copies.is_empty(), "the entry is purged");
     copies.iter().try_for_each(|(file, offset)| disk.flip_bit(file, offset + 28, 0))?;
     cluster.machines.iter().for_each(|machine| machine.store.set(Weather::clear()));
-    rejoins(cluster, 1)?;
-    Ok(game)
+    wait_for_rejoin(cluster, 1)?;
+    Ok(harness)
 }
 
 fn warning_codes(cluster: &Cluster, at: usize) -> Vec<&'static str> {
@@ -323,39 +334,43 @@ fn warning_codes(cluster: &Cluster, at: usize) -> Vec<&'static str> {
     report.into_iter().flat_map(|report| report.warnings).map(|warning| warning.code).collect()
 }
 
-fn corrupt_archived_entries() -> Result<Game> {
-    let mut game = keeping_everything(48)?;
-    stop(&mut game.cluster, 2)?;
-    append(&mut game.cluster, 0, NEEDLE)?;
-    game.work(3 * SECOND)?;
+fn corrupt_archived_entries() -> Result<Harness> {
+    let mut harness = keeping_everything(48)?;
+    stop(&mut harness.cluster, 2)?;
+    append(&mut harness.cluster, 0, NEEDLE)?;
+    harness.work(3 * SECOND)?;
     for at in 0..2 {
-        game.cluster.end(at, End::Killed);
-        flip_needle(&game.cluster.machines[at])?;
+        harness.cluster.end(at, End::Killed);
+        flip_needle(&harness.cluster.machines[at])?;
     }
-    let game = keeps_needle_once_whole(game)?;
-    ensure!(!game.cluster.machines.iter().any(has_rejoined));
-    ensure!(warning_codes(&game.cluster, 2) == ["corruption"; 2], "{:?}", warning_codes(&game.cluster, 2));
-    Ok(game)
+    let harness = keeps_needle_after_recovery(harness)?;
+    ensure!(!harness.cluster.machines.iter().any(has_rejoined));
+    ensure!(
+        warning_codes(&harness.cluster, 2) == ["corruption"; 2],
+        "{:?}",
+        warning_codes(&harness.cluster, 2)
+    );
+    Ok(harness)
 }
 
-fn corrupt_unarchived_entry() -> Result<Game> {
-    let mut game = keeping_everything(48)?;
+fn corrupt_unarchived_entry() -> Result<Harness> {
+    let mut harness = keeping_everything(48)?;
     let set_store = |cluster: &Cluster, weather: Weather| {
         cluster.machines.iter().for_each(|machine| machine.store.set(weather))
     };
-    set_store(&game.cluster, Weather { down: true, ..Weather::clear() });
-    append(&mut game.cluster, 0, NEEDLE)?;
-    game.work(2 * SECOND)?;
-    let cluster = &mut game.cluster;
+    set_store(&harness.cluster, Weather { down: true, ..Weather::clear() });
+    append(&mut harness.cluster, 0, NEEDLE)?;
+    harness.work(2 * SECOND)?;
+    let cluster = &mut harness.cluster;
     flip_needle(&cluster.machines[0])?;
     let read = has_needle(cluster, 0);
     let code = read.as_ref().err().and_then(|error| error.downcast_ref::<Error>()).map(|error| error.code);
     ensure!(code == Some(Code::Unavailable), "{read:?}");
     cluster.until("it hands over", 5 * SECOND, |cluster| {
-        Ok(led(cluster, 0) == 0 && troubles(cluster, 1).contains("corrupt"))
+        Ok(shards_led(cluster, 0) == 0 && node_errors(cluster, 1).contains("corrupt"))
     })?;
     set_store(cluster, Weather::clear());
-    keeps_needle_once_whole(game)
+    keeps_needle_after_recovery(harness)
 }
 
 fn corrupt_first_frame(cluster: &mut Cluster, at: usize) -> Result<()> {
@@ -364,9 +379,9 @@ fn corrupt_first_frame(cluster: &mut Cluster, at: usize) -> Result<()> {
     Ok(cluster.machines[at].disk.flip_bit(&file, 20, 0)?)
 }
 
-fn lost_folder_in_use() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn lost_folder_in_use() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     corrupt_first_frame(cluster, 1)?;
     let (disk, lost) = (cluster.machines[1].disk.clone(), cluster.machines[1].config.node.data.join(".lost"));
     disk.create_dir(&lost)?;
@@ -374,18 +389,18 @@ fn lost_folder_in_use() -> Result<Game> {
     cluster.start(1);
     cluster.wait(5 * SECOND)?;
     ensure!(
-        !has_rejoined(&cluster.machines[1]) && troubles(cluster, 0).contains(".lost"),
+        !has_rejoined(&cluster.machines[1]) && node_errors(cluster, 0).contains(".lost"),
         "{}",
         cluster.describe()
     );
     durable::remove_file(&disk, &lost.join("earlier"))?;
-    rejoins(cluster, 1)?;
-    Ok(game)
+    wait_for_rejoin(cluster, 1)?;
+    Ok(harness)
 }
 
-fn removed_member_stays_out() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn removed_member_stays_out() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     let number = cluster.machines[2].look(Node::number).context("it runs")?;
     corrupt_first_frame(cluster, 2)?;
     cluster.ask(0, "its removal", |node| async move { node.remove_node(number).await })??;
@@ -393,7 +408,7 @@ fn removed_member_stays_out() -> Result<Game> {
     cluster.wait(10 * SECOND)?;
     ensure!(!has_rejoined(&cluster.machines[2]) && cluster.machines[2].node().is_none());
     cluster.end(2, End::Wiped);
-    Ok(game)
+    Ok(harness)
 }
 
 /// Kills the node, and replaces `old` in its `node.json`.
@@ -413,43 +428,43 @@ fn rejoins_without_node_json(cluster: &mut Cluster, at: usize) -> Result<()> {
         &cluster.machines[at].config.node.data.join("node.json"),
     )?;
     cluster.start(at);
-    cluster.until("it rejoins", PATIENCE, |cluster| Ok(cluster.is_whole()))?;
+    cluster.until("it rejoins", WAIT_TIMEOUT, |cluster| Ok(cluster.is_whole()))?;
     ensure!(cluster.machines[at].look(Node::number) != number);
     Ok(())
 }
 
-fn node_json_corrupt() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn node_json_corrupt() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     // Each is one flipped bit.
     for (at, old, new) in [(0, "\"format_version\": 2", "\"format_version\": 0"), (1, "{", "z")] {
         edit_node_json(cluster, at, old, new)?;
-        rejoins(cluster, at)?;
+        wait_for_rejoin(cluster, at)?;
     }
     rejoins_without_node_json(cluster, 2)?;
-    Ok(game)
+    Ok(harness)
 }
 
-fn wrong_shard_count() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn wrong_shard_count() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     edit_node_json(cluster, 1, "\"shards\": 2", "\"shards\": 3")?;
     // The setting and the archive would show the mistake too.
     let shards = cluster.machines[1].config.cluster.shards.take();
     cluster.machines[1].store.set(Weather { down: true, ..Weather::clear() });
     cluster.spoiled = Some(1);
-    let change = first_change(cluster, 1, 3 * SECOND)?;
+    let change = start_and_write(cluster, 1, 3 * SECOND)?;
     ensure!(change.as_ref().is_err_and(|error| error.code == Code::Unavailable), "{change:?}");
     cluster.machines[1].config.cluster.shards = shards;
     cluster.machines[1].store.set(Weather::clear());
     rejoins_without_node_json(cluster, 1)?;
     cluster.spoiled = None;
-    Ok(game)
+    Ok(harness)
 }
 
-fn corrupt_majority() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn corrupt_majority() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     let mut before = Vec::new();
     for at in 0..2 {
         corrupt_first_frame(cluster, at)?;
@@ -457,12 +472,12 @@ fn corrupt_majority() -> Result<Game> {
         cluster.start(at);
     }
     cluster.wait(10 * SECOND)?;
-    ensure!(troubles(cluster, 2).contains("salvage"), "{}", cluster.describe());
+    ensure!(node_errors(cluster, 2).contains("salvage"), "{}", cluster.describe());
     ensure!([contents(&cluster.machines[0])?, contents(&cluster.machines[1])?] == *before);
     // An operator repairs one of them, and it notices without a restart.
     let file = cluster.machines[0].files(FileKind::NewestSegment).pop().context("it has a WAL")?;
     cluster.machines[0].disk.flip_bit(&file, 20, 0)?;
-    cluster.until("one rejoins", 2 * PATIENCE, |cluster| Ok(cluster.is_whole()))?;
+    cluster.until("one rejoins", 2 * WAIT_TIMEOUT, |cluster| Ok(cluster.is_whole()))?;
     ensure!(!has_rejoined(&cluster.machines[0]) && has_rejoined(&cluster.machines[1]));
-    Ok(game)
+    Ok(harness)
 }

@@ -14,7 +14,7 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
-use crate::game::Game;
+use crate::harness::Harness;
 use crate::operator;
 
 /// After a voter has been unreachable for this long, the others sync their mark before every acknowledgement.
@@ -22,104 +22,112 @@ const EXACT_MARK_AFTER: Duration = Duration::from_secs(7);
 
 /// Whether the sync mark tells the node how long its WAL was.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mark {
+enum SyncMarkState {
     Current,
     MayBeStale,
 }
 
 /// Corrupts a file of the machine `at`, whose node is running. Returns the name of the fault.
-pub fn corrupt(game: &mut Game, at: usize) -> Result<&'static str> {
-    operator::delete_lost_files(&game.cluster.machines[at]);
-    match game.random.random_range(0..10) {
+pub fn corrupt(harness: &mut Harness, at: usize) -> Result<&'static str> {
+    operator::delete_lost_files(&harness.cluster.machines[at]);
+    match harness.random.random_range(0..10) {
         0..3 => {
             // The power may fail at any moment.
-            corrupt_any_file(&mut game.cluster.machines[at], Mark::MayBeStale, &mut game.random)?;
+            corrupt_any_file(
+                &mut harness.cluster.machines[at],
+                SyncMarkState::MayBeStale,
+                &mut harness.random,
+            )?;
             Ok("had a file corrupted while it ran")
         }
         3..6 => {
-            let mark = crash(&mut game.cluster, at, &mut game.random);
-            corrupt_any_file(&mut game.cluster.machines[at], mark, &mut game.random)?;
-            game.cluster.start(at);
+            let mark = crash(&mut harness.cluster, at, &mut harness.random);
+            corrupt_any_file(&mut harness.cluster.machines[at], mark, &mut harness.random)?;
+            harness.cluster.start(at);
             Ok("crashed and had a file corrupted")
         }
         6 => {
-            game.cluster.machines[at].stop();
-            game.work(Duration::from_millis(500))?;
-            if game.cluster.machines[at].is_up() {
+            harness.cluster.machines[at].stop();
+            harness.work(Duration::from_millis(500))?;
+            if harness.cluster.machines[at].is_up() {
                 return Ok("was told to stop");
             }
             // It may have lost its power instead of stopping.
-            corrupt_any_file(&mut game.cluster.machines[at], Mark::MayBeStale, &mut game.random)?;
-            game.cluster.start(at);
+            corrupt_any_file(
+                &mut harness.cluster.machines[at],
+                SyncMarkState::MayBeStale,
+                &mut harness.random,
+            )?;
+            harness.cluster.start(at);
             Ok("stopped and had a file corrupted")
         }
-        _ => corrupt_tail_while_others_lag(game, at),
+        _ => corrupt_tail_while_others_lag(harness, at),
     }
 }
 
 /// A bare majority acknowledges records and crashes. Its one corrupted node returns first, with the nodes that lag.
-fn corrupt_tail_while_others_lag(game: &mut Game, at: usize) -> Result<&'static str> {
-    let size = game.cluster.machines.len();
+fn corrupt_tail_while_others_lag(harness: &mut Harness, at: usize) -> Result<&'static str> {
+    let size = harness.cluster.machines.len();
     let mut others: Vec<usize> = (0..size).filter(|other| *other != at).collect();
-    others.shuffle(&mut game.random);
+    others.shuffle(&mut harness.random);
     let (lagging, intact) = others.split_at(size / 2);
-    lagging.iter().for_each(|other| game.cluster.end(*other, End::Killed));
-    intact.iter().for_each(|other| game.cluster.start(*other));
-    let is_long = game.random.random_ratio(1, 8);
+    lagging.iter().for_each(|other| harness.cluster.end(*other, End::Killed));
+    intact.iter().for_each(|other| harness.cluster.start(*other));
+    let is_long = harness.random.random_ratio(1, 8);
     if is_long {
         // A frozen node or a slow disk would delay the switch to an exact mark.
-        game.cluster.machines[at].set_disk_latency(DISK_LATENCY);
-        let thawed = game.cluster.machines[at].frozen_until().saturating_sub(game.cluster.now());
-        game.work(thawed + EXACT_MARK_AFTER)?;
+        harness.cluster.machines[at].set_disk_latency(DISK_LATENCY);
+        let thawed = harness.cluster.machines[at].frozen_until().saturating_sub(harness.cluster.now());
+        harness.work(thawed + EXACT_MARK_AFTER)?;
     }
-    let lag = Duration::from_millis(game.random.random_range(300..2000));
-    game.work(lag)?;
-    work_until_next_entry(game, at)?;
-    let Some(uptime) = game.cluster.machines[at].look(Node::uptime) else {
+    let lag = Duration::from_millis(harness.random.random_range(300..2000));
+    harness.work(lag)?;
+    work_until_next_entry(harness, at)?;
+    let Some(uptime) = harness.cluster.machines[at].look(Node::uptime) else {
         return Ok("was down with a minority");
     };
     // It may have rejoined in the meantime.
-    operator::delete_lost_files(&game.cluster.machines[at]);
-    let mark = match crash(&mut game.cluster, at, &mut game.random) {
-        _ if is_long && uptime > EXACT_MARK_AFTER => Mark::Current,
+    operator::delete_lost_files(&harness.cluster.machines[at]);
+    let mark = match crash(&mut harness.cluster, at, &mut harness.random) {
+        _ if is_long && uptime > EXACT_MARK_AFTER => SyncMarkState::Current,
         mark => mark,
     };
-    intact.iter().for_each(|other| game.cluster.end(*other, End::Killed));
-    corrupt_tail(&mut game.cluster.machines[at], mark, &mut game.random)?;
-    lagging.iter().chain([&at]).for_each(|other| game.cluster.start(*other));
-    let alone = Duration::from_millis(game.random.random_range(1000..3000));
-    game.work(alone)?;
-    intact.iter().for_each(|other| game.cluster.start(*other));
+    intact.iter().for_each(|other| harness.cluster.end(*other, End::Killed));
+    corrupt_tail(&mut harness.cluster.machines[at], mark, &mut harness.random)?;
+    lagging.iter().chain([&at]).for_each(|other| harness.cluster.start(*other));
+    let alone = Duration::from_millis(harness.random.random_range(1000..3000));
+    harness.work(alone)?;
+    intact.iter().for_each(|other| harness.cluster.start(*other));
     Ok("had its WAL tail corrupted while a minority lagged")
 }
 
 /// Continues until just after the node has synced another entry, so that its last frame is likely to hold a record.
-fn work_until_next_entry(game: &mut Game, at: usize) -> Result<()> {
+fn work_until_next_entry(harness: &mut Harness, at: usize) -> Result<()> {
     let synced = |cluster: &Cluster| -> u64 {
         cluster.machines[at].positions().iter().flatten().map(|position| position.synced.get()).sum()
     };
-    let (before, longest) = (synced(&game.cluster), Duration::from_millis(500));
-    let end = game.cluster.now() + longest;
-    game.work_until("an entry is synced", longest, |cluster| {
+    let (before, longest) = (synced(&harness.cluster), Duration::from_millis(500));
+    let end = harness.cluster.now() + longest;
+    harness.work_until("an entry is synced", longest, |cluster| {
         synced(cluster) != before || cluster.now() >= end
     })?;
-    let delay = Duration::from_millis(game.random.random_range(0..6));
-    game.work(delay)
+    let delay = Duration::from_millis(harness.random.random_range(0..6));
+    harness.work(delay)
 }
 
-fn crash(cluster: &mut Cluster, at: usize, random: &mut StdRng) -> Mark {
+fn crash(cluster: &mut Cluster, at: usize, random: &mut StdRng) -> SyncMarkState {
     if random.random() {
         cluster.end(at, End::PowerCut);
-        return Mark::MayBeStale;
+        return SyncMarkState::MayBeStale;
     }
     cluster.end(at, End::Killed);
     // The operating system outlives the process, so a later power cut doesn't take the mark back.
     cluster.machines[at].disk.write_back();
-    Mark::Current
+    SyncMarkState::Current
 }
 
 /// Does nothing if the machine has no file of the kind that is drawn.
-fn corrupt_any_file(machine: &mut Machine, mark: Mark, random: &mut StdRng) -> Result<()> {
+fn corrupt_any_file(machine: &mut Machine, mark: SyncMarkState, random: &mut StdRng) -> Result<()> {
     let kind = match random.random_range(0..12) {
         0..5 => return corrupt_tail(machine, mark, random),
         5..8 => FileKind::SealedSegment,
@@ -141,7 +149,7 @@ fn corrupt_any_file(machine: &mut Machine, mark: Mark, random: &mut StdRng) -> R
 }
 
 /// Corrupts one of the last frames of the newest segment, most often the very last.
-fn corrupt_tail(machine: &mut Machine, mark: Mark, random: &mut StdRng) -> Result<()> {
+fn corrupt_tail(machine: &mut Machine, mark: SyncMarkState, random: &mut StdRng) -> Result<()> {
     let Some(file) = machine.files(FileKind::NewestSegment).pop() else { return Ok(()) };
     let mut frames = machine.frames(&file)?;
     let Some(end) = frames.last().map(|last| last.body.end) else { return Ok(()) };
@@ -149,8 +157,8 @@ fn corrupt_tail(machine: &mut Machine, mark: Mark, random: &mut StdRng) -> Resul
     let depth = if random.random() { 0 } else { random.random_range(0..frames.len().max(1)) };
     let Some(frame) = frames.iter().nth_back(depth) else { return Ok(()) };
     let bytes = match (mark, random.random_range(0..3)) {
-        (Mark::Current, 0) => frame.start..frame.start + 1,
-        (Mark::Current, 1) => frame.start..frame.body.end,
+        (SyncMarkState::Current, 0) => frame.start..frame.start + 1,
+        (SyncMarkState::Current, 1) => frame.start..frame.body.end,
         _ => frame.body.clone(),
     };
     inflict(machine, &file, draw(bytes, end, random))

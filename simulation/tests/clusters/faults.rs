@@ -12,7 +12,7 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
-use crate::game::{Game, closed};
+use crate::harness::{Harness, closed};
 use crate::{clocks, disks, operator, restores, support};
 
 /// The length and the load of a history.
@@ -21,7 +21,7 @@ struct Pace {
     /// How long faults are injected.
     duration: Duration,
     max_pause_millis: u64,
-    /// See [`Game::think_time`].
+    /// See [`Harness::think_time`].
     think_time: u32,
 }
 
@@ -66,71 +66,71 @@ impl Profile {
 
 pub fn play(seed: u64) -> Result<String> {
     let size = if seed.is_multiple_of(4) { 5 } else { 3 };
-    let mut game = Game::found(Cluster::new(size, seed), seed)?;
-    let profile = Profile::draw(size, &mut game.random)?;
+    let mut harness = Harness::bootstrap(Cluster::new(size, seed), seed)?;
+    let profile = Profile::draw(size, &mut harness.random)?;
     // Standard error is shown if the seed fails.
     eprintln!("{profile:?}");
-    game.cluster.max_time_ahead = (!profile.bad_clocks.is_empty()).then_some(MAX_TIME_AHEAD);
+    harness.cluster.max_time_ahead = (!profile.bad_clocks.is_empty()).then_some(MAX_TIME_AHEAD);
     if profile.has_restores {
-        game.clients.push(Client::with_producers(game.clients.len(), "orders", 16));
+        harness.clients.push(Client::with_producers(harness.clients.len(), "orders", 16));
     }
     let mut faults: BTreeMap<&str, u32> = BTreeMap::new();
     let pace = if seed % 32 == 3 { LONG } else { SHORT };
-    game.think_time = pace.think_time;
-    let end = game.cluster.now() + pace.duration;
-    let (mut bootstrapped, mut was_closed) = (game.cluster.true_time(), HybridTime::ZERO);
-    while game.cluster.now() < end {
-        let started = game.cluster.now();
-        let (at, fault) = if profile.has_restores && game.random.random_ratio(1, 8) {
-            clear_faults(&mut game.cluster);
-            if restores::restore(&mut game, bootstrapped)? {
-                (bootstrapped, was_closed) = (game.cluster.true_time(), HybridTime::ZERO);
+    harness.think_time = pace.think_time;
+    let end = harness.cluster.now() + pace.duration;
+    let (mut bootstrapped, mut was_closed) = (harness.cluster.true_time(), HybridTime::ZERO);
+    while harness.cluster.now() < end {
+        let started = harness.cluster.now();
+        let (at, fault) = if profile.has_restores && harness.random.random_ratio(1, 8) {
+            clear_faults(&mut harness.cluster);
+            if restores::restore(&mut harness, bootstrapped)? {
+                (bootstrapped, was_closed) = (harness.cluster.true_time(), HybridTime::ZERO);
                 (0, "was restored with all others")
             } else {
                 (0, "had all faults cleared")
             }
         } else {
-            inject(&mut game, &profile)?
+            inject(&mut harness, &profile)?
         };
-        eprintln!("{started:?}: {} {fault}", game.cluster.machines[at].address);
+        eprintln!("{started:?}: {} {fault}", harness.cluster.machines[at].address);
         *faults.entry(fault).or_default() += 1;
-        let pause = Duration::from_millis(game.random.random_range(50..pace.max_pause_millis));
-        game.work(pause)?;
-        let is_closed = closed(&game.cluster)?;
+        let pause = Duration::from_millis(harness.random.random_range(50..pace.max_pause_millis));
+        harness.work(pause)?;
+        let is_closed = closed(&harness.cluster)?;
         ensure!(
             is_closed >= was_closed,
             "the archive was closed through {was_closed}, and is through {is_closed}"
         );
-        let ahead = is_closed.since(game.cluster.true_time());
+        let ahead = is_closed.since(harness.cluster.true_time());
         ensure!(
-            game.cluster.max_time_ahead.is_none_or(|limit| ahead <= limit),
+            harness.cluster.max_time_ahead.is_none_or(|limit| ahead <= limit),
             "the archive is closed {ahead:?} ahead of the true time"
         );
         was_closed = is_closed;
     }
-    clear_faults(&mut game.cluster);
-    eprintln!("{:?}: no more faults", game.cluster.now());
-    let released = operator::release_stuck_nodes(&mut game)?;
-    operator::remove_unknown_learner(&mut game)?;
-    Ok(format!("{}, {released} released by the operator, {faults:?}", game.finish()?))
+    clear_faults(&mut harness.cluster);
+    eprintln!("{:?}: no more faults", harness.cluster.now());
+    let released = operator::release_stuck_nodes(&mut harness)?;
+    operator::remove_unknown_learner(&mut harness)?;
+    Ok(format!("{}, {released} released by the operator, {faults:?}", harness.finish()?))
 }
 
 /// Injects one fault. Returns the machine and the name of the fault.
-fn inject(game: &mut Game, profile: &Profile) -> Result<(usize, &'static str)> {
-    if let Some(&at) = profile.bad_disks.choose(&mut game.random)
-        && game.cluster.machines[at].node().is_some()
-        && game.random.random_ratio(1, 5)
+fn inject(harness: &mut Harness, profile: &Profile) -> Result<(usize, &'static str)> {
+    if let Some(&at) = profile.bad_disks.choose(&mut harness.random)
+        && harness.cluster.machines[at].node().is_some()
+        && harness.random.random_ratio(1, 5)
     {
-        return Ok((at, disks::corrupt(game, at)?));
+        return Ok((at, disks::corrupt(harness, at)?));
     }
-    let Game { cluster, random, .. } = game;
+    let Harness { cluster, random, .. } = harness;
     if let Some(&at) = profile.bad_clocks.choose(random)
         && random.random_ratio(1, 5)
     {
         return Ok((at, clocks::step(cluster, at, random)));
     }
     let at = random.random_range(0..cluster.machines.len());
-    Ok((at, happen(cluster, at, profile, random)))
+    Ok((at, inject_basic_fault(cluster, at, profile, random)))
 }
 
 /// Whether a fault that is limited to `minority` may hit the machine `at`.
@@ -151,7 +151,12 @@ fn clear_faults(cluster: &mut Cluster) {
 }
 
 /// Injects a random fault into the machine `at`, or starts it if it is down. Returns the name of the fault.
-fn happen(cluster: &mut Cluster, at: usize, profile: &Profile, random: &mut StdRng) -> &'static str {
+fn inject_basic_fault(
+    cluster: &mut Cluster,
+    at: usize,
+    profile: &Profile,
+    random: &mut StdRng,
+) -> &'static str {
     if !cluster.machines[at].is_up() {
         cluster.start(at);
         return "was started";
@@ -159,9 +164,9 @@ fn happen(cluster: &mut Cluster, at: usize, profile: &Profile, random: &mut StdR
     match random.random_range(0..10) {
         // A disk may only be lost if the other nodes form a majority without it.
         0 if is_exposed(&profile.bad_disks, at) && cluster.is_healthy() => lose_disk(cluster, at, random),
-        0..4 => to_process(cluster, at, random),
-        4..6 => to_machine(cluster, at, profile, random),
-        6..8 => to_network(cluster, at, random),
+        0..4 => process_fault(cluster, at, random),
+        4..6 => machine_fault(cluster, at, profile, random),
+        6..8 => network_fault(cluster, at, random),
         _ => {
             clear_faults(cluster);
             "had all faults cleared"
@@ -181,7 +186,7 @@ fn lose_disk(cluster: &mut Cluster, at: usize, random: &mut StdRng) -> &'static 
     "lost its disk and left"
 }
 
-fn to_process(cluster: &mut Cluster, at: usize, random: &mut StdRng) -> &'static str {
+fn process_fault(cluster: &mut Cluster, at: usize, random: &mut StdRng) -> &'static str {
     let soon = cluster.machines[at].disk.operations() + random.random_range(0..200);
     match random.random_range(0..11) {
         0..2 => {
@@ -221,7 +226,7 @@ fn to_process(cluster: &mut Cluster, at: usize, random: &mut StdRng) -> &'static
     }
 }
 
-fn to_machine(cluster: &Cluster, at: usize, profile: &Profile, random: &mut StdRng) -> &'static str {
+fn machine_fault(cluster: &Cluster, at: usize, profile: &Profile, random: &mut StdRng) -> &'static str {
     let machine = &cluster.machines[at];
     match random.random_range(0..4) {
         0 => {
@@ -245,7 +250,7 @@ fn to_machine(cluster: &Cluster, at: usize, profile: &Profile, random: &mut StdR
     }
 }
 
-fn to_network(cluster: &Cluster, at: usize, random: &mut StdRng) -> &'static str {
+fn network_fault(cluster: &Cluster, at: usize, random: &mut StdRng) -> &'static str {
     let (wires, here) = (&cluster.wires, &cluster.machines[at].address);
     let all = || cluster.machines.iter().map(|machine| &machine.address);
     match random.random_range(0..6) {

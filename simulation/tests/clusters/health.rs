@@ -10,21 +10,24 @@ use duramen_simulation::cluster::{Cluster, End};
 use duramen_simulation::{Weather, stream_ref};
 use duramen_types::HybridTime;
 
-use crate::cases::{Case, PATIENCE, SECOND, first_change, found, is_refused, led, stop, three, unspread};
-use crate::game::Game;
+use crate::cases::{
+    Case, SECOND, WAIT_TIMEOUT, bootstrap, cluster_without_rebalancing, expect_exit_and_wipe, shards_led,
+    start_and_write, stop, three_nodes,
+};
+use crate::harness::Harness;
 
 pub const ALL: [Case; 13] = [
     ("one wrong clock does not move the log's time", minority_clock_ahead),
     ("as_of rejects a time inside a jump of all clocks", as_of_inside_jump),
     ("a single node accepts appends throughout its growth", single_node_grows),
     ("a snapshot of the former single node serves nothing", single_node_snapshot),
-    ("a new founder accepts no append alone", founder_waits),
+    ("a bootstrapping node rejects appends while it is alone", bootstrap_node_waits),
     ("status reports dead nodes within three seconds", dead_nodes_are_reported),
-    ("a cluster is healthy after a removal, and the node is not", shrinks),
+    ("a removal leaves the cluster healthy and the node unhealthy", shrinks),
     ("a stalled removal has an unknown outcome", stalled_removal),
-    ("a follower rejects an impossible removal for certain", impossible_removal),
+    ("a follower gives a definite error for an invalid removal", impossible_removal),
     ("a former leader takes snapshots through the new one", snapshot_after_handover),
-    ("one slow clock beside a dead node does not hold the log back", slow_clock_beside_dead_node),
+    ("a slow clock with a node down doesn't delay the log's time", slow_clock_with_node_down),
     ("a cluster that shrinks to one node keeps accepting appends", shrinks_to_one),
     ("no shard is handed to a node that has just exited", exited_node_gets_no_shard),
 ];
@@ -44,56 +47,56 @@ fn findings(cluster: &Cluster, at: usize) -> Result<[Vec<&'static str>; 2]> {
     Ok([report.problems, report.warnings].map(|all| all.iter().map(|finding| finding.code).collect()))
 }
 
-fn minority_clock_ahead() -> Result<Game> {
-    let mut game = three()?;
-    game.cluster.max_time_ahead = Some(Duration::from_millis(300));
-    game.cluster.machines[0].clock.jump(HOUR);
-    game.work(3 * SECOND)?;
+fn minority_clock_ahead() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    harness.cluster.max_time_ahead = Some(Duration::from_millis(300));
+    harness.cluster.machines[0].clock.jump(HOUR);
+    harness.work(3 * SECOND)?;
     // Each node in turn boots with the wrong clock while only one other node is up.
     for wrong in 0..3 {
-        (0..3).for_each(|at| game.cluster.end(at, End::Killed));
-        game.cluster.machines.iter().for_each(|machine| machine.clock.set_right());
-        game.cluster.machines[wrong].clock.jump(365 * 24 * HOUR);
-        [wrong, (wrong + 1) % 3].into_iter().for_each(|at| game.cluster.start(at));
-        game.work(3 * SECOND)?;
+        (0..3).for_each(|at| harness.cluster.end(at, End::Killed));
+        harness.cluster.machines.iter().for_each(|machine| machine.clock.set_right());
+        harness.cluster.machines[wrong].clock.jump(365 * 24 * HOUR);
+        [wrong, (wrong + 1) % 3].into_iter().for_each(|at| harness.cluster.start(at));
+        harness.work(3 * SECOND)?;
     }
-    game.cluster.machines[2].clock.set_right();
-    Ok(game)
+    harness.cluster.machines[2].clock.set_right();
+    Ok(harness)
 }
 
-fn slow_clock_beside_dead_node() -> Result<Game> {
-    let mut game = three()?;
+fn slow_clock_with_node_down() -> Result<Harness> {
+    let mut harness = three_nodes()?;
     for slow in 0..2 {
-        let cluster = &mut game.cluster;
+        let cluster = &mut harness.cluster;
         (0..3).for_each(|at| cluster.end(at, End::Killed));
         cluster.machines[slow].clock.jump(-8 * HOUR);
         (0..2).for_each(|at| cluster.start(at));
-        game.work(7 * SECOND)?;
-        let earliest = game.cluster.true_time().before(SECOND);
-        game.append()?;
-        ensure!(game.clients[0].time > earliest, "a record was stamped too early");
+        harness.work(7 * SECOND)?;
+        let earliest = harness.cluster.true_time().before(SECOND);
+        harness.append()?;
+        ensure!(harness.clients[0].time > earliest, "a record was stamped too early");
         for at in 0..2 {
             ensure!(
-                findings(&game.cluster, at)?[1] == ["clocks_disagree"],
+                findings(&harness.cluster, at)?[1] == ["clocks_disagree"],
                 "{:?}",
-                findings(&game.cluster, at)?
+                findings(&harness.cluster, at)?
             );
-            ensure!(health(&mut game.cluster, at)? == (Condition::Degraded, vec!["clock"]));
+            ensure!(health(&mut harness.cluster, at)? == (Condition::Degraded, vec!["clock"]));
         }
-        game.cluster.machines[slow].clock.set_right();
+        harness.cluster.machines[slow].clock.set_right();
     }
-    Ok(game)
+    Ok(harness)
 }
 
-fn as_of_inside_jump() -> Result<Game> {
-    let mut game = three()?;
-    let before = game.cluster.true_time();
-    game.append()?;
-    game.cluster.machines.iter().for_each(|machine| machine.clock.jump(HOUR));
-    game.work(3 * SECOND)?;
-    game.cluster.machines.iter().for_each(|machine| machine.clock.set_right());
-    game.work(3 * SECOND)?;
-    let cluster = &mut game.cluster;
+fn as_of_inside_jump() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let before = harness.cluster.true_time();
+    harness.append()?;
+    harness.cluster.machines.iter().for_each(|machine| machine.clock.jump(HOUR));
+    harness.work(3 * SECOND)?;
+    harness.cluster.machines.iter().for_each(|machine| machine.clock.set_right());
+    harness.work(3 * SECOND)?;
+    let cluster = &mut harness.cluster;
     ensure!(health(cluster, 1)? == (Condition::Degraded, vec!["clock"]), "{:?}", health(cluster, 1)?);
     ensure!(findings(cluster, 1)? == [vec![], vec!["log_time_ahead"]], "{:?}", findings(cluster, 1)?);
     let inside = cluster.true_time().before(SECOND);
@@ -115,67 +118,67 @@ fn as_of_inside_jump() -> Result<Game> {
     ensure!(error.code == Code::FutureTime && (before..inside).contains(&last_good), "{error}");
     read(last_good)??;
     read(before)??;
-    Ok(game)
+    Ok(harness)
 }
 
-fn single_node_grows() -> Result<Game> {
-    let mut cluster = unspread(3);
+fn single_node_grows() -> Result<Harness> {
+    let mut cluster = cluster_without_rebalancing(3);
     let (join, peers) =
         (cluster.machines[0].config.cluster.join.take(), cluster.machines[0].config.listen.peers.take());
-    first_change(&mut cluster, 0, Duration::ZERO)??;
+    start_and_write(&mut cluster, 0, Duration::ZERO)??;
     stop(&mut cluster, 0)?;
     (cluster.machines[0].config.cluster.join, cluster.machines[0].config.listen.peers) = (join, peers);
-    first_change(&mut cluster, 0, Duration::ZERO)??;
-    first_change(&mut cluster, 1, 5 * SECOND)??;
+    start_and_write(&mut cluster, 0, Duration::ZERO)??;
+    start_and_write(&mut cluster, 1, 5 * SECOND)??;
     ensure!(health(&mut cluster, 0)? == (Condition::Degraded, vec!["membership"]));
     ensure!(findings(&cluster, 0)?[1] == ["one_copy"]);
     // The learner dies, and the first node restarts as a member.
     (0..2).for_each(|at| cluster.end(at, End::Killed));
-    first_change(&mut cluster, 0, SECOND)??;
-    let game = found(cluster)?;
-    let first = &game.cluster.machines[0];
+    start_and_write(&mut cluster, 0, SECOND)??;
+    let harness = bootstrap(cluster)?;
+    let first = &harness.cluster.machines[0];
     ensure!(
         first.disk.content(&first.config.node.data.join("single-node")).is_err(),
         "it may still serve alone"
     );
-    Ok(game)
+    Ok(harness)
 }
 
-fn single_node_snapshot() -> Result<Game> {
-    let mut cluster = unspread(3);
+fn single_node_snapshot() -> Result<Harness> {
+    let mut cluster = cluster_without_rebalancing(3);
     let join = cluster.machines[0].config.cluster.join.take();
-    first_change(&mut cluster, 0, Duration::ZERO)??;
+    start_and_write(&mut cluster, 0, Duration::ZERO)??;
     stop(&mut cluster, 0)?;
     cluster.machines[0].config.cluster.join = join;
     let snapshot = cluster.machines[0].disk.fork(1);
-    let mut game = found(cluster)?;
-    let cluster = &mut game.cluster;
+    let mut harness = bootstrap(cluster)?;
+    let cluster = &mut harness.cluster;
     cluster.end(0, End::Killed);
     (cluster.machines[0].disk, cluster.spoiled) = (snapshot, Some(0));
     // The archive would show the rollback too.
     cluster.machines[0].store.set(Weather { down: true, ..Weather::clear() });
-    let change = first_change(cluster, 0, Duration::ZERO);
+    let change = start_and_write(cluster, 0, Duration::ZERO);
     ensure!(!matches!(change, Ok(Ok(()))), "the snapshot acknowledged a change");
     cluster.end(0, End::Killed);
-    is_refused(cluster, 0, "salvage --copy")?;
+    expect_exit_and_wipe(cluster, 0, "salvage --copy")?;
     cluster.machines[0].store.set(Weather::clear());
-    Ok(game)
+    Ok(harness)
 }
 
-fn founder_waits() -> Result<Game> {
-    let mut cluster = unspread(3);
+fn bootstrap_node_waits() -> Result<Harness> {
+    let mut cluster = cluster_without_rebalancing(3);
     for _ in 0..2 {
         cluster.end(0, End::PowerCut);
-        let change = first_change(&mut cluster, 0, SECOND)?;
+        let change = start_and_write(&mut cluster, 0, SECOND)?;
         ensure!(change.is_err_and(|error| error.code == Code::Unavailable));
         ensure!(health(&mut cluster, 0)? == (Condition::Unhealthy, vec!["membership"]));
     }
-    found(cluster)
+    bootstrap(cluster)
 }
 
-fn dead_nodes_are_reported() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn dead_nodes_are_reported() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     cluster.end(2, End::Killed);
     cluster.wait(3 * SECOND)?;
     ensure!(findings(cluster, 1)?[0] == ["node_unreachable"], "{:?}", findings(cluster, 1)?);
@@ -183,12 +186,12 @@ fn dead_nodes_are_reported() -> Result<Game> {
     cluster.end(1, End::Killed);
     cluster.wait(SECOND * 3 / 2)?;
     ensure!(findings(cluster, 0)?[0].contains(&"no_leader") && health(cluster, 0)?.0 == Condition::Unhealthy);
-    Ok(game)
+    Ok(harness)
 }
 
-fn shrinks() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn shrinks() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     let number = cluster.machines[2].look(Node::number).context("it runs")?;
     cluster.ask(2, "its removal", |node| async move { node.remove_node(number).await })??;
     ensure!(health(cluster, 2)?.0 == Condition::Unhealthy);
@@ -199,38 +202,38 @@ fn shrinks() -> Result<Game> {
         cluster.end(1, End::Killed);
         cluster.start(1);
     }
-    Ok(game)
+    Ok(harness)
 }
 
-fn shrinks_to_one() -> Result<Game> {
-    let mut game = three()?;
-    game.cluster.invariants.majority = 1;
+fn shrinks_to_one() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    harness.cluster.invariants.majority = 1;
     for at in [2, 1] {
-        let number = game.cluster.machines[at].look(Node::number).context("it runs")?;
-        game.cluster.ask(0, "a removal", |node| async move { node.remove_node(number).await })??;
-        game.cluster.end(at, End::Wiped);
+        let number = harness.cluster.machines[at].look(Node::number).context("it runs")?;
+        harness.cluster.ask(0, "a removal", |node| async move { node.remove_node(number).await })??;
+        harness.cluster.end(at, End::Wiped);
     }
     for _ in 0..2 {
-        game.append()?;
-        let found = findings(&game.cluster, 0)?;
+        harness.append()?;
+        let found = findings(&harness.cluster, 0)?;
         ensure!(found == [vec![], vec!["one_copy", "stale_join"]], "{found:?}");
-        game.cluster.wait(2 * SECOND)?;
-        game.cluster.end(0, End::Killed);
-        first_change(&mut game.cluster, 0, SECOND)??;
+        harness.cluster.wait(2 * SECOND)?;
+        harness.cluster.end(0, End::Killed);
+        start_and_write(&mut harness.cluster, 0, SECOND)??;
     }
     // Without `cluster.join` it forgets the removed nodes, and then it grows again.
-    let join = game.cluster.machines[0].config.cluster.join.take();
+    let join = harness.cluster.machines[0].config.cluster.join.take();
     for join in [None, join] {
-        stop(&mut game.cluster, 0)?;
-        game.cluster.machines[0].config.cluster.join = join;
-        first_change(&mut game.cluster, 0, 2 * SECOND)??;
+        stop(&mut harness.cluster, 0)?;
+        harness.cluster.machines[0].config.cluster.join = join;
+        start_and_write(&mut harness.cluster, 0, 2 * SECOND)??;
     }
-    Ok(game)
+    Ok(harness)
 }
 
-fn stalled_removal() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn stalled_removal() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     let number = cluster.machines[2].look(Node::number).context("it runs")?;
     // Node 1 still responds to status exchanges and heartbeats at first, but can't persist the new membership.
     cluster.machines[1].set_disk_latency(25 * SECOND);
@@ -240,44 +243,48 @@ fn stalled_removal() -> Result<Game> {
     let members = |cluster: &Cluster| {
         cluster.machines[0].look(Node::cluster).map(|status| (status.healthy, status.nodes.len()))
     };
-    cluster.until("the removal completes", PATIENCE, |cluster| Ok(members(cluster) == Some((true, 2))))?;
+    cluster.until(
+        "the removal completes",
+        WAIT_TIMEOUT,
+        |cluster| Ok(members(cluster) == Some((true, 2))),
+    )?;
     cluster.end(2, End::Wiped);
-    Ok(game)
+    Ok(harness)
 }
 
-fn impossible_removal() -> Result<Game> {
-    let mut game = three()?;
-    let cluster = &mut game.cluster;
+fn impossible_removal() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
     cluster.end(2, End::Killed);
     for number in [4711, cluster.machines[1].look(Node::number).context("it runs")?] {
         let removal = cluster.ask(1, "a removal", |node| async move { node.remove_node(number).await })?;
         ensure!(removal.as_ref().is_err_and(|error| error.code == Code::InvalidArgument), "{removal:?}");
     }
-    Ok(game)
+    Ok(harness)
 }
 
-fn snapshot_after_handover() -> Result<Game> {
-    let mut game = three()?;
-    game.cluster.machines[0].clock.jump(400_000);
-    game.cluster.until("it hands over", PATIENCE, |cluster| Ok(led(cluster, 0) == 0))?;
-    game.cluster.machines[0].clock.set_right();
-    game.append()?;
-    game.cluster.ask(0, "a flush", |node| async move { node.archive_flush().await })??;
-    let taken = game.cluster.ask(0, "snapshots", |node| async move { node.snapshot().await })??;
+fn snapshot_after_handover() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    harness.cluster.machines[0].clock.jump(400_000);
+    harness.cluster.until("it hands over", WAIT_TIMEOUT, |cluster| Ok(shards_led(cluster, 0) == 0))?;
+    harness.cluster.machines[0].clock.set_right();
+    harness.append()?;
+    harness.cluster.ask(0, "a flush", |node| async move { node.archive_flush().await })??;
+    let taken = harness.cluster.ask(0, "snapshots", |node| async move { node.snapshot().await })??;
     ensure!(taken["snapshots"].as_array().map(Vec::len) == Some(3), "{taken}");
-    Ok(game)
+    Ok(harness)
 }
 
 /// The node exits between two status exchanges, so its last status says that it is eligible, and it leads the fewest shards.
-fn exited_node_gets_no_shard() -> Result<Game> {
+fn exited_node_gets_no_shard() -> Result<Harness> {
     let mut cluster = Cluster::new(3, 1);
     for machine in &mut cluster.machines {
         // Raft counts a follower as responding for one lease.
         (machine.config.cluster.shards, machine.config.cluster.lease) = (Some(6), 2 * SECOND);
     }
-    let mut game = Game::found(cluster, 1)?;
+    let mut harness = Harness::bootstrap(cluster, 1)?;
     for at in 0..3 {
-        let cluster = &mut game.cluster;
+        let cluster = &mut harness.cluster;
         let terms = |cluster: &Cluster| -> Vec<u64> {
             cluster.machines[(at + 1) % 3]
                 .positions()
@@ -297,5 +304,5 @@ fn exited_node_gets_no_shard() -> Result<Game> {
         cluster.start(at);
         cluster.wait(7 * SECOND + SECOND / 3)?;
     }
-    Ok(game)
+    Ok(harness)
 }

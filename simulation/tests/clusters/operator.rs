@@ -8,7 +8,7 @@ use duramen_node::Node;
 use duramen_simulation::cluster::{Cluster, Machine};
 use duramen_wal::datadir::{LOST, NODE};
 
-use crate::game::Game;
+use crate::harness::Harness;
 
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the nodes get to clear a suspicion by themselves.
@@ -25,20 +25,20 @@ pub fn delete_lost_files(machine: &Machine) {
 /// Starts all nodes, and accepts the tail loss of those that wait for a member whose disk is gone. Returns their number.
 ///
 /// Only nodes with an intact disk accept the loss. Their truncated tail is therefore a torn write, and no acknowledged record may be lost.
-pub fn release_stuck_nodes(game: &mut Game) -> Result<u32> {
+pub fn release_stuck_nodes(harness: &mut Harness) -> Result<u32> {
     // A node that could not reach the store may be slow to start. Corrupt and new nodes may need a majority first.
-    restart_until(game, START_TIMEOUT, |cluster| {
+    restart_until(harness, START_TIMEOUT, |cluster| {
         cluster.machines.iter().all(|machine| machine.node().is_some() || !is_intact_member(machine))
     })?;
-    restart_until(game, GRACE_PERIOD, |cluster| {
+    restart_until(harness, GRACE_PERIOD, |cluster| {
         !cluster.machines.iter().any(|machine| is_stuck(cluster, machine))
     })?;
     let mut released = 0;
-    for at in 0..game.cluster.machines.len() {
-        if is_stuck(&game.cluster, &game.cluster.machines[at]) {
+    for at in 0..harness.cluster.machines.len() {
+        if is_stuck(&harness.cluster, &harness.cluster.machines[at]) {
             let accept = |node: Node| async move { node.accept_tail_loss().await };
-            let outcome = game.cluster.ask(at, "accept-tail-loss", accept)?;
-            eprintln!("    {}: accept-tail-loss: {outcome:?}", game.cluster.machines[at].address);
+            let outcome = harness.cluster.ask(at, "accept-tail-loss", accept)?;
+            eprintln!("    {}: accept-tail-loss: {outcome:?}", harness.cluster.machines[at].address);
             released += u32::from(outcome.is_ok());
         }
     }
@@ -46,18 +46,20 @@ pub fn release_stuck_nodes(game: &mut Game) -> Result<u32> {
 }
 
 /// Removes a learner that lost its disk before any node had stored its address. No new node can replace it at that address.
-pub fn remove_unknown_learner(game: &mut Game) -> Result<()> {
-    let running = running_nodes(&game.cluster);
-    let view = |at: usize| game.cluster.machines[at].look(Node::cluster);
-    let Some((at, status)) = (0..game.cluster.machines.len()).find_map(|at| Some((at, view(at)?))) else {
+pub fn remove_unknown_learner(harness: &mut Harness) -> Result<()> {
+    let running = running_nodes(&harness.cluster);
+    let view = |at: usize| harness.cluster.machines[at].look(Node::cluster);
+    let Some((at, status)) = (0..harness.cluster.machines.len()).find_map(|at| Some((at, view(at)?))) else {
         return Ok(());
     };
     let mut learners = status.nodes.iter().filter(|node| !node.voter && node.address.is_empty());
     if let Some(number) = learners.find(|node| !running.contains(&node.node)).map(|node| node.node) {
-        game.work(GRACE_PERIOD)?;
-        if !running_nodes(&game.cluster).contains(&number) && game.cluster.machines[at].node().is_some() {
-            let outcome =
-                game.cluster.ask(at, "node leave", |node| async move { node.remove_node(number).await })?;
+        harness.work(GRACE_PERIOD)?;
+        if !running_nodes(&harness.cluster).contains(&number) && harness.cluster.machines[at].node().is_some()
+        {
+            let outcome = harness
+                .cluster
+                .ask(at, "node leave", |node| async move { node.remove_node(number).await })?;
             eprintln!("    node leave {number}: {:?}", outcome.map(drop));
         }
     }
@@ -69,11 +71,11 @@ fn running_nodes(cluster: &Cluster) -> BTreeSet<u64> {
 }
 
 /// Keeps all nodes started until `holds`, or until `longest` has passed.
-fn restart_until(game: &mut Game, longest: Duration, holds: impl Fn(&Cluster) -> bool) -> Result<()> {
-    let end = game.cluster.now() + longest;
-    while !holds(&game.cluster) && game.cluster.now() < end {
-        (0..game.cluster.machines.len()).for_each(|at| game.cluster.start(at));
-        game.work(Duration::from_millis(100))?;
+fn restart_until(harness: &mut Harness, longest: Duration, holds: impl Fn(&Cluster) -> bool) -> Result<()> {
+    let end = harness.cluster.now() + longest;
+    while !holds(&harness.cluster) && harness.cluster.now() < end {
+        (0..harness.cluster.machines.len()).for_each(|at| harness.cluster.start(at));
+        harness.work(Duration::from_millis(100))?;
     }
     Ok(())
 }

@@ -9,43 +9,43 @@ use duramen_simulation::stream_ref;
 use duramen_types::{HybridTime, shard_of};
 use rand::Rng as _;
 
-use crate::game::{Game, closed};
+use crate::harness::{Harness, closed};
 
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Destroys the cluster, restores it to a point after `earliest`, and waits until the new cluster is healthy.
 ///
 /// Does nothing and returns `false` if the archive has no such point yet. No other fault may be active.
-pub fn restore(game: &mut Game, earliest: HybridTime) -> Result<bool> {
-    let (closed, size) = (closed(&game.cluster)?, game.cluster.machines.len());
+pub fn restore(harness: &mut Harness, earliest: HybridTime) -> Result<bool> {
+    let (closed, size) = (closed(&harness.cluster)?, harness.cluster.machines.len());
     if closed <= earliest {
         return Ok(false);
     }
-    let target = match game.random.random_range(0..4) {
+    let target = match harness.random.random_range(0..4) {
         0 => Target::LatestPerShard,
         // A point in time can't be restored while wrong clocks have left the log ahead.
-        1 | 2 if closed <= game.cluster.true_time() => {
-            let micros = game.random.random_range(earliest.as_micros()..=closed.as_micros());
+        1 | 2 if closed <= harness.cluster.true_time() => {
+            let micros = harness.random.random_range(earliest.as_micros()..=closed.as_micros());
             Target::Time(HybridTime::from_micros(micros))
         }
         _ => Target::Latest,
     };
-    let method = match game.random.random() {
+    let method = match harness.random.random() {
         true => RestoreMethod::Branch,
-        false => RestoreMethod::Hydrate(game.random.random_range(0..size)),
+        false => RestoreMethod::Hydrate(harness.random.random_range(0..size)),
     };
     eprintln!("    restoring {target:?} by {method:?}");
-    let plan = game.cluster.restore(&target, method).context("the restore")?;
-    let shards = game.cluster.machines[0].config.cluster.shards.context("the shard count is set")?;
-    for client in &mut game.clients {
+    let plan = harness.cluster.restore(&target, method).context("the restore")?;
+    let shards = harness.cluster.machines[0].config.cluster.shards.context("the shard count is set")?;
+    for client in &mut harness.clients {
         let stream = stream_ref(&client.stream);
         let shard = usize::from(shard_of(&stream.tenant, &stream.name, shards).get());
         client.roll_back(if plan.consistent { plan.time } else { plan.shards[shard].cut.time })?;
     }
-    (0..size).for_each(|at| game.cluster.start(at));
-    game.work_until("the restored cluster is healthy", BOOTSTRAP_TIMEOUT, |cluster| {
+    (0..size).for_each(|at| harness.cluster.start(at));
+    harness.work_until("the restored cluster is healthy", BOOTSTRAP_TIMEOUT, |cluster| {
         cluster.now().subsec_millis().is_multiple_of(50) && cluster.is_healthy()
     })?;
-    game.cluster.invariants.majority = size / 2 + 1;
+    harness.cluster.invariants.majority = size / 2 + 1;
     Ok(true)
 }

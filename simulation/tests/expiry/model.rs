@@ -7,19 +7,19 @@ use duramen_archive::{Branch, ObjectKey};
 use duramen_types::{BranchName, HybridTime, Index, ShardId};
 
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
-pub const WINDOW: Duration = DAY.saturating_mul(2);
+pub const RETENTION_WINDOW: Duration = DAY.saturating_mul(2);
 
 #[derive(Debug, Clone)]
 pub struct Record {
     pub offset: u64,
     pub value: String,
     /// The branch, shard and index of the record's entry.
-    pub place: (BranchName, ShardId, Index),
+    pub location: (BranchName, ShardId, Index),
 }
 
 /// The state at one point in time: all streams that have records.
 #[derive(Debug, Clone, Default)]
-pub struct Moment {
+pub struct ModelState {
     pub time: HybridTime,
     pub streams: BTreeMap<String, Vec<Record>>,
 }
@@ -27,7 +27,7 @@ pub struct Moment {
 /// Values by stream.
 pub type Values = BTreeMap<String, Vec<String>>;
 
-impl Moment {
+impl ModelState {
     pub fn values(&self) -> Values {
         let values = |records: &[Record]| records.iter().map(|record| record.value.clone()).collect();
         self.streams.iter().map(|(name, records)| (name.clone(), values(records))).collect()
@@ -35,23 +35,25 @@ impl Moment {
 
     fn needs(&self, key: &ObjectKey) -> bool {
         let ObjectKey::Segment { branch, shard, first, end, .. } = key else { return true };
-        let mut places = self.streams.values().flatten().map(|record| &record.place);
-        places.any(|place| (&place.0, &place.1) == (branch, shard) && (first..end).contains(&&place.2))
+        let mut locations = self.streams.values().flatten().map(|record| &record.location);
+        locations.any(|location| {
+            (&location.0, &location.1) == (branch, shard) && (first..end).contains(&&location.2)
+        })
     }
 }
 
 /// A branch's archived states, including those inherited from its ancestors.
 #[derive(Debug, Clone, Default)]
-pub struct Line {
-    pub moments: Vec<Moment>,
+pub struct BranchHistory {
+    pub moments: Vec<ModelState>,
     pub written: HybridTime,
 }
 
 #[derive(Debug, Default)]
 pub struct Model {
-    pub lines: BTreeMap<BranchName, Line>,
+    pub lines: BTreeMap<BranchName, BranchHistory>,
     /// The states that in-progress readers need.
-    pub reading: Vec<Moment>,
+    pub reading: Vec<ModelState>,
     /// The number of PUTs and DELETEs that expiry has sent, and the number of segments that it has deleted.
     pub writes: u64,
     pub deleted: u64,
@@ -60,8 +62,8 @@ pub struct Model {
 impl Model {
     /// Returns the states that must be restorable: those within the retention window, and the latest of each branch. A copy branch that has
     /// not been written for a whole window is excluded.
-    pub fn promised(&self, now: HybridTime) -> impl Iterator<Item = (&BranchName, &Moment)> {
-        let begin = now.before(WINDOW);
+    pub fn promised(&self, now: HybridTime) -> impl Iterator<Item = (&BranchName, &ModelState)> {
+        let begin = now.before(RETENTION_WINDOW);
         let alive =
             self.lines.iter().filter(move |(name, line)| !Branch::is_copy(name) || line.written >= begin);
         alive.flat_map(move |(name, line)| {

@@ -19,9 +19,9 @@ async fn acknowledged(node: &Node, request: AppendRequest) -> Result<Appended, E
     node.append_and_wait(request).await
 }
 
-const NAME: &str = "probe";
+const PROBE_STREAM: &str = "probe";
 /// How long a tailing reader may take to receive the existing records.
-const SOON: Duration = Duration::from_secs(60);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The appends to the probe stream and their outcomes.
 #[derive(Debug, Clone, Default)]
@@ -37,15 +37,15 @@ impl Probe {
     /// Appends one record and returns the result.
     pub async fn append(&mut self, node: &Node) -> Result<(), Error> {
         let (value, request) = self.next();
-        let answer = acknowledged(node, request).await;
-        self.note(value, answer)
+        let response = acknowledged(node, request).await;
+        self.note(value, response)
     }
 
     /// Appends `count` records concurrently and returns their results.
     pub async fn append_at_once(&mut self, node: &Node, count: usize) -> Vec<Result<(), Error>> {
         let (values, requests): (Vec<_>, Vec<_>) = (0..count).map(|_| self.next()).unzip();
-        let answers = join_all(requests.into_iter().map(|request| acknowledged(node, request))).await;
-        values.into_iter().zip(answers).map(|(value, answer)| self.note(value, answer)).collect()
+        let responses = join_all(requests.into_iter().map(|request| acknowledged(node, request))).await;
+        values.into_iter().zip(responses).map(|(value, response)| self.note(value, response)).collect()
     }
 
     fn next(&mut self) -> (String, AppendRequest) {
@@ -57,12 +57,12 @@ impl Probe {
             headers: Vec::new(),
             timestamp: NO_TIMESTAMP,
         };
-        let request = AppendRequest::new(stream_ref(NAME), AppendPayload::Records(vec![record]));
+        let request = AppendRequest::new(stream_ref(PROBE_STREAM), AppendPayload::Records(vec![record]));
         (value, request)
     }
 
-    fn note(&mut self, value: String, answer: Result<Appended, Error>) -> Result<(), Error> {
-        match answer {
+    fn note(&mut self, value: String, response: Result<Appended, Error>) -> Result<(), Error> {
+        match response {
             Ok(appended) => {
                 self.acknowledged.push((appended.first.get(), value));
                 Ok(())
@@ -78,40 +78,43 @@ impl Probe {
 
     /// Checks that the stream has every acknowledged record at its offset, no rejected record and no duplicate.
     pub async fn check(&self, node: &Node) -> Result<()> {
-        let values = match read(node, NAME).await {
+        let values = match read(node, PROBE_STREAM).await {
             // The disk filled up before the first append.
-            Err(error) if unknown(&error) && self.acknowledged.is_empty() => return Ok(()),
+            Err(error) if is_unknown_stream(&error) && self.acknowledged.is_empty() => return Ok(()),
             values => values?,
         };
         for (offset, value) in &self.acknowledged {
             let found = values.get(usize::try_from(*offset)?);
             ensure!(
                 found == Some(value),
-                "{NAME}: at {offset} is {found:.20?}, {value:.20} was acknowledged"
+                "{PROBE_STREAM}: at {offset} is {found:.20?}, {value:.20} was acknowledged"
             );
         }
         let acknowledged: BTreeSet<&String> = self.acknowledged.iter().map(|(_, value)| value).collect();
         let mut others = BTreeSet::new();
         for value in values.iter().filter(|value| !acknowledged.contains(value)) {
-            ensure!(self.uncertain.contains(value), "{NAME}: {value:.20} was refused, and is there");
-            ensure!(others.insert(value), "{NAME}: {value:.20} is there twice");
+            ensure!(self.uncertain.contains(value), "{PROBE_STREAM}: {value:.20} was refused, and is there");
+            ensure!(others.insert(value), "{PROBE_STREAM}: {value:.20} is there twice");
         }
-        ensure!(values.len() == acknowledged.len() + others.len(), "{NAME}: something is there twice");
+        ensure!(
+            values.len() == acknowledged.len() + others.len(),
+            "{PROBE_STREAM}: something is there twice"
+        );
         Ok(())
     }
 }
 
 /// Tails the probe stream from its start.
-pub struct Follower {
-    given: Arc<Mutex<Vec<String>>>,
+pub struct TailingReader {
+    received: Arc<Mutex<Vec<String>>>,
     task: tokio::task::JoinHandle<Result<()>>,
 }
 
-impl Follower {
+impl TailingReader {
     pub async fn start(node: &Node) -> Result<Self> {
-        let mut session = node.read(request(NAME, true)).await?;
-        let given: Arc<Mutex<Vec<String>>> = Arc::default();
-        let giving = Arc::clone(&given);
+        let mut session = node.read(request(PROBE_STREAM, true)).await?;
+        let received: Arc<Mutex<Vec<String>>> = Arc::default();
+        let giving = Arc::clone(&received);
         let task = tokio::spawn(async move {
             while let Some(served) = session.next().await {
                 let served = served?;
@@ -119,37 +122,37 @@ impl Follower {
             }
             Ok(())
         });
-        Ok(Self { given, task })
+        Ok(Self { received, task })
     }
 
     /// Waits until the reader has received every acknowledged record. Checks the offsets, and that the reader is still running.
     pub async fn check(&self, probe: &Probe) -> Result<()> {
         let last = probe.acknowledged.last().map_or(0, |(offset, _)| *offset);
         let arrive = async {
-            while self.given.lock().len() as u64 <= last && !self.task.is_finished() {
+            while self.received.lock().len() as u64 <= last && !self.task.is_finished() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        let arrived = tokio::time::timeout(SOON, arrive).await;
+        let arrived = tokio::time::timeout(DELIVERY_TIMEOUT, arrive).await;
         ensure!(!self.task.is_finished(), "the follower has ended");
-        arrived.with_context(|| format!("the follower stands at {}", self.given.lock().len()))?;
-        let given = self.given.lock();
+        arrived.with_context(|| format!("the follower stands at {}", self.received.lock().len()))?;
+        let received = self.received.lock();
         for (offset, value) in &probe.acknowledged {
-            let found = given.get(usize::try_from(*offset)?);
+            let found = received.get(usize::try_from(*offset)?);
             ensure!(found == Some(value), "the follower was given {found:.20?} at {offset}, not {value:.20}");
         }
         Ok(())
     }
 }
 
-impl Drop for Follower {
+impl Drop for TailingReader {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
 /// Whether the error is a retryable `disk_full` rejection that tells the user what to do.
-pub fn refused_for_space(error: &Error) -> bool {
+pub fn is_disk_full_rejection(error: &Error) -> bool {
     error.code == Code::DiskFull
         && error.code.is_retryable()
         && error.code != Code::UnknownOutcome
@@ -193,6 +196,6 @@ fn values(asked: Range<Offset>, batch: Bytes) -> Result<Vec<String>> {
     Ok(found)
 }
 
-fn unknown(error: &anyhow::Error) -> bool {
+fn is_unknown_stream(error: &anyhow::Error) -> bool {
     error.downcast_ref::<Error>().is_some_and(|error| error.code == Code::UnknownStream)
 }

@@ -15,9 +15,9 @@ use duramen_wal::sim::SimDisk;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::{Life, Report, SHUTDOWN};
+use super::{ProcessRun, Report, SHUTDOWN_TIMEOUT};
 
-impl Life<'_> {
+impl ProcessRun<'_> {
     /// Restores a random point in time and starts a node on it on another machine. The node must have that time's data, and the clients
     /// must be able to continue from there.
     pub(super) async fn restore(
@@ -34,7 +34,7 @@ impl Life<'_> {
         let mut attempts = 0;
         while let Err(error) = node.archive_flush().await {
             attempts += 1;
-            if self.is_dying() {
+            if self.has_disk_failed() {
                 return Ok(());
             }
             ensure!(attempts < 6 && error.code.is_retryable(), "the archive can't be flushed: {error}");
@@ -58,7 +58,7 @@ impl Life<'_> {
             Err(_) if time > self.world.clock.now() => return Ok(()),
             Err(error) => return Err(error.context(format!("{what} at {time}"))),
         }
-        self.go_on(&config, time, &disk, players, random)
+        self.continue_on_restored(&config, time, &disk, players, random)
             .await
             .with_context(|| format!("after {what} at {time}"))?;
         report.restores += 1;
@@ -99,28 +99,28 @@ impl Life<'_> {
                 disk.power_cut();
                 done.is_ok()
             } else {
-                let patience = Duration::from_millis(random.random_range(0..3000));
-                let done = tokio::time::timeout(patience, attempt).await;
+                let kill_after = Duration::from_millis(random.random_range(0..3000));
+                let done = tokio::time::timeout(kill_after, attempt).await;
                 disk.kill();
                 matches!(done, Ok(Ok(_)))
             };
             if finished {
                 return Ok(());
             }
-            report.broken_off += 1;
-            self.refuses_half(config, disk).await?;
+            report.interrupted += 1;
+            self.check_partial_restore_rejected(config, disk).await?;
         }
         match duramen_restore::hydrate(&store, parent, &target, data, &options).await {
             Ok(_) => Ok(()),
             // The previous attempt finished its work but was killed before it could return.
-            Err(Error::AlreadyRestored { .. }) if is_there(disk, config, "activated.json") => Ok(()),
+            Err(Error::AlreadyRestored { .. }) if has_file(disk, config, "activated.json") => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
     /// Checks that a node won't start on an unfinished restore.
-    async fn refuses_half(&self, config: &Config, disk: &SimDisk) -> Result<()> {
-        if is_there(disk, config, "restore.json") && !is_there(disk, config, "activated.json") {
+    async fn check_partial_restore_rejected(&self, config: &Config, disk: &SimDisk) -> Result<()> {
+        if has_file(disk, config, "restore.json") && !has_file(disk, config, "activated.json") {
             let started = Node::start_in(self.world.beside(disk.fork(0)), config).await;
             ensure!(started.is_err(), "a node starts on a half of a restore");
         }
@@ -128,7 +128,7 @@ impl Life<'_> {
     }
 
     /// Checks that the restored node has the data of `time`, and continues the clients' operations on it.
-    async fn go_on(
+    async fn continue_on_restored(
         &self,
         config: &Config,
         time: HybridTime,
@@ -151,17 +151,17 @@ impl Life<'_> {
             clients.push(client);
         }
         if random.random_bool(0.5) || clients.iter().any(|client| client.uncertain().is_some()) {
-            restored.shutdown(SHUTDOWN).await?;
+            restored.shutdown(SHUTDOWN_TIMEOUT).await?;
             restored = start().await.context("starting again")?;
         }
         for client in &mut clients {
             client.check(&restored).await?;
         }
-        restored.shutdown(SHUTDOWN).await?;
+        restored.shutdown(SHUTDOWN_TIMEOUT).await?;
         Ok(())
     }
 }
 
-fn is_there(disk: &SimDisk, config: &Config, file: &str) -> bool {
+fn has_file(disk: &SimDisk, config: &Config, file: &str) -> bool {
     disk.open_read(&config.node.data.join(file)).is_ok()
 }

@@ -25,12 +25,12 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-const SHUTDOWN: Duration = Duration::from_secs(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 const STREAMS: [&[&str]; 3] = [&["orders", "payments", "ci"], &["us", "a.b_c-d"], &["events", "audit"]];
 
 /// How a process is terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Death {
+enum Termination {
     /// A graceful shutdown.
     Stop,
     /// Killed after some time.
@@ -51,8 +51,8 @@ pub struct Report {
     restores: u64,
     /// How many of the restores hydrated a disk, and how many attempts were interrupted.
     hydrated: u64,
-    broken_off: u64,
-    reads_of_the_past: u64,
+    interrupted: u64,
+    as_of_reads: u64,
     followed: u64,
     disk_operations: u64,
     /// Counts of append outcomes. See [`Player::outcomes`].
@@ -68,8 +68,8 @@ impl fmt::Display for Report {
             faults,
             restores,
             hydrated,
-            broken_off,
-            reads_of_the_past,
+            interrupted,
+            as_of_reads,
             followed,
             disk_operations,
             appends,
@@ -77,7 +77,7 @@ impl fmt::Display for Report {
         write!(
             f,
             "history {history:016x}: {operations} operations, {disk_operations} of the disk, lives {lives:?}, \
-             {faults} faults of the store, {restores} restores, {hydrated} of them to a disk and {broken_off} times broken off, {reads_of_the_past} reads of the past, \
+             {faults} faults of the store, {restores} restores, {hydrated} of them to a disk and {interrupted} times broken off, {as_of_reads} reads of the past, \
              {followed} records followed, appends {appends:?}"
         )
     }
@@ -135,11 +135,17 @@ impl Simulation {
 
     pub fn run(mut self) -> Result<Report> {
         for life in 0..self.random.random_range(4..12) {
-            let death =
-                *[Death::Stop, Death::Kill, Death::Kill, Death::PowerCut, Death::PowerCut, Death::FailedSync]
-                    .choose(&mut self.random)
-                    .unwrap_or(&Death::Stop);
-            self.live(death).with_context(|| format!("life {life}, to end by {death:?}"))?;
+            let termination = *[
+                Termination::Stop,
+                Termination::Kill,
+                Termination::Kill,
+                Termination::PowerCut,
+                Termination::PowerCut,
+                Termination::FailedSync,
+            ]
+            .choose(&mut self.random)
+            .unwrap_or(&Termination::Stop);
+            self.live(termination).with_context(|| format!("life {life}, to end by {termination:?}"))?;
         }
         self.finish().context("the last life")?;
         self.report.history = self.hash.finish();
@@ -151,24 +157,25 @@ impl Simulation {
         Ok(self.report)
     }
 
-    fn live(&mut self, death: Death) -> Result<()> {
-        let in_weather = self.random.random_bool(0.25);
-        self.store.set(if in_weather { Weather::random(&mut self.random) } else { Weather::clear() });
+    fn live(&mut self, termination: Termination) -> Result<()> {
+        let has_store_faults = self.random.random_bool(0.25);
+        self.store.set(if has_store_faults { Weather::random(&mut self.random) } else { Weather::clear() });
         if self.random.random_bool(0.2) {
             self.world.clock.jump(self.random.random_range(-600_000_000..600_000_000));
         }
         let disk = self.world.disk.clone();
         let at = disk.operations() + self.random.random_range(1..800);
-        match death {
-            Death::PowerCut => disk.fail_power_at(at),
-            Death::FailedSync => disk.fail_sync_at(at),
-            Death::Stop | Death::Kill => {}
+        match termination {
+            Termination::PowerCut => disk.fail_power_at(at),
+            Termination::FailedSync => disk.fail_sync_at(at),
+            Termination::Stop | Termination::Kill => {}
         }
-        let disk_fails_at = matches!(death, Death::PowerCut | Death::FailedSync).then_some(at);
-        let life = Life {
-            death,
+        let disk_fails_at =
+            matches!(termination, Termination::PowerCut | Termination::FailedSync).then_some(at);
+        let life = ProcessRun {
+            termination,
             disk_fails_at,
-            in_weather,
+            has_store_faults,
             span: Duration::from_millis(self.random.random_range(500..40_000)),
             world: &self.world,
             store: &self.store,
@@ -182,12 +189,12 @@ impl Simulation {
             Err(error) if disk.is_off() && is_failure(&error) => {}
             Err(error) => return Err(error),
         }
-        *self.report.lives.entry(format!("{death:?}")).or_default() += 1;
-        match death {
-            Death::PowerCut => disk.power_cut(),
+        *self.report.lives.entry(format!("{termination:?}")).or_default() += 1;
+        match termination {
+            Termination::PowerCut => disk.power_cut(),
             // The machine stays up, so unsynced writes remain visible.
-            Death::Kill | Death::FailedSync => disk.kill(),
-            Death::Stop => {}
+            Termination::Kill | Termination::FailedSync => disk.kill(),
+            Termination::Stop => {}
         }
         for (player, _) in &self.players {
             player.history().hash(&mut self.hash);
@@ -199,10 +206,10 @@ impl Simulation {
     /// Clears all faults, and checks that all data is present, is archived, verifies and can be restored.
     fn finish(&mut self) -> Result<()> {
         self.store.set(Weather::clear());
-        let life = Life {
-            death: Death::Stop,
+        let life = ProcessRun {
+            termination: Termination::Stop,
             disk_fails_at: None,
-            in_weather: false,
+            has_store_faults: false,
             span: Duration::ZERO,
             world: &self.world,
             store: &self.store,
@@ -218,26 +225,26 @@ impl Simulation {
             ensure!(ids.into_iter().all(|id| given.insert(id)), "two clients were given one producer id");
             node.archive_flush().await?;
             for _ in 0..5 {
-                life.read_the_past(&node, players, random, report).await?;
+                life.check_as_of_reads(&node, players, random, report).await?;
                 life.restore(&node, players, random, report).await?;
             }
             let options = VerifyOptions { record: false, ..VerifyOptions::new(Depth::Full) };
             let branch = life.config.archive.branch.clone().unwrap_or_default();
             let verified = duramen_restore::verify(&life.world.store(), &branch, &options).await?;
             ensure!(verified.is_clean(), "the archive: {:?}", verified.verdict);
-            node.shutdown(SHUTDOWN).await?;
+            node.shutdown(SHUTDOWN_TIMEOUT).await?;
             Ok(())
         })
     }
 }
 
 /// One run of the node's process, from start to exit.
-struct Life<'a> {
-    death: Death,
+struct ProcessRun<'a> {
+    termination: Termination,
     /// The number of the disk operation that fails.
     disk_fails_at: Option<u64>,
     /// Whether store faults are active when the process starts.
-    in_weather: bool,
+    has_store_faults: bool,
     span: Duration,
     world: &'a World,
     store: &'a FaultyStore,
@@ -245,7 +252,7 @@ struct Life<'a> {
     followed: &'a Followed,
 }
 
-impl Life<'_> {
+impl ProcessRun<'_> {
     async fn run(
         &self,
         players: &mut [(Player, StdRng)],
@@ -255,16 +262,18 @@ impl Life<'_> {
         let node = match Node::start_in(self.world.environment(), self.config).await {
             Ok(node) => node,
             // A first start needs the store, and so does a start after the node has lost its state.
-            Err(error) if self.in_weather && is_about_the_archive(&error) => return Ok(()),
-            Err(_) if self.is_dying() => return Ok(()),
+            Err(error) if self.has_store_faults && is_about_the_archive(&error) => return Ok(()),
+            Err(_) if self.has_disk_failed() => return Ok(()),
             Err(error) => return Err(error.into()),
         };
         match self.check(&node, players).await {
-            Err(error) if (self.in_weather || self.is_dying()) && is_failure(&error) => return Ok(()),
+            Err(error) if (self.has_store_faults || self.has_disk_failed()) && is_failure(&error) => {
+                return Ok(());
+            }
             checked => checked?,
         }
         let before: u64 = players.iter().map(|(player, _)| player.played()).sum();
-        let directed = self.direct(&node, players, random, report);
+        let directed = self.run_clients(&node, players, random, report);
         let died = std::pin::pin!(async {
             node.failed().await;
         });
@@ -274,22 +283,22 @@ impl Life<'_> {
         };
         report.operations += players.iter().map(|(player, _)| player.played()).sum::<u64>() - before;
         match end {
-            Err(error) if self.is_dying() && is_failure(&error) => return Ok(()),
+            Err(error) if self.has_disk_failed() && is_failure(&error) => return Ok(()),
             end => end?,
         }
-        if self.death == Death::Stop {
-            node.shutdown(SHUTDOWN).await?;
+        if self.termination == Termination::Stop {
+            node.shutdown(SHUTDOWN_TIMEOUT).await?;
         }
         Ok(())
     }
 
     /// Whether the disk has failed, so that any request to the node may fail.
-    fn is_dying(&self) -> bool {
+    fn has_disk_failed(&self) -> bool {
         self.disk_fails_at.is_some_and(|at| self.world.disk.operations() >= at)
     }
 
     /// Runs the clients for the process's lifetime, interleaved with faults, flushes, snapshots, `as_of` reads and restores.
-    async fn direct(
+    async fn run_clients(
         &self,
         node: &Node,
         players: &mut [(Player, StdRng)],
@@ -325,7 +334,7 @@ impl Life<'_> {
             match random.random_range(0..10) {
                 0..2 => self.tolerate(node.archive_flush().await.map(drop))?,
                 2..4 => self.tolerate(node.snapshot().await.map(drop))?,
-                4..7 => self.read_the_past(node, players, random, report).await?,
+                4..7 => self.check_as_of_reads(node, players, random, report).await?,
                 7 => self.restore(node, players, random, report).await?,
                 _ => {}
             }
@@ -336,7 +345,9 @@ impl Life<'_> {
     /// Ignores a retryable error, and any error while the store or the disk is failing.
     fn tolerate(&self, result: duramen_api::Result<()>) -> Result<()> {
         match result {
-            Err(error) if error.code.is_retryable() || !self.store.is_clear() || self.is_dying() => Ok(()),
+            Err(error) if error.code.is_retryable() || !self.store.is_clear() || self.has_disk_failed() => {
+                Ok(())
+            }
             result => Ok(result?),
         }
     }
@@ -398,7 +409,7 @@ impl Life<'_> {
         }
     }
 
-    async fn read_the_past(
+    async fn check_as_of_reads(
         &self,
         node: &Node,
         players: &[(Player, StdRng)],
@@ -410,11 +421,12 @@ impl Life<'_> {
         let clear = self.store.is_clear();
         for (player, _) in players {
             match player.check_as_of(node, time).await {
-                Ok(()) => report.reads_of_the_past += 1,
+                Ok(()) => report.as_of_reads += 1,
                 Err(error) if has_code(&error, Code::FutureTime) && time > self.world.clock.now() => {}
                 // An archive that was unreachable a moment ago may not be open yet.
                 Err(error) if has_code(&error, Code::Unavailable) => {}
-                Err(error) if (!clear || !self.store.is_clear() || self.is_dying()) && is_failure(&error) => {
+                Err(error)
+                    if (!clear || !self.store.is_clear() || self.has_disk_failed()) && is_failure(&error) => {
                 }
                 Err(error) => return Err(error),
             }

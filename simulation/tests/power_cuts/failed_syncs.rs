@@ -12,48 +12,48 @@ use duramen_simulation::World;
 use duramen_types::{BranchName, NodeId};
 use duramen_wal::sim::SimDisk;
 
-use super::game::{End, Game, ROUNDS};
-use super::{AFTERWARDS, support};
+use super::harness::{End, Harness, ROUNDS};
+use super::{ROUNDS_AFTER_RECOVERY, support};
 
 /// How the process is terminated if it doesn't exit by itself.
 #[derive(Debug, Clone, Copy)]
-enum Then {
+enum Termination {
     PowerFails,
-    ItIsKilled,
+    Killed,
     /// After the kill, unsynced data stays in the page cache. A later power cut loses it.
-    ItIsKilledAndPowerFails,
+    KilledThenPowerFails,
 }
 
-impl Then {
-    const ALL: [Self; 3] = [Self::PowerFails, Self::ItIsKilled, Self::ItIsKilledAndPowerFails];
+impl Termination {
+    const ALL: [Self; 3] = [Self::PowerFails, Self::Killed, Self::KilledThenPowerFails];
 }
 
 /// Fails about `tried` evenly spaced syncs of the workload, each in a separate run.
 pub(super) fn play(seed: u64, total: u64, tried: u64) -> Result<()> {
     let step = (total / tried.max(1)).max(1);
-    let (mut games, mut at) = (0, 1 + seed % step);
-    while let Some(failed) = fail_at(seed, at, Then::ALL[games % Then::ALL.len()], false)? {
-        games += 1;
+    let (mut runs, mut at) = (0, 1 + seed % step);
+    while let Some(failed) = fail_at(seed, at, Termination::ALL[runs % Termination::ALL.len()], false)? {
+        runs += 1;
         at = (at + step).max(failed + 1);
     }
-    println!("seed {seed}: a sync failed in {games} games");
+    println!("seed {seed}: a sync failed in {runs} games");
     Ok(())
 }
 
 /// Repeats one failed sync with every kind of termination, and with a power cut at each operation of the following start.
 pub(super) fn again(seed: u64, at: u64) -> Result<()> {
-    Then::ALL.into_iter().try_for_each(|then| fail_at(seed, at, then, true).map(drop))
+    Termination::ALL.into_iter().try_for_each(|then| fail_at(seed, at, then, true).map(drop))
 }
 
 /// Fails the first sync at or after operation `at`. Returns that sync's operation number, if there was one.
-fn fail_at(seed: u64, at: u64, then: Then, thoroughly: bool) -> Result<Option<u64>> {
-    support::seeded(seed, || Game::new(seed).play_with_failed_sync(at, then, thoroughly)).with_context(|| {
-        format!("a sync failed at operation {at}, {then:?}; again with DURAMEN_FAILED_SYNC={seed}:{at}")
-    })
+fn fail_at(seed: u64, at: u64, then: Termination, thoroughly: bool) -> Result<Option<u64>> {
+    support::seeded(seed, || Harness::new(seed).play_with_failed_sync(at, then, thoroughly)).with_context(
+        || format!("a sync failed at operation {at}, {then:?}; again with DURAMEN_FAILED_SYNC={seed}:{at}"),
+    )
 }
 
-impl Game {
-    fn play_with_failed_sync(mut self, at: u64, then: Then, thoroughly: bool) -> Result<Option<u64>> {
+impl Harness {
+    fn play_with_failed_sync(mut self, at: u64, then: Termination, thoroughly: bool) -> Result<Option<u64>> {
         self.world.disk.fail_sync_at(at);
         // Kill the process either at once or some rounds later.
         self.killed_after = at * 7 % 200;
@@ -62,15 +62,15 @@ impl Game {
         }
         let Some(failed) = self.world.disk.failed_sync() else { return Ok(None) };
         match then {
-            Then::PowerFails => self.world.disk.power_cut(),
-            Then::ItIsKilled => self.world.disk.kill(),
-            Then::ItIsKilledAndPowerFails => {
+            Termination::PowerFails => self.world.disk.power_cut(),
+            Termination::Killed => self.world.disk.kill(),
+            Termination::KilledThenPowerFails => {
                 self.world.disk.kill();
                 // The files of a first start determine the node's identity.
                 if thoroughly || self.round == 0 {
                     self.cut_next_start().context("after a failed sync")?;
                 }
-                self.round = self.round.min(ROUNDS - AFTERWARDS);
+                self.round = self.round.min(ROUNDS - ROUNDS_AFTER_RECOVERY);
                 self.world.disk.fail_power_at(self.world.disk.operations() + 1 + at % 150);
                 while !self.world.disk.is_off() && self.round < ROUNDS {
                     self.live()?;
@@ -78,7 +78,7 @@ impl Game {
                 self.world.disk.power_cut();
             }
         }
-        self.round = self.round.max(ROUNDS - AFTERWARDS);
+        self.round = self.round.max(ROUNDS - ROUNDS_AFTER_RECOVERY);
         while self.round < ROUNDS {
             ensure!(self.live()? == End::Stopped, "nobody cut the power");
         }
@@ -90,8 +90,8 @@ impl Game {
 /// Fails each sync of `hydrate` and then reruns it. The rerun reuses the files that it finds, and they must survive a power cut.
 pub(super) fn hydrating() -> Result<()> {
     support::seeded(8, || {
-        let mut game = Game::new(8);
-        game.play_undisturbed()?;
+        let mut harness = Harness::new(8);
+        harness.play_undisturbed()?;
         let branch = BranchName::parse("restored")?;
         let hydrate = |world: &World, disk: &SimDisk| {
             let options = HydrateOptions {
@@ -99,17 +99,17 @@ pub(super) fn hydrating() -> Result<()> {
                 parallelism: 1,
                 disk: Arc::new(disk.clone()),
                 blocking: Blocking::Inline,
-                ..HydrateOptions::new(NodeId::new(game.config.node.id))
+                ..HydrateOptions::new(NodeId::new(harness.config.node.id))
             };
-            let (store, parent) = (world.store(), game.config.archive.branch.clone().unwrap_or_default());
-            let (target, data) = (Target::LatestPerShard, &game.config.node.data);
+            let (store, parent) = (world.store(), harness.config.archive.branch.clone().unwrap_or_default());
+            let (target, data) = (Target::LatestPerShard, &harness.config.node.data);
             world.live(duramen_restore::hydrate(&store, &parent, &target, data, &options))
         };
         let whole = SimDisk::new(8);
-        hydrate(&game.world.fork(8), &whole)?;
+        hydrate(&harness.world.fork(8), &whole)?;
         let (mut at, mut failed) = (1, 0);
         loop {
-            let (world, disk) = (game.world.fork(8), SimDisk::new(at));
+            let (world, disk) = (harness.world.fork(8), SimDisk::new(at));
             disk.fail_sync_at(at);
             let first = hydrate(&world, &disk);
             let Some(operation) = disk.failed_sync() else { break };

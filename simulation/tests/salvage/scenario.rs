@@ -26,7 +26,7 @@ use object_store::memory::InMemory;
 use object_store::{ObjectStore as _, ObjectStoreExt as _};
 
 pub const SECOND: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The values of one stream in shard 1 and of one in shard 2.
 pub type Records = [Vec<String>; 2];
@@ -63,7 +63,7 @@ impl Scenario {
 
     fn boot(mut cluster: Cluster) -> Result<Self> {
         cluster.start(0);
-        cluster.until("the first node runs", PATIENCE, |cluster| {
+        cluster.until("the first node runs", WAIT_TIMEOUT, |cluster| {
             let failure = cluster.machines[0].failure();
             ensure!(failure.is_none(), "{failure:?}");
             Ok(cluster.machines[0].node().is_some())
@@ -71,7 +71,7 @@ impl Scenario {
         if cluster.machines.len() > 1 {
             (1..cluster.machines.len()).for_each(|machine| cluster.start(machine));
             let has_all_voters = |node: &Node| node.cluster().nodes.iter().all(|node| node.voter);
-            cluster.until("the cluster is healthy", PATIENCE, |cluster| {
+            cluster.until("the cluster is healthy", WAIT_TIMEOUT, |cluster| {
                 Ok(cluster.is_whole() && cluster.machines[0].look(has_all_voters) == Some(true))
             })?;
         }
@@ -150,7 +150,7 @@ impl Scenario {
     }
 
     pub fn wait_for_spread_leaders(&mut self) -> Result<()> {
-        self.cluster.until("shards 1 and 2 have different leaders", PATIENCE, |cluster| {
+        self.cluster.until("shards 1 and 2 have different leaders", WAIT_TIMEOUT, |cluster| {
             Ok(cluster.is_whole()
                 && leader(cluster, 1).zip(leader(cluster, 2)).is_some_and(|(one, two)| one != two))
         })
@@ -384,7 +384,7 @@ impl Rescue {
         }
         if let Some(branch) = &report.branch {
             new.flush(0)?;
-            self.elapsed += new.cluster.now() + PATIENCE;
+            self.elapsed += new.cluster.now() + WAIT_TIMEOUT;
             self.verify(branch)?;
             let archived = self.export(branch, &Target::Latest)?.lines().count();
             ensure!(

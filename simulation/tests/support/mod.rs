@@ -47,13 +47,13 @@ pub fn seeded<T: Send>(seed: u64, body: impl FnOnce() -> T + Send) -> T {
 }
 
 /// Returns whether the command-line filters select the test binary `name`, and sets up logging if they do.
-pub fn begins(name: &str) -> bool {
+pub fn is_selected(name: &str) -> bool {
     let named = |argument: String| argument.starts_with('-') || name.contains(&argument);
-    let begins = std::env::args().skip(1).all(named);
-    if begins {
+    let is_selected = std::env::args().skip(1).all(named);
+    if is_selected {
         log();
     }
-    begins
+    is_selected
 }
 
 /// Prints logs to standard error if `DURAMEN_SIM_LOG` has a filter, such as `info` or `duramen=debug`.

@@ -30,7 +30,7 @@ pub fn for_each(numbers: Range<u64>, work: impl Fn(u64) -> Result<()> + Sync) ->
 }
 
 /// Runs this binary in a child process with `variable` set to `value`, and returns its standard output.
-pub fn again(variable: &str, value: u64) -> Result<String> {
+pub fn run_child(variable: &str, value: u64) -> Result<String> {
     let mut program = Command::new(std::env::current_exe()?);
     let output = program.env(variable, value.to_string()).output().context("this program can't be run")?;
     let (said, complaint) =

@@ -26,10 +26,10 @@ pub fn play(variable: &str, count: u64) -> Result<()> {
 }
 
 fn play_one(variable: &str, seed: u64, is_repeated: bool) -> Result<()> {
-    let report = runner::again(variable, seed)?;
+    let report = runner::run_child(variable, seed)?;
     println!("{report}");
     if is_repeated {
-        let again = runner::again(variable, seed)?;
+        let again = runner::run_child(variable, seed)?;
         ensure!(report == again, "the same seed had another history:\n{report}\n{again}");
     }
     Ok(())

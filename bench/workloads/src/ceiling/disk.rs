@@ -11,7 +11,7 @@ use super::Disk;
 use crate::latency::{From, Latencies};
 
 /// Size of the preallocated file. Longer runs wrap around to its start.
-const FILE: u64 = 512 << 20;
+const FILE_BYTES: u64 = 512 << 20;
 const MIB: u64 = 1 << 20;
 
 /// Measures writes of `size` bytes, each followed by an fdatasync, for about `each`.
@@ -19,7 +19,7 @@ const MIB: u64 = 1 << 20;
 pub fn measure(directory: &Path, size: usize, each: Duration) -> Result<Disk> {
     let file = tempfile::tempfile_in(directory).context("a file for the disk's ceiling")?;
     let zeros = vec![0_u8; MIB as usize];
-    for at in (0..FILE).step_by(MIB as usize) {
+    for at in (0..FILE_BYTES).step_by(MIB as usize) {
         file.write_all_at(&zeros, at).context("writing ahead")?;
     }
     file.sync_all().context("writing ahead")?;
@@ -34,7 +34,7 @@ pub fn measure(directory: &Path, size: usize, each: Duration) -> Result<Disk> {
         file.sync_data().context("fdatasync")?;
         latencies.record(clock.monotonic().saturating_sub(begun));
         writes += 1;
-        at = (at + size as u64) % FILE;
+        at = (at + size as u64) % FILE_BYTES;
     }
     let rate = writes as f64 / clock.monotonic().as_secs_f64();
     Ok(Disk {

@@ -35,17 +35,17 @@ pub const ARGUMENT: &str = "serve-echo";
 /// How long a schedule runs before measurement starts.
 const WARM_UP: Duration = Duration::from_millis(200);
 /// The prefix of the output line that gives the server's address.
-const LISTENING: &str = "listening on ";
+const LISTENING_PREFIX: &str = "listening on ";
 
-struct Answers;
+struct EchoService;
 
 #[tonic::async_trait]
-impl Service for Answers {
+impl Service for EchoService {
     type EchoStream = std::pin::Pin<Box<dyn Stream<Item = Result<Pong, Status>> + Send>>;
 
     async fn echo(&self, request: Request<Streaming<Ping>>) -> Result<Response<Self::EchoStream>, Status> {
-        let answers = request.into_inner().map(|ping| ping.map(|ping| Pong { number: ping.number }));
-        Ok(Response::new(Box::pin(answers)))
+        let responses = request.into_inner().map(|ping| ping.map(|ping| Pong { number: ping.number }));
+        Ok(Response::new(Box::pin(responses)))
     }
 }
 
@@ -54,7 +54,7 @@ pub fn serve() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         let listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await?;
-        println!("{LISTENING}{}", listener.local_addr()?);
+        println!("{LISTENING_PREFIX}{}", listener.local_addr()?);
         let incoming = TcpListenerStream::new(listener).inspect(|socket| {
             if let Ok(socket) = socket {
                 // Without TCP_NODELAY we would measure Nagle's algorithm. If setting it fails, the socket is only slower.
@@ -64,7 +64,7 @@ pub fn serve() -> Result<()> {
         tonic::transport::Server::builder()
             .initial_stream_window_size(8 << 20)
             .initial_connection_window_size(32 << 20)
-            .add_service(EchoServer::new(Answers))
+            .add_service(EchoServer::new(EchoService))
             .serve_with_incoming(incoming)
             .await?;
         Ok(())
@@ -82,8 +82,9 @@ impl Server {
     pub fn start() -> Result<Self> {
         let mut command = Command::new(std::env::current_exe().context("this program's own file")?);
         let mut process = Process::start("the echo server", command.arg(ARGUMENT))?;
-        let address = process
-            .wait_for_line(Deadline::after_secs(30), |line| line.strip_prefix(LISTENING)?.parse().ok())?;
+        let address = process.wait_for_line(Deadline::after_secs(30), |line| {
+            line.strip_prefix(LISTENING_PREFIX)?.parse().ok()
+        })?;
         Ok(Self { address, _process: process })
     }
 }
@@ -105,8 +106,10 @@ pub async fn measure(
     }));
     let clients = clients.await?;
     let clock = SystemClock::new();
-    let tasks: Vec<_> =
-        clients.into_iter().map(|client| tokio::spawn(one(client, in_flight, size, clock, each))).collect();
+    let tasks: Vec<_> = clients
+        .into_iter()
+        .map(|client| tokio::spawn(run_connection(client, in_flight, size, clock, each)))
+        .collect();
     let mut latencies = Latencies::new()?;
     for task in tasks {
         latencies.add(&task.await??)?;
@@ -132,8 +135,8 @@ pub async fn measure_schedule(server: &Server, rate: f64, size: usize, each: Dur
     let clock = SystemClock::new();
     let pacer = Pacer::new(clock)?;
     let due = |number: u64| Duration::from_secs_f64(number as f64 / rate);
-    let first = u64::from(pings_of(rate, WARM_UP));
-    let last = first + u64::from(pings_of(rate, each));
+    let first = u64::from(ping_count(rate, WARM_UP));
+    let last = first + u64::from(ping_count(rate, each));
     let send = async move {
         for number in 0..last {
             pacer.until(due(number)).await?;
@@ -142,9 +145,9 @@ pub async fn measure_schedule(server: &Server, rate: f64, size: usize, each: Dur
         Ok::<_, anyhow::Error>(())
     };
     let receive = async {
-        let mut answers = client.echo(ReceiverStream::new(queued)).await?.into_inner();
+        let mut responses = client.echo(ReceiverStream::new(queued)).await?.into_inner();
         let mut latencies = Latencies::new()?;
-        while let Some(pong) = answers.message().await? {
+        while let Some(pong) = responses.message().await? {
             if pong.number >= first {
                 latencies.record(clock.monotonic().saturating_sub(due(pong.number)));
             }
@@ -161,11 +164,11 @@ pub async fn measure_schedule(server: &Server, rate: f64, size: usize, each: Dur
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "some thousands")]
-fn pings_of(rate: f64, time: Duration) -> u32 {
+fn ping_count(rate: f64, time: Duration) -> u32 {
     (rate * time.as_secs_f64()) as u32
 }
 
-async fn one(
+async fn run_connection(
     mut client: EchoClient<tonic::transport::Channel>,
     in_flight: usize,
     size: usize,
@@ -184,10 +187,10 @@ async fn one(
     for _ in 0..in_flight {
         send(&mut sent, &mut number)?;
     }
-    let mut answers = client.echo(ReceiverStream::new(queued)).await?.into_inner();
+    let mut responses = client.echo(ReceiverStream::new(queued)).await?.into_inner();
     let mut latencies = Latencies::new()?;
     while let Some(begun) = sent.pop_front() {
-        answers.message().await?.context("an answer is missing")?;
+        responses.message().await?.context("an answer is missing")?;
         let now = clock.monotonic();
         latencies.record(now.saturating_sub(begun));
         if now < until {

@@ -10,12 +10,12 @@ use duramen_types::{Clock as _, SystemClock};
 use super::Pauses;
 
 /// A longer gap between two clock readings counts as a pause.
-const PAUSE: Duration = Duration::from_micros(500);
+const PAUSE_THRESHOLD: Duration = Duration::from_micros(500);
 /// Minimum length of a measurement, because there are only a few pauses per second.
-const LEAST: Duration = Duration::from_secs(5);
+const MIN_DURATION: Duration = Duration::from_secs(5);
 
 pub fn measure(each: Duration) -> Result<Pauses> {
-    let time = each.max(LEAST);
+    let time = each.max(MIN_DURATION);
     let cores = std::thread::available_parallelism().context("the number of cores")?.get();
     let threads: Vec<_> = (0..cores).map(|_| std::thread::spawn(move || spin(time))).collect();
     let mut all = Vec::new();
@@ -37,7 +37,7 @@ fn spin(time: Duration) -> Vec<Duration> {
     let mut last = clock.monotonic();
     while last < time {
         let now = clock.monotonic();
-        if now.saturating_sub(last) > PAUSE {
+        if now.saturating_sub(last) > PAUSE_THRESHOLD {
             pauses.push(now.saturating_sub(last));
         }
         last = now;

@@ -11,24 +11,24 @@ use super::Store;
 use crate::content::{Content, Records};
 use crate::node::Archive;
 
-const OBJECT: usize = 64 << 20;
-const OBJECTS: usize = 12;
-const AT_ONCE: usize = 4;
+const OBJECT_BYTES: usize = 64 << 20;
+const OBJECT_COUNT: usize = 12;
+const CONCURRENCY: usize = 4;
 
 /// Uploads objects, reads them back and deletes them.
 #[expect(clippy::cast_precision_loss, reason = "a report has fewer digits than that")]
 pub async fn measure(archive: &Archive) -> Result<Store> {
     let store = archive.bucket.store();
     let value = Records::new(Content::Random, 1 << 20, 11).next().value.clone().unwrap_or_default();
-    let object = Bytes::from(value.repeat(OBJECT / value.len()));
-    let paths: Vec<Path> = (0..OBJECTS).map(|number| Path::from(format!("ceiling/{number}"))).collect();
+    let object = Bytes::from(value.repeat(OBJECT_BYTES / value.len()));
+    let paths: Vec<Path> = (0..OBJECT_COUNT).map(|number| Path::from(format!("ceiling/{number}"))).collect();
     let mib_per_second =
-        |clock: SystemClock| ((OBJECT * OBJECTS) >> 20) as f64 / clock.monotonic().as_secs_f64();
+        |clock: SystemClock| ((OBJECT_BYTES * OBJECT_COUNT) >> 20) as f64 / clock.monotonic().as_secs_f64();
 
     let clock = SystemClock::new();
     stream::iter(&paths)
         .map(|path| store.put(path, object.clone().into()))
-        .buffer_unordered(AT_ONCE)
+        .buffer_unordered(CONCURRENCY)
         .try_for_each(|_| async { Ok(()) })
         .await?;
     let put = mib_per_second(clock);
@@ -40,7 +40,7 @@ pub async fn measure(archive: &Archive) -> Result<Store> {
             while body.try_next().await?.is_some() {}
             Ok::<_, object_store::Error>(())
         })
-        .buffer_unordered(AT_ONCE)
+        .buffer_unordered(CONCURRENCY)
         .try_for_each(|()| async { Ok(()) })
         .await?;
     let get = mib_per_second(clock);

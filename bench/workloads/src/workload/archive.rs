@@ -8,34 +8,34 @@ use duramen_types::{Clock as _, Offset, SystemClock};
 
 use super::{Bench, Workload, local};
 use crate::content::Content;
-use crate::node::{Archive, OwnNode, Target};
+use crate::node::{Archive, ManagedNode, Target};
 use crate::produce::{self, Batches};
-use crate::report::{Counted, Measurement, Running};
+use crate::report::{Measurement, Meter, Totals};
 use crate::restore;
 
 const MIB: f64 = 1_048_576.0;
 /// How often the archive lag is polled.
-const LOOK: Duration = Duration::from_millis(100);
+const LAG_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the archive may take to catch up.
-const PATIENCE: Duration = Duration::from_secs(280);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(280);
 
 /// Settings that delete local segments as early as possible, to keep disk use low.
-const KEEP_NOTHING: [&str; 2] = ["local_retention.bytes=0", "wal.segment_size=64MiB"];
+const NO_LOCAL_RETENTION: [&str; 2] = ["local_retention.bytes=0", "wal.segment_size=64MiB"];
 
 pub async fn sustained(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let mut all = Vec::new();
     // Space for the local retention, plus the archived copy of the incompressible records.
-    bench.maker.need((2 << 30) + bench.sustained.as_secs() * (100 << 20))?;
+    bench.factory.ensure_free_space((2 << 30) + bench.sustained.as_secs() * (100 << 20))?;
     for (content, rate) in [(Content::Text, 150.0), (Content::Random, 100.0)] {
         let (node, _archive) = bench.archived(&["local_retention.bytes=1GiB"])?;
         let target = node.target()?;
         let how = Batches { content, rate: Some(rate), seconds: bench.sustained, ..bench.batches() };
-        let lag = Lag::watch(target.clone());
+        let lag = LagMonitor::watch(target.clone());
         let measured = produce::batches(&target, &workload.name(), how).await?;
         let at_end = target.lag()?;
         let caught_up = until_archived(&target).await?;
         all.push(
-            lag.told(measured)
+            lag.finish(measured)
                 .await
                 .with("lag at end mib", at_end as f64 / MIB)
                 .with("caught up after s", caught_up.as_secs_f64()),
@@ -48,16 +48,16 @@ pub async fn steady(bench: &Bench, workload: Workload) -> Result<Vec<Measurement
     let (node, _archive) = bench.archived(&[])?;
     let target = node.target()?;
     let seconds = bench.seconds.max(Duration::from_secs(20));
-    let lag = Lag::watch(target.clone());
+    let lag = LagMonitor::watch(target.clone());
     let measured = produce::scheduled(&target, &workload.name(), local::steady_schedule(seconds)).await?;
-    Ok(vec![lag.told(measured).await.beside(bench.ceilings.echo_steady)])
+    Ok(vec![lag.finish(measured).await.compare_with_echo(bench.ceilings.echo_steady)])
 }
 
 pub async fn cold(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let name = workload.name();
     let bytes = bench.archive_bytes.min(1 << 30);
-    bench.maker.need(2 * bytes)?;
-    let (mut node, archive) = bench.archived(&KEEP_NOTHING)?;
+    bench.factory.ensure_free_space(2 * bytes)?;
+    let (mut node, archive) = bench.archived(&NO_LOCAL_RETENTION)?;
     local::fill(&node.target()?, &name, bench, bench.batch_records, bytes).await?;
     until_archived(&node.target()?).await?;
     // A node on a new branch has no local data, so it must read from the archive.
@@ -77,8 +77,8 @@ pub async fn cold(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>>
 }
 
 /// Prepares a node with an empty directory for a branch of the archive, without starting it.
-fn node_on_branch(bench: &Bench, archive: &Archive, branch: &str) -> Result<OwnNode> {
-    let mut node = bench.maker.prepare()?;
+fn node_on_branch(bench: &Bench, archive: &Archive, branch: &str) -> Result<ManagedNode> {
+    let mut node = bench.factory.prepare()?;
     node.set_archive(archive);
     node.set(format!("archive.branch={branch}"));
     Ok(node)
@@ -86,8 +86,8 @@ fn node_on_branch(bench: &Bench, archive: &Archive, branch: &str) -> Result<OwnN
 
 /// Fills an archive with `--archive-bytes`, or for at most four minutes. Returns the stopped node, the archive and the bytes of values
 /// written.
-async fn filled(bench: &Bench, name: &str, content: Content) -> Result<(OwnNode, Archive, u64)> {
-    let (mut node, archive) = bench.archived(&KEEP_NOTHING)?;
+async fn filled(bench: &Bench, name: &str, content: Content) -> Result<(ManagedNode, Archive, u64)> {
+    let (mut node, archive) = bench.archived(&NO_LOCAL_RETENTION)?;
     let how =
         Batches { bytes: bench.archive_bytes, seconds: Duration::from_secs(240), content, ..bench.batches() };
     let filled = produce::batches(&node.target()?, name, how).await?;
@@ -97,15 +97,15 @@ async fn filled(bench: &Bench, name: &str, content: Content) -> Result<(OwnNode,
 }
 
 fn branched(archive: &Archive, bytes: u64, name: &str) -> Result<Measurement> {
-    let running = Running::begin(None);
+    let running = Meter::begin(None);
     let branched = restore::branch(archive, name)?;
     let setting = format!("of an archive with {} MiB of values", bytes >> 20);
-    Ok(running.end("branch", setting, Counted::default()).with("ms", branched.took.as_secs_f64() * 1e3))
+    Ok(running.end("branch", setting, Totals::default()).with("ms", branched.took.as_secs_f64() * 1e3))
 }
 
 pub async fn branch(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     // Space for the compressed text in the archive, and for the WAL until it is archived.
-    bench.maker.need(bench.archive_bytes)?;
+    bench.factory.ensure_free_space(bench.archive_bytes)?;
     let (_, archive, bytes) = filled(bench, &workload.name(), Content::Text).await?;
     let mut all = Vec::new();
     for name in ["one", "two", "three"] {
@@ -119,19 +119,19 @@ pub async fn branch(bench: &Bench, workload: Workload) -> Result<Vec<Measurement
 pub async fn hydrate(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let name = workload.name();
     // Space for three copies: the archive, the WAL until it is archived, and the hydrated directory.
-    bench.maker.need(3 * bench.archive_bytes)?;
+    bench.factory.ensure_free_space(3 * bench.archive_bytes)?;
     let (_, archive, bytes) = filled(bench, &name, Content::Mixed).await?;
     let mut all = vec![branched(&archive, bytes, "elsewhere")?];
-    all.push(rebuilt(bench, &archive, &name, "rebuilt")?);
+    all.push(measure_hydrate(bench, &archive, &name, "rebuilt")?);
     all.extend(rclone(bench, &archive)?);
     Ok(all)
 }
 
 pub async fn hydrate_trimmed(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let name = workload.name();
-    bench.maker.need(3 * bench.archive_bytes)?;
+    bench.factory.ensure_free_space(3 * bench.archive_bytes)?;
     let (mut node, archive, _) = filled(bench, &name, Content::Mixed).await?;
-    let whole = rebuilt(bench, &archive, &name, "whole")?;
+    let whole = measure_hydrate(bench, &archive, &name, "whole")?;
     node.start()?;
     let target = node.target()?;
     let client = target.connect().await?;
@@ -144,18 +144,18 @@ pub async fn hydrate_trimmed(bench: &Bench, workload: Workload) -> Result<Vec<Me
     target.post("/admin/archive/flush")?;
     target.post("/admin/snapshot")?;
     node.stop()?;
-    let trimmed = rebuilt(bench, &archive, &name, "trimmed")?;
+    let trimmed = measure_hydrate(bench, &archive, &name, "trimmed")?;
     let share = trimmed.seconds / whole.seconds;
     Ok(vec![whole, trimmed.with("% of the time for all", share * 100.0)])
 }
 
 /// Measures hydrating the end of the archive as `branch` into a temporary directory.
-fn rebuilt(bench: &Bench, archive: &Archive, name: &str, branch: &str) -> Result<Measurement> {
-    let directory = tempfile::tempdir_in(&bench.maker.directory)?;
-    let running = Running::begin(None);
+fn measure_hydrate(bench: &Bench, archive: &Archive, name: &str, branch: &str) -> Result<Measurement> {
+    let directory = tempfile::tempdir_in(&bench.factory.directory)?;
+    let running = Meter::begin(None);
     let done = restore::hydrate(archive, branch, &directory.path().join("data"))?;
     let setting = format!("{} objects, {} MiB, 16 at once, verified", done.objects, done.bytes >> 20);
-    let counted = Counted { records: 0, bytes: done.bytes, latency: None };
+    let counted = Totals { records: 0, bytes: done.bytes, latency: None };
     let measured = running.end(name, setting, counted);
     let rate = measured.mib_per_second;
     let measured =
@@ -169,7 +169,7 @@ fn rebuilt(bench: &Bench, archive: &Archive, name: &str, branch: &str) -> Result
 
 /// Measures `rclone copy` of the same objects for comparison. Returns `None` if rclone is missing or fails.
 fn rclone(bench: &Bench, archive: &Archive) -> Result<Option<Measurement>> {
-    let directory = tempfile::tempdir_in(&bench.maker.directory)?;
+    let directory = tempfile::tempdir_in(&bench.factory.directory)?;
     let environment = archive.environment();
     let key = |name: &str| {
         environment.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str()).unwrap_or_default()
@@ -185,7 +185,7 @@ fn rclone(bench: &Bench, archive: &Archive) -> Result<Option<Measurement>> {
         .env("RCLONE_S3_ENDPOINT", archive.bucket.server().endpoint())
         .env("RCLONE_S3_ACCESS_KEY_ID", key("AWS_ACCESS_KEY_ID"))
         .env("RCLONE_S3_SECRET_ACCESS_KEY", key("AWS_SECRET_ACCESS_KEY"));
-    let running = Running::begin(None);
+    let running = Meter::begin(None);
     let status = match command.status() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         status => status.context("rclone")?,
@@ -195,7 +195,7 @@ fn rclone(bench: &Bench, archive: &Archive) -> Result<Option<Measurement>> {
         return Ok(None);
     }
     let bytes = bytes_under(directory.path())?;
-    let counted = Counted { records: 0, bytes, latency: None };
+    let counted = Totals { records: 0, bytes, latency: None };
     let setting = format!("rclone copy, 16 transfers, {} MiB, nothing verified", bytes >> 20);
     Ok(Some(running.end("rclone", setting, counted)))
 }
@@ -212,8 +212,8 @@ fn bytes_under(directory: &std::path::Path) -> Result<u64> {
 
 pub async fn archiver(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let name = workload.name();
-    bench.maker.need(2 * bench.archive_bytes)?;
-    let mut node = bench.maker.start(None, &[])?;
+    bench.factory.ensure_free_space(2 * bench.archive_bytes)?;
+    let mut node = bench.factory.start(None, &[])?;
     let how = Batches {
         bytes: bench.archive_bytes,
         seconds: Duration::from_secs(240),
@@ -227,11 +227,11 @@ pub async fn archiver(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
     node.set_archive(&archive);
     node.start()?;
     let target = node.target()?;
-    let running = Running::begin(Some(&target));
+    let running = Meter::begin(Some(&target));
     until_archived(&target).await?;
     let setting =
         format!("{} MiB of mixed records, from local segments into an empty archive", filled.bytes >> 20);
-    let counted = Counted { records: filled.records, bytes: filled.bytes, latency: None };
+    let counted = Totals { records: filled.records, bytes: filled.bytes, latency: None };
     let measured = running.end(&name, setting, counted);
     let rate = measured.mib_per_second;
     Ok(vec![measured.share(
@@ -249,18 +249,18 @@ pub async fn until_archived(target: &Target) -> Result<Duration> {
         if status.get("lag_entries").and_then(serde_json::Value::as_u64) == Some(0) {
             return Ok(clock.monotonic());
         }
-        anyhow::ensure!(clock.monotonic() < PATIENCE, "the archive does not catch up: {status}");
-        tokio::time::sleep(LOOK).await;
+        anyhow::ensure!(clock.monotonic() < CATCH_UP_TIMEOUT, "the archive does not catch up: {status}");
+        tokio::time::sleep(LAG_POLL_INTERVAL).await;
     }
 }
 
 /// Tracks the maximum archive lag while a workload runs.
-struct Lag(tokio::task::JoinHandle<()>, std::sync::Arc<std::sync::atomic::AtomicU64>);
+struct LagMonitor(tokio::task::JoinHandle<()>, std::sync::Arc<std::sync::atomic::AtomicU64>);
 
-impl Lag {
+impl LagMonitor {
     fn watch(target: Target) -> Self {
-        let most = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
-        let seen = std::sync::Arc::clone(&most);
+        let max_lag = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
+        let seen = std::sync::Arc::clone(&max_lag);
         let task = tokio::spawn(async move {
             loop {
                 let target = target.clone();
@@ -268,15 +268,15 @@ impl Lag {
                 if let Ok(Ok(lag)) = tokio::task::spawn_blocking(move || target.lag()).await {
                     seen.fetch_max(lag, std::sync::atomic::Ordering::Relaxed);
                 }
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(LAG_POLL_INTERVAL).await;
             }
         });
-        Self(task, most)
+        Self(task, max_lag)
     }
 
-    async fn told(self, measured: Measurement) -> Measurement {
+    async fn finish(self, measured: Measurement) -> Measurement {
         self.0.abort();
-        let most = self.1.load(std::sync::atomic::Ordering::Relaxed);
-        measured.with("most lag mib", most as f64 / MIB)
+        let max_lag = self.1.load(std::sync::atomic::Ordering::Relaxed);
+        measured.with("most lag mib", max_lag as f64 / MIB)
     }
 }

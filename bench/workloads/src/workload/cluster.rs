@@ -15,26 +15,26 @@ use super::archive::until_archived;
 use super::local::steady_schedule;
 use super::{Bench, Workload};
 use crate::content::{Content, record};
-use crate::node::{OwnNode, Target};
+use crate::node::{ManagedNode, Target};
 use crate::produce::{Batches, Schedule, batches, scheduled, scheduled_until, stream};
-use crate::report::{Counted, Measurement, Running};
-use crate::turns::{against, together, turns};
+use crate::report::{Measurement, Meter, Totals};
+use crate::turns::{compare_p99, merge_turns, turns};
 
 const NODES: usize = 3;
 const STREAM: &str = "bench-failover";
 const MIB: f64 = 1_048_576.0;
 /// How long a cluster waits for an unreachable node before it can be replaced.
-const PLACE_KEPT: Duration = Duration::from_secs(15);
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(50);
+const REPLACEMENT_DELAY: Duration = Duration::from_secs(15);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How many records must be acknowledged after a failover before its pause is recorded.
-const AFTERWARDS: u64 = 20;
+const RECORDS_AFTER_FAILOVER: u64 = 20;
 /// Delay between kills, so that each one hits a cluster that is serving appends.
-const REST: Duration = Duration::from_millis(500);
+const SETTLE_TIME: Duration = Duration::from_millis(500);
 
 /// The producer's progress and its longest pause.
 #[derive(Debug, Default)]
-struct Seen {
+struct ProducerProgress {
     records: u64,
     last: Duration,
     longest: Duration,
@@ -43,16 +43,16 @@ struct Seen {
 pub async fn failover(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let (_archive, mut nodes) = cluster(bench)?;
     until_healthy(&nodes).await?;
-    let running = Running::begin(None);
-    let seen = Arc::new(Mutex::new(Seen::default()));
-    let producer = tokio::spawn(produce(all(&nodes)?, bench.record_bytes, Arc::clone(&seen)));
+    let running = Meter::begin(None);
+    let progress = Arc::new(Mutex::new(ProducerProgress::default()));
+    let producer = tokio::spawn(produce(all(&nodes)?, bench.record_bytes, Arc::clone(&progress)));
     let mut pauses = Vec::new();
     for _ in 0..bench.kills {
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(SETTLE_TIME).await;
         anyhow::ensure!(!producer.is_finished(), "the producer ended");
         let leader = leader(&nodes, &StreamName::parse(STREAM)?)?;
         let mut node = nodes.swap_remove(leader);
-        seen.lock().longest = Duration::ZERO;
+        progress.lock().longest = Duration::ZERO;
         // Restart at once, as a service manager would. Use a blocking task so that the producer keeps running.
         let node = tokio::task::spawn_blocking(move || {
             node.kill()?;
@@ -62,11 +62,11 @@ pub async fn failover(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
         nodes.push(node.await??);
         until_healthy(&nodes).await?;
         // The length of a pause is only known once appends resume.
-        let before = seen.lock().records;
-        while seen.lock().records < before + AFTERWARDS && !producer.is_finished() {
-            tokio::time::sleep(LOOK).await;
+        let before = progress.lock().records;
+        while progress.lock().records < before + RECORDS_AFTER_FAILOVER && !producer.is_finished() {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        pauses.push(seen.lock().longest.as_secs_f64() * 1e3);
+        pauses.push(progress.lock().longest.as_secs_f64() * 1e3);
     }
     if producer.is_finished() {
         producer.await??;
@@ -74,8 +74,8 @@ pub async fn failover(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
     }
     producer.abort();
     pauses.sort_by(f64::total_cmp);
-    let records = seen.lock().records;
-    let counted = Counted { records, bytes: records * bench.record_bytes as u64, latency: None };
+    let records = progress.lock().records;
+    let counted = Totals { records, bytes: records * bench.record_bytes as u64, latency: None };
     let setting = format!("{NODES} nodes, one producer, the leader killed {} times", pauses.len());
     Ok(vec![
         running
@@ -88,14 +88,14 @@ pub async fn failover(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
 pub async fn idle(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let (_archive, nodes) = cluster(bench)?;
     until_healthy(&nodes).await?;
-    tokio::time::sleep(4 * REST).await;
-    let targets = nodes.iter().map(OwnNode::target).collect::<Result<Vec<_>>>()?;
+    tokio::time::sleep(4 * SETTLE_TIME).await;
+    let targets = nodes.iter().map(ManagedNode::target).collect::<Result<Vec<_>>>()?;
     let cpu = || targets.iter().filter_map(Target::cpu).sum::<Duration>();
-    let (running, before, time) = (Running::begin(None), cpu(), bench.seconds.max(Duration::from_secs(10)));
+    let (running, before, time) = (Meter::begin(None), cpu(), bench.seconds.max(Duration::from_secs(10)));
     tokio::time::sleep(time).await;
     let memory = targets.iter().filter_map(Target::memory).map(|memory| memory.resident).max();
     let measured =
-        running.end(&workload.name(), format!("{NODES} fresh nodes, no clients"), Counted::default());
+        running.end(&workload.name(), format!("{NODES} fresh nodes, no clients"), Totals::default());
     Ok(vec![
         measured
             .with("% of a core together", cpu().saturating_sub(before).div_duration_f64(time) * 100.0)
@@ -104,7 +104,7 @@ pub async fn idle(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>>
 }
 
 pub async fn rejoin(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
-    bench.maker.need(bench.local_bytes * NODES as u64)?;
+    bench.factory.ensure_free_space(bench.local_bytes * NODES as u64)?;
     let (_archive, mut nodes) = cluster(bench)?;
     until_healthy(&nodes).await?;
     let leader = leader(&nodes, &StreamName::parse(STREAM)?)?;
@@ -119,13 +119,13 @@ pub async fn rejoin(bench: &Bench, workload: Workload) -> Result<Vec<Measurement
     let wiped = &mut nodes[(leader + 1) % NODES];
     wiped.kill()?;
     std::fs::remove_dir_all(wiped.data())?;
-    tokio::time::sleep(PLACE_KEPT).await;
-    let running = Running::begin(None);
+    tokio::time::sleep(REPLACEMENT_DELAY).await;
+    let running = Meter::begin(None);
     wiped.start()?;
     let number = wiped.target()?.page("/status")?["node"].take();
     until_healthy(&nodes).await?;
     let measured =
-        running.end(&workload.name(), format!("{} MiB of history", filled.bytes >> 20), Counted::default());
+        running.end(&workload.name(), format!("{} MiB of history", filled.bytes >> 20), Totals::default());
     let mut sent = 0.0;
     for node in &nodes {
         let page = node.target()?.page("/cluster")?;
@@ -142,8 +142,8 @@ pub async fn rejoin(bench: &Bench, workload: Workload) -> Result<Vec<Measurement
 pub async fn stopped_follower(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     const TURN: Duration = Duration::from_secs(20);
     let name = workload.name();
-    let ((_archive, well), (_other_archive, mut nodes)) = (cluster(bench)?, cluster(bench)?);
-    until_healthy(&well).await?;
+    let ((_archive, healthy), (_other_archive, mut nodes)) = (cluster(bench)?, cluster(bench)?);
+    until_healthy(&healthy).await?;
     until_healthy(&nodes).await?;
     let stream = stream(&name, 0)?;
     let stopped = (leader(&nodes, &stream)? + 1) % NODES;
@@ -153,7 +153,7 @@ pub async fn stopped_follower(bench: &Bench, workload: Workload) -> Result<Vec<M
     let measure = async {
         for seconds in turns(bench.sustained, TURN) {
             without_one.push(scheduled(&target, &name, steady_schedule(seconds)).await?);
-            let target = well[leader(&well, &stream)?].target()?;
+            let target = healthy[leader(&healthy, &stream)?].target()?;
             with_all.push(scheduled(&target, &name, steady_schedule(seconds)).await?);
         }
         anyhow::Ok(())
@@ -168,8 +168,8 @@ pub async fn stopped_follower(bench: &Bench, workload: Workload) -> Result<Vec<M
         all.with("rss mib after a tenth", peak(turns.len() / 10)).with("after half", peak(turns.len() / 2))
     };
     Ok(vec![
-        row("all well", together(&with_all)?, &with_all),
-        row("a follower stopped", against(&without_one, &with_all)?, &without_one),
+        row("all well", merge_turns(&with_all)?, &with_all),
+        row("a follower stopped", compare_p99(&without_one, &with_all)?, &without_one),
     ])
 }
 
@@ -178,43 +178,43 @@ pub async fn rolling_restart(bench: &Bench, workload: Workload) -> Result<Vec<Me
     const ROUNDS: usize = 10;
     let (_archive, mut nodes) = cluster(bench)?;
     until_healthy(&nodes).await?;
-    let (target, name, enough) = (all(&nodes)?, workload.name(), Arc::new(AtomicBool::new(false)));
+    let (target, name, done) = (all(&nodes)?, workload.name(), Arc::new(AtomicBool::new(false)));
     let how = Schedule {
         producers: 8,
         rate: 1000.0,
         record_bytes: bench.record_bytes,
-        ..steady_schedule(PATIENCE * 60)
+        ..steady_schedule(HEALTH_TIMEOUT * 60)
     };
     let restarts = async {
         for _ in 0..ROUNDS * NODES {
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(SETTLE_TIME).await;
             let mut node = nodes.remove(0);
             let node =
                 tokio::task::spawn_blocking(move || node.stop().and_then(|()| node.start()).map(|_| node));
             nodes.push(node.await??);
             until_healthy(&nodes).await?;
         }
-        enough.store(true, Ordering::Relaxed);
+        done.store(true, Ordering::Relaxed);
         Ok(())
     };
-    let (mut measured, ()) = tokio::try_join!(scheduled_until(&target, &name, how, &enough), restarts)?;
+    let (mut measured, ()) = tokio::try_join!(scheduled_until(&target, &name, how, &done), restarts)?;
     measured.setting = format!("{NODES} nodes, each restarted {ROUNDS} times; {}", measured.setting);
     Ok(vec![measured])
 }
 
 /// Returns a target that lists the addresses of all nodes.
-fn all(nodes: &[OwnNode]) -> Result<Target> {
+fn all(nodes: &[ManagedNode]) -> Result<Target> {
     let urls = nodes.iter().map(|node| Ok(node.target()?.url)).collect::<Result<Vec<_>>>()?;
     Ok(Target { url: urls.join(","), pid: None, ..nodes[0].target()? })
 }
 
 /// Starts a cluster with an archive in a temporary directory. Each node keeps its addresses across restarts.
-fn cluster(bench: &Bench) -> Result<(TempDir, Vec<OwnNode>)> {
-    let archive = tempfile::Builder::new().prefix("duramen-bench-").tempdir_in(&bench.maker.directory)?;
+fn cluster(bench: &Bench) -> Result<(TempDir, Vec<ManagedNode>)> {
+    let archive = tempfile::Builder::new().prefix("duramen-bench-").tempdir_in(&bench.factory.directory)?;
     let addresses = free_addresses::<{ 2 * NODES }>()?.map(|address| address.to_string());
     let (peers, clients) = addresses.split_at(NODES);
     let start = |(peer, client): (&String, &String)| {
-        let mut node = bench.maker.prepare()?;
+        let mut node = bench.factory.prepare()?;
         node.set(format!("archive.url=file://{}", archive.path().display()));
         node.set(format!("cluster.join={}", peers.join(",")));
         node.set(format!("listen.peers={peer}"));
@@ -230,25 +230,29 @@ fn cluster(bench: &Bench) -> Result<(TempDir, Vec<OwnNode>)> {
     Ok((archive, nodes?))
 }
 
-async fn until_healthy(nodes: &[OwnNode]) -> Result<()> {
+async fn until_healthy(nodes: &[ManagedNode]) -> Result<()> {
     let clock = SystemClock::new();
     loop {
-        let is_healthy = |node: &OwnNode| node.target()?.page("/cluster").map(|page| page["healthy"] == true);
+        let is_healthy =
+            |node: &ManagedNode| node.target()?.page("/cluster").map(|page| page["healthy"] == true);
         if nodes.iter().all(|node| is_healthy(node).unwrap_or(false)) {
             return Ok(());
         }
-        if clock.monotonic() > PATIENCE {
-            bail!("the cluster isn't healthy after {PATIENCE:?}: {}", nodes[0].target()?.page("/cluster")?);
+        if clock.monotonic() > HEALTH_TIMEOUT {
+            bail!(
+                "the cluster isn't healthy after {HEALTH_TIMEOUT:?}: {}",
+                nodes[0].target()?.page("/cluster")?
+            );
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns the index of the node that leads the stream's shard.
-fn leader(nodes: &[OwnNode], stream: &StreamName) -> Result<usize> {
+fn leader(nodes: &[ManagedNode], stream: &StreamName) -> Result<usize> {
     let shards = nodes[0].target()?.page("/status")?["shards"].as_array().map_or(0, |all| all.len() - 1);
     let shard = shard_of(&TenantName::parse("default")?, stream, u16::try_from(shards)?);
-    let leads = |node: &OwnNode| {
+    let leads = |node: &ManagedNode| {
         let page = node.target().and_then(|target| target.page("/status"));
         page.is_ok_and(|page| page["shards"][usize::from(shard.get())]["leader"] == true)
     };
@@ -256,7 +260,7 @@ fn leader(nodes: &[OwnNode], stream: &StreamName) -> Result<usize> {
 }
 
 /// Appends one record at a time and tracks the longest gap between acknowledgements.
-async fn produce(target: Target, record_bytes: usize, seen: Arc<Mutex<Seen>>) -> Result<()> {
+async fn produce(target: Target, record_bytes: usize, progress: Arc<Mutex<ProducerProgress>>) -> Result<()> {
     let options = ConnectOptions { connect_timeout: Duration::from_secs(1), ..ConnectOptions::default() };
     let client = Client::connect_as(&target.url, &target.credentials, options).await?;
     // The producer is idempotent at every acknowledgement level. Otherwise each kill would fail an append.
@@ -266,10 +270,10 @@ async fn produce(target: Target, record_bytes: usize, seen: Arc<Mutex<Seen>>) ->
     loop {
         appender.append(&record(vec![b'.'; record_bytes], 0)).await?.await?;
         let now = clock.monotonic();
-        let mut seen = seen.lock();
-        if seen.records > 0 {
-            seen.longest = seen.longest.max(now.saturating_sub(seen.last));
+        let mut progress = progress.lock();
+        if progress.records > 0 {
+            progress.longest = progress.longest.max(now.saturating_sub(progress.last));
         }
-        (seen.records, seen.last) = (seen.records + 1, now);
+        (progress.records, progress.last) = (progress.records + 1, now);
     }
 }

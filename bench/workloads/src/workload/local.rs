@@ -10,14 +10,14 @@ use super::{Bench, STEADY_BYTES, STEADY_RATE, TAIL_RATE, Workload};
 use crate::latency::{From, Latencies};
 use crate::node::Target;
 use crate::produce::{self, Batches, DUE_BYTES, Schedule};
-use crate::report::{Counted, Measurement, Running};
+use crate::report::{Measurement, Meter, Totals};
 
 /// Bytes of values that the catch-up workload reads.
 const CATCH_UP_BYTES: u64 = 1 << 30;
 /// A smaller amount for single-record batches, which take longer to write.
 const CATCH_UP_SINGLE_BYTES: u64 = 256 << 20;
 /// The sweep stops at the first rate whose median latency exceeds this limit.
-const TOO_LATE_MS: f64 = 50.0;
+const SATURATION_P50_MS: f64 = 50.0;
 
 pub async fn append(bench: &Bench, workload: Workload, producers: usize) -> Result<Vec<Measurement>> {
     let subject = bench.subject()?;
@@ -55,7 +55,7 @@ pub async fn steady(bench: &Bench, workload: Workload) -> Result<Vec<Measurement
     let target = subject.target()?;
     let how = steady_schedule(bench.seconds);
     let measured = produce::scheduled(&target, &workload.name(), how).await?;
-    Ok(vec![measured.beside(bench.ceilings.echo_steady)])
+    Ok(vec![measured.compare_with_echo(bench.ceilings.echo_steady)])
 }
 
 pub fn steady_schedule(seconds: Duration) -> Schedule {
@@ -81,7 +81,7 @@ pub async fn sweep(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>
             clock: SystemClock::new(),
         };
         let measured = produce::scheduled(&target, &workload.name(), how).await?;
-        let late = measured.latency.is_some_and(|latency| latency.p50 > TOO_LATE_MS);
+        let late = measured.latency.is_some_and(|latency| latency.p50 > SATURATION_P50_MS);
         all.push(measured);
         if late {
             break;
@@ -137,7 +137,7 @@ pub async fn tail(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>>
         measured = measured.with("ack p50 ms", latency.p50).with("ack p99 ms", latency.p99);
     }
     measured.latency = Some(delivered);
-    Ok(vec![measured.beside(bench.ceilings.echo_tail)])
+    Ok(vec![measured.compare_with_echo(bench.ceilings.echo_tail)])
 }
 
 pub async fn catch_up(bench: &Bench, workload: Workload, records: usize) -> Result<Vec<Measurement>> {
@@ -181,7 +181,7 @@ pub async fn read_all(
     let client = target.connect().await?;
     let mut reader =
         client.reader(stream, ReadOptions { from: ReadFrom::Earliest, ..ReadOptions::default() });
-    let running = Running::begin(Some(target));
+    let running = Meter::begin(Some(target));
     let clock = SystemClock::new();
     let (mut next, mut bytes, mut first) = (Offset::ZERO, 0, None);
     while let Some(batch) = reader.next_batch().await? {
@@ -193,7 +193,7 @@ pub async fn read_all(
             bytes += record.value.map_or(0, <[u8]>::len) as u64;
         }
     }
-    let counted = Counted { records: next.get(), bytes, latency: None };
+    let counted = Totals { records: next.get(), bytes, latency: None };
     let setting = format!("1 reader, {} MiB in batches of {records} records", bytes >> 20);
     let first = first.context("the stream is empty")?;
     Ok(running.end(name, setting, counted).with("first batch ms", first.as_secs_f64() * 1e3))

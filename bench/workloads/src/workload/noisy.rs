@@ -10,7 +10,7 @@ use super::{Bench, Workload};
 use crate::node::Target;
 use crate::produce::{self, Schedule};
 use crate::report::Measurement;
-use crate::turns::{against, together, turns};
+use crate::turns::{compare_p99, merge_turns, turns};
 
 /// The lowest rate limit that a node accepts by default, and a limit high enough to be a significant load.
 const LIMITS: [&str; 2] = ["limits.append_rate=2MiB", "limits.append_rate=10MiB"];
@@ -21,7 +21,7 @@ const TURN: Duration = Duration::from_secs(5);
 /// Measures in alternating turns: one node without a noisy tenant, and one node for each kind of noise.
 pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let (batches, singles) = (Load::Batches(bench.batches()), Load::Singles(bench.singles(10)));
-    let (lone, _archive) = bench.fresh(&LIMITS[..1])?;
+    let (baseline, _archive) = bench.fresh(&LIMITS[..1])?;
     let (mut alone, mut limited) = (Vec::new(), Vec::new());
     for (what, load, limit) in [
         ("batches", batches, LIMITS[0]),
@@ -33,20 +33,20 @@ pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> 
         limited.push((format!("beside {what}, {limit}"), load, noisy, Vec::new(), node));
     }
     for seconds in turns(bench.seconds, TURN) {
-        alone.push(quiet(bench, workload, &lone.target()?, seconds).await?);
+        alone.push(measure_quiet_tenant(bench, workload, &baseline.target()?, seconds).await?);
         for (_, load, noisy, measured, _) in &mut limited {
-            measured.push(beside(bench, workload, *load, noisy, seconds).await?);
+            measured.push(measure_with_noise(bench, workload, *load, noisy, seconds).await?);
         }
     }
-    let mut all = vec![Measurement { setting: "alone".to_owned(), ..together(&alone)? }];
+    let mut all = vec![Measurement { setting: "alone".to_owned(), ..merge_turns(&alone)? }];
     for (setting, _, _, measured, _) in limited {
-        all.push(Measurement { setting, ..against(&measured, &alone)? });
+        all.push(Measurement { setting, ..compare_p99(&measured, &alone)? });
     }
     // The unlimited load fills the disk, so it runs last and for only one turn.
     let (node, _archive) = bench.fresh(&[])?;
     let noisy = neighbour(&node.target()?).await?;
-    let measured = beside(bench, workload, batches, &noisy, bench.seconds.min(TURN)).await?;
-    let measured = against(&[measured], &alone[alone.len() - 1..])?;
+    let measured = measure_with_noise(bench, workload, batches, &noisy, bench.seconds.min(TURN)).await?;
+    let measured = compare_p99(&[measured], &alone[alone.len() - 1..])?;
     all.push(Measurement { setting: "beside batches, no limit".to_owned(), ..measured });
     Ok(all)
 }
@@ -57,14 +57,19 @@ async fn neighbour(target: &Target) -> Result<Target> {
     Ok(Target { tenant: Some(tenant), ..target.clone() })
 }
 
-async fn quiet(bench: &Bench, workload: Workload, target: &Target, seconds: Duration) -> Result<Measurement> {
+async fn measure_quiet_tenant(
+    bench: &Bench,
+    workload: Workload,
+    target: &Target,
+    seconds: Duration,
+) -> Result<Measurement> {
     tokio::time::sleep(MARGIN).await;
     let (record_bytes, clock) = (bench.record_bytes, SystemClock::new());
     let how = Schedule { producers: 1, rate: 1000.0, record_bytes, seconds, clock };
     produce::scheduled(target, &workload.name(), how).await
 }
 
-async fn beside(
+async fn measure_with_noise(
     bench: &Bench,
     workload: Workload,
     load: Load,
@@ -77,6 +82,6 @@ async fn beside(
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(load.run(&noisy, "noise", seconds + 2 * MARGIN))
     });
-    let measured = quiet(bench, workload, &target, seconds).await?;
+    let measured = measure_quiet_tenant(bench, workload, &target, seconds).await?;
     Ok(measured.with("noise mib/s", noise.await??.mib_per_second))
 }

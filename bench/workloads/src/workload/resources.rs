@@ -9,28 +9,28 @@ use futures::future::try_join_all;
 use super::{Bench, Workload};
 use crate::node::Archive;
 use crate::produce;
-use crate::report::{Counted, Measurement, Running};
+use crate::report::{Measurement, Meter, Totals};
 
 const STREAMS: usize = 100_000;
 const CONNECTIONS: usize = 10_000;
 /// Number of concurrent calls that create streams.
 const CREATORS: usize = 64;
 /// How long a node settles before it is measured.
-const REST: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 pub async fn restart(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let name = workload.name();
-    bench.maker.need(bench.local_bytes)?;
-    let mut node = bench.maker.prepare()?;
+    bench.factory.ensure_free_space(bench.local_bytes)?;
+    let mut node = bench.factory.prepare()?;
     let archive = bench.archive.then(Archive::new).transpose()?;
     archive.iter().for_each(|archive| node.set_archive(archive));
     let mut all = Vec::new();
-    let mut measured = |node: &mut crate::node::OwnNode, what: &str| -> Result<()> {
-        let running = Running::begin(None);
+    let mut measured = |node: &mut crate::node::ManagedNode, what: &str| -> Result<()> {
+        let running = Meter::begin(None);
         let took = node.start()?;
         let target = node.target()?;
         let cpu = target.cpu().unwrap_or_default().as_secs_f64();
-        let mut measurement = running.end(&name, what.to_owned(), Counted::default());
+        let mut measurement = running.end(&name, what.to_owned(), Totals::default());
         measurement.seconds = took.as_secs_f64();
         measurement = measurement.with("ready ms", took.as_secs_f64() * 1e3).with("cpu ms", cpu * 1e3);
         if let Some(memory) = target.memory() {
@@ -60,18 +60,18 @@ pub async fn restart(bench: &Bench, workload: Workload) -> Result<Vec<Measuremen
 pub async fn idle(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let (node, _archive) = bench.fresh(&[])?;
     let target = node.target()?;
-    tokio::time::sleep(REST).await;
-    let running = Running::begin(Some(&target));
+    tokio::time::sleep(SETTLE_TIME).await;
+    let running = Meter::begin(Some(&target));
     tokio::time::sleep(bench.seconds.max(Duration::from_secs(10))).await;
     let setting = "a fresh node, no clients".to_owned();
-    let fresh = running.end(&workload.name(), setting, Counted::default());
+    let fresh = running.end(&workload.name(), setting, Totals::default());
     // Measure again after load, to show whether the node releases its resources.
     produce::batches(&target, &workload.name(), bench.batches()).await?;
-    tokio::time::sleep(REST).await;
-    let running = Running::begin(Some(&target));
+    tokio::time::sleep(SETTLE_TIME).await;
+    let running = Meter::begin(Some(&target));
     tokio::time::sleep(bench.seconds.max(Duration::from_secs(10))).await;
     let setting = "after the batches workload".to_owned();
-    let after = running.end(&workload.name(), setting, Counted::default());
+    let after = running.end(&workload.name(), setting, Totals::default());
     Ok(vec![percent(fresh), percent(after)])
 }
 
@@ -83,7 +83,7 @@ fn percent(measured: Measurement) -> Measurement {
 pub async fn streams(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let (node, _archive) = bench.fresh(&[])?;
     let target = node.target()?;
-    let running = Running::begin(Some(&target));
+    let running = Meter::begin(Some(&target));
     try_join_all((0..CREATORS).map(|creator| {
         let target = target.clone();
         async move {
@@ -96,7 +96,7 @@ pub async fn streams(bench: &Bench, workload: Workload) -> Result<Vec<Measuremen
         }
     }))
     .await?;
-    let counted = Counted { records: STREAMS as u64, ..Counted::default() };
+    let counted = Totals { records: STREAMS as u64, ..Totals::default() };
     let setting = format!("{STREAMS} streams created over {CREATORS} connections");
     Ok(vec![running.end(&workload.name(), setting, counted)])
 }
@@ -106,7 +106,7 @@ pub async fn connections(bench: &Bench, workload: Workload) -> Result<Vec<Measur
     let (node, _archive) = bench.fresh(&[&limit])?;
     let target = node.target()?;
     let before = target.memory().unwrap_or_default();
-    let running = Running::begin(Some(&target));
+    let running = Meter::begin(Some(&target));
     let mut open = Vec::with_capacity(CONNECTIONS);
     while open.len() < CONNECTIONS {
         let more = try_join_all((0..100).map(|_| target.connect())).await?;
@@ -114,11 +114,11 @@ pub async fn connections(bench: &Bench, workload: Workload) -> Result<Vec<Measur
         try_join_all(more.iter().map(|client| client.list_streams("", 1, None))).await?;
         open.extend(more);
     }
-    tokio::time::sleep(REST).await;
+    tokio::time::sleep(SETTLE_TIME).await;
     let at_first = target.memory().unwrap_or_default();
     tokio::time::sleep(bench.seconds).await;
     let setting = format!("{CONNECTIONS} connections that made one call and idle");
-    let measured = running.end(&workload.name(), setting, Counted::default());
+    let measured = running.end(&workload.name(), setting, Totals::default());
     Ok(vec![
         measured
             .with("rss at first mib", at_first.resident as f64 / 1_048_576.0)

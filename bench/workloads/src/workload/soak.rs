@@ -21,7 +21,7 @@ const MIB: u64 = 1 << 20;
 /// The load consists of batches to three streams and single records to a fourth.
 const BATCHES_MIB_PER_SECOND: f64 = 8.0;
 const BATCH_STREAMS: usize = 3;
-const SINGLES: Duration = Duration::from_millis(5);
+const SINGLE_APPEND_INTERVAL: Duration = Duration::from_millis(5);
 /// Local retention holds about half a minute of the load.
 const SETTINGS: [&str; 4] = [
     "local_retention.bytes=256MiB",
@@ -30,16 +30,16 @@ const SETTINGS: [&str; 4] = [
     "archive.snapshot_schedule=0 */2 * * * *",
 ];
 /// The lagging consumer starts this long after the producers and then reads at their rate, so much of its data is only in the archive.
-const BEHIND: Duration = Duration::from_secs(120);
-const LOOK: Duration = Duration::from_secs(1);
+const LAGGING_READER_DELAY: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How many records the tailing consumer reads between committing its cursor and trimming the stream.
-const NOTED: u64 = 1000;
-const SLACK: u64 = 8 * MIB;
-const PATIENCE: Duration = Duration::from_secs(60);
+const CURSOR_COMMIT_INTERVAL: u64 = 1000;
+const GROWTH_SLACK: u64 = 8 * MIB;
+const TAIL_READER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One sample of the node's resource use, in bytes.
 #[derive(Debug, Clone, Copy)]
-struct Seen {
+struct Sample {
     resident: u64,
     lag: u64,
     local: u64,
@@ -48,7 +48,9 @@ struct Seen {
 pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> {
     let name = workload.name();
     let seconds = bench.soak;
-    bench.maker.need(seconds.as_secs() * (BATCHES_MIB_PER_SECOND as u64 + 1) * MIB + (1 << 30))?;
+    bench
+        .factory
+        .ensure_free_space(seconds.as_secs() * (BATCHES_MIB_PER_SECOND as u64 + 1) * MIB + (1 << 30))?;
     let (mut node, archive) = bench.archived(&SETTINGS)?;
     let target = node.target()?;
     let total = Arc::new(AtomicU64::new(u64::MAX));
@@ -71,19 +73,19 @@ pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> 
     let caught_up = until_archived(&target).await?;
     total.store(acknowledged, Ordering::Relaxed);
     let late = "the consumer at the tail does not get what was acknowledged";
-    tokio::time::timeout(PATIENCE, tail).await.context(late)???;
+    tokio::time::timeout(TAIL_READER_TIMEOUT, tail).await.context(late)???;
     ensure!(
         measured.mib_per_second > 0.95 * BATCHES_MIB_PER_SECOND,
         "the node took {:.1} MiB/s where {BATCHES_MIB_PER_SECOND} were sent",
         measured.mib_per_second
     );
-    flat("resident memory", &seen, |seen| seen.resident)?;
-    flat("what is not archived", &seen, |seen| seen.lag)?;
-    flat("what is kept locally", &seen, |seen| seen.local)?;
+    ensure_no_growth("resident memory", &seen, |seen| seen.resident)?;
+    ensure_no_growth("what is not archived", &seen, |seen| seen.lag)?;
+    ensure_no_growth("what is kept locally", &seen, |seen| seen.local)?;
     node.stop()?;
     restore::verify(&archive)?;
 
-    let most = |what: fn(&Seen) -> u64| seen.iter().map(what).max().unwrap_or_default() as f64 / MIB as f64;
+    let most = |what: fn(&Sample) -> u64| seen.iter().map(what).max().unwrap_or_default() as f64 / MIB as f64;
     Ok(vec![
         measured
             .with("most resident mib", most(|seen| seen.resident))
@@ -110,7 +112,7 @@ async fn singles(target: Target, seconds: Duration) -> Result<u64> {
         value[..8].copy_from_slice(&number.to_le_bytes());
         appender.append(&record(value, 0)).await?.await?;
         number += 1;
-        tokio::time::sleep(SINGLES).await;
+        tokio::time::sleep(SINGLE_APPEND_INTERVAL).await;
     }
     Ok(number)
 }
@@ -125,14 +127,14 @@ async fn follow(target: Target, total: Arc<AtomicU64>) -> Result<()> {
         match reader.start().await {
             Ok(_) => break reader,
             // The producer has not created it yet.
-            Err(_) if total.load(Ordering::Relaxed) == u64::MAX => tokio::time::sleep(LOOK).await,
+            Err(_) if total.load(Ordering::Relaxed) == u64::MAX => tokio::time::sleep(POLL_INTERVAL).await,
             Err(error) => return Err(error.into()),
         }
     };
     let cursor = CursorName::parse("soak")?;
-    let (mut next, mut noted) = (0, 0);
+    let (mut next, mut committed) = (0, 0);
     while next < total.load(Ordering::Relaxed) {
-        let Ok(batch) = tokio::time::timeout(LOOK, reader.next_batch()).await else { continue };
+        let Ok(batch) = tokio::time::timeout(POLL_INTERVAL, reader.next_batch()).await else { continue };
         let batch = batch?.context("a reader that follows does not end")?;
         for record in &batch.decode()? {
             let record = record?;
@@ -144,10 +146,12 @@ async fn follow(target: Target, total: Arc<AtomicU64>) -> Result<()> {
             next += 1;
         }
         // Commit the cursor and trim older records, as a real consumer would.
-        if next >= noted + NOTED {
-            noted = next;
+        if next >= committed + CURSOR_COMMIT_INTERVAL {
+            committed = next;
             client.commit_cursor(&stream, &cursor, Offset::new(next)).await?;
-            client.trim_stream(&stream, Offset::new(next.saturating_sub(10 * NOTED))).await?;
+            client
+                .trim_stream(&stream, Offset::new(next.saturating_sub(10 * CURSOR_COMMIT_INTERVAL)))
+                .await?;
         }
     }
     Ok(())
@@ -155,7 +159,7 @@ async fn follow(target: Target, total: Arc<AtomicU64>) -> Result<()> {
 
 /// Reads a stream of batches from its start at the rate at which it is written. Returns the bytes of values read.
 async fn far_behind(target: Target, name: String, seconds: Duration) -> Result<u64> {
-    tokio::time::sleep(BEHIND.min(seconds / 4)).await;
+    tokio::time::sleep(LAGGING_READER_DELAY.min(seconds / 4)).await;
     let client = target.connect().await?;
     // Without `follow`, the reader would stop at the tail as of its start.
     let options = ReadOptions { from: ReadFrom::Earliest, follow: true, ..ReadOptions::default() };
@@ -163,7 +167,7 @@ async fn far_behind(target: Target, name: String, seconds: Duration) -> Result<u
     let pace = BATCHES_MIB_PER_SECOND * MIB as f64 / BATCH_STREAMS as f64;
     let clock = SystemClock::new();
     let (mut next, mut bytes) = (Offset::ZERO, 0_u64);
-    while clock.monotonic() < seconds - BEHIND.min(seconds / 4) {
+    while clock.monotonic() < seconds - LAGGING_READER_DELAY.min(seconds / 4) {
         let batch = reader.next_batch().await?.context("a reader that follows does not end")?;
         for record in &batch.decode()? {
             let record = record?;
@@ -182,15 +186,15 @@ async fn far_behind(target: Target, name: String, seconds: Duration) -> Result<u
 }
 
 /// Samples the node every second and prints a progress line every minute.
-async fn watch(target: Target, data: std::path::PathBuf, seconds: Duration) -> Result<Vec<Seen>> {
+async fn watch(target: Target, data: std::path::PathBuf, seconds: Duration) -> Result<Vec<Sample>> {
     let clock = SystemClock::new();
     let mut all = Vec::new();
     while clock.monotonic() < seconds {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let (target, log) = (target.clone(), data.join("wal"));
         let seen = tokio::task::spawn_blocking(move || {
             let resident = target.memory().context("the node's memory")?.resident;
-            Ok::<_, anyhow::Error>(Seen { resident, lag: target.lag()?, local: bytes_in(&log) })
+            Ok::<_, anyhow::Error>(Sample { resident, lag: target.lag()?, local: bytes_in(&log) })
         });
         let seen = seen.await??;
         all.push(seen);
@@ -214,9 +218,9 @@ fn bytes_in(directory: &std::path::Path) -> u64 {
     files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
 }
 
-/// Fails if the median of the last third of the samples exceeds that of the middle third by more than 10% plus [`SLACK`]. Medians ignore
+/// Fails if the median of the last third of the samples exceeds that of the middle third by more than 10% plus [`GROWTH_SLACK`]. Medians ignore
 /// the temporary peak of each archive cycle.
-fn flat(what: &str, seen: &[Seen], value: fn(&Seen) -> u64) -> Result<()> {
+fn ensure_no_growth(what: &str, seen: &[Sample], value: fn(&Sample) -> u64) -> Result<()> {
     let third = seen.len().div_ceil(3).max(1);
     let median = |from: usize| {
         let mut values: Vec<u64> = seen.iter().skip(from).take(third).map(value).collect();
@@ -225,7 +229,7 @@ fn flat(what: &str, seen: &[Seen], value: fn(&Seen) -> u64) -> Result<()> {
     };
     let (middle, last) = (median(third), median(2 * third));
     ensure!(
-        last <= middle + middle / 10 + SLACK,
+        last <= middle + middle / 10 + GROWTH_SLACK,
         "{what} grows: a median of {} MiB in the last third, {} MiB in the middle one",
         last / MIB,
         middle / MIB

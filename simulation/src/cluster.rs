@@ -32,8 +32,8 @@ pub use restore::RestoreMethod;
 pub use wires::{Traffic, Wires};
 
 /// How far simulated time advances in each turn.
-const TURN: Duration = Duration::from_millis(1);
-const ANSWERED: Duration = Duration::from_secs(30);
+const TIME_STEP: Duration = Duration::from_millis(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node with a corrupted disk may exit in order to rejoin. More failures than this are a crash loop.
 const MAX_FAILURES_AFTER_CORRUPTION: u32 = 3;
 
@@ -97,7 +97,7 @@ impl Cluster {
 
     /// Advances time by one step, runs every process and checks the invariants.
     pub fn turn(&mut self) -> Result<()> {
-        self.now += TURN;
+        self.now += TIME_STEP;
         self.wires.deliver(self.now);
         let (mut ended, mut restarted) = (Vec::new(), Vec::new());
         for (at, machine) in self.machines.iter_mut().enumerate() {
@@ -207,12 +207,13 @@ impl Cluster {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let asked = self.machines.get(machine).context("there is no such machine")?;
-        let work = work(asked.node().with_context(|| format!("{what}: no node runs at {}", asked.address))?);
-        let (tell, mut answer) = oneshot::channel();
-        asked.spawn(async move { drop(tell.send(work.await)) });
+        let target = self.machines.get(machine).context("there is no such machine")?;
+        let work =
+            work(target.node().with_context(|| format!("{what}: no node runs at {}", target.address))?);
+        let (sender, mut answer) = oneshot::channel();
+        target.spawn(async move { drop(sender.send(work.await)) });
         let mut done = None;
-        self.until(what, ANSWERED, |_| {
+        self.until(what, REQUEST_TIMEOUT, |_| {
             done = answer.try_recv().ok();
             Ok(done.is_some())
         })?;

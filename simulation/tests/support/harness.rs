@@ -19,11 +19,11 @@ use tokio::time::timeout;
 /// How many rounds of operations the players run.
 pub const ROUNDS: u64 = 40;
 /// The round after which the node is gracefully restarted.
-const RESTART: u64 = 22;
-pub const SHUTDOWN: Duration = Duration::from_secs(20);
+const RESTART_ROUND: u64 = 22;
+pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Two clients, the state of their workload, and the machine that they use.
-pub struct Game {
+pub struct Harness {
     pub world: World,
     pub players: Vec<(Player, StdRng)>,
     pub random: StdRng,
@@ -41,7 +41,7 @@ pub enum End {
     Stopped,
 }
 
-impl Game {
+impl Harness {
     pub fn new(seed: u64) -> Self {
         let levels = [
             None,
@@ -77,7 +77,7 @@ impl Game {
             let status = node.status().await;
             anyhow::Ok(status.shards.iter().filter(|shard| shard.local_first > 0).count())
         })?;
-        ensure!(purged >= 2, "local segments of {purged} shards were purged: the game is too short");
+        ensure!(purged >= 2, "local segments of {purged} shards were purged: the workload is too short");
         Ok(self.world.disk.operations())
     }
 
@@ -127,17 +127,17 @@ impl Game {
                         // Let time pass, so that archive cycles run and local segments are deleted.
                         _ => tokio::time::sleep(Duration::from_millis(random.random_range(0..600))).await,
                     }
-                    if *round == RESTART {
+                    if *round == RESTART_ROUND {
                         break;
                     }
                 }
-                node.shutdown(SHUTDOWN).await?;
+                node.shutdown(SHUTDOWN_TIMEOUT).await?;
                 Ok(End::Stopped)
             };
             match played.await {
                 // If a request fails because of a failed sync, the process must exit.
                 Err(error) if disk.failed_sync().is_some() && is_failure(&error) => {
-                    timeout(SHUTDOWN, node.failed()).await.map(|_| End::Cut).map_err(|_| error)
+                    timeout(SHUTDOWN_TIMEOUT, node.failed()).await.map(|_| End::Cut).map_err(|_| error)
                 }
                 played => played,
             }
@@ -169,7 +169,7 @@ impl Game {
             let branch = config.archive.branch.clone().unwrap_or_default();
             let report = duramen_restore::verify(&world.store(), &branch, &options).await?;
             ensure!(report.is_clean(), "the archive: {:?}", report.verdict);
-            node.shutdown(SHUTDOWN).await?;
+            node.shutdown(SHUTDOWN_TIMEOUT).await?;
             Ok(())
         })
     }

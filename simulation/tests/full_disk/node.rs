@@ -11,32 +11,32 @@ use futures::future::join_all;
 use rand::rngs::StdRng;
 use tokio::time::timeout;
 
-use super::game::{End, Game, ROUNDS, SHUTDOWN};
-use super::probe::{Follower, Probe, read, refused_for_space};
+use super::harness::{End, Harness, ROUNDS, SHUTDOWN_TIMEOUT};
+use super::probe::{Probe, TailingReader, is_disk_full_rejection, read};
 
 /// How many rounds run after space is available again.
-const AFTERWARDS: u64 = 3;
+const ROUNDS_AFTER_RECOVERY: u64 = 3;
 /// Maximum number of appends that a full disk may still accept into preallocated space.
-const APPENDS: u32 = 200;
+const MAX_APPENDS_WHEN_FULL: u32 = 200;
 /// Time limits for resuming once space is available, and for a start, a flush or a shutdown.
-const SOON: Duration = Duration::from_secs(30);
-const LONG: Duration = Duration::from_secs(120);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What happens to the node while its disk is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Then {
-    SpaceIsGiven,
-    ItIsStopped,
-    ItIsKilled,
+pub enum NextEvent {
+    SpaceFreed,
+    Stopped,
+    Killed,
     PowerFails,
 }
 
-impl Then {
-    pub const ALL: [Self; 4] = [Self::SpaceIsGiven, Self::ItIsStopped, Self::ItIsKilled, Self::PowerFails];
+impl NextEvent {
+    pub const ALL: [Self; 4] = [Self::SpaceFreed, Self::Stopped, Self::Killed, Self::PowerFails];
 }
 
-impl Game {
-    pub fn play_on_full_disk(mut self, at: u64, then: Then, thoroughly: bool) -> Result<()> {
+impl Harness {
+    pub fn play_on_full_disk(mut self, at: u64, then: NextEvent, thoroughly: bool) -> Result<()> {
         let mut probe = Probe::default();
         self.world.disk.fail_space_at(at);
         while !self.world.disk.is_full() && self.round < ROUNDS {
@@ -46,7 +46,7 @@ impl Game {
             self.fill_next_start(&probe)?;
         }
         self.world.disk.give_space();
-        self.round = self.round.max(ROUNDS - AFTERWARDS);
+        self.round = self.round.max(ROUNDS - ROUNDS_AFTER_RECOVERY);
         while self.round < ROUNDS {
             ensure!(self.live()? == End::Stopped, "nobody cut the power");
         }
@@ -56,30 +56,33 @@ impl Game {
     }
 
     /// Runs the node's process once, until the disk has filled up or the workload reaches its restart or its end.
-    fn live_on_full_disk(&mut self, then: Then, probe: &mut Probe) -> Result<()> {
+    fn live_on_full_disk(&mut self, then: NextEvent, probe: &mut Probe) -> Result<()> {
         let seed = self.world.disk.operations();
         let store = Arc::new(FaultyStore::new(Arc::clone(&self.world.objects) as _, seed));
         self.world.reach_store_through(Arc::clone(&store) as _);
         let Self { world, players, config, round, .. } = self;
         let disk = &world.disk;
         let life = world.live(async {
-            let started = timeout(LONG, Node::start_in(world.environment(), config)).await;
+            let started = timeout(OPERATION_TIMEOUT, Node::start_in(world.environment(), config)).await;
             let node = match started.context("the start does not end")? {
                 Ok(node) => node,
-                Err(error) if disk.is_full() => return says(&error, &config.node.data.to_string_lossy()),
+                Err(error) if disk.is_full() => {
+                    return check_disk_full_error(&error, &config.node.data.to_string_lossy());
+                }
                 Err(error) => return Err(error.into()),
             };
             for (player, _) in &mut *players {
                 match player.check(&node).await {
                     // The check sends requests that write, and the full disk may reject them.
-                    Err(error) if disk.is_full() && error.downcast_ref().is_some_and(allowed) => {}
+                    Err(error)
+                        if disk.is_full() && error.downcast_ref().is_some_and(is_expected_when_full) => {}
                     checked => checked?,
                 }
             }
             // The first append creates the stream.
-            let follower = match probe.append(&node).await {
-                Ok(()) => Some(Follower::start(&node).await?),
-                Err(error) if disk.is_full() && allowed(&error) => None,
+            let reader = match probe.append(&node).await {
+                Ok(()) => Some(TailingReader::start(&node).await?),
+                Err(error) if disk.is_full() && is_expected_when_full(&error) => None,
                 Err(error) => return Err(error.into()),
             };
             while *round < ROUNDS && !disk.is_full() {
@@ -91,7 +94,7 @@ impl Game {
                         // The disk has just filled up, so the entry that closes the archive doesn't fit.
                         Err(error) if disk.is_full() => {
                             ensure!(
-                                refused_for_space(&error) || error.to_string().contains("is full"),
+                                is_disk_full_rejection(&error) || error.to_string().contains("is full"),
                                 "{error}"
                             );
                         }
@@ -107,25 +110,29 @@ impl Game {
             if disk.is_full() {
                 // Archived segments are recycled without needing new space. Take the store down so that the node really runs out.
                 store.set(Weather { down: true, ..Weather::clear() });
-                is_refused(&node, players, probe).await.context("appending on the full disk")?;
+                check_writes_rejected(&node, players, probe).await.context("appending on the full disk")?;
                 store.set(Weather::clear());
-                goes_on_full(&node, players, probe, follower.as_ref()).await.context("on the full disk")?;
-                if then == Then::SpaceIsGiven {
+                check_reads_continue(&node, players, probe, reader.as_ref())
+                    .await
+                    .context("on the full disk")?;
+                if then == NextEvent::SpaceFreed {
                     disk.give_space();
-                    goes_on(&node, players, probe, follower.as_ref()).await.context("with space again")?;
+                    check_resumes(&node, players, probe, reader.as_ref())
+                        .await
+                        .context("with space again")?;
                 }
             }
-            if matches!(then, Then::SpaceIsGiven | Then::ItIsStopped) || !disk.is_full() {
-                let stopped = timeout(LONG, node.shutdown(SHUTDOWN)).await;
+            if matches!(then, NextEvent::SpaceFreed | NextEvent::Stopped) || !disk.is_full() {
+                let stopped = timeout(OPERATION_TIMEOUT, node.shutdown(SHUTDOWN_TIMEOUT)).await;
                 stopped.context("the shutdown does not end")?.context("shutting down")?;
             }
             Ok(())
         });
         if disk.is_full() {
             match then {
-                Then::PowerFails => disk.power_cut(),
-                Then::ItIsKilled => disk.kill(),
-                Then::SpaceIsGiven | Then::ItIsStopped => {}
+                NextEvent::PowerFails => disk.power_cut(),
+                NextEvent::Killed => disk.kill(),
+                NextEvent::SpaceFreed | NextEvent::Stopped => {}
             }
         }
         life.with_context(|| format!("round {round}"))
@@ -134,20 +141,20 @@ impl Game {
     /// Fills the disk at each operation of the next start, each time on a copy of the world, and then restarts with free space.
     fn fill_next_start(&self, probe: &Probe) -> Result<()> {
         for at in 1.. {
-            let mut game = self.fork(at);
+            let mut harness = self.fork(at);
             let what = || format!("full from operation {at} of the start on");
-            let disk = &game.world.disk;
+            let disk = &harness.world.disk;
             disk.give_space();
             disk.fail_space_at(disk.operations() + at);
-            game.round = ROUNDS;
-            let then = Then::ALL[usize::try_from(at)? % Then::ALL.len()];
-            game.live_on_full_disk(then, &mut probe.clone()).with_context(what)?;
-            let done = !game.world.disk.is_full();
-            game.world.disk.give_space();
-            game.round = ROUNDS - 1;
-            ensure!(game.live().with_context(what)? == End::Stopped, "nobody cut the power");
+            harness.round = ROUNDS;
+            let then = NextEvent::ALL[usize::try_from(at)? % NextEvent::ALL.len()];
+            harness.live_on_full_disk(then, &mut probe.clone()).with_context(what)?;
+            let done = !harness.world.disk.is_full();
+            harness.world.disk.give_space();
+            harness.round = ROUNDS - 1;
+            ensure!(harness.live().with_context(what)? == End::Stopped, "nobody cut the power");
             if done || at.is_multiple_of(16) {
-                game.finish().with_context(what)?;
+                harness.finish().with_context(what)?;
             }
             if done {
                 break;
@@ -166,13 +173,17 @@ async fn play(node: &Node, players: &mut [(Player, StdRng)]) -> Result<()> {
 }
 
 /// Checks that writes are rejected once the preallocated space is used up, and that the node reports the full disk.
-async fn is_refused(node: &Node, players: &mut [(Player, StdRng)], probe: &mut Probe) -> Result<()> {
+async fn check_writes_rejected(
+    node: &Node,
+    players: &mut [(Player, StdRng)],
+    probe: &mut Probe,
+) -> Result<()> {
     let mut refused = false;
-    for _ in 0..APPENDS {
+    for _ in 0..MAX_APPENDS_WHEN_FULL {
         play(node, players).await?;
         match probe.append(node).await {
             Ok(()) => {}
-            Err(error) if refused_for_space(&error) => {
+            Err(error) if is_disk_full_rejection(&error) => {
                 refused = true;
                 break;
             }
@@ -180,16 +191,16 @@ async fn is_refused(node: &Node, players: &mut [(Player, StdRng)], probe: &mut P
             Err(error) => bail!("an append was answered {:?}: {error}", error.code),
         }
     }
-    ensure!(refused, "{APPENDS} appends found space on a full disk");
+    ensure!(refused, "{MAX_APPENDS_WHEN_FULL} appends found space on a full disk");
     for _ in 0..3 {
         let error = probe.append(node).await.err().context("an append found space again")?;
-        ensure!(refused_for_space(&error), "refused at first, an append was then answered {error:?}");
+        ensure!(is_disk_full_rejection(&error), "refused at first, an append was then answered {error:?}");
         play(node, players).await?;
     }
     // Concurrent appends must not wait for the earlier ones to be rejected.
     for answer in probe.append_at_once(node, 60).await {
         let error = answer.err().context("one of many appends found space again")?;
-        ensure!(refused_for_space(&error), "one of many appends was answered {error:?}");
+        ensure!(is_disk_full_rejection(&error), "one of many appends was answered {error:?}");
     }
     ensure!(node.status().await.disk.full, "the status does not say that the disk is full");
     let health = format!("{:?}", node.health().await);
@@ -198,15 +209,15 @@ async fn is_refused(node: &Node, players: &mut [(Player, StdRng)], probe: &mut P
 }
 
 /// Checks that reads, tailing readers and archiving continue on a full disk.
-async fn goes_on_full(
+async fn check_reads_continue(
     node: &Node,
     players: &[(Player, StdRng)],
     probe: &Probe,
-    follower: Option<&Follower>,
+    reader: Option<&TailingReader>,
 ) -> Result<()> {
-    is_there(node, players, probe).await?;
-    if let Some(follower) = follower {
-        follower.check(probe).await?;
+    check_contents(node, players, probe).await?;
+    if let Some(reader) = reader {
+        reader.check(probe).await?;
     }
     let archived = async {
         // The closed timestamp can't advance without a new entry, but existing entries must still be archived.
@@ -215,16 +226,17 @@ async fn goes_on_full(
         }
         anyhow::Ok(())
     };
-    timeout(LONG, archived).await.context("archiving")??;
-    is_there(node, players, probe).await?;
-    runs(node).await
+    timeout(OPERATION_TIMEOUT, archived).await.context("archiving")??;
+    check_contents(node, players, probe).await?;
+    check_not_failed(node).await
 }
 
 /// Reads and checks every stream that has no change pending.
-async fn is_there(node: &Node, players: &[(Player, StdRng)], probe: &Probe) -> Result<()> {
+async fn check_contents(node: &Node, players: &[(Player, StdRng)], probe: &Probe) -> Result<()> {
     for (player, _) in players {
         for (name, stream) in player.streams() {
-            let values = timeout(LONG, read(node, name)).await.context("reading does not end")??;
+            let values =
+                timeout(OPERATION_TIMEOUT, read(node, name)).await.context("reading does not end")??;
             let (found, expected) = (values.len(), stream.seen().values.len());
             ensure!(values == stream.seen().values, "stream {name} has {found} values, not these {expected}");
         }
@@ -233,57 +245,57 @@ async fn is_there(node: &Node, players: &[(Player, StdRng)], probe: &Probe) -> R
 }
 
 /// Checks that the node resumes once space is available.
-async fn goes_on(
+async fn check_resumes(
     node: &Node,
     players: &mut [(Player, StdRng)],
     probe: &mut Probe,
-    follower: Option<&Follower>,
+    reader: Option<&TailingReader>,
 ) -> Result<()> {
     let again = async {
         while let Err(error) = probe.append(node).await {
-            ensure!(allowed(&error), "an append was answered {error:?}");
+            ensure!(is_expected_when_full(&error), "an append was answered {error:?}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         Ok(())
     };
-    timeout(SOON, again).await.context("appends do not go on")??;
+    timeout(RESUME_TIMEOUT, again).await.context("appends do not go on")??;
     // Wait for in-flight operations to complete.
-    tokio::time::sleep(SOON).await;
+    tokio::time::sleep(RESUME_TIMEOUT).await;
     for (player, _) in &mut *players {
         player.check(node).await?;
     }
-    for _ in 0..AFTERWARDS {
+    for _ in 0..ROUNDS_AFTER_RECOVERY {
         play(node, players).await?;
         if let Some(answer) = players.iter().find_map(|(player, _)| player.uncertain()) {
             bail!("an operation had no outcome: {answer}");
         }
         probe.append(node).await?;
     }
-    timeout(LONG, node.archive_flush()).await.context("archiving")??;
+    timeout(OPERATION_TIMEOUT, node.archive_flush()).await.context("archiving")??;
     probe.check(node).await?;
-    if let Some(follower) = follower {
-        follower.check(probe).await?;
+    if let Some(reader) = reader {
+        reader.check(probe).await?;
     }
     ensure!(!node.status().await.disk.full, "the status says that the disk is full");
     let health = format!("{:?}", node.health().await);
     ensure!(!health.contains("Degraded") && !health.contains("Unhealthy"), "{health}");
-    runs(node).await
+    check_not_failed(node).await
 }
 
 /// Checks that the node has had no fatal failure.
-async fn runs(node: &Node) -> Result<()> {
+async fn check_not_failed(node: &Node) -> Result<()> {
     match timeout(Duration::from_secs(1), node.failed()).await {
         Ok(failure) => bail!("the node has failed: {failure}"),
         Err(_) => Ok(()),
     }
 }
 
-fn allowed(error: &duramen_api::Error) -> bool {
-    refused_for_space(error) || error.code == Code::UnknownOutcome
+fn is_expected_when_full(error: &duramen_api::Error) -> bool {
+    is_disk_full_rejection(error) || error.code == Code::UnknownOutcome
 }
 
 /// Checks that a failed start reports the full disk, and names the file that didn't fit or the setting to change.
-fn says(error: &StartError, data: &str) -> Result<()> {
+fn check_disk_full_error(error: &StartError, data: &str) -> Result<()> {
     let said = format!("{error:#}");
     let names = said.matches(data).count() >= 2 || said.contains("wal.reserve");
     let explains = matches!(error, StartError::DiskFull { .. } | StartError::NoRoom { .. });

@@ -11,36 +11,37 @@ use duramen_types::{BranchName, NodeId};
 use duramen_wal::datadir;
 use duramen_wal::sim::SimDisk;
 
-use super::game::{Game, SHUTDOWN};
+use super::harness::{Harness, SHUTDOWN_TIMEOUT};
 use super::support;
 
 /// Runs the workload to its end, so that all of its data is archived.
-fn played(seed: u64) -> Result<Game> {
-    let mut game = Game::new(seed);
-    game.play_undisturbed()?;
-    Ok(game)
+fn played(seed: u64) -> Result<Harness> {
+    let mut harness = Harness::new(seed);
+    harness.play_undisturbed()?;
+    Ok(harness)
 }
 
 /// Fills the disk at about `tried` different operations of `hydrate`, and reruns it with free space each time.
 pub fn hydrating(tried: u64) -> Result<()> {
     support::seeded(11, || {
-        let mut game = played(11)?;
+        let mut harness = played(11)?;
         let branch = BranchName::parse("restored")?;
-        let parent = game.config.archive.branch.replace(branch.clone()).unwrap_or_default();
-        game.world.disk = SimDisk::new(11);
-        let hydrate = |game: &Game| {
+        let parent = harness.config.archive.branch.replace(branch.clone()).unwrap_or_default();
+        harness.world.disk = SimDisk::new(11);
+        let hydrate = |harness: &Harness| {
             let options = HydrateOptions {
                 branch: Some(branch.clone()),
-                disk: Arc::new(game.world.disk.clone()),
-                ..HydrateOptions::new(NodeId::new(game.config.node.id))
+                disk: Arc::new(harness.world.disk.clone()),
+                ..HydrateOptions::new(NodeId::new(harness.config.node.id))
             };
-            let (data, target, store) = (&game.config.node.data, Target::LatestPerShard, game.world.store());
-            let done = game.world.live(duramen_restore::hydrate(&store, &parent, &target, data, &options));
-            game.world.disk.kill();
+            let (data, target, store) =
+                (&harness.config.node.data, Target::LatestPerShard, harness.world.store());
+            let done = harness.world.live(duramen_restore::hydrate(&store, &parent, &target, data, &options));
+            harness.world.disk.kill();
             done?;
             Ok(())
         };
-        let operations = fill_during(&game, tried, hydrate).context("hydrate")?;
+        let operations = fill_during(&harness, tried, hydrate).context("hydrate")?;
         println!("hydrate: {operations} operations");
         Ok(())
     })
@@ -49,9 +50,9 @@ pub fn hydrating(tried: u64) -> Result<()> {
 /// Fills the disk at about `tried` different operations of a `repair` of a corrupt WAL, and reruns it with free space each time.
 pub fn repairing(tried: u64) -> Result<()> {
     support::seeded(12, || {
-        let mut game = played(12)?;
-        damage(&mut game)?;
-        let operations = fill_during(&game, tried, repair).context("repair")?;
+        let mut harness = played(12)?;
+        corrupt_wal(&mut harness)?;
+        let operations = fill_during(&harness, tried, repair).context("repair")?;
         println!("repair: {operations} operations");
         Ok(())
     })
@@ -60,23 +61,23 @@ pub fn repairing(tried: u64) -> Result<()> {
 /// Runs `repair` with increasing amounts of free space. It must never report success if part of the WAL didn't fit.
 pub fn repairing_with_little_space() -> Result<()> {
     support::seeded(13, || {
-        let mut game = played(13)?;
-        damage(&mut game)?;
+        let mut harness = played(13)?;
+        corrupt_wal(&mut harness)?;
         let mut done_with = None;
         for bytes in (0..400).step_by(8).map(|kibibytes| kibibytes * 1024) {
-            let mut game = game.fork(bytes);
+            let mut harness = harness.fork(bytes);
             let what = || format!("repair with {bytes} bytes");
-            game.world.disk.set_capacity(game.world.disk.used() + bytes);
-            match repair(&game) {
+            harness.world.disk.set_capacity(harness.world.disk.used() + bytes);
+            match repair(&harness) {
                 Ok(()) => done_with = done_with.or(Some(bytes)),
                 Err(error) => {
-                    says(&error, &game.config.node.data).with_context(what)?;
-                    game.world.disk.set_capacity(u64::MAX);
-                    repair(&game).with_context(what)?;
+                    check_disk_full_error(&error, &harness.config.node.data).with_context(what)?;
+                    harness.world.disk.set_capacity(u64::MAX);
+                    repair(&harness).with_context(what)?;
                 }
             }
-            game.world.disk.set_capacity(u64::MAX);
-            starts(&mut game).with_context(what)?;
+            harness.world.disk.set_capacity(u64::MAX);
+            check_node_starts(&mut harness).with_context(what)?;
         }
         println!("repair: done with {done_with:?} bytes");
         ensure!(
@@ -89,50 +90,50 @@ pub fn repairing_with_little_space() -> Result<()> {
 
 /// Fills the disk at about `tried` operations of `work`, each time on a copy of the world, and reruns `work` with free space. Returns the
 /// number of disk operations that `work` takes.
-fn fill_during(game: &Game, tried: u64, work: impl Fn(&Game) -> Result<()>) -> Result<u64> {
-    let undisturbed = game.fork(0);
+fn fill_during(harness: &Harness, tried: u64, work: impl Fn(&Harness) -> Result<()>) -> Result<u64> {
+    let undisturbed = harness.fork(0);
     let before = undisturbed.world.disk.operations();
     work(&undisturbed).context("undisturbed")?;
     let total = undisturbed.world.disk.operations() - before;
     let step = (total / tried.max(1)).max(1);
     for at in (1..=total).step_by(usize::try_from(step)?) {
-        let mut game = game.fork(at);
+        let mut harness = harness.fork(at);
         let what = || format!("full from operation {at} of {total} on");
-        game.world.disk.fail_space_at(before + at);
-        let done = work(&game);
-        let full = game.world.disk.is_full();
-        game.world.disk.give_space();
+        harness.world.disk.fail_space_at(before + at);
+        let done = work(&harness);
+        let full = harness.world.disk.is_full();
+        harness.world.disk.give_space();
         match done {
             Ok(()) => {}
             Err(error) if full => {
-                says(&error, &game.config.node.data).with_context(what)?;
-                starts_not_by_half(&game).with_context(what)?;
-                work(&game).context("again").with_context(what)?;
+                check_disk_full_error(&error, &harness.config.node.data).with_context(what)?;
+                check_partial_restore_rejected(&harness).with_context(what)?;
+                work(&harness).context("again").with_context(what)?;
             }
             Err(error) => return Err(error.context(what())),
         }
-        starts(&mut game).with_context(what)?;
+        check_node_starts(&mut harness).with_context(what)?;
     }
     Ok(total)
 }
 
-fn repair(game: &Game) -> Result<()> {
-    let options = RepairOptions { disk: Arc::new(game.world.disk.clone()), ..RepairOptions::default() };
-    let store = game.world.store();
-    let done = game.world.live(duramen_restore::repair(&store, &game.config.node.data, &options));
-    game.world.disk.kill();
+fn repair(harness: &Harness) -> Result<()> {
+    let options = RepairOptions { disk: Arc::new(harness.world.disk.clone()), ..RepairOptions::default() };
+    let store = harness.world.store();
+    let done = harness.world.live(duramen_restore::repair(&store, &harness.config.node.data, &options));
+    harness.world.disk.kill();
     let report = done?;
     ensure!(report.lost_nothing(), "{report:?}");
     Ok(())
 }
 
 /// Has the node write unarchived entries, kills it, and flips a bit in its oldest WAL segment.
-fn damage(game: &mut Game) -> Result<()> {
-    let store = FaultyStore::new(Arc::clone(&game.world.objects) as _, 1);
-    let mut world = game.world.fork(1);
+fn corrupt_wal(harness: &mut Harness) -> Result<()> {
+    let store = FaultyStore::new(Arc::clone(&harness.world.objects) as _, 1);
+    let mut world = harness.world.fork(1);
     store.set(Weather { down: true, ..Weather::clear() });
     world.reach_store_through(Arc::new(store));
-    let Game { players, config, .. } = &mut *game;
+    let Harness { players, config, .. } = &mut *harness;
     world.live(async {
         let node = Node::start_in(world.environment(), config).await?;
         for (player, random) in &mut *players {
@@ -141,8 +142,8 @@ fn damage(game: &mut Game) -> Result<()> {
         anyhow::Ok(())
     })?;
     world.disk.kill();
-    game.world = world.fork(2);
-    let (disk, wal) = (&game.world.disk, game.config.node.data.join("wal"));
+    harness.world = world.fork(2);
+    let (disk, wal) = (&harness.world.disk, harness.config.node.data.join("wal"));
     let files = disk.files();
     let log = files.iter().find(|file| file.extension().is_some_and(|extension| extension == "wal"));
     let log = log.context("there is no log")?;
@@ -157,8 +158,8 @@ fn damage(game: &mut Game) -> Result<()> {
 }
 
 /// Checks that a node starts on the directory, has all data and accepts operations.
-fn starts(game: &mut Game) -> Result<()> {
-    let Game { world, players, config, .. } = game;
+fn check_node_starts(harness: &mut Harness) -> Result<()> {
+    let Harness { world, players, config, .. } = harness;
     world.live(async {
         let node = Node::start_in(world.environment(), config).await.context("starting")?;
         for (player, random) in &mut *players {
@@ -166,13 +167,13 @@ fn starts(game: &mut Game) -> Result<()> {
             player.play(&node, random).await?;
             player.check(&node).await?;
         }
-        node.shutdown(SHUTDOWN).await.context("shutting down")
+        node.shutdown(SHUTDOWN_TIMEOUT).await.context("shutting down")
     })
 }
 
 /// Checks that a node won't start on a partly restored directory.
-fn starts_not_by_half(game: &Game) -> Result<()> {
-    let Game { world, config, .. } = game;
+fn check_partial_restore_rejected(harness: &Harness) -> Result<()> {
+    let Harness { world, config, .. } = harness;
     let has = |name: &str| world.disk.files().iter().any(|file| file.ends_with(name));
     if !has("restore.json") || has("activated.json") {
         return Ok(());
@@ -189,7 +190,7 @@ fn starts_not_by_half(game: &Game) -> Result<()> {
 }
 
 /// Checks that the error reports a full disk and names a file in the data directory.
-fn says(error: &anyhow::Error, data: &Path) -> Result<()> {
+fn check_disk_full_error(error: &anyhow::Error, data: &Path) -> Result<()> {
     let said = format!("{error:#}");
     let below = format!("{}/", data.display());
     let full = said.contains("no storage space") || said.contains("is full");

@@ -12,19 +12,19 @@ use duramen_types::{BranchName, NodeId};
 use duramen_wal::Disk;
 use duramen_wal::sim::SimDisk;
 
-use super::{Damage, Game, Outcome, SHUTDOWN};
+use super::{DiskFault, Harness, Outcome, SHUTDOWN_TIMEOUT};
 
 /// Part of the error of a node whose checkpoint is ahead of its WAL.
-pub const LOST: &str = "the log has lost entries. Run `duramen-restore repair";
+pub const LOST_ENTRIES_MESSAGE: &str = "the log has lost entries. Run `duramen-restore repair";
 
-impl Game {
+impl Harness {
     /// Checks that a node with an archive rewrites `file` if it is unreadable or invalid.
-    pub fn written_anew(&self, file: &Path, wrong: Option<&[u8]>) -> Result<()> {
+    pub fn check_rewritten(&self, file: &Path, wrong: Option<&[u8]>) -> Result<()> {
         let Self { world, config, .. } = self;
         world.live(async {
             let node = Node::start_in(world.environment(), config).await?;
             node.archive_flush().await?;
-            node.shutdown(SHUTDOWN).await?;
+            node.shutdown(SHUTDOWN_TIMEOUT).await?;
             anyhow::Ok(())
         })?;
         let now = duramen_wal::durable::read_file(&world.disk, file, 1 << 20);
@@ -35,15 +35,15 @@ impl Game {
     }
 
     /// Applies the remedy for this kind of file.
-    pub fn mended(mut self, file: &Path, kind: &str, damage: Damage) -> Result<Outcome> {
-        if let Damage::Unreadable = damage {
+    pub fn apply_remedy(mut self, file: &Path, kind: &str, damage: DiskFault) -> Result<Outcome> {
+        if let DiskFault::Unreadable = damage {
             let mut moved = self.fork(self.seed);
             // The file may have been renamed by now.
             for file in moved.world.disk.files() {
                 moved.world.disk.set_unreadable(&file, false)?;
             }
-            let said = moved.live(None)?;
-            ensure!(said.is_none(), "once the disk reads again it says {said:?}");
+            let reported = moved.live(None)?;
+            ensure!(reported.is_none(), "once the disk reads again it says {reported:?}");
         }
         match kind {
             "index" => {
@@ -56,9 +56,9 @@ impl Game {
                     anyhow::Ok(())
                 })?;
                 world.disk.kill();
-                let said = self.live(None)?;
-                ensure!(said.is_none(), "without the file it says {said:?}");
-                Ok(Outcome::Mended)
+                let reported = self.live(None)?;
+                ensure!(reported.is_none(), "without the file it says {reported:?}");
+                Ok(Outcome::Recovered)
             }
             "log" => self.repaired(),
             _ => self.rebuilt(),
@@ -75,9 +75,9 @@ impl Game {
         world.disk.kill();
         if repaired.lost_nothing() {
             return match self.live(None)? {
-                None => Ok(Outcome::Mended),
-                Some(said) if said.contains(LOST) => self.rebuilt(),
-                said => bail!("after the repair ({repaired:?}) it says {said:?}"),
+                None => Ok(Outcome::Recovered),
+                Some(reported) if reported.contains(LOST_ENTRIES_MESSAGE) => self.rebuilt(),
+                reported => bail!("after the repair ({repaired:?}) it says {reported:?}"),
             };
         }
         for gone in &repaired.gone {
@@ -96,8 +96,8 @@ impl Game {
             let branch = config.archive.branch.clone().unwrap_or_default();
             let verified = duramen_restore::verify(&world.store(), &branch, &options).await?;
             ensure!(verified.is_clean(), "{:?}", verified.verdict);
-            node.shutdown(SHUTDOWN).await?;
-            Ok(Outcome::Gone)
+            node.shutdown(SHUTDOWN_TIMEOUT).await?;
+            Ok(Outcome::DataLost)
         })
     }
 

@@ -23,11 +23,11 @@ const CLIENTS: [Manner; 6] =
     [Manner::Plain, Manner::Idempotent, Manner::Idempotent, Manner::Local, Manner::Local, Manner::Local];
 const THINK_TIME: u32 = 40;
 /// After the last fault, each client must be able to append again within this time.
-const APPENDS_AGAIN: Duration = Duration::from_secs(10);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// After the last fault, every node must catch up within this time.
-const WHOLE_AGAIN: Duration = Duration::from_secs(90);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
-pub struct Game {
+pub struct Harness {
     pub cluster: Cluster,
     pub random: StdRng,
     pub clients: Vec<Client>,
@@ -35,15 +35,15 @@ pub struct Game {
     pub think_time: u32,
 }
 
-impl Game {
+impl Harness {
     /// Starts the machines at short random intervals, and waits until they have bootstrapped one cluster.
-    pub fn found(mut cluster: Cluster, seed: u64) -> Result<Self> {
+    pub fn bootstrap(mut cluster: Cluster, seed: u64) -> Result<Self> {
         let mut random = StdRng::seed_from_u64(seed);
         for machine in 0..cluster.machines.len() {
             cluster.start(machine);
             cluster.wait(Duration::from_millis(random.random_range(0..300)))?;
         }
-        cluster.until("it is founded", WHOLE_AGAIN, |cluster| Ok(cluster.is_whole()))?;
+        cluster.until("it is founded", RECOVERY_TIMEOUT, |cluster| Ok(cluster.is_whole()))?;
         cluster.invariants.majority = cluster.machines.len() / 2 + 1;
         let client = |number: usize| Client::new(number, STREAMS[number % 2], CLIENTS[number]);
         Ok(Self {
@@ -87,7 +87,7 @@ impl Game {
         clients.iter_mut().for_each(|client| client.appends = 0);
         // Require two acknowledgements, because the first may already have been in flight.
         let is_due = |client: &Client| !client.is_idle() || client.appends < 2;
-        cluster.until("every client appends", APPENDS_AGAIN, |cluster| {
+        cluster.until("every client appends", APPEND_TIMEOUT, |cluster| {
             meanwhile(cluster);
             turn(cluster, clients, random, THINK_TIME, is_due)?;
             Ok(!clients.iter().any(is_due))
@@ -100,7 +100,7 @@ impl Game {
         let start_all = |cluster: &mut Cluster| (0..size).for_each(|machine| cluster.start(machine));
         self.append_while(start_all)?;
         let Self { mut cluster, clients, .. } = self;
-        cluster.until("it is whole again", WHOLE_AGAIN, |cluster| {
+        cluster.until("it is whole again", RECOVERY_TIMEOUT, |cluster| {
             start_all(cluster);
             Ok(cluster.is_whole() && has_rescued(cluster) && !cluster.wires.is_missing_any())
         })?;
@@ -185,10 +185,10 @@ fn check_archive(cluster: &mut Cluster, clients: &[Client]) -> Result<()> {
     let options = VerifyOptions { record: false, ..VerifyOptions::new(Depth::Full) };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
     let last = clients.iter().map(|client| client.time).max().unwrap_or_default();
-    cluster.until("all shards are closed beyond the last record", WHOLE_AGAIN, |cluster| {
+    cluster.until("all shards are closed beyond the last record", RECOVERY_TIMEOUT, |cluster| {
         Ok(cluster.now().subsec_millis() == 0 && closed(cluster)? >= last)
     })?;
-    let until = cluster.now() + WHOLE_AGAIN;
+    let until = cluster.now() + RECOVERY_TIMEOUT;
     for machine in 0..cluster.machines.len() {
         loop {
             let status = cluster
@@ -222,7 +222,7 @@ pub fn windows(cluster: &mut Cluster, machine: usize) -> Result<Vec<WindowStatus
 
 /// Reads all streams from a node. Retries if the node has a corrupt file, whose records may be unavailable until they are archived.
 fn read_log(cluster: &mut Cluster, machine: usize) -> Result<Log> {
-    let until = cluster.now() + WHOLE_AGAIN;
+    let until = cluster.now() + RECOVERY_TIMEOUT;
     loop {
         let log = cluster.ask(machine, "the log is read", |node| async move { observe::now(&node).await })?;
         let error = log.as_ref().err().and_then(|error| error.downcast_ref::<Error>());
@@ -243,26 +243,26 @@ fn check(cluster: &mut Cluster, machine: usize, clients: &[Client]) -> Result<[u
     let mut displaced = [0; 2];
     for stream in STREAMS {
         let shard = shard_of(&stream_ref(stream).tenant, &stream_ref(stream).name, shards).get();
-        let [mut places, mut beside] = [stream.to_owned(), format!("{stream}~rescued")].map(|name| {
-            let mut places: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-            for (offset, value) in (0..).zip(log.get(&name).iter().flat_map(|seen| &seen.values)) {
-                places.entry(value).or_default().push(offset);
-            }
-            places
-        });
+        let [mut offsets, mut rescued_offsets] =
+            [stream.to_owned(), format!("{stream}~rescued")].map(|name| {
+                let mut offsets: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+                for (offset, value) in (0..).zip(log.get(&name).iter().flat_map(|seen| &seen.values)) {
+                    offsets.entry(value).or_default().push(offset);
+                }
+                offsets
+            });
         for (value, told) in
             clients.iter().filter(|client| client.stream == stream).flat_map(|client| &client.told)
         {
-            let at = places.remove(value.as_str()).unwrap_or_default();
-            let rescued = beside.remove(value.as_str()).unwrap_or_default().len();
+            let at = offsets.remove(value.as_str()).unwrap_or_default();
+            let rescued = rescued_offsets.remove(value.as_str()).unwrap_or_default().len();
             let fits = match told {
                 Told::At(offset) => at == [*offset],
-                Told::Provisional(offset, answer) => {
-                    let window = windows
-                        .iter()
-                        .find(|window| (window.shard, window.term) == (shard, answer.term.get()));
+                Told::Provisional(offset, ack) => {
+                    let window =
+                        windows.iter().find(|window| (window.shard, window.term) == (shard, ack.term.get()));
                     displaced[usize::from(rescued == 0)] += usize::from(at.is_empty());
-                    match window.filter(|window| answer.time.as_micros() > window.time) {
+                    match window.filter(|window| ack.time.as_micros() > window.time) {
                         Some(window) => at.is_empty() && (rescued == 1 || window.fate != WindowFate::Rescued),
                         None => at == [*offset],
                     }
@@ -276,8 +276,8 @@ fn check(cluster: &mut Cluster, machine: usize, clients: &[Client]) -> Result<[u
             );
         }
         ensure!(
-            places.is_empty() && beside.is_empty(),
-            "{stream}: never appended, or rolled back: {places:?} {beside:?}"
+            offsets.is_empty() && rescued_offsets.is_empty(),
+            "{stream}: never appended, or rolled back: {offsets:?} {rescued_offsets:?}"
         );
     }
     Ok(displaced)

@@ -19,12 +19,13 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
-use crate::model::{DAY, Line, Model, Moment, Record, Values, WINDOW};
+use crate::model::{BranchHistory, DAY, Model, ModelState, RETENTION_WINDOW, Record, Values};
 
-pub const DELETE: Options<'_> = Options { window: Some(WINDOW), floor: None, delete: true, lost: &[] };
+pub const DELETE: Options<'_> =
+    Options { window: Some(RETENTION_WINDOW), floor: None, delete: true, lost: &[] };
 const STREAMS: [&str; 4] = ["a", "b", "c", "d"];
 
-pub struct Estate<'a> {
+pub struct Deployment<'a> {
     pub world: &'a World,
     pub store: Store,
     pub random: StdRng,
@@ -32,14 +33,14 @@ pub struct Estate<'a> {
     pub disks: BTreeMap<BranchName, SimDisk>,
     pub config: Config,
     /// The expiry machine's connection to the store, and how far its clock is ahead.
-    pub way: Arc<FaultyStore>,
+    pub expiry_store: Arc<FaultyStore>,
     pub ahead: Duration,
 }
 
 #[derive(Debug)]
-struct Ahead(Arc<SimClock>, Duration);
+struct SkewedClock(Arc<SimClock>, Duration);
 
-impl Clock for Ahead {
+impl Clock for SkewedClock {
     fn now(&self) -> HybridTime {
         self.0.now().after(self.1)
     }
@@ -53,13 +54,15 @@ pub fn main() -> BranchName {
     BranchName::default()
 }
 
-impl<'a> Estate<'a> {
+impl<'a> Deployment<'a> {
     pub fn new(world: &'a World, seed: u64) -> Self {
-        let model =
-            Arc::new(Mutex::new(Model { lines: [(main(), Line::default())].into(), ..Model::default() }));
-        let way = Arc::new(FaultyStore::new(Arc::clone(&world.objects) as _, seed));
+        let model = Arc::new(Mutex::new(Model {
+            lines: [(main(), BranchHistory::default())].into(),
+            ..Model::default()
+        }));
+        let expiry_store = Arc::new(FaultyStore::new(Arc::clone(&world.objects) as _, seed));
         let (watching, clock) = (Arc::clone(&model), Arc::clone(&world.clock));
-        way.watch(move |operation, path| {
+        expiry_store.watch(move |operation, path| {
             let mut model = watching.lock();
             model.writes += 1;
             if operation == Operation::Delete {
@@ -71,7 +74,16 @@ impl<'a> Estate<'a> {
         config.archive.segment_age = Duration::from_secs(3600);
         config.archive.recovery_window = DAY * 1000;
         let (random, disks) = (StdRng::seed_from_u64(seed), [(main(), world.disk.clone())].into());
-        Self { world, store: world.store(), random, model, disks, config, way, ahead: Duration::ZERO }
+        Self {
+            world,
+            store: world.store(),
+            random,
+            model,
+            disks,
+            config,
+            expiry_store,
+            ahead: Duration::ZERO,
+        }
     }
 
     pub fn now(&self) -> HybridTime {
@@ -82,7 +94,7 @@ impl<'a> Estate<'a> {
         self.model.lock().deleted
     }
 
-    pub fn last(&self, branch: &BranchName) -> Moment {
+    pub fn last(&self, branch: &BranchName) -> ModelState {
         self.model.lock().lines[branch].moments.last().cloned().unwrap_or_default()
     }
 
@@ -92,12 +104,12 @@ impl<'a> Estate<'a> {
 
     /// Returns the archive as the expiry machine sees it, but without the model's checks.
     pub fn store_ahead(&self) -> Store {
-        let clock = Arc::new(Ahead(Arc::clone(&self.world.clock), self.ahead));
+        let clock = Arc::new(SkewedClock(Arc::clone(&self.world.clock), self.ahead));
         Store::new(Arc::clone(&self.world.objects) as _, "".into(), clock, self.world.random.clone())
     }
 
     pub async fn expire(&self, options: Options<'_>) -> Result<Report, expiry::Error> {
-        let store = self.store_ahead().wrapped(|_| Arc::clone(&self.way) as _);
+        let store = self.store_ahead().wrapped(|_| Arc::clone(&self.expiry_store) as _);
         Box::pin(expiry::expire(&store, &options)).await
     }
 
@@ -126,7 +138,7 @@ impl<'a> Estate<'a> {
         Ok(())
     }
 
-    async fn operate(&mut self, node: &Node, branch: &BranchName, moment: &mut Moment) -> Result<()> {
+    async fn operate(&mut self, node: &Node, branch: &BranchName, moment: &mut ModelState) -> Result<()> {
         let name = *STREAMS.choose_weighted(&mut self.random, |name| if *name == "d" { 1 } else { 4 })?;
         let (stream, records) = (stream_ref(name), moment.streams.entry(name.to_owned()).or_default());
         match (
@@ -155,7 +167,7 @@ impl<'a> Estate<'a> {
                 let index = Index::new(node.status().await.shards[usize::from(shard.get())].applied - 1);
                 moment.time = appended.time;
                 let record =
-                    |(offset, value)| Record { offset, value, place: (branch.clone(), shard, index) };
+                    |(offset, value)| Record { offset, value, location: (branch.clone(), shard, index) };
                 records.extend((appended.first.get()..).zip(values).map(record));
             }
         }
@@ -165,7 +177,7 @@ impl<'a> Estate<'a> {
     }
 
     /// Starts a node on `main`, runs some operations, and stops it.
-    pub async fn shift(&mut self) -> Result<()> {
+    pub async fn run_main_node(&mut self) -> Result<()> {
         let node = self.start(&main()).await?;
         self.work(&node, &main(), 0.8).await?;
         stop(node).await
@@ -174,7 +186,7 @@ impl<'a> Estate<'a> {
     /// Simulates days without faults, each with some operations and one expiry run.
     pub async fn days(&mut self, days: u32) -> Result<()> {
         for _ in 0..days {
-            self.shift().await?;
+            self.run_main_node().await?;
             self.expire(DELETE).await?;
             tokio::time::sleep(DAY).await;
         }
@@ -198,7 +210,7 @@ impl<'a> Estate<'a> {
         let mut model = self.model.lock();
         let moments =
             model.lines[parent].moments.iter().filter(|moment| moment.time <= time).cloned().collect();
-        model.lines.insert(branch.clone(), Line { moments, written: self.now() });
+        model.lines.insert(branch.clone(), BranchHistory { moments, written: self.now() });
     }
 
     /// Checks that the node has the model's latest state, and that it can read a random past state unless that state has expired.
@@ -212,7 +224,7 @@ impl<'a> Estate<'a> {
         match observe::as_of(node, moment.time, STREAMS.map(String::from)).await {
             Err(error)
                 if format!("{error:#}").contains("the earliest is")
-                    && moment.time < self.now().before(WINDOW) => {}
+                    && moment.time < self.now().before(RETENTION_WINDOW) => {}
             found => ensure!(with_records(found?) == moment.values(), "{branch} as of {}", moment.time),
         }
         Ok(())
@@ -226,14 +238,14 @@ impl<'a> Estate<'a> {
             let view = BranchView::open(&self.store, &name).await?;
             let Some(kept) = floor.kept(view.branch()) else {
                 ensure!(
-                    Branch::is_copy(&name) && line.written < self.now().before(WINDOW),
+                    Branch::is_copy(&name) && line.written < self.now().before(RETENTION_WINDOW),
                     "{name} lapsed early"
                 );
                 continue;
             };
             let latest = ClosedTimes::of(&view).await?.latest();
             ensure!(
-                kept.time <= latest.min(self.now().before(WINDOW)),
+                kept.time <= latest.min(self.now().before(RETENTION_WINDOW)),
                 "{name} is kept from {} only",
                 kept.time
             );

@@ -16,7 +16,7 @@ use clap::ValueEnum;
 
 use crate::ceiling::Ceilings;
 use crate::content::Content;
-use crate::node::{Archive, Maker, OwnNode, Target};
+use crate::node::{Archive, ManagedNode, NodeFactory, Target};
 use crate::report::Measurement;
 
 /// The rate of the steady workloads: 10 MiB/s of 8 KiB records.
@@ -90,7 +90,7 @@ pub enum Workload {
 }
 
 /// The workloads that run if none is named. All of them can run against an external node.
-const ANYWHERE: [Workload; 8] = [
+const DEFAULT_WORKLOADS: [Workload; 8] = [
     Workload::Append1,
     Workload::Append10,
     Workload::Append100,
@@ -114,7 +114,7 @@ pub fn list() -> String {
 /// Resolves workload names. `all` selects every workload, and an empty list selects the defaults.
 pub fn named(names: &[String]) -> Result<Vec<Workload>> {
     if names.is_empty() {
-        return Ok(ANYWHERE.to_vec());
+        return Ok(DEFAULT_WORKLOADS.to_vec());
     }
     if names.iter().any(|name| name == "all") {
         return Ok(Workload::value_variants().to_vec());
@@ -131,7 +131,7 @@ pub fn named(names: &[String]) -> Result<Vec<Workload>> {
 pub struct Bench {
     /// The external node to measure. If `None`, workloads start managed nodes.
     pub target: Option<Target>,
-    pub maker: Maker,
+    pub factory: NodeFactory,
     pub ceilings: Ceilings,
     /// Whether nodes get an archive even in workloads that don't need one.
     pub archive: bool,
@@ -153,20 +153,20 @@ pub struct Bench {
 }
 
 /// The node that one workload measures. A managed node is stopped on drop.
-enum Subject {
-    Other(Target),
-    Own {
-        node: Box<OwnNode>,
+enum NodeUnderTest {
+    External(Target),
+    Managed {
+        node: Box<ManagedNode>,
         /// Kept alive for as long as the node runs.
         _archive: Option<Archive>,
     },
 }
 
-impl Subject {
+impl NodeUnderTest {
     fn target(&self) -> Result<Target> {
         match self {
-            Self::Other(target) => Ok(target.clone()),
-            Self::Own { node, .. } => node.target(),
+            Self::External(target) => Ok(target.clone()),
+            Self::Managed { node, .. } => node.target(),
         }
     }
 }
@@ -193,7 +193,7 @@ impl Workload {
 
     /// Whether the workload can run against an external node.
     pub fn runs_anywhere(self) -> bool {
-        ANYWHERE.contains(&self) || self == Self::Sweep
+        DEFAULT_WORKLOADS.contains(&self) || self == Self::Sweep
     }
 
     /// Runs the workload.
@@ -233,28 +233,28 @@ impl Workload {
 
 impl Bench {
     /// Returns the external node if there is one, and otherwise starts a managed node.
-    fn subject(&self) -> Result<Subject> {
+    fn subject(&self) -> Result<NodeUnderTest> {
         if let Some(target) = &self.target {
-            return Ok(Subject::Other(target.clone()));
+            return Ok(NodeUnderTest::External(target.clone()));
         }
         let (node, _archive) = self.fresh(&[])?;
-        Ok(Subject::Own { node: Box::new(node), _archive })
+        Ok(NodeUnderTest::Managed { node: Box::new(node), _archive })
     }
 
     /// Starts a managed node, with an archive if `--archive` was given.
-    fn fresh(&self, settings: &[&str]) -> Result<(OwnNode, Option<Archive>)> {
-        self.fresh_of(&self.maker, settings)
+    fn fresh(&self, settings: &[&str]) -> Result<(ManagedNode, Option<Archive>)> {
+        self.fresh_of(&self.factory, settings)
     }
 
-    fn fresh_of(&self, maker: &Maker, settings: &[&str]) -> Result<(OwnNode, Option<Archive>)> {
+    fn fresh_of(&self, factory: &NodeFactory, settings: &[&str]) -> Result<(ManagedNode, Option<Archive>)> {
         let archive = self.archive.then(Archive::new).transpose()?;
-        Ok((maker.start(archive.as_ref(), settings)?, archive))
+        Ok((factory.start(archive.as_ref(), settings)?, archive))
     }
 
     /// Starts a managed node with a new archive.
-    fn archived(&self, settings: &[&str]) -> Result<(OwnNode, Archive)> {
+    fn archived(&self, settings: &[&str]) -> Result<(ManagedNode, Archive)> {
         let archive = Archive::new()?;
-        Ok((self.maker.start(Some(&archive), settings)?, archive))
+        Ok((self.factory.start(Some(&archive), settings)?, archive))
     }
 
     const fn singles(&self, producers: usize) -> crate::produce::Singles {
