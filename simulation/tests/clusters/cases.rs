@@ -339,8 +339,9 @@ fn expect_step_down(harness: &mut Harness, reason: &str) -> Result<()> {
     harness.cluster.until("it leads nothing", 5 * SECOND, |cluster| Ok(shards_led(cluster, 0) == 0))?;
     // The peer learns the reason in the next status exchange.
     harness.cluster.until("a peer reports why", 2 * SECOND, |cluster| {
-        let status = format!("{:?}", cluster.machines[1].look(Node::cluster));
-        Ok(status.contains(reason) && status.contains("healthy: false"))
+        let Some(status) = cluster.machines[1].look(Node::cluster) else { return Ok(false) };
+        let mut errors = status.nodes.iter().filter_map(|node| node.trouble.as_ref());
+        Ok(!status.healthy && errors.any(|error| error.contains(reason)))
     })
 }
 

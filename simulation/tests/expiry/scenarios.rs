@@ -377,10 +377,7 @@ async fn horizon_passes_new_branch(deployment: &mut Deployment<'_>) -> Result<()
         () = written.notified() => deployment.days(6).await?,
         _ = &mut make => anyhow::bail!("it was too fast"),
     }
-    ensure!(
-        make.await
-            .is_err_and(|error| error.is_not_covered() && error.to_string().contains("the earliest is"))
-    );
+    ensure!(matches!(make.await, Err(duramen_restore::Error::Expired { earliest: Some(_), .. })));
     Ok(())
 }
 

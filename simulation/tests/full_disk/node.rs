@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use duramen_api::Code;
+use duramen_api::status::Condition;
 use duramen_node::{Node, StartError};
 use duramen_simulation::{FaultyStore, Player, Weather};
 use futures::future::join_all;
@@ -203,8 +204,8 @@ async fn check_writes_rejected(
         ensure!(is_disk_full_rejection(&error), "one of many appends was answered {error:?}");
     }
     ensure!(node.status().await.disk.full, "the status does not say that the disk is full");
-    let health = format!("{:?}", node.health().await);
-    ensure!(health.contains("Degraded") && !health.contains("Unhealthy"), "{health}");
+    let health = node.health().await;
+    ensure!(health.condition == Condition::Degraded, "{health:?}");
     Ok(())
 }
 
@@ -277,8 +278,8 @@ async fn check_resumes(
         reader.check(probe).await?;
     }
     ensure!(!node.status().await.disk.full, "the status says that the disk is full");
-    let health = format!("{:?}", node.health().await);
-    ensure!(!health.contains("Degraded") && !health.contains("Unhealthy"), "{health}");
+    let health = node.health().await;
+    ensure!(health.condition == Condition::Ok, "{health:?}");
     check_not_failed(node).await
 }
 
