@@ -1,4 +1,4 @@
-//! Certificates as operators make them, with `openssl`.
+//! TLS certificates, generated with `openssl` as an operator would generate them.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::run;
 
-/// A certificate authority, with a directory for what it signs.
+/// A certificate authority, with a temporary directory for the certificates that it signs.
 #[derive(Debug)]
 pub struct Authority(tempfile::TempDir);
 
@@ -25,12 +25,14 @@ impl Authority {
         Ok(authority)
     }
 
-    /// Its own certificate.
+    /// Returns the path of the authority's own certificate.
     pub fn file(&self) -> PathBuf {
         self.0.path().join("ca.pem")
     }
 
-    /// For 30 days; `name` like `IP:127.0.0.1`, `usage` like `serverAuth,clientAuth`.
+    /// Issues a certificate that is valid for 30 days.
+    ///
+    /// `name` is a subject alternative name, like `IP:127.0.0.1`. `usage` is the extended key usage, like `serverAuth,clientAuth`.
     pub fn sign(&self, name: &str, usage: &str) -> Result<Pair> {
         let extensions = format!(
             "-addext basicConstraints=CA:FALSE -addext subjectAltName={name} -addext extendedKeyUsage={usage}"
@@ -38,7 +40,7 @@ impl Authority {
         self.make(&uuid::Uuid::new_v4().to_string(), &format!("-CA ca.pem -CAkey ca.key {extensions}"))
     }
 
-    /// For the ports of a node on this machine.
+    /// Issues a server certificate for a node that listens on the loopback address.
     pub fn for_loopback(&self) -> Result<Pair> {
         self.sign("IP:127.0.0.1", "serverAuth")
     }

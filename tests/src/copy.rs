@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 
-/// A copy of a directory and all that is in it, at a place where there is nothing.
+/// Copies a directory recursively. `to` must not exist.
 pub fn copy_directory(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir(to).with_context(|| format!("making {}", to.display()))?;
     for file in std::fs::read_dir(from)? {

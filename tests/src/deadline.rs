@@ -10,7 +10,7 @@ pub struct Deadline {
 }
 
 impl Deadline {
-    /// A deadline `allowed` from now. Be generous: it is paid only by a test that fails anyway.
+    /// Creates a deadline `allowed` from now. Be generous: only a failing test waits that long.
     pub fn after(allowed: Duration) -> Self {
         Self { clock: SystemClock::new(), allowed }
     }
@@ -19,7 +19,7 @@ impl Deadline {
         Self::after(Duration::from_secs(seconds))
     }
 
-    /// What is left of it; zero once it has passed.
+    /// Returns the remaining time, or zero once the deadline has passed.
     pub fn left(&self) -> Duration {
         self.allowed.saturating_sub(self.clock.monotonic())
     }
@@ -28,7 +28,7 @@ impl Deadline {
         self.left().is_zero()
     }
 
-    /// Looks again and again until `look` succeeds; its last error once the time has passed.
+    /// Polls `look` until it succeeds. Returns its last error once the deadline has passed.
     pub fn wait<T>(&self, look: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
         loop {
             match look() {
@@ -38,7 +38,7 @@ impl Deadline {
         }
     }
 
-    /// How long it allowed altogether.
+    /// Returns the total time that the deadline allows.
     pub fn allowed(&self) -> Duration {
         self.allowed
     }

@@ -1,4 +1,4 @@
-//! Programs that some tests run and that are neither built from this repository nor expected on every machine.
+//! External tools that some tests need. They are not built from this repository, and may be missing from a machine.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -6,10 +6,10 @@ use std::process::Command;
 
 use anyhow::{Result, bail};
 
-/// Set to anything but `0`, a test fails where it would otherwise be passed over for want of something.
+/// If this variable is non-empty and not `0`, a test with a missing prerequisite fails instead of being skipped.
 const REQUIRE_VARIABLE: &str = "DURAMEN_REQUIRE_TOOLS";
 
-/// Says on a test's output what is not tested, and why this machine can't; with `DURAMEN_REQUIRE_TOOLS=1` that is an error.
+/// Prints why a test is skipped on this machine. Returns an error instead if `DURAMEN_REQUIRE_TOOLS=1` is set.
 pub fn pass_over(why: impl Display) -> Result<()> {
     if std::env::var_os(REQUIRE_VARIABLE).is_some_and(|value| !value.is_empty() && value != "0") {
         bail!("{REQUIRE_VARIABLE} is set, and {why}");
@@ -18,12 +18,12 @@ pub fn pass_over(why: impl Display) -> Result<()> {
     Ok(())
 }
 
-/// The program `name`: from `PATH`, or from what `tests/tools/install` keeps in the user's cache.
+/// Finds the tool `name` on `PATH`, or in the user's cache that `tests/tools/install` fills.
 ///
-/// `None` where it can't be had: then the test is to be passed over (see [`pass_over`]).
+/// Returns `None` if the tool is missing. The caller should then skip the test (see [`pass_over`]).
 pub fn tool(name: &str) -> Result<Option<PathBuf>> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    // Daemons and what belongs to them are not on every user's path.
+    // Daemons and their utilities are not on every user's `PATH`.
     let directories = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
     let found =
         directories.chain(installed()).map(|directory| directory.join(name)).find(|file| file.is_file());
@@ -33,7 +33,7 @@ pub fn tool(name: &str) -> Result<Option<PathBuf>> {
     Ok(found)
 }
 
-/// The Python that has the packages of `tests/tools/requirements.txt`; like [`tool`] where it isn't there.
+/// Finds the Python interpreter that has the packages of `tests/tools/requirements.txt`. If it is missing, behaves like [`tool`].
 pub fn python() -> Result<Option<PathBuf>> {
     let found =
         installed().into_iter().map(|directory| directory.join("python3")).find(|file| file.is_file());
@@ -43,7 +43,7 @@ pub fn python() -> Result<Option<PathBuf>> {
     Ok(found)
 }
 
-/// Where `tests/tools/install` puts what no package manager of the system has.
+/// Returns the directories in which `tests/tools/install` puts the tools that system package managers lack.
 fn installed() -> Vec<PathBuf> {
     let cache = match (std::env::var_os("XDG_CACHE_HOME"), std::env::var_os("HOME")) {
         (Some(cache), _) if !cache.is_empty() => PathBuf::from(cache),
@@ -54,7 +54,7 @@ fn installed() -> Vec<PathBuf> {
     vec![tools.join("bin"), tools.join("python/bin")]
 }
 
-/// Runs a program to its end and gives what it printed, on both streams; an error with all of it unless it succeeds.
+/// Runs a command to completion and returns its stdout followed by its stderr. If the command fails, the error contains that output.
 pub fn run(command: &mut Command) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let output = command.output()?;

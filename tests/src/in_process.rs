@@ -1,4 +1,4 @@
-//! An S3 server inside the test program, for machines that can't have MinIO and for suites that want both.
+//! An in-process S3 server, for machines without MinIO and for suites that run against both servers.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -17,22 +17,22 @@ use tokio::runtime::Runtime;
 
 use crate::s3::Credentials;
 
-/// `s3s` over a temporary directory, on a loopback port; it ends when dropped.
+/// An `s3s` server on a loopback port, backed by a temporary directory. It stops when dropped.
 #[derive(Debug)]
 pub(crate) struct InProcessServer {
     pub address: SocketAddr,
-    /// How many requests have come.
+    /// The number of requests received.
     pub requests: Arc<AtomicU64>,
-    // Before the directory: nothing serves from it once it goes.
+    // Declared before the directory, so that the server stops before its files are deleted.
     runtime: Option<Runtime>,
     _directory: TempDir,
 }
 
 impl InProcessServer {
-    /// Starts one; `conditional` is whether it honours `If-None-Match`, without which it replaces what is there.
+    /// Starts a server. If `conditional` is false, the server ignores `If-None-Match` and overwrites existing objects.
     pub fn start(conditional: bool) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("duramen-s3s-").tempdir()?;
-        // Its error is no `std::error::Error`.
+        // The error type of `s3s-fs` does not implement `std::error::Error`.
         let files = s3s_fs::FileSystem::new(directory.path()).map_err(|error| {
             anyhow::anyhow!("s3s does not start in {}: {error:?}", directory.path().display())
         })?;
@@ -60,10 +60,10 @@ async fn serve(
     requests: Arc<AtomicU64>,
 ) {
     let listener = TcpListener::from_std(listener).expect("a non-blocking listener can be registered");
-    // `s3s-fs` looks whether an object exists and then writes it: two creations at once would both succeed.
+    // `s3s-fs` checks whether an object exists and then writes it. Without this lock, two concurrent creates would both succeed.
     let writes = Arc::new(tokio::sync::Mutex::new(()));
     while let Ok((socket, _)) = listener.accept().await {
-        // Small answers must not wait for the acknowledgement of those before; without it they are only slower.
+        // Keeps small responses from waiting for the TCP acknowledgement of earlier ones. A failure here only makes them slower.
         let _ = socket.set_nodelay(true);
         let (service, writes, replaces) = (service.clone(), Arc::clone(&writes), replaces.clone());
         let requests = Arc::clone(&requests);
@@ -82,24 +82,24 @@ async fn serve(
             }
         });
         tokio::spawn(async move {
-            // A connection that breaks is the client's to notice.
+            // The client notices and reports a broken connection.
             let _ = Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(socket), service).await;
         });
     }
 }
 
-/// Makes a conditional PUT succeed whatever is there. The header itself is signed and can't be taken away.
+/// Deletes the target of a conditional PUT, so that the PUT always succeeds. The header is signed and therefore can't be removed.
 fn forget_condition<B>(directory: &Path, request: &hyper::Request<B>) {
     let conditional = request.headers().contains_key(hyper::header::IF_NONE_MATCH);
     if *request.method() == hyper::Method::PUT && conditional {
-        // Absent is as good.
+        // The object may not exist.
         let _ = std::fs::remove_file(directory.join(request.uri().path().trim_start_matches('/')));
     }
 }
 
 impl Drop for InProcessServer {
     fn drop(&mut self) {
-        // Not the runtime's own drop: that panics when it happens inside an async test.
+        // Dropping a runtime inside an async test would panic.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

@@ -1,22 +1,22 @@
-//! What end-to-end tests stand on: a real object store, the workspace's programs, and nodes as processes.
+//! Support for end-to-end tests: a real object store, the workspace's binaries, and nodes that run as processes.
 //!
-//! - [`s3_server()`] gives the S3 server of this run, MinIO wherever that is possible, and [`Bucket`] a bucket of one's
-//!   own on it, with temporary credentials for it ([`Bucket::session`]); [`S3Server::in_process`] and
-//!   [`S3Server::minio`] ask for one of the two.
-//! - [`programs()`] builds the four programs once and says where they are; [`released_programs()`] those of the last release.
-//! - [`example()`] builds the examples of the workspace's crates, and says where one is.
-//! - [`Tool`] runs one of them to its end; [`Shell`] runs the commands of a document.
-//! - [`NodeProcess`] is a running `duramen serve`: killed, stopped, started again; its output is shown when a test fails.
-//! - [`copy_directory()`] copies what it leaves.
-//! - [`Load`] appends numbered records until it is told to stop, and knows which must be there then.
+//! - [`s3_server()`] returns the S3 server of this run, which is MinIO if available. [`Bucket`] is a test's own bucket on that server, and
+//!   [`Bucket::session`] issues temporary credentials for it. [`S3Server::in_process`] and [`S3Server::minio`] start a specific kind of
+//!   server.
+//! - [`programs()`] builds the four binaries once and returns their paths. [`released_programs()`] does the same for the last release.
+//! - [`example()`] builds the examples of the workspace's crates and returns the path of one.
+//! - [`Tool`] runs a binary to completion. [`Shell`] runs the commands in a document.
+//! - [`NodeProcess`] is a running `duramen serve` that can be killed, stopped and restarted. Its output is shown when a test panics.
+//! - [`copy_directory()`] copies a data directory.
+//! - [`Load`] appends numbered records until it is stopped, and tracks which of them must be in the log.
 //! - [`OtherHost`] is a network namespace, from which connections can be left half open.
 //! - [`Authority`] signs certificates.
-//! - [`SmallDisk`] is a file system of its own, to be filled.
-//! - [`setting()`] is what the environment says of a test.
-//! - [`tool()`] finds programs that checks of files need, and [`run()`] runs one; [`pass_over()`] says what this machine can't test.
+//! - [`SmallDisk`] is a small separate file system that a test can fill.
+//! - [`setting()`] reads a test parameter from the environment.
+//! - [`tool()`] finds an external tool, and [`run()`] runs it. [`pass_over()`] reports a test that this machine has to skip.
 //!
-//! Everything here is synchronous and may be called from an async test as well. Nothing sleeps: waiting is for a
-//! condition, under a [`Deadline`]. What is started here ends when its handle is dropped, also in a test that fails.
+//! Everything here is synchronous, and may also be called from an async test. There are no fixed delays: every wait is for a condition,
+//! with a [`Deadline`]. Servers and processes stop when their handle is dropped, even if the test fails.
 
 mod authority;
 mod copy;

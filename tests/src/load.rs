@@ -1,4 +1,4 @@
-//! Appending under load, and what a node owes to whoever appended.
+//! A load generator, and checks that a node kept the records that it acknowledged.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,28 +9,30 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-/// Writers of numbered records, each on a stream and a thread of its own, one record after the other.
+/// Writers that append numbered records sequentially. Each writer has its own stream and thread.
 #[derive(Debug)]
 pub struct Load {
     stop: Arc<AtomicBool>,
     writers: Vec<(Arc<AtomicU64>, JoinHandle<Written>)>,
 }
 
-/// What one writer did.
+/// The results of one writer.
 #[derive(Debug, Clone, Default)]
 pub struct Written {
     pub stream: String,
     /// The numbers of the records that were acknowledged.
     pub acknowledged: BTreeSet<u64>,
-    /// The number that the next record would have: each below it was sent, once.
+    /// The number of the next record. Every lower number was sent exactly once.
     pub next: u64,
-    /// How many were answered with something else.
+    /// The number of appends that got an error response.
     pub refused: u64,
 }
 
 impl Load {
-    /// Appends to each stream with the acknowledgement that stands beside it, until [`Load::stop`] or until the node is gone;
-    /// each record has about `bytes` bytes. One that is not acknowledged is not sent again: it may be there.
+    /// Starts a writer for each pair of stream and acknowledgement level. The writers run until [`Load::stop`] or until the node is
+    /// unreachable.
+    ///
+    /// Each record has about `bytes` bytes. An unacknowledged record is not retried, because it may have been stored.
     pub fn start(url: &str, streams: &[(&str, &str)], bytes: usize) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let writers = streams.iter().map(|(stream, ack)| {
@@ -62,12 +64,12 @@ impl Load {
         Self { stop, writers }
     }
 
-    /// How many records of each stream were acknowledged so far.
+    /// Returns the number of records acknowledged so far, for each stream.
     pub fn acknowledged(&self) -> Vec<u64> {
         self.writers.iter().map(|(acknowledged, _)| acknowledged.load(Ordering::Relaxed)).collect()
     }
 
-    /// Ends the writers once the record that each has under way is answered, or the node is gone.
+    /// Stops the writers, and waits until each in-flight append has completed or failed.
     pub fn stop(self) -> Result<Vec<Written>> {
         self.stop.store(true, Ordering::Relaxed);
         let ended = self.writers.into_iter().map(|(_, writer)| writer.join());
@@ -76,8 +78,8 @@ impl Load {
 }
 
 impl Written {
-    /// Every acknowledged record is in the stream, each record at most once and in order, and nothing that was not sent.
-    /// Gives how many there are.
+    /// Checks that `found` contains every acknowledged record, in order, without duplicates and without records that were never sent.
+    /// Returns the number of records.
     pub fn check(&self, found: &[u64]) -> Result<usize> {
         let stream = &self.stream;
         ensure!(
@@ -94,13 +96,13 @@ impl Written {
         Ok(there.len())
     }
 
-    /// The same of what a node serves.
+    /// Runs [`Self::check`] on the records that the node at `url` serves.
     pub fn check_node(&self, url: &str) -> Result<usize> {
         self.check(&numbers(url, &self.stream)?)
     }
 }
 
-/// The numbers of the records of a stream that a [`Load`] appended to, as a node serves them; none where there is no stream.
+/// Reads a stream that a [`Load`] appended to, and returns the record numbers. The result is empty if the stream does not exist.
 pub fn numbers(url: &str, stream: &str) -> Result<Vec<u64>> {
     let (agent, mut numbers) = (agent(), Vec::new());
     loop {
@@ -122,13 +124,13 @@ pub fn numbers(url: &str, stream: &str) -> Result<Vec<u64>> {
     }
 }
 
-/// The number of a record, as JSON has it, that a [`Load`] appended.
+/// Extracts the number from the JSON form of a record that a [`Load`] appended.
 pub fn number_of(record: &Value) -> Result<u64> {
     let number = record["value"].as_str().and_then(|value| value.split(' ').next());
     Ok(number.with_context(|| format!("a record has its number: {record}"))?.parse()?)
 }
 
-/// A client that gives up after a minute, and takes every status for an answer.
+/// Returns an HTTP client that times out after a minute and treats no status code as an error.
 pub fn agent() -> ureq::Agent {
     let agent = ureq::Agent::config_builder().http_status_as_error(false);
     agent.timeout_global(Some(Duration::from_secs(60))).build().new_agent()

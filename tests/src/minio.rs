@@ -1,4 +1,4 @@
-//! The real MinIO: found, or built once from its Go module, and started on a free port.
+//! A real MinIO server. The binary is found on the machine or built once from its Go module, and started on a free port.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use crate::s3::{Credentials, REGION};
 use crate::{Deadline, Process, Signal, free_addresses};
 
-/// The name of the folder that holds its buckets.
+/// The name of the directory that holds the buckets.
 const DATA: &str = "data";
 
 /// A MinIO server with a temporary directory; killed when dropped.
@@ -20,12 +20,12 @@ const DATA: &str = "data";
 pub(crate) struct Minio {
     pub address: SocketAddr,
     program: PathBuf,
-    // Before the directory: nothing writes there once it goes.
+    // Declared before the directory, so that the process is killed before its files are deleted.
     process: Mutex<Process>,
     directory: TempDir,
 }
 
-/// The program: `minio` on `PATH`, else the cached build, else a new one.
+/// Returns the MinIO binary: `minio` on `PATH`, else the cached build, else a new build.
 pub(crate) fn program() -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     if let Some(found) = std::env::split_paths(&path).map(|dir| dir.join("minio")).find(|file| file.is_file())
@@ -43,7 +43,7 @@ pub(crate) fn program() -> Result<PathBuf> {
 
 impl Minio {
     pub fn start(program: &Path) -> Result<Self> {
-        // Between choosing a port and MinIO's taking it, somebody else may: then another is tried.
+        // Another process may take the chosen port before MinIO binds it, so retry with a different port.
         let mut last = None;
         for _ in 0..5 {
             match Self::start_once(program) {
@@ -69,9 +69,9 @@ impl Minio {
         self.process.lock().kill_9().map(drop)
     }
 
-    /// Starts it where it was, after [`Self::kill`].
+    /// Restarts the server with the same address and data, after [`Self::kill`].
     pub fn start_again(&self) -> Result<()> {
-        // A connection of somebody else may have the port for a moment.
+        // Another process's connection may briefly occupy the port.
         let deadline = Deadline::after_secs(60);
         loop {
             match serve(&self.program, self.address, self.directory.path()) {
@@ -87,13 +87,13 @@ impl Minio {
         }
     }
 
-    /// Where its data is; it must not run while that is moved.
+    /// Returns the data directory. Move it only while the server is stopped.
     pub fn data(&self) -> PathBuf {
         self.directory.path().join(DATA)
     }
 }
 
-/// A MinIO that serves what is in `directory`; it takes requests when this returns.
+/// Starts MinIO on the data in `directory`, and waits until it accepts requests.
 fn serve(program: &Path, address: SocketAddr, directory: &Path) -> Result<Process> {
     let credentials = Credentials::ours();
     let [console] = free_addresses()?;
@@ -104,7 +104,7 @@ fn serve(program: &Path, address: SocketAddr, directory: &Path) -> Result<Proces
         .arg("--certs-dir")
         .arg(directory.join("certs"))
         .arg(directory.join(DATA))
-        // What the machine says about other servers is not meant for this one.
+        // The machine's environment may hold settings that are meant for other servers.
         .env_clear()
         .env("HOME", directory)
         .env("MINIO_ROOT_USER", &credentials.access_key)
@@ -113,7 +113,7 @@ fn serve(program: &Path, address: SocketAddr, directory: &Path) -> Result<Proces
         .env("MINIO_BROWSER", "off")
         .env("MINIO_UPDATE", "off");
     let mut process = Process::start("minio", &mut command)?;
-    // Its health page says yes before it takes requests: it is ready once it knows that a bucket is not there.
+    // The health endpoint succeeds before MinIO accepts requests. It is ready once it returns 404 for a missing bucket.
     let endpoint = format!("http://{address}");
     process.wait_until(Deadline::after_secs(60), || {
         match credentials.ask("GET", &endpoint, "readiness")? {
@@ -124,7 +124,7 @@ fn serve(program: &Path, address: SocketAddr, directory: &Path) -> Result<Proces
     Ok(process)
 }
 
-/// Whether it is a MinIO that answers at `endpoint`; the error says what does instead.
+/// Checks that the server at `endpoint` is MinIO. The error describes how the health request failed.
 pub(crate) fn answers_at(endpoint: &str) -> Result<()> {
     let health = ureq::get(format!("{endpoint}/minio/health/ready")).config();
     health.timeout_global(Some(Duration::from_secs(5))).build().call()?;

@@ -1,4 +1,4 @@
-//! A node as a process of its own.
+//! A node that runs as a child process.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,10 +11,10 @@ use serde_json::Value;
 
 use crate::{Bucket, Deadline, Process, Signal, agent, programs};
 
-/// How long a node may take to start or stop before a test fails.
+/// How many seconds a node may take to start or stop before the test fails.
 const PATIENCE: u64 = 60;
 
-/// How a node is started.
+/// The binary, arguments and environment with which a node is started.
 #[derive(Debug, Clone)]
 pub struct NodeSettings {
     /// The `duramen` binary, if it is not the workspace's.
@@ -25,7 +25,7 @@ pub struct NodeSettings {
 }
 
 impl NodeSettings {
-    /// A node with its files in `data`, on free loopback ports, without an archive; all else as the defaults are.
+    /// Returns the settings of a node that stores its files in `data`, listens on free loopback ports and has no archive.
     pub fn in_directory(data: &Path) -> Self {
         let settings =
             Self { program: None, data: data.to_owned(), arguments: Vec::new(), environment: Vec::new() };
@@ -33,11 +33,11 @@ impl NodeSettings {
             .set("node.data", &data.display().to_string())
             .set("listen.clients", "127.0.0.1:0")
             .set("listen.admin", "127.0.0.1:0")
-            // How the ports that were taken are found out.
+            // The bound ports are parsed from the JSON log.
             .set("telemetry.log_format", "json")
     }
 
-    /// Sets `section.key` as its environment variable does; the last value wins.
+    /// Sets `section.key` through its environment variable. The last value wins.
     #[must_use]
     pub fn set(self, key: &str, value: &str) -> Self {
         let name = format!("DURAMEN_{}", key.to_ascii_uppercase().replace('.', "__"));
@@ -81,7 +81,7 @@ impl NodeSettings {
         self.set("archive.url", &format!("file://{}", directory.display()))
     }
 
-    /// Starts the node and waits until it says that it is ready.
+    /// Starts the node and waits until it is ready.
     pub fn start(self) -> Result<NodeProcess> {
         let running = self.start_unready()?;
         let mut node = NodeProcess { settings: self, running };
@@ -89,18 +89,18 @@ impl NodeSettings {
         Ok(node)
     }
 
-    /// Starts a node that is expected to refuse: waits for its end, and gives its status and all that it said.
+    /// Starts a node that is expected to fail at startup. Waits until it exits, and returns its exit status and output.
     pub fn start_expecting_refusal(self) -> Result<(ExitStatus, String)> {
         let mut process = self.spawn()?;
         let status = process.wait(Deadline::after_secs(PATIENCE))?;
         Ok((status, process.output()))
     }
 
-    /// Starts a node that may never get ready.
+    /// Starts the node without waiting for it to become ready.
     pub fn spawn(&self) -> Result<Process> {
         let mut command = Command::new(self.program.as_ref().unwrap_or(&programs()?.duramen));
         command.arg("serve").args(&self.arguments);
-        // A setting of the machine must not become one of the test.
+        // Keep the machine's settings from leaking into the test.
         for (name, _) in std::env::vars_os() {
             if name.to_str().is_some_and(|name| name.starts_with("DURAMEN_") || name.starts_with("AWS_")) {
                 command.env_remove(name);
@@ -140,12 +140,12 @@ struct Running {
 }
 
 impl NodeProcess {
-    /// The address of gRPC and of HTTP/JSON, like `http://127.0.0.1:40123`. It changes with each start.
+    /// Returns the client URL for gRPC and HTTP/JSON, like `http://127.0.0.1:40123`. It changes with each start.
     pub fn client_url(&self) -> String {
         format!("http://{}", self.running.clients)
     }
 
-    /// The operators' address. It changes with each start.
+    /// Returns the URL of the admin port. It changes with each start.
     pub fn admin_url(&self) -> String {
         format!("http://{}", self.running.admin)
     }
@@ -159,22 +159,22 @@ impl NodeProcess {
         &mut self.running.process
     }
 
-    /// Changes a setting for its next start.
+    /// Changes a setting for the node's next start.
     pub fn set(&mut self, key: &str, value: &str) {
         self.settings = self.settings.clone().set(key, value);
     }
 
-    /// The first token that it made; empty without one.
+    /// Returns the node's bootstrap token, or an empty string if it has none.
     pub fn first_token(&self) -> String {
         std::fs::read_to_string(self.data().join("admin.token")).unwrap_or_default().trim().to_owned()
     }
 
-    /// The status and body of a GET on the operators' port, with its first token.
+    /// Sends a GET to the admin port with the bootstrap token, and returns the status and body.
     pub fn admin_get(&self, path: &str) -> Result<(u16, String)> {
         get(&format!("{}{path}", self.admin_url()), &self.first_token())
     }
 
-    /// What a GET on the operators' port gives as JSON.
+    /// Sends a GET to the admin port and parses the body as JSON. Any status other than 200 is an error.
     pub fn admin_page(&self, path: &str) -> Result<Value> {
         match self.admin_get(path)? {
             (200, body) => Ok(serde_json::from_str(&body)?),
@@ -182,14 +182,14 @@ impl NodeProcess {
         }
     }
 
-    /// The status and the answer of an append to a stream of the default tenant; `query` like `ack=archived`.
+    /// Appends to a stream of the default tenant, and returns the status and body. `query` is a query string like `ack=archived`.
     pub fn append(&self, stream: &str, query: &str, value: impl AsRef<[u8]>) -> Result<(u16, Value)> {
         let url = format!("{}/v1/tenants/default/streams/{stream}/records?{query}", self.client_url());
         let mut answer = agent().post(&url).send(value.as_ref())?;
         Ok((answer.status().as_u16(), serde_json::from_str(&answer.body_mut().read_to_string()?)?))
     }
 
-    /// Waits until `/ready` answers 200.
+    /// Waits until `/ready` returns 200.
     pub fn wait_until_ready(&mut self, deadline: Deadline) -> Result<()> {
         let url = format!("{}/ready", self.admin_url());
         self.running.process.wait_until(deadline, || match get(&url, "")? {
@@ -203,7 +203,7 @@ impl NodeProcess {
         self.running.process.kill_9().map(drop)
     }
 
-    /// Asks the node to stop, and waits until it has.
+    /// Sends SIGTERM and waits until the node exits.
     pub fn terminate(&mut self) -> Result<ExitStatus> {
         self.running.process.signal(Signal::Terminate)?;
         self.running.process.wait(Deadline::after_secs(PATIENCE))
@@ -230,7 +230,7 @@ fn get(url: &str, token: &str) -> Result<(u16, String)> {
     Ok((response.status().as_u16(), body))
 }
 
-/// The two addresses of the log line with which a node says that it serves.
+/// Parses the client and admin addresses from the log line that a node prints when it starts serving.
 fn listening(line: &str) -> Option<(SocketAddr, SocketAddr)> {
     let line: serde_json::Value = serde_json::from_str(line).ok()?;
     let address = |key| line.get(key)?.as_str()?.parse().ok();

@@ -1,4 +1,4 @@
-//! Another host, as far as the network is concerned.
+//! A simulated remote host.
 
 use std::ffi::OsStr;
 use std::net::Ipv4Addr;
@@ -10,7 +10,7 @@ use crate::{pass_over, run};
 
 const MAC: &str = "02:00:00:00:00:02";
 
-/// A network namespace, joined to this one by a cable; both are gone when it is dropped.
+/// A network namespace, connected to this one by a veth pair. Both are deleted on drop.
 #[derive(Debug)]
 pub struct OtherHost {
     name: String,
@@ -18,7 +18,7 @@ pub struct OtherHost {
 }
 
 impl OtherHost {
-    /// Sets one up; `None` where this machine doesn't permit it (see [`pass_over`]).
+    /// Creates the namespace. Returns `None` if this machine doesn't permit it (see [`pass_over`]).
     pub fn start() -> Result<Option<Self>> {
         let number = std::process::id();
         let [.., high, low] = number.to_be_bytes();
@@ -32,7 +32,7 @@ impl OtherHost {
 
     fn set_up(&self) -> Result<()> {
         let Self { name, .. } = self;
-        // A cable's ends have short names.
+        // Interface names must be short.
         let (here, there) = (format!("{name}a"), format!("{name}b"));
         ip(&["netns", "add", name])?;
         ip(&["link", "add", &here, "type", "veth", "peer", "name", &there, "netns", name])?;
@@ -40,12 +40,12 @@ impl OtherHost {
         ip(&["link", "set", &here, "up"])?;
         ip(&["-n", name, "addr", "add", &format!("{}/24", self.there()), "dev", &there])?;
         ip(&["-n", name, "link", "set", &there, "address", MAC, "up"])?;
-        // Nobody has to ask for its address, and so nobody learns that it is gone.
+        // With a permanent neighbour entry there are no ARP requests, whose failure would reveal that the host is gone.
         let forever = ["lladdr", MAC, "dev", &here, "nud", "permanent"];
         ip(&[&["neigh", "replace", &self.there().to_string()], &forever[..]].concat())
     }
 
-    /// This host's address, as the other one sees it.
+    /// Returns the local address, as seen from the other host.
     pub fn here(&self) -> Ipv4Addr {
         let [a, b, c] = self.network;
         Ipv4Addr::new(a, b, c, 1)
@@ -56,14 +56,14 @@ impl OtherHost {
         Ipv4Addr::new(a, b, c, 2)
     }
 
-    /// A program that is to run there.
+    /// Returns a command that runs `program` on the other host.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.name]).arg(program);
         command
     }
 
-    /// Takes it off the network: what is sent to it is answered by nobody, and what it sends arrives nowhere.
+    /// Disconnects the host silently: packets to it get no reply, and packets from it are lost.
     pub fn vanish(&self) -> Result<()> {
         ip(&["-n", &self.name, "addr", "flush", "dev", &format!("{}b", self.name)])
     }
@@ -71,7 +71,7 @@ impl OtherHost {
 
 impl Drop for OtherHost {
     fn drop(&mut self) {
-        // The cable goes with one of its ends.
+        // Deleting one end of a veth pair deletes the other end too.
         let _ = ip(&["netns", "delete", &self.name]);
     }
 }

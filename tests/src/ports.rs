@@ -1,18 +1,18 @@
-//! Ports for programs that must know theirs before they start.
+//! Port allocation for processes that need to know their port before they start.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context as _, Result};
 
-/// Below those that the kernel hands out by itself, so that no other test gets one while its program is starting or down.
+/// The range lies below the kernel's ephemeral ports, so no other test is assigned a port while its owner is starting or down.
 const FIRST: u32 = 15_000;
 const COUNT: u32 = 17_000;
 
-/// Free loopback addresses that this process has not given out before.
+/// Returns free loopback addresses that this process has not handed out before.
 pub fn free_addresses<const N: usize>() -> Result<[SocketAddr; N]> {
     static TRIED: AtomicU32 = AtomicU32::new(0);
-    // Each process begins somewhere else.
+    // Each process starts at a different offset in the range.
     let begin = std::process::id() % COUNT * 1009;
     let mut free = (0..COUNT).filter_map(|_| {
         let port = u16::try_from(FIRST + (begin + TRIED.fetch_add(1, Ordering::Relaxed)) % COUNT).ok()?;

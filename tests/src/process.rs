@@ -1,4 +1,4 @@
-//! A child process whose output is kept, that can be waited on, and that does not outlive its handle.
+//! A child process with captured output, which is killed when its handle is dropped.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Read};
@@ -18,29 +18,29 @@ const KEPT_LINES: usize = 20_000;
 /// Standard output and standard error.
 const PIPES: usize = 2;
 
-/// How long to wait for the next line of output before something else is looked at.
+/// The longest wait for a line of output before the condition is checked again.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A signal that a test sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signal {
-    /// SIGKILL: the process gets no chance to do anything.
+    /// SIGKILL: the process exits without any cleanup.
     Kill,
-    /// SIGTERM: the polite request to stop.
+    /// SIGTERM: requests a graceful shutdown.
     Terminate,
     /// SIGINT: Control-C.
     Interrupt,
     /// SIGHUP: reload the configuration.
     HangUp,
-    /// SIGSTOP: the process stands still, its sockets stay open.
+    /// SIGSTOP: pauses the process. Its sockets stay open.
     Stop,
-    /// SIGCONT: it goes on.
+    /// SIGCONT: resumes a paused process.
     Continue,
 }
 
 /// A running child process; killed by its id and reaped when dropped.
 ///
-/// Its output is shown on standard error if the handle is dropped by a test that fails.
+/// The output is printed to standard error if the handle is dropped during a panic.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -61,12 +61,12 @@ struct Lines {
     kept: VecDeque<String>,
     /// Lines that were dropped from the front.
     dropped: usize,
-    /// Pipes that reached their end.
+    /// The number of pipes that reached end of file.
     ended: usize,
 }
 
 impl Process {
-    /// Starts `command` under `name` (for messages), with nothing on its standard input.
+    /// Starts `command` with empty standard input. `name` identifies the process in messages.
     pub fn start(name: &str, command: &mut Command) -> Result<Self> {
         let mut child = command
             .stdin(Stdio::null())
@@ -85,12 +85,12 @@ impl Process {
         self.child.id()
     }
 
-    /// Whether it has not ended yet.
+    /// Returns true until the process has exited.
     pub fn is_running(&mut self) -> bool {
         self.poll().is_none()
     }
 
-    /// Everything it has printed so far, both streams together in order of arrival.
+    /// Returns the output so far, with stdout and stderr interleaved in order of arrival.
     pub fn output(&self) -> String {
         let lines = self.output.lines.lock();
         let mut text = String::new();
@@ -104,9 +104,9 @@ impl Process {
         text
     }
 
-    /// Waits until a line of its output, also an earlier one, makes `wanted` give a value.
+    /// Waits until `wanted` returns a value for a line of output. Lines printed before the call count too.
     ///
-    /// Fails when the process ends without it or the deadline passes.
+    /// Fails if the process exits without such a line, or if the deadline passes.
     pub fn wait_for_line<T>(
         &mut self,
         deadline: Deadline,
@@ -132,9 +132,9 @@ impl Process {
         bail!("{}: ended with {status} before it printed the expected line\n{}", self.name, self.output());
     }
 
-    /// Waits until `condition` gives a value, looking again with each line of output and every 20 ms.
+    /// Waits until `condition` succeeds, checking after each line of output and every 20 ms.
     ///
-    /// Fails when the process ends or the deadline passes; then the message carries the last error of `condition`.
+    /// Fails if the process exits or the deadline passes. A timeout error includes the last error of `condition`.
     pub fn wait_until<T>(
         &mut self,
         deadline: Deadline,
@@ -155,7 +155,7 @@ impl Process {
         }
     }
 
-    /// Sends a signal; nothing happens if it has ended already.
+    /// Sends a signal. Does nothing if the process has already exited.
     pub fn signal(&mut self, signal: Signal) -> Result<()> {
         if self.poll().is_some() {
             return Ok(());
@@ -175,7 +175,7 @@ impl Process {
             .with_context(|| format!("{}: cannot be signalled", self.name))
     }
 
-    /// Waits for its end, and until all its output has been read.
+    /// Waits until the process has exited and all of its output has been read.
     pub fn wait(&mut self, deadline: Deadline) -> Result<ExitStatus> {
         loop {
             if let Some(status) = self.poll() {
@@ -189,7 +189,7 @@ impl Process {
         }
     }
 
-    /// Kills it as `kill -9` does, and reaps it.
+    /// Kills the process with SIGKILL and reaps it.
     pub fn kill_9(&mut self) -> Result<ExitStatus> {
         self.signal(Signal::Kill)?;
         let status = self.child.wait().with_context(|| format!("{}: cannot be waited for", self.name))?;
@@ -205,7 +205,7 @@ impl Process {
         self.status
     }
 
-    /// A grandchild that holds a pipe open would make this wait; none of our programs leaves one behind.
+    /// Waits until both pipes are closed. A grandchild that holds a pipe open would block this, but no Duramen binary leaves one behind.
     fn join_readers(&mut self) {
         for reader in self.readers.drain(..) {
             reader.join().expect("a reader of output does not panic");
@@ -226,7 +226,7 @@ impl Drop for Process {
 }
 
 impl Output {
-    /// Keeps what comes through `pipe` until its end, on a thread of its own.
+    /// Spawns a thread that captures the lines from `pipe` until end of file.
     fn collect(self: &Arc<Self>, pipe: impl Read + Send + 'static) -> JoinHandle<()> {
         let output = Arc::clone(self);
         std::thread::spawn(move || {

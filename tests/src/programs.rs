@@ -1,4 +1,4 @@
-//! The workspace's programs, built once.
+//! The workspace's binaries, built once per test process.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::{pass_over, workspace};
 
-/// Where the four programs are.
+/// The paths of the four binaries.
 #[derive(Debug, Clone)]
 pub struct Programs {
     /// The node.
@@ -18,21 +18,21 @@ pub struct Programs {
     pub duramenctl: PathBuf,
 }
 
-/// A test of this package, built along with the programs so that Cargo takes the same features of all dependencies
-/// as `cargo test --workspace` does, and builds none of them twice.
+/// A test target of this package that is built together with the binaries. Cargo then selects the same dependency features as `cargo test
+/// --workspace`, and builds no dependency twice.
 const ALONG: &str = "zz_object_store_used";
 const LAYOUT: &str = "a test is at TARGET/PROFILE/deps/NAME";
 
-/// Builds the programs, in the profile and target directory of the running test, and says where they are.
+/// Builds the binaries in the profile and target directory of the running test, and returns their paths.
 ///
-/// Cargo makes the first call in a fresh directory wait for the build; after that it takes a second a test program.
+/// In a fresh target directory, the first call waits for the build. After that, it takes about a second per test process.
 pub fn programs() -> Result<&'static Programs> {
     static BUILT: OnceLock<Result<Programs, String>> = OnceLock::new();
     let built = BUILT.get_or_init(|| build().map_err(|error| format!("{error:#}")));
     built.as_ref().map_err(|error| anyhow::anyhow!("the programs can't be built: {error}"))
 }
 
-/// Builds the examples of the workspace's crates in the same way, and gives the one of this name.
+/// Builds the examples of the workspace's crates in the same way as [`programs`], and returns the path of the example `name`.
 pub fn example(name: &str) -> Result<PathBuf> {
     static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let built = BUILT.get_or_init(|| cargo_build("--examples").map_err(|error| format!("{error:#}")));
@@ -46,7 +46,7 @@ fn build() -> Result<Programs> {
 
 /// The binaries of release 0.2.0, which `tests/released/build` builds from the Git history once and then caches.
 ///
-/// `None` if the checkout lacks that history: then the test is to be passed over (see [`pass_over`]).
+/// Returns `None` if the checkout lacks that history. The caller should then skip the test (see [`pass_over`]).
 pub fn released_programs() -> Result<Option<Programs>> {
     let mut script = Command::new("bash");
     script.arg(workspace().join("tests/released/build"));
@@ -80,7 +80,7 @@ fn profile_directory() -> Result<PathBuf> {
     Ok(running.parent().and_then(Path::parent).context(LAYOUT)?.to_owned())
 }
 
-/// Removes the variables that Cargo set for this test. Build scripts would take them for a change, and rebuild their dependents.
+/// Removes the variables that Cargo set for this test. Build scripts would see them as a change, and their dependents would be rebuilt.
 fn without_package_variables(command: &mut Command) -> &mut Command {
     let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_"];
     for (name, _) in std::env::vars_os() {
@@ -91,7 +91,7 @@ fn without_package_variables(command: &mut Command) -> &mut Command {
     command
 }
 
-/// Builds targets of one kind, and gives the profile's directory.
+/// Builds all targets of one kind, and returns the profile's directory.
 fn cargo_build(kind: &str) -> Result<PathBuf> {
     let profile_directory = profile_directory()?;
     let target_directory = profile_directory.parent().context(LAYOUT)?;

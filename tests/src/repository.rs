@@ -7,7 +7,7 @@ pub fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace is above this package")
 }
 
-/// What a file of the repository says.
+/// Reads a text file, given its path relative to the repository's root.
 #[expect(clippy::panic, reason = "a file that is missing fails the test")]
 pub fn text(path: &str) -> String {
     std::fs::read_to_string(workspace().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))

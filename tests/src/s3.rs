@@ -1,4 +1,4 @@
-//! Which S3 server the tests run against, and buckets on it.
+//! Selection of the S3 server that the tests run against, and test buckets on that server.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,21 +18,21 @@ use crate::minio::{self, Minio};
 
 pub(crate) const REGION: &str = "us-east-1";
 
-/// Names an S3 server to use instead of starting one, like `http://127.0.0.1:9000`. Its credentials are those of
-/// `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, by default MinIO's own. Buckets made there stay there.
+/// Names an existing S3 server to use instead of starting one, like `http://127.0.0.1:9000`. The credentials come from `AWS_ACCESS_KEY_ID`
+/// and `AWS_SECRET_ACCESS_KEY`, and default to MinIO's. Buckets created on that server are not deleted.
 const ENDPOINT_VARIABLE: &str = "DURAMEN_TEST_S3_ENDPOINT";
 
-/// Set to anything but `0`, tests fail where they would otherwise make do with the in-process server.
+/// If this variable is non-empty and not `0`, tests fail instead of falling back to the in-process server.
 const REQUIRE_VARIABLE: &str = "DURAMEN_REQUIRE_MINIO";
 
-/// What kind of S3 server answers.
+/// The kind of an [`S3Server`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServerKind {
     /// The server that `DURAMEN_TEST_S3_ENDPOINT` names.
     External,
     /// A MinIO started by these tests.
     Minio,
-    /// `s3s` inside the test program.
+    /// `s3s`, running inside the test process.
     InProcess,
 }
 
@@ -51,11 +51,11 @@ enum Server {
     InProcess { server: InProcessServer },
 }
 
-/// The S3 server of this run: the one that `DURAMEN_TEST_S3_ENDPOINT` names, else MinIO (from `PATH`, the cache, or built
-/// now), else the in-process one.
+/// Returns the S3 server of this run: the one that `DURAMEN_TEST_S3_ENDPOINT` names, else MinIO (from `PATH`, from the cache, or newly
+/// built), else the in-process server.
 ///
-/// Tests that run at the same time share it; it ends with the last handle. With `DURAMEN_REQUIRE_MINIO=1` it is an error
-/// that only the in-process server can be had.
+/// Concurrent tests share the server, which stops when the last handle is dropped. With `DURAMEN_REQUIRE_MINIO=1`, falling back to the
+/// in-process server is an error.
 pub fn s3_server() -> Result<Arc<S3Server>> {
     static SHARED: Mutex<Weak<S3Server>> = Mutex::new(Weak::new());
     let mut shared = SHARED.lock();
@@ -72,7 +72,7 @@ pub fn s3_server() -> Result<Arc<S3Server>> {
     Ok(server)
 }
 
-/// A sentence that says which object store S3 tests of this run use, and why where it is not MinIO.
+/// Returns a sentence that names the object store of this run. After a fallback to the in-process server, it includes the reason.
 pub fn object_store_used() -> Result<String> {
     Ok(match choice().as_ref().map_err(|reason| anyhow::anyhow!("{reason}"))? {
         Choice::External(endpoint) => format!("S3 tests ran against the server at {endpoint}"),
@@ -83,8 +83,8 @@ pub fn object_store_used() -> Result<String> {
     })
 }
 
-/// The MinIO program, for a test that can't do with another server; `None`, with a word on standard error, where this
-/// machine can't have it and need not.
+/// Returns the MinIO binary, for a test that cannot use another server. If MinIO is unavailable and not required, prints a notice to
+/// standard error and returns `None`.
 pub fn minio_program() -> Result<Option<PathBuf>> {
     match minio::program() {
         Ok(program) => Ok(Some(program)),
@@ -109,7 +109,7 @@ enum Choice {
     InProcess { reason: String },
 }
 
-/// Chosen once, so that a failing build is not tried again by each test.
+/// Chooses the server once per process, so that each test does not retry a failing MinIO build.
 fn choice() -> &'static Result<Choice, String> {
     static CHOICE: OnceLock<Result<Choice, String>> = OnceLock::new();
     CHOICE.get_or_init(|| {
@@ -142,7 +142,7 @@ fn choose(
 }
 
 impl S3Server {
-    /// Starts a MinIO of one's own; `None` where this run has none.
+    /// Starts a dedicated MinIO. Returns `None` if this run uses an external or in-process server.
     pub fn minio() -> Result<Option<Self>> {
         match choice().as_ref().map_err(|reason| anyhow::anyhow!("{reason}"))? {
             Choice::Minio(program) => Self::start_minio(program).map(Some),
@@ -150,12 +150,12 @@ impl S3Server {
         }
     }
 
-    /// Starts an in-process server of one's own.
+    /// Starts a dedicated in-process server.
     pub fn in_process() -> Result<Self> {
         Self::start_in_process(true)
     }
 
-    /// Starts an in-process server that ignores `If-None-Match`, as some stores that call themselves S3 do.
+    /// Starts an in-process server that ignores `If-None-Match`, as some S3-compatible stores do.
     pub fn without_conditional_put() -> Result<Self> {
         Self::start_in_process(false)
     }
@@ -188,12 +188,13 @@ impl S3Server {
         Self { endpoint, credentials: Credentials::ours(), server }
     }
 
-    /// Its address, like `http://127.0.0.1:9000`.
+    /// Returns the server's URL, like `http://127.0.0.1:9000`.
     pub fn endpoint(&self) -> &str {
         &self.endpoint
     }
 
-    /// How many requests an in-process server has got, of whomever and whatever came of them; `None` of another one.
+    /// Returns the number of requests that an in-process server has received, from any client and with any outcome. Returns `None` for
+    /// other kinds of server.
     pub fn requests(&self) -> Option<u64> {
         match &self.server {
             Server::InProcess { server } => Some(server.requests.load(Ordering::Relaxed)),
@@ -213,7 +214,7 @@ impl S3Server {
         }
     }
 
-    /// Makes a new, empty bucket.
+    /// Creates an empty bucket with a unique name.
     pub fn bucket(self: &Arc<Self>) -> Result<Bucket> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -223,7 +224,7 @@ impl S3Server {
         Ok(Bucket { server: Arc::clone(self), name, store })
     }
 
-    /// Makes a bucket of this name, as one that lost its data lacks it.
+    /// Creates a bucket with the given name, for example to recreate it after the server has lost its data.
     pub fn make_bucket(&self, name: &str) -> Result<()> {
         let (status, body) = self.credentials.ask("PUT", &self.endpoint, name)?;
         if status != 200 {
@@ -241,28 +242,28 @@ impl S3Server {
         }
     }
 
-    /// Sends its MinIO a signal.
+    /// Sends a signal to the MinIO process.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         self.ours_to_stop()?.signal(signal)
     }
 
-    /// Kills its MinIO as `kill -9` does.
+    /// Kills the MinIO process with SIGKILL.
     pub fn kill(&self) -> Result<()> {
         self.ours_to_stop()?.kill()
     }
 
-    /// Starts its MinIO at the same address, after [`Self::kill`]; it takes requests when this returns.
+    /// Restarts MinIO at the same address after [`Self::kill`], and waits until it accepts requests.
     pub fn start_again(&self) -> Result<()> {
         self.ours_to_stop()?.start_again()
     }
 
-    /// Where a killed MinIO has its buckets: to take them away, and put them back.
+    /// Returns the directory that holds MinIO's buckets, so that a test can remove and restore them while MinIO is down.
     pub fn data(&self) -> Result<PathBuf> {
         Ok(self.ours_to_stop()?.data())
     }
 }
 
-/// A key of an S3 server.
+/// The access key and secret key of an S3 server.
 #[derive(Debug, Clone)]
 pub(crate) struct Credentials {
     pub access_key: String,
@@ -270,14 +271,14 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// Those of servers that are started here.
+    /// Returns the credentials of the servers that these tests start.
     pub fn ours() -> Self {
         Self { access_key: "duramen-tests".to_owned(), secret_key: "duramen-tests-secret".to_owned() }
     }
 
-    /// The status and body of a signed request for a bucket itself.
+    /// Sends a signed bucket-level request, and returns the status and body.
     ///
-    /// `object_store` has no such requests, but it signs.
+    /// `object_store` has no bucket-level operations, but it can sign their URLs.
     pub fn ask(&self, method: &str, endpoint: &str, bucket: &str) -> Result<(u16, String)> {
         let store = self.store(endpoint, bucket)?;
         let the_bucket = Path::ROOT;
@@ -287,7 +288,7 @@ impl Credentials {
     }
 
     fn store(&self, endpoint: &str, bucket: &str) -> Result<AmazonS3> {
-        // Its HTTP client wants one, also where it never speaks TLS.
+        // The HTTP client needs a crypto provider even if it never uses TLS.
         let _ = rustls::crypto::ring::default_provider().install_default();
         Ok(AmazonS3Builder::new()
             .with_endpoint(endpoint)
@@ -301,7 +302,7 @@ impl Credentials {
     }
 }
 
-/// The status and body of the answer to a request.
+/// Sends a request, and returns the status and body of the response.
 pub(crate) fn ask(request: hyper::Request<String>) -> Result<(u16, String)> {
     let agent = ureq::Agent::config_builder().http_status_as_error(false);
     let agent = agent.timeout_global(Some(Duration::from_secs(30))).build().new_agent();
@@ -311,7 +312,7 @@ pub(crate) fn ask(request: hyper::Request<String>) -> Result<(u16, String)> {
     Ok((response.status().as_u16(), body))
 }
 
-/// A bucket of one test; it keeps its server running.
+/// A bucket that belongs to one test. The handle keeps the server running.
 #[derive(Debug, Clone)]
 pub struct Bucket {
     server: Arc<S3Server>,
@@ -320,7 +321,7 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// A new bucket on the server of this run, see [`s3_server`].
+    /// Creates a bucket on the server of this run (see [`s3_server`]).
     pub fn create() -> Result<Self> {
         s3_server()?.bucket()
     }
@@ -333,13 +334,13 @@ impl Bucket {
         &self.server
     }
 
-    /// The URL of an archive under `prefix`, with everything that is needed to reach it but the credentials.
+    /// Returns the URL of an archive under `prefix`. It includes all connection parameters except the credentials.
     pub fn archive_url(&self, prefix: &str) -> String {
         let Self { server, name, .. } = self;
         format!("s3://{name}/{prefix}?endpoint={}&path_style=true&region={REGION}", server.endpoint)
     }
 
-    /// The credentials, as environment variables for a program; and that it shall look for no others.
+    /// Returns environment variables that give a process the credentials and disable the instance metadata lookup.
     pub fn environment(&self) -> Vec<(String, String)> {
         [
             ("AWS_ACCESS_KEY_ID", self.server.credentials.access_key.as_str()),
@@ -351,8 +352,8 @@ impl Bucket {
         .to_vec()
     }
 
-    /// Lets everybody who comes without a key do `actions` (like `s3:GetObject`), and nothing else. False where the
-    /// server knows no such policies.
+    /// Sets a bucket policy that allows anonymous clients only `actions` (like `s3:GetObject`). Returns false if the server does not
+    /// support bucket policies.
     pub fn allow_anonymous(&self, actions: &[&str]) -> Result<bool> {
         if self.server.kind() == ServerKind::InProcess {
             return Ok(false);
@@ -385,7 +386,7 @@ impl Bucket {
         Ok(true)
     }
 
-    /// The bucket itself: to look at what was stored, or to damage it.
+    /// Returns a client for the bucket, with which a test can inspect or corrupt objects.
     pub fn store(&self) -> Arc<AmazonS3> {
         Arc::clone(&self.store)
     }

@@ -1,4 +1,4 @@
-//! Credentials that a server gives out for a while.
+//! Temporary credentials from an S3 server's STS.
 
 use anyhow::{Context, Result, bail};
 use object_store::aws::{AwsAuthorizer, AwsCredential};
@@ -7,7 +7,7 @@ use object_store::client::HttpRequestBody;
 use crate::s3::{Credentials, REGION, ask};
 use crate::{Bucket, ServerKind};
 
-/// Temporary credentials of an S3 server: of no use without their token.
+/// Temporary credentials for an S3 server. The keys are valid only together with the token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Session {
     pub access_key: String,
@@ -16,8 +16,9 @@ pub struct Session {
 }
 
 impl Bucket {
-    /// New temporary credentials that may do everything, from the server's own STS. An in-process server has none: there they
-    /// are the server's own, and a token that it doesn't look at.
+    /// Requests temporary credentials with full access from the server's STS.
+    ///
+    /// The in-process server has no STS. For that server, this returns the permanent keys and a token that is ignored.
     pub fn session(&self) -> Result<Session> {
         let Credentials { access_key, secret_key } = self.server().credentials().clone();
         if self.server().kind() == ServerKind::InProcess {

@@ -2,7 +2,7 @@ use std::str::FromStr;
 
 use anyhow::{Result, bail};
 
-/// A setting of a test from the environment; `None` where it isn't set, an error where it is something else.
+/// Parses a test parameter from the environment variable `name`. Returns `None` if it is unset, and an error if it is invalid.
 pub fn setting<T: FromStr>(name: &str) -> Result<Option<T>> {
     let Ok(value) = std::env::var(name) else { return Ok(None) };
     match value.parse() {

@@ -8,16 +8,16 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::{Deadline, Process, Signal, programs};
 
-/// A fenced block of commands, and what the document calls it.
+/// A fenced block of commands, with its name in the document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Block {
     pub name: String,
     pub commands: String,
 }
 
-/// The blocks of a Markdown document's section, in order: those fenced as `sh`, or as nothing.
+/// Returns the code blocks in one section of a Markdown document, in order. Only `sh` blocks and blocks without a language count.
 ///
-/// A block is called after the bold words that were last before it, else after the section.
+/// Each block is named after the most recent bold text at the start of a line, or else after the section.
 pub fn shell_blocks(document: &str, section: &str) -> Vec<Block> {
     let mut blocks: Vec<Block> = Vec::new();
     let (mut inside, mut fence, mut name) = (false, None, section.to_owned());
@@ -57,8 +57,8 @@ pub struct Shell {
 }
 
 impl Shell {
-    /// A shell in `directory` that finds the workspace's programs; variables of the machine that configure them, or
-    /// choose an object store, are taken away.
+    /// Creates a shell in `directory` with the workspace's binaries on its `PATH`. Inherited variables that configure those binaries or
+    /// select an object store are removed.
     pub fn new(directory: &Path) -> Result<Self> {
         let built = programs()?.duramen.parent().context("a program is in a directory")?;
         let path = std::env::var_os("PATH").unwrap_or_default();
@@ -89,7 +89,7 @@ impl Shell {
         self
     }
 
-    /// Puts a directory before all others where programs are looked for.
+    /// Prepends the directory that contains `file` to `PATH`.
     pub fn program(&mut self, file: &Path) -> Result<&mut Self> {
         let path = self.command.get_envs().find(|(name, _)| *name == "PATH").and_then(|(_, path)| path);
         let path = path.context("the path was set")?.to_owned();
@@ -106,7 +106,7 @@ impl Shell {
         self
     }
 
-    /// Runs everything; gives all output. An error names the block and the command that failed.
+    /// Runs all blocks and returns their output. An error names the block and the command that failed.
     pub fn run(mut self, deadline: Deadline) -> Result<String> {
         let mut process = Process::start("the shell", self.command.args(["-c", &self.script]))?;
         match process.wait(deadline) {
@@ -116,7 +116,7 @@ impl Shell {
                 Ok(output)
             }
             Err(late) => {
-                // It ends what it started.
+                // On SIGTERM, the shell stops its background jobs.
                 process.signal(Signal::Terminate)?;
                 process.wait(Deadline::after_secs(60))?;
                 bail!("{late:#}\n{}", process.output())

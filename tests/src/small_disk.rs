@@ -1,4 +1,4 @@
-//! A file system that is full before long.
+//! A small file system for disk-full tests.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,14 +7,14 @@ use anyhow::Result;
 
 use crate::{pass_over, run};
 
-/// A small file system of its own; unmounted when dropped.
+/// A small tmpfs, unmounted when dropped.
 #[derive(Debug)]
 pub struct SmallDisk {
     directory: tempfile::TempDir,
 }
 
 impl SmallDisk {
-    /// Mounts one of `bytes`; `None` where this machine doesn't permit it (see [`pass_over`]).
+    /// Mounts a file system of `bytes` bytes. Returns `None` if this machine doesn't permit it (see [`pass_over`]).
     pub fn mount(bytes: u64) -> Result<Option<Self>> {
         let directory = tempfile::tempdir()?;
         let mounted = run(Command::new("mount")
@@ -34,7 +34,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // A node that was killed a moment ago may still hold it; then it goes with its last file.
+        // A node that was just killed may still have files open. A lazy unmount completes when the last file is closed.
         let unmounted = Command::new("umount").arg("-l").arg(self.path()).status();
         if !unmounted.is_ok_and(|status| status.success()) {
             eprintln!("{} could not be unmounted", self.path().display());

@@ -1,4 +1,4 @@
-//! A program of the workspace that runs to its end.
+//! Runs a command-line binary to completion.
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -18,17 +18,17 @@ pub struct Tool {
     input: Vec<u8>,
 }
 
-/// How a program ended, and what it said.
+/// The exit code and output of a finished command.
 #[derive(Debug, Clone)]
 pub struct Ran {
-    /// -1 if a signal ended it.
+    /// The exit code, or -1 if a signal killed the process.
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
 }
 
 impl Tool {
-    /// The program at a path.
+    /// Uses the binary at the given path.
     pub fn at(program: &Path) -> Self {
         Self {
             program: program.to_owned(),
@@ -43,7 +43,7 @@ impl Tool {
         Ok(Self::at(&programs()?.duramen))
     }
 
-    /// `duramenctl`, with the addresses of `node` and its first token.
+    /// `duramenctl`, with the addresses and the bootstrap token of `node`.
     pub fn ctl(node: &NodeProcess) -> Result<Self> {
         let tool = Self::at(&programs()?.duramenctl).variable("DURAMEN_TOKEN", &node.first_token());
         Ok(tool.variable("DURAMEN_ENDPOINT", &node.client_url()).variable("DURAMEN_ADMIN", &node.admin_url()))
@@ -72,27 +72,27 @@ impl Tool {
         self.args(words.split_whitespace())
     }
 
-    /// Sets an environment variable; all that begin with `DURAMEN_` or `AWS_` are taken away otherwise.
+    /// Sets an environment variable. Variables that begin with `DURAMEN_` or `AWS_` are never inherited.
     #[must_use]
     pub fn variable(mut self, name: &str, value: &str) -> Self {
         self.environment.push((name.to_owned(), value.to_owned()));
         self
     }
 
-    /// Gives it the credentials for a bucket.
+    /// Passes the credentials for `bucket` in the environment.
     #[must_use]
     pub fn bucket(self, bucket: &Bucket) -> Self {
         bucket.environment().iter().fold(self, |tool, (name, value)| tool.variable(name, value))
     }
 
-    /// What it reads on its standard input; nothing otherwise.
+    /// Sets the standard input, which is empty by default.
     #[must_use]
     pub fn input(mut self, input: impl AsRef<[u8]>) -> Self {
         self.input = input.as_ref().to_vec();
         self
     }
 
-    /// Runs it to its end.
+    /// Runs the command to completion.
     pub fn run(&self) -> Result<Ran> {
         let mut command = Command::new(&self.program);
         for (name, _) in std::env::vars_os() {
@@ -110,8 +110,8 @@ impl Tool {
             .with_context(|| format!("{} does not start", self.program.display()))?;
         let mut stdin = child.stdin.take().context("it has an input")?;
         let input = self.input.clone();
-        // On a thread of its own: it may fill its output before it has read its input. One that ends early need not
-        // read all.
+        // Write from a separate thread, because the child may fill its output pipe before it has read all input. A write error is ignored,
+        // because the child may exit without reading everything.
         let writer = std::thread::spawn(move || drop(stdin.write_all(&input)));
         let output = child.wait_with_output()?;
         writer.join().map_err(|_| anyhow::anyhow!("the writer of its input panicked"))?;
@@ -122,14 +122,14 @@ impl Tool {
         })
     }
 
-    /// Runs it, and gives its standard output; an error if it fails.
+    /// Runs the command and returns its standard output. A non-zero exit code is an error.
     pub fn succeed(&self) -> Result<String> {
         let ran = self.run()?;
         ensure!(ran.code == 0, "{:?} ended with {}:\n{}{}", self.arguments, ran.code, ran.stdout, ran.stderr);
         Ok(ran.stdout)
     }
 
-    /// Runs it; it must fail with `code`, and say each of `parts` on standard error, which is given.
+    /// Runs the command, checks that it exits with `code` and prints each of `parts` to standard error, and returns standard error.
     pub fn fail(&self, code: i32, parts: &[&str]) -> Result<String> {
         let ran = self.run()?;
         let said = &ran.stderr;

@@ -1,4 +1,4 @@
-//! Three nodes are one log: each takes any request, and any of them may be killed, or wiped.
+//! A three-node cluster: every node accepts any request, and any one node may be killed or wiped.
 
 mod failover;
 mod local;
@@ -19,7 +19,7 @@ use duramen_types::StreamName;
 use duramen_types::batch::Record;
 use serde_json::Value;
 
-/// Three nodes on this machine, which are one log.
+/// A cluster of three nodes on this machine.
 pub struct Cluster {
     directory: tempfile::TempDir,
     pub settings: Vec<NodeSettings>,
@@ -27,7 +27,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Three nodes, started with the same settings at the same time.
+    /// Starts three nodes concurrently with the same settings, and waits until the cluster is healthy.
     pub fn of_three() -> Result<Self> {
         Self::with(|settings| settings)
     }
@@ -45,7 +45,7 @@ impl Cluster {
                     .set("listen.peers", &peers[at])
                     .set("listen.clients", &clients[at])
                     .set("cluster.shards", "1")
-                    // Tests share their machine: an election must not be a matter of how busy it is.
+                    // Tests share the machine, and its load must not trigger elections.
                     .set("cluster.lease", "1s")
                     .set("archive.segment_age", "1s")
                     .set("log.record_limit", "256KiB")
@@ -75,7 +75,7 @@ impl Cluster {
         self.nodes[at].admin_page("/cluster")
     }
 
-    /// Each shard has its three voters then: what it acknowledges is on two disks.
+    /// Waits until node `at` reports a healthy cluster. Every shard must then have three voters, so that a quorum write is on two disks.
     pub fn wait_until_healthy(&self, at: usize) -> Result<()> {
         let voters = |of: &Value| {
             of.as_array().into_iter().flatten().filter(|replica| replica["voter"] == true).count()
@@ -93,7 +93,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The node that leads shard 1.
+    /// Returns the index of the node that leads shard 1.
     pub fn leader(&self) -> Result<usize> {
         Deadline::after_secs(30).wait(|| {
             let leads = |node: &NodeProcess| {
@@ -125,8 +125,8 @@ pub fn record(value: String) -> Record {
     Record { value: Some(Bytes::from(value)), ..Record::default() }
 }
 
-/// Appends one record after the other, each said once only, until it is told to stop; gives what was acknowledged. On a busy machine a
-/// leader may also change by itself, and then nobody knows.
+/// Appends records sequentially without retries until `stop` is set, and returns the acknowledged values. Unknown outcomes are tolerated,
+/// because a busy machine can cause an unplanned leader change.
 fn append_plainly(
     node: &NodeProcess,
     name: &str,
@@ -203,7 +203,7 @@ async fn a_node_whose_disk_was_wiped_comes_back_by_itself() -> Result<()> {
     let stream = StreamName::parse("orders")?;
     let all = client(&cluster.urls()).await?;
     let appender = all.appender(&stream, AppenderOptions::default());
-    // More than a log file, all of it archived: the others' logs begin later then.
+    // Write more than one WAL file. Once it is archived, the other nodes purge the start of their logs.
     let value = |number: usize| format!("{number:08}{}", "x".repeat(64 << 10));
     for number in 0..80 {
         appender.append(&record(value(number))).await?.await?;
@@ -277,7 +277,7 @@ fn a_node_leaves_and_the_last_one_stays() -> Result<()> {
     })
 }
 
-/// Three numbers in a row to which each of 1, 2 and 3 can be added as a last digit, all ports free.
+/// Finds `n` such that the ports `10 * (n + i) + d` are free for every `i` in `0..3` and `d` in `1..=3`.
 fn free_tens() -> Result<u16> {
     let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
     let mut tens = (2000..3200).step_by(3);
@@ -292,7 +292,7 @@ fn the_commands_of_the_page_work() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let tens = free_tens()?;
     let mut shell = Shell::new(directory.path())?;
-    // A busy machine is no dead one.
+    // A longer lease keeps a busy machine from looking like a dead node.
     shell.variable("DURAMEN_CLUSTER__LEASE", "1s").variable("DURAMEN_CLUSTER__SHARDS", "1");
     let mut blocks = shell_blocks(&page, "Try it on this machine");
     ensure!(blocks.len() == 2, "the page has {} blocks to try", blocks.len());

@@ -1,4 +1,4 @@
-//! What tests do with a node in their own process.
+//! Appends and reads on a node that runs inside the test process.
 
 use bytes::Bytes;
 use duramen::Node;
@@ -12,7 +12,7 @@ pub async fn append(node: &Node, stream: &str, value: impl Into<Bytes>) -> Resul
     append_at(node, stream, value, None).await
 }
 
-/// The same at a level of its own.
+/// Like [`append`], with an explicit acknowledgement level.
 pub async fn append_at(
     node: &Node,
     stream: &str,
@@ -24,7 +24,7 @@ pub async fn append_at(
     node.append_and_wait(AppendRequest { acknowledgement, ..request }).await
 }
 
-/// Asks for a whole stream as it is now.
+/// Builds a request that reads the current contents of a whole stream.
 pub fn all_of(stream: StreamRef) -> ReadRequest {
     ReadRequest {
         stream,
@@ -37,7 +37,7 @@ pub fn all_of(stream: StreamRef) -> ReadRequest {
     }
 }
 
-/// How many records an answer has.
+/// Runs a read and returns the number of records.
 pub async fn count(node: &Node, request: ReadRequest) -> Result<u64, Error> {
     let mut read = node.read(request).await?;
     let mut records = 0;

@@ -1,5 +1,5 @@
-//! The last test of this package says which object store the others ran against. It has no harness, because a harness
-//! hides what a passing test prints.
+//! The last test target of this package prints which object store the other tests ran against. It has no harness, because the harness hides
+//! the output of a passing test.
 
 use std::process::ExitCode;
 

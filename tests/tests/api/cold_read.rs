@@ -1,4 +1,4 @@
-//! A read that waits for the disk holds up nobody else.
+//! A read that is blocked on disk I/O does not block other requests.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::embedded;
 
-/// While it is shut, reads of files wait.
+/// Blocks file reads while it is shut.
 #[derive(Debug, Default)]
 struct Gate {
     shut: Mutex<bool>,
@@ -139,7 +139,7 @@ async fn first(node: &Node) -> Result<u64> {
     Ok(batch.base.get())
 }
 
-// One thread for all tasks: whoever blocks it stops everything.
+// A single-threaded runtime, so that a task that blocks its thread stalls every other task.
 #[tokio::test]
 async fn appends_go_on_while_a_read_waits_for_the_disk() -> Result<()> {
     let gate = Arc::new(Gate::default());
@@ -153,7 +153,7 @@ async fn appends_go_on_while_a_read_waits_for_the_disk() -> Result<()> {
     for _ in 0..50 {
         append(&node).await?;
     }
-    // Should the read block the only thread, somebody else has to open the gate, or the test would never end.
+    // If the read blocks the only thread, the watchdog opens the gate. Otherwise the test would hang.
     let late = Arc::new(AtomicBool::new(false));
     let (done, finished) = std::sync::mpsc::channel::<()>();
     let watchdog = std::thread::spawn({

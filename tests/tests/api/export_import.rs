@@ -1,4 +1,4 @@
-//! What `duramen-restore export` and `duramenctl read --json` write, `duramenctl append --import` takes: byte for byte.
+//! `duramenctl append --import` reproduces the output of `duramen-restore export` and `duramenctl read --json` byte for byte.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,7 +13,7 @@ fn start(directory: &Path, name: &str) -> Result<NodeProcess> {
         .start()
 }
 
-/// Records with everything that a record can have.
+/// Records that cover every field and encoding.
 const RECORDS: [&str; 6] = [
     r#"{"timestamp":1517366430540,"key":"k1","value":"text","headers":[["source","usgs"],["source","again"]]}"#,
     r#"{"timestamp":0,"key":null,"value":null,"headers":[]}"#,
@@ -23,7 +23,7 @@ const RECORDS: [&str; 6] = [
     r#"{"timestamp":17,"key":"k1","value":"the same key again","headers":[]}"#,
 ];
 
-/// The streams of two tenants, each with other records; one is trimmed, one is empty.
+/// Creates streams with different records in two tenants. One stream is trimmed and one is empty.
 fn fill(node: &NodeProcess) -> Result<()> {
     let ctl = |line: &str| -> Result<Tool> { Ok(Tool::ctl(node)?.line(line)) };
     ctl("tenant create acme")?.succeed()?;
@@ -37,7 +37,7 @@ fn fill(node: &NodeProcess) -> Result<()> {
     Ok(())
 }
 
-/// What all streams hold, without offsets.
+/// Returns the records of every non-empty stream, without their offsets.
 fn contents(node: &NodeProcess) -> Result<BTreeMap<String, Vec<String>>> {
     let mut all = BTreeMap::new();
     for tenant in ["default", "acme"] {
@@ -79,7 +79,7 @@ fn all_streams_of_all_tenants_are_carried_over_by_export_and_import() -> Result<
         let summary: serde_json::Value = serde_json::from_str(&import.succeed()?)?;
         ensure!(summary["records"] == 131 && summary["streams"]["acme/orders"]["records"] == 1, "{summary}");
         ensure!(contents(&new)? == before, "{format}: other records came over");
-        // And from a pipe.
+        // Import from a pipe too.
         if !compressed {
             let piped = Tool::ctl(&new)?.line("append --import --all").input(std::fs::read(&file)?);
             piped.succeed()?;
@@ -101,10 +101,10 @@ fn one_stream_is_carried_over_under_the_same_or_another_name() -> Result<()> {
     Tool::ctl(&node)?.line("append copy --import").input(&exported).succeed()?;
     ensure!(contents(&node)?["default/copy"] == before["default/orders"], "other records came over");
 
-    // A file in the place of the stream; one of those that are here.
+    // A file is given instead of a stream name. `Cargo.toml` exists in the test's working directory.
     Tool::ctl(&node)?.line("append --import Cargo.toml").fail(2, &["Cargo.toml is a file", "--all"])?;
 
-    // A line that names its stream goes to no other.
+    // A line that names its stream cannot be imported into another stream.
     let all = Tool::restore(&url)?.line("export --all --latest").succeed()?;
     let refused = Tool::ctl(&node)?.line("append copy --import").input(&all);
     refused.fail(
@@ -114,7 +114,7 @@ fn one_stream_is_carried_over_under_the_same_or_another_name() -> Result<()> {
     let refused = Tool::ctl(&node)?.line("append --import --all").input(&exported);
     refused.fail(1, &["line 1 of standard input", "the line names no stream", "give STREAM"])?;
 
-    // One tenant, or a beginning; without a target it is the latest.
+    // Export only the first records, or only one tenant. The target defaults to the latest point in time.
     let export = |line: &str| Tool::restore(&url)?.line("export").line(line).succeed();
     ensure!(
         exported.starts_with(&export("orders --limit 2")?) && export("--all --limit 7")?.lines().count() == 7

@@ -1,6 +1,6 @@
-//! A short run of every fuzz target (`fuzz/`), without the fuzzer: its first inputs, and these broken in a thousand ways.
+//! A short run of every fuzz target in `fuzz/` without the fuzzer, on its seed corpus and on random mutations of that corpus.
 //!
-//! The order is that of a seed; `DURAMEN_FUZZ_SEED` and `DURAMEN_FUZZ_PERCENT` change what is tried.
+//! The mutations are deterministic. `DURAMEN_FUZZ_SEED` changes their seed, and `DURAMEN_FUZZ_PERCENT` scales their number.
 
 #![expect(
     clippy::indexing_slicing,
@@ -23,12 +23,12 @@ use rand::{Rng, SeedableRng};
 #[path = "../../../fuzz/src/lib.rs"]
 mod targets;
 
-/// Set in the process that runs nothing but this test.
+/// Set in the child process that runs only this test.
 const ALONE: &str = "DURAMEN_FUZZ_ALONE";
 
 type Target = fn(&[u8]);
 
-/// Each with how often its inputs are broken.
+/// The name, entry point and number of mutated inputs of each target.
 const TARGETS: [(&str, Target, u64); 11] = [
     ("batch", targets::batch, 40_000),
     ("entry", targets::entry, 40_000),
@@ -43,7 +43,7 @@ const TARGETS: [(&str, Target, u64); 11] = [
     ("admin", targets::admin, 300),
 ];
 
-/// The first inputs of a target, below the directory that `fuzz/seed` filled.
+/// Reads a target's seed corpus from the directory that `fuzz/seed` filled.
 fn inputs(corpus: &Path, target: &str) -> Result<Vec<Vec<u8>>> {
     let mut files: Vec<_> = std::fs::read_dir(corpus.join(target))
         .with_context(|| format!("{target} has no inputs"))?
@@ -53,7 +53,7 @@ fn inputs(corpus: &Path, target: &str) -> Result<Vec<Vec<u8>>> {
     files.iter().map(|file| Ok(std::fs::read(file)?)).collect()
 }
 
-/// Breaks an input as a fuzzer does.
+/// Picks an input from the corpus and mutates it as a fuzzer would.
 fn mutate(random: &mut StdRng, corpus: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = corpus.choose(random).cloned().unwrap_or_default();
     for _ in 0..random.random_range(1..6) {
@@ -95,10 +95,10 @@ fn mutate(random: &mut StdRng, corpus: &[Vec<u8>]) -> Vec<u8> {
     bytes
 }
 
-/// Whether anything has panicked: in a task of a node that takes no more than that task with it.
+/// Set by any panic. A panic in one of a node's tasks ends only that task, and would otherwise go unnoticed.
 static PANICKED: AtomicBool = AtomicBool::new(false);
 
-/// Whether the target takes the input without a panic, on whatever thread.
+/// Returns true if the target processes the input without a panic on any thread.
 fn takes(target: Target, input: &[u8]) -> bool {
     let taken = catch_unwind(AssertUnwindSafe(|| target(input))).is_ok();
     taken && !PANICKED.swap(false, Ordering::SeqCst)
@@ -106,7 +106,7 @@ fn takes(target: Target, input: &[u8]) -> bool {
 
 #[test]
 fn every_target_takes_its_inputs_and_what_is_like_them() -> Result<()> {
-    // The hook below sees every panic of its process: another test's must not count.
+    // The panic hook below is process-wide. Run in a child process, so that the panics of other tests don't count.
     if std::env::var_os(ALONE).is_none() {
         let name = std::thread::current().name().context("a test's thread has its name")?.to_owned();
         let said = run(Command::new(std::env::current_exe()?)

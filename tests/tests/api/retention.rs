@@ -1,5 +1,4 @@
-//! Stream retention: what is too old or too much is trimmed by itself, and what was trimmed can still be read as of
-//! before.
+//! Stream retention: streams are trimmed automatically by age and by size, and an `as_of` read from before the trim still sees the records.
 
 #![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
 
@@ -85,7 +84,7 @@ async fn streams_are_trimmed_by_size_and_by_age_and_others_are_left_alone() -> R
     Ok(())
 }
 
-/// Local segments go while appends go on: what a purge takes must never be more than what the archive has.
+/// Local segments are purged during appends. A purge must never remove entries that are not archived.
 #[tokio::test(flavor = "multi_thread")]
 async fn local_segments_that_go_while_appends_go_on_take_nothing_along_that_is_not_archived() -> Result<()> {
     let directory = tempfile::tempdir()?;
@@ -125,7 +124,7 @@ async fn local_segments_that_go_while_appends_go_on_take_nothing_along_that_is_n
     Ok(())
 }
 
-/// Whether the local index begins later than the shard's log did.
+/// Returns true if the first local index file of shard 1 starts after the beginning of the shard's log.
 fn index_was_purged(disk: &SimDisk) -> bool {
     let names = disk.list(Path::new("/data/index")).unwrap();
     let mut shard = names.iter().filter(|name| name.starts_with("0001-"));
@@ -142,7 +141,7 @@ async fn what_is_only_in_the_archive_is_trimmed_by_size_and_by_age_too() -> Resu
     config.local_retention.bytes = bytesize::ByteSize::mib(1);
     config.archive.url = Some("memory:".to_owned());
     config.archive.segment_age = Duration::from_millis(200);
-    // Shorter than the age: what is too old was not readable `as_of` long since.
+    // Shorter than the retention age, so that expired records have already left the recovery window.
     config.archive.recovery_window = Duration::from_secs(1);
     let environment = Environment { disk: Arc::new(disk.clone()), ..Environment::machine() };
     let node = Node::start_in(environment, &config).await?;
@@ -171,7 +170,7 @@ async fn what_is_only_in_the_archive_is_trimmed_by_size_and_by_age_too() -> Resu
     ensure!(kept <= limit && kept + batch > limit, "{kept} bytes are kept of a limit of {limit}");
     until(&node, "age", |info| info.first == info.next).await?;
 
-    // From here on it goes forward from what was found.
+    // Later trims continue from the position that was found in the archive.
     append(&node, "size", 3).await?;
     let more = until(&node, "size", |info| info.first > size.first).await?;
     ensure!(more.next.since(more.first) == size.next.since(size.first), "{more:?} after {size:?}");
@@ -179,7 +178,7 @@ async fn what_is_only_in_the_archive_is_trimmed_by_size_and_by_age_too() -> Resu
     Ok(())
 }
 
-/// An index file that is gone, of entries that are not archived yet: nobody knows what they are, but young.
+/// An index file of unarchived entries is missing. Their contents are unknown, but they are recent, so retention must keep them.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_neither_indexed_nor_archived_yet_is_kept_and_not_passed_over() -> Result<()> {
     let disk = SimDisk::new(2);
@@ -235,7 +234,7 @@ async fn what_is_neither_indexed_nor_archived_yet_is_kept_and_not_passed_over() 
         Err(error) => ensure!(error.code == duramen::api::Code::Unavailable, "{error:?}"),
         Ok(_) => anyhow::bail!("records are passed over"),
     }
-    // Streams are looked at in their order: once this one is trimmed, the other has had its turn.
+    // Retention visits streams in order. Once "z" is trimmed, "young" has been checked.
     let little = RetentionPolicy { bytes: Some(2000), age_seconds: None };
     node.create_stream(&stream_ref("z"), StreamConfig { retention: little, ..StreamConfig::default() })
         .await?;
@@ -247,7 +246,7 @@ async fn what_is_neither_indexed_nor_archived_yet_is_kept_and_not_passed_over() 
     Ok(())
 }
 
-/// The machine's clock, and what it is wrong by.
+/// The system clock plus an adjustable offset in seconds.
 #[derive(Debug)]
 struct WrongClock(SystemClock, AtomicU64);
 
@@ -276,14 +275,14 @@ async fn a_clock_that_leaps_ahead_expires_nothing_early() -> Result<()> {
     let node = start().await?;
     let by_age = RetentionPolicy { bytes: None, age_seconds: Some(30 * DAY) };
     let by_size = RetentionPolicy { bytes: Some(10_000), age_seconds: None };
-    // In this order, so that who was trimmed shows that the other one was looked at.
+    // Retention visits streams in this order, so a trim of "size" shows that "age" has been checked.
     for (name, retention) in [("age", by_age), ("size", by_size)] {
         node.create_stream(&stream_ref(name), StreamConfig { retention, ..StreamConfig::default() }).await?;
     }
     append(&node, "age", 3).await?;
     node.shutdown(Duration::from_secs(20)).await?;
 
-    // As where a machine starts before it has asked for the time, and then while the node runs.
+    // The clock first jumps before the start, as on a machine that has not synchronised its time yet, and then while the node runs.
     clock.1.store(60 * DAY, Ordering::Relaxed);
     let node = start().await?;
     let producer = Producer { id: node.allocate_producer().await?, epoch: 0, sequence: 0 };
@@ -296,7 +295,7 @@ async fn a_clock_that_leaps_ahead_expires_nothing_early() -> Result<()> {
     ensure!(!produced().await?.duplicate);
     let mut trimmed = Offset::ZERO;
     for leap in ["before the start", "while it runs"] {
-        // At once: a leap that stands for a minute is followed.
+        // Check immediately, because the node accepts a jump that persists for a minute.
         ensure!(produced().await?.duplicate, "the clock leapt {leap}, and what a producer sent is forgotten");
         append(&node, "size", 50).await?;
         trimmed = until(&node, "size", |info| info.first > trimmed).await?.first;

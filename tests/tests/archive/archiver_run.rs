@@ -1,4 +1,4 @@
-//! `duramen-archiver run`: what a dead node has left gets into the archive, and can be restored by time.
+//! `duramen-archiver run` archives the unarchived entries of a dead node, and makes them available to point-in-time recovery.
 
 #![expect(clippy::disallowed_methods, reason = "a test damages a file")]
 
@@ -12,7 +12,7 @@ fn what_a_killed_node_left_is_archived_and_latest_restores_all_of_it() -> Result
     let data = directory.path().join("node");
     let archive = directory.path().join("archive");
     let url = format!("file://{}", archive.display());
-    // So that the node itself archives nothing after the flush.
+    // With this segment age, the node itself archives nothing after the flush.
     let settings = NodeSettings::in_directory(&data)
         .archive_in_directory(&archive)
         .set("cluster.shards", "2")
@@ -38,20 +38,20 @@ fn what_a_killed_node_left_is_archived_and_latest_restores_all_of_it() -> Result
     }
     Tool::restore(&url)?.line("verify --full").succeed()?;
 
-    // Again: there is nothing left to do.
+    // A second run has nothing to do.
     let objects = |directory: &std::path::Path| walk(directory).map(|found| found.len());
     let before = objects(&archive)?;
     let said = run.clone().args(["--json"]).succeed()?;
     ensure!(said.lines().count() == 4 && said.contains("\"closed_through\""), "{said}");
     ensure!(objects(&archive)? == before, "a second run writes nothing");
 
-    // The node goes on where it was, and what it writes then is later than what was closed.
+    // The node resumes, and its new records get timestamps after the closed timestamp.
     node.start_again()?;
     Tool::ctl(&node)?.line("append orders").input("it goes on\n").succeed()?;
     Tool::ctl(&node)?.line("archive flush").succeed()?;
     ensure!(export("orders")?.stdout.lines().count() == 3, "the node's own round closes later");
     ensure!(node.terminate()?.code() == Some(0), "{}", node.process().output());
-    // A node that closed everything itself leaves nothing to do either.
+    // After a graceful shutdown the node has published its own closed timestamp, so there is nothing to archive.
     let before = objects(&archive)?;
     run.succeed()?;
     let added = objects(&archive)? - before;
@@ -79,7 +79,7 @@ fn a_damaged_entry_keeps_neither_what_comes_before_it_nor_other_shards_from_the_
         names.find(|name| shard_of(&tenant, name, 2) == ShardId::new(shard)).context("some name has the hash")
     };
     let (damaged, sound) = (in_shard(1)?, in_shard(2)?);
-    // The damage is in a file that is complete: what the end of the log needs is read at the start.
+    // Pad the WAL so that the corruption is in a completed file, because the tail of the WAL is read at startup.
     let rest = format!("{}\n", "x".repeat(60_000)).repeat(40);
     for (stream, lines) in
         [(&damaged, "before\n"), (&damaged, "to be damaged\n"), (&damaged, &rest), (&sound, "elsewhere\n")]

@@ -1,8 +1,8 @@
-//! How many requests to the object store a branch takes, and a node that starts on it: no more for a large archive than for a
-//! small one, counted where they arrive.
+//! The number of object store requests that it takes to create a branch and to start a node on it does not grow with the size of the
+//! archive. The S3 server counts the requests.
 //!
-//! They grow with the manifests since the last checkpoint, of which there is one for every 256, and the segments since the last
-//! snapshot, of which there is one for every 64: so does an archive that has just got both compare with one that has none yet.
+//! The number does grow with the manifests since the last checkpoint (one per 256 manifests) and with the segments since the last snapshot
+//! (one per 64 segments). The test therefore compares an archive that has just written both with one that has neither yet.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use serde_json::Value;
 
 const SHARDS: u64 = 1;
 
-/// A node that archives when it is told to, and at no other time.
+/// Returns the settings of a node that archives only on request.
 fn settings(data: &Path, bucket: &Bucket) -> NodeSettings {
     NodeSettings::in_directory(data)
         .archive_in(bucket, "log")
@@ -29,7 +29,7 @@ fn settings(data: &Path, bucket: &Bucket) -> NodeSettings {
         .set("log.batch_limit", "128KiB")
 }
 
-/// Requests of a branch, of the start of a node on it, and of the next start of the same node.
+/// The number of requests for creating a branch, for the first start of a node on it, and for a restart of that node.
 #[derive(Debug, Clone, Copy)]
 struct Taken {
     branch: u64,
@@ -97,15 +97,15 @@ fn a_branch_and_a_start_on_it_take_no_more_requests_however_large_the_archive_is
         "the large archive has other manifests, checkpoints and snapshots: {found:?}"
     );
 
-    // The checkpoint, the snapshot, and three manifests more that follow the checkpoint. How many closed objects are looked at
-    // depends on the instant.
+    // Allows for the checkpoint, the snapshot, and three more manifests after the checkpoint. The number of `closed/` objects that are read
+    // depends on the timing.
     let more = 10;
-    // Of each branch that there is by then: whether the log went on there.
+    // Each existing branch is checked for whether it is the successor of the source branch.
     let others = |branches: u64| 3 * branches;
     ensure!(large.branch <= small.branch + more + others(2), "a branch: {small:?}, {large:?}");
     ensure!(large.start <= small.start + more, "a start: {small:?}, {large:?}");
     ensure!(large.again <= small.again + more, "the next start: {small:?}, {large:?}");
-    // Just before, there are most: each manifest once, and once what replays the segments since the last snapshot.
+    // The count peaks just before a checkpoint: each manifest is read once, and the segments since the last snapshot are replayed once.
     ensure!(most.branch <= small.branch + 250 + others(1), "a branch: {small:?}, {most:?}");
     ensure!(most.start <= small.start + 250 + 2 * 64, "a start: {small:?}, {most:?}");
     ensure!(most.again <= small.again + 250 + 2 * 64, "the next start: {small:?}, {most:?}");

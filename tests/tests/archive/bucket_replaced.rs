@@ -1,5 +1,5 @@
-//! A bucket that is emptied under a running node, or that holds another cluster's archive all at once: nothing counts as
-//! archived in it, nothing local goes for it, nothing is written into it, and the node says why.
+//! The bucket of a running node is emptied, or replaced with another cluster's archive. The node must count nothing as archived in it,
+//! purge no local data, write nothing to it, and report the reason.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use tokio::runtime::Runtime;
 /// Every object of a bucket.
 type Objects = BTreeMap<Path, Bytes>;
 
-/// A bucket, and what is asked of it behind the node's back.
+/// Direct access to a bucket that bypasses the node.
 struct Behind {
     bucket: Bucket,
     runtime: Runtime,
@@ -40,7 +40,7 @@ impl Behind {
         })
     }
 
-    /// Makes the bucket hold these objects, and no others.
+    /// Replaces the contents of the bucket with `objects`.
     fn replace(&self, objects: &Objects) -> Result<()> {
         let store = self.bucket.store();
         self.runtime.block_on(async {
@@ -56,7 +56,7 @@ impl Behind {
     }
 }
 
-/// A node with two shards, of which streams use one.
+/// Returns the settings of a node with two shards: the catalog shard and one data shard.
 fn settings(data: &std::path::Path, bucket: &Bucket, age: &str) -> NodeSettings {
     NodeSettings::in_directory(data)
         .archive_in(bucket, "log")
@@ -75,7 +75,7 @@ fn append_archived(node: &NodeProcess, value: &str) -> Result<()> {
     Ok(())
 }
 
-/// An append that nothing could be archived for: it must say that it is there, and what to do.
+/// Checks that an `ack=archived` append fails with an unknown outcome, and reports that the record was appended but not archived.
 fn not_archived(node: &NodeProcess, value: &str) -> Result<()> {
     let (status, answer) = node.append("s", "ack=archived", value)?;
     ensure!(status == 504, "it was answered with {status} {answer}");
@@ -96,7 +96,7 @@ fn value(node: &NodeProcess, offset: u64) -> Result<String> {
     Ok(read["records"][0]["value"].as_str().with_context(|| format!("offset {offset}: {read}"))?.to_owned())
 }
 
-/// For each shard, the end of the archived history and the first index that is still local.
+/// Returns each shard's archive watermark and first local index.
 fn watermarks(node: &NodeProcess) -> Result<Vec<(u64, u64)>> {
     let status = node.admin_page("/status")?;
     let shards = status["shards"].as_array().context("the status has shards")?;
@@ -104,7 +104,7 @@ fn watermarks(node: &NodeProcess) -> Result<Vec<(u64, u64)>> {
     shards.iter().map(|shard| Ok((number(&shard["archived"])?, number(&shard["local_first"])?))).collect()
 }
 
-/// Waits until the node says everywhere that archiving fails, and each of `parts` about why.
+/// Waits until the archive status and the health check both report that archiving fails. The status errors must contain each of `parts`.
 fn wait_for_complaint(node: &mut NodeProcess, parts: &[&str]) -> Result<()> {
     let admin = node.admin_url();
     let get = |path: &str| -> Result<Value> {
@@ -145,7 +145,7 @@ fn nothing_counts_as_archived_in_an_emptied_bucket_and_nothing_local_goes() -> R
     let archive = behind.objects()?;
     behind.replace(&Objects::new())?;
     let before = watermarks(&node)?;
-    // Far more than is kept locally once it is archived.
+    // Append far more than local retention would keep if it were archived.
     for _ in 0..40 {
         let (status, answer) = node.append("s", "", "x".repeat(60_000))?;
         ensure!(status == 200, "appends go on: {status} {answer}");
@@ -171,7 +171,7 @@ fn nothing_counts_as_archived_in_an_emptied_bucket_and_nothing_local_goes() -> R
 fn nothing_is_archived_into_another_cluster_s_archive_that_took_the_place() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (behind, other) = (Behind::new()?, Behind::new()?);
-    // Nothing is archived unless it is asked for: both histories have as many manifests.
+    // The nodes archive only on request, so both archives get the same number of manifests.
     let mut node = settings(&directory.path().join("one"), &behind.bucket, "1h").start()?;
     let foreign = settings(&directory.path().join("two"), &other.bucket, "1h").start()?;
     append_archived(&node, "before")?;
@@ -192,7 +192,7 @@ fn nothing_is_archived_into_another_cluster_s_archive_that_took_the_place() -> R
 
     behind.replace(&foreign)?;
     let before = watermarks(&node)?;
-    // Nothing is left to archive, and still nothing is said about what the other archive holds.
+    // The flush must fail even with nothing left to archive, because it can't vouch for the contents of another cluster's archive.
     let (status, said) = flush(&node)?;
     ensure!(status == 503 && said.contains("this node's data belongs to archive"), "{status} {said}");
     not_archived(&node, "during")?;
@@ -208,7 +208,8 @@ fn nothing_is_archived_into_another_cluster_s_archive_that_took_the_place() -> R
     goes_on(&mut node, 0)
 }
 
-/// The archive is back: archiving goes on by itself, and everything is there, also after a crash.
+/// Checks that archiving resumes by itself once the archive is back, and that all records survive a crash. `large` is the number of 60 kB
+/// records.
 fn goes_on(node: &mut NodeProcess, large: u64) -> Result<()> {
     let (client, admin) = (node.client_url(), node.admin_url());
     let url = format!("{client}/v1/tenants/default/streams/s/records?ack=archived");

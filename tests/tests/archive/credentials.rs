@@ -1,5 +1,5 @@
-//! Credentials for the archive from every place that `aws-config` knows: each of them is asked as AWS has it, by the real
-//! program, and what it gives signs real requests.
+//! Archive credentials from every provider that `aws-config` supports. The real binary queries a mock of each AWS service, and signs real
+//! S3 requests with the credentials that it gets.
 
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
@@ -17,7 +17,7 @@ use self::service::{Answer, Asked, Service, json, xml};
 const HOUR: Duration = Duration::from_secs(3600);
 const ROLE: &str = "arn:aws:iam::123456789012:role/archive";
 
-/// `duramen-restore` on an archive in `bucket`: it finds no credentials but those that the test adds.
+/// Returns `duramen-restore` for an archive in `bucket`, with no credentials except those that the test adds.
 fn restore(bucket: &Bucket, home: &Path) -> Result<Tool> {
     Ok(Tool::restore(&bucket.archive_url("duramen"))?
         .variable("HOME", &home.display().to_string())
@@ -28,7 +28,7 @@ fn not_there(asked: &Asked) -> Answer {
     (404, format!("{} is not here", asked.target))
 }
 
-/// Instance metadata with one role.
+/// Returns a handler that mocks the instance metadata service of a machine with one role.
 fn metadata(credentials: String) -> impl Fn(&Asked) -> Answer + Send + Sync + 'static {
     move |asked: &Asked| match (asked.method.as_str(), asked.target.as_str()) {
         ("PUT", "/latest/api/token") => (200, "token-of-this-instance".to_owned()),
@@ -71,7 +71,7 @@ async fn a_virtual_machine_has_the_credentials_of_its_role_from_its_metadata() -
         .variable("AWS_EC2_METADATA_DISABLED", "false")
         .variable("AWS_EC2_METADATA_SERVICE_ENDPOINT", &service.url());
     tool.args(["check"]).succeed()?;
-    // A token of a session first (IMDSv2), the role's name, then its credentials: once for the six requests of a check.
+    // Expect the IMDSv2 session token, the role's name and the role's credentials, each fetched once for all six S3 requests of `check`.
     let asked = service.asked();
     let [token, name, role] = &asked[..] else { anyhow::bail!("{asked:#?}") };
     ensure!(token.method == "PUT" && token.header("x-aws-ec2-metadata-token-ttl-seconds") == "21600");
@@ -113,7 +113,7 @@ async fn a_person_who_logged_in_by_sso_has_the_credentials_of_the_profile() -> R
     let session = bucket.session()?;
     let service = Service::start(move |asked| match asked.target.as_str() {
         "/federation/credentials?role_name=archive&account_id=123456789012" => {
-            // Milliseconds since 1970; far away, since nothing here waits for it.
+            // The expiration is in milliseconds since 1970, and far in the future because this test does not cover expiry.
             let credentials = serde_json::json!({ "roleCredentials": {
                 "accessKeyId": session.access_key, "secretAccessKey": session.secret_key,
                 "sessionToken": session.token, "expiration": 4_000_000_000_000_u64,
@@ -130,7 +130,7 @@ async fn a_person_who_logged_in_by_sso_has_the_credentials_of_the_profile() -> R
         "[profile archive]\nsso_session = archive-session\nsso_account_id = 123456789012\nsso_role_name = archive\n\
          [sso-session archive-session]\nsso_region = us-east-1\nsso_start_url = https://example.com/start\n",
     )?;
-    // As `aws sso login` leaves it, under the SHA-1 of the session's name.
+    // `aws sso login` names this file after the SHA-1 of the session name.
     std::fs::write(
         cache.join("29e56aec553b0b69b6fdfa66704e708e536aa323.json"),
         r#"{ "accessToken": "of-a-login", "expiresAt": "2096-01-01T00:00:00Z", "region": "us-east-1",
@@ -186,7 +186,7 @@ async fn a_profile_has_keys_a_program_that_prints_them_or_a_role_to_assume() -> 
     Ok(())
 }
 
-/// As people set it who have a store of their own, and AWS for the rest.
+/// The usual setup for users who run their own object store and use AWS for everything else.
 #[test]
 fn the_endpoint_of_s3_alone_wins_over_that_of_all_services() -> Result<()> {
     let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
@@ -210,7 +210,7 @@ fn the_endpoint_of_s3_alone_wins_over_that_of_all_services() -> Result<()> {
     Ok(())
 }
 
-/// As stores have it that refuse the bucket in the path. The proxy shows what is asked of a host that does not exist.
+/// Some stores reject path-style requests. The mock acts as a proxy, which shows the requests for a host that does not exist.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_that_is_not_in_the_path_is_in_the_name_of_the_host() -> Result<()> {
     let service = Service::start(not_there).await?;
@@ -229,7 +229,7 @@ async fn a_bucket_that_is_not_in_the_path_is_in_the_name_of_the_host() -> Result
     Ok(())
 }
 
-/// Whoever renews keys need restart nothing.
+/// Rotating keys requires no restart.
 #[test]
 fn keys_that_the_store_refuses_are_looked_for_again_where_they_came_from() -> Result<()> {
     let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
@@ -243,7 +243,7 @@ fn keys_that_the_store_refuses_are_looked_for_again_where_they_came_from() -> Re
     let new = printed(value("AWS_ACCESS_KEY_ID"), value("AWS_SECRET_ACCESS_KEY"));
     std::fs::write(home.path().join("keys"), printed("OLD", "old"))?;
     std::fs::write(home.path().join("new"), new)?;
-    // Somebody puts the new ones there as soon as the old ones were read.
+    // Simulates a key rotation right after the old keys were read.
     std::fs::write(home.path().join("print"), "cat keys; cp new keys\n")?;
     std::fs::create_dir(home.path().join(".aws"))?;
     let process = format!("sh -c 'cd {} && . ./print'", home.path().display());
@@ -265,7 +265,7 @@ async fn credentials_that_expire_soon_are_asked_for_again() -> Result<()> {
     let asked = service.asked().len();
     ensure!(asked > 1, "they end within five minutes, and were asked for {asked} times");
 
-    // The first end soon, the second last: after those nobody asks any more.
+    // The first credentials expire soon and the second are long-lived, so there are no more requests after the second.
     let answers = [json(&first, Duration::from_secs(240))?, json(&second, HOUR)?];
     let count = std::sync::atomic::AtomicUsize::new(0);
     service.answer_with(move |_| {
@@ -295,7 +295,7 @@ async fn credentials_that_are_still_valid_outlast_the_service_that_gave_them() -
     let ran = tool.args(["check"]).run()?;
     ensure!(ran.code == 0, "{ran:#?}");
     ensure!(ran.stderr.contains("using the old ones until they expire"), "{ran:#?}");
-    // And not each request asks in vain.
+    // The failed refresh is not repeated for every S3 request.
     ensure!(service.asked().len() == 2, "{:#?}", service.asked());
     Ok(())
 }

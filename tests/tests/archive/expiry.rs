@@ -1,4 +1,5 @@
-//! Expiry with real parts: an S3 server, a node that never stops, and the programs. `simulation/tests/expiry.rs` has the mishaps.
+//! Archive expiry with a real S3 server, a continuously running node and the real binaries. The failure scenarios are in
+//! `simulation/tests/expiry.rs`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -28,7 +29,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const MINUTE: Duration = Duration::from_secs(60);
 const STREAMS: [&str; 2] = ["a", "b"];
 
-/// The machine's clock, and time that the test lets pass.
+/// The system clock, plus an offset that the test can advance.
 #[derive(Debug, Default)]
 struct Moved(SystemClock, AtomicU64);
 
@@ -52,13 +53,13 @@ impl Clock for Moved {
     }
 }
 
-/// Runs expiry daily from now on, with its floor never behind `last`; gives how many segments were deleted.
+/// Runs expiry on ten simulated days, with the retention horizon no later than `last`. Returns the number of deleted segments.
 pub fn expire_through(url: &str, last: HybridTime) -> Result<u64> {
     tokio::runtime::Runtime::new()?.block_on(async {
         let clock = Arc::new(Moved::default());
         let store =
             Store::open(url, &Default::default(), Arc::clone(&clock) as _, Random::from_system()).await?;
-        // Days that an earlier call let pass don't count again.
+        // Resume from the simulated time that an earlier call reached, because the same days don't count twice.
         clock.pass(
             Floor::newest(&store).await?.map_or(Duration::ZERO, |floor| floor.written.since(clock.now())),
         );
@@ -75,7 +76,7 @@ pub fn expire_through(url: &str, last: HybridTime) -> Result<u64> {
     })
 }
 
-/// Skips the pauses of retention until it has trimmed everything.
+/// Fast-forwards through the retention task's sleeps until it has trimmed every stream completely.
 async fn trimmed(node: &Node) -> Result<()> {
     for name in STREAMS {
         for look in 0.. {
@@ -147,7 +148,7 @@ async fn after_ten_weeks_the_archive_stands_still_and_its_window_restores() -> R
         let options = HydrateOptions { copy: true, ..HydrateOptions::new(NodeId::new(1)) };
         duramen_restore::hydrate(&store, &main, &Target::Time(time), copy.path(), &options).await?;
         let node = Node::start_in(environment(), &config).await?;
-        // Its retention may trim at once.
+        // Read as of `time`, because the restored node's retention may trim immediately.
         let found = observe::as_of(&node, time, STREAMS.map(String::from)).await?;
         for name in STREAMS {
             let written = today.iter().filter(|record| record.0 <= time && record.1 == name);
@@ -183,7 +184,7 @@ fn an_operator_is_asked_first_and_everybody_is_told_what_has_expired() -> Result
     ctl("stream trim clicks 6")?;
     ctl("archive flush")?;
 
-    // Before anything expires, a restore fetches only what it needs, and that is enough.
+    // Even before anything expires, a restore fetches only the segments that it needs, and serves reads from those alone.
     let needed = |target| {
         anyhow::Ok(
             json(restore(&format!("plan --json {target}")).succeed()?)?["shards"][1]["reach"]["segments"]
@@ -236,14 +237,14 @@ fn an_operator_is_asked_first_and_everybody_is_told_what_has_expired() -> Result
             .context("no floor")
     })?;
 
-    // As from a bucket's old versions.
+    // Put the expired objects back, as an operator would from a versioned bucket.
     restore("plan --target-name then --ignore-floor").fail(3, &["/segments/"])?;
     duramen_tests::run(Command::new("cp").arg("-r").arg(backup.join("main")).arg(&archive))?;
     ensure!(restore("export clicks --target-name then --ignore-floor").succeed()?.lines().count() == 2);
     Ok(())
 }
 
-/// A node with one shard, its archive in a directory, and some segments with snapshots behind them.
+/// A node with one data shard and a directory archive that holds a few segments, each followed by a snapshot.
 struct Small {
     node: NodeProcess,
     archive: PathBuf,
@@ -276,7 +277,8 @@ impl Small {
         Ok(Tool::archiver(&self.url)?.line("expire").line(line))
     }
 
-    /// A run on a machine whose clock is so many days ahead, which may put the floor at the beginning of its window.
+    /// Runs expiry with a clock that is `days` ahead. `FloorIs::Typed` sets the retention horizon to the start of the window, like
+    /// `--floor`.
     fn expire_ahead(&self, days: u32, window: Duration, floor: FloorIs) -> Result<Report> {
         tokio::runtime::Runtime::new()?.block_on(async {
             let clock = Arc::new(Moved::default());

@@ -1,4 +1,4 @@
-//! The archive beside a log that a crash takes back, and beside a clock that is set back.
+//! Checkpoints and the archive stay consistent with the log after a power cut, or after the clock is set back.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ async fn a_checkpoint_is_never_ahead_of_what_a_power_cut_leaves() -> Result<()> 
     config.cluster.shards = Some(1);
     config.wal.checkpoint_bytes = bytesize::ByteSize::mib(1);
     config.wal.fsync = Fsync::Interval;
-    // As good as never.
+    // Effectively never.
     config.wal.fsync_interval = Duration::from_secs(3600);
     let start = || {
         let environment = Environment { disk: Arc::new(disk.of_process()), ..Environment::machine() };
@@ -56,7 +56,7 @@ async fn the_archive_is_never_ahead_of_what_a_power_cut_leaves() -> Result<()> {
     config.cluster.shards = Some(1);
     config.wal.segment_size = bytesize::ByteSize::mib(1);
     config.wal.fsync = Fsync::Interval;
-    // As good as never.
+    // Effectively never.
     config.wal.fsync_interval = Duration::from_secs(3600);
     config.archive.url = Some(format!("file://{}", directory.path().join("archive").display()));
     let start = || {
@@ -80,7 +80,7 @@ async fn the_archive_is_never_ahead_of_what_a_power_cut_leaves() -> Result<()> {
     Ok(())
 }
 
-/// A clock that is set by hand.
+/// A wall clock that the test sets explicitly.
 #[derive(Debug)]
 struct SetClock(AtomicU64, SystemClock);
 
@@ -114,7 +114,7 @@ async fn a_branch_writes_after_its_cut_although_the_clock_is_set_back_before_its
     let (one, other) = (SimDisk::new(1), SimDisk::new(2));
     let node = start(&one, "main").await?;
     append(&node, "s", "first").await?;
-    // The round that closes it comes much later than the last change.
+    // The archive cycle that sets the closed timestamp runs long after the last write.
     clock.0.store(1_020_000_000_000, Ordering::Relaxed);
     node.archive_flush().await?;
     node.shutdown(Duration::from_secs(20)).await?;

@@ -1,4 +1,4 @@
-//! The S3 servers that other tests stand on keep what those tests take for granted.
+//! Checks that the test S3 servers provide the guarantees that other tests rely on.
 
 #![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
 
@@ -12,7 +12,7 @@ use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 
-/// The server of this run, and the in-process one where that is another.
+/// Returns the server of this run and a separate in-process server.
 fn servers() -> Vec<Arc<S3Server>> {
     vec![s3_server().unwrap(), Arc::new(S3Server::in_process().unwrap())]
 }

@@ -1,5 +1,5 @@
-//! A MinIO that is killed, stands still, comes back, comes back empty, or refuses what it allowed, under load: appends go on, the
-//! lag is reported, it is caught up with, and nothing is lost, doubled, or begun anew.
+//! MinIO outages under load: the server is killed, paused, restarted with or without its data, or revokes a permission. Appends continue,
+//! the lag is reported, and archiving catches up. No record is lost or duplicated, and no new archive is started.
 
 #![expect(clippy::disallowed_methods, reason = "a test takes a store's data away behind its back")]
 
@@ -14,9 +14,9 @@ use futures::TryStreamExt as _;
 use object_store::ObjectStore as _;
 use serde_json::Value;
 
-/// How far the archive is behind, as dashboards and alerts have it.
+/// The archive lag metric that dashboards and alerts use.
 const LAG: &str = "duramen_archive_lag_seconds";
-/// How often archiving was tried in vain.
+/// The counter of failed uploads.
 const ATTEMPTS: &str = "duramen_archive_uploads_total{result=\"failed\"";
 
 const STREAMS: [(&str, &str); 2] = [("quick", "local"), ("sure", "archived")];
@@ -35,7 +35,7 @@ fn settings(data: &std::path::Path, bucket: &Bucket) -> NodeSettings {
         .set("wal.reserve", "1MiB")
 }
 
-/// Waits until so many more records of a stream were acknowledged.
+/// Waits until `more` further records are acknowledged on the stream with the given index.
 fn wait_for(node: &mut NodeProcess, load: &Load, stream: usize, more: u64) -> Result<()> {
     let owed = load.acknowledged()[stream] + more;
     node.process().wait_until(Deadline::after_secs(90), || {
@@ -56,7 +56,7 @@ fn metric(admin: &str, name: &str) -> Result<f64> {
     values.reduce(f64::max).with_context(|| format!("there is no {name}"))
 }
 
-/// Waits until the node says that archiving fails, how long it has been, and each of `parts` about why.
+/// Waits until the node reports an archiving failure and a lag, with each of `parts` in its errors.
 fn wait_for_complaint(node: &mut NodeProcess, parts: &[&str]) -> Result<()> {
     let admin = node.admin_url();
     node.process().wait_until(Deadline::after_secs(90), || {
@@ -71,7 +71,7 @@ fn wait_for_complaint(node: &mut NodeProcess, parts: &[&str]) -> Result<()> {
     })
 }
 
-/// Waits until everything is archived again, and says so.
+/// Waits until a flush succeeds and the node no longer reports an archiving failure.
 fn wait_until_caught_up(node: &mut NodeProcess) -> Result<()> {
     let admin = node.admin_url();
     node.process().wait_until(Deadline::after_secs(120), || {
@@ -82,7 +82,7 @@ fn wait_until_caught_up(node: &mut NodeProcess) -> Result<()> {
     })
 }
 
-/// Everything is there once, in the node, after a crash of it, and in the archive, which verifies.
+/// Crashes and restarts the node, verifies the archive, and checks that both hold every acknowledged record exactly once.
 fn check(mut node: NodeProcess, bucket: &Bucket, load: Load) -> Result<Vec<Written>> {
     let written = load.stop()?;
     wait_until_caught_up(&mut node)?;
@@ -101,7 +101,7 @@ fn check(mut node: NodeProcess, bucket: &Bucket, load: Load) -> Result<Vec<Writt
     Ok(written)
 }
 
-/// A MinIO of its own, or none where this run has none.
+/// Starts a dedicated MinIO with a bucket. Returns `None` if this run doesn't start MinIO servers.
 fn minio() -> Result<Option<(Arc<S3Server>, Bucket)>> {
     let Some(server) = S3Server::minio()? else { return Ok(None) };
     let server = Arc::new(server);
@@ -118,7 +118,7 @@ fn a_minio_that_is_killed_or_stands_still_under_load_is_caught_up_with() -> Resu
     wait_for(&mut node, &load, 1, 2)?;
     for round in 0..3 {
         if round == 1 {
-            // Connections are taken, and nothing is answered.
+            // A paused server accepts connections but never responds.
             server.signal(Signal::Stop)?;
         } else {
             server.kill()?;
@@ -155,7 +155,7 @@ fn a_minio_that_comes_back_without_its_data_is_refused_and_the_old_one_caught_up
     server.make_bucket(bucket.name())?;
     wait_for_complaint(&mut node, &["there is no archive at s3://", "check the URL and its prefix"])?;
     let (archived, admin) = (load.acknowledged()[1], node.admin_url());
-    // It has tried again, and not only been asked.
+    // Wait for several upload retries, so that the checks below cover real attempts to write.
     let attempts = metric(&admin, ATTEMPTS)? + 3.0;
     node.process().wait_until(Deadline::after_secs(90), || {
         ensure!(metric(&admin, ATTEMPTS)? >= attempts, "archiving is not tried again");
@@ -202,7 +202,7 @@ fn a_permission_that_is_lost_under_load_and_given_back_is_caught_up_with() -> Re
     Ok(())
 }
 
-/// What the archive lacks is no less for a restart, whichever way the node ended; and no more than since the last round.
+/// The reported lag survives a restart, whether graceful or not, and reaches back no further than the last archive cycle.
 #[test]
 fn a_node_that_starts_while_its_store_is_away_says_how_much_is_not_archived_and_how_old_that_is() -> Result<()>
 {
@@ -245,7 +245,7 @@ fn a_node_that_starts_while_its_store_is_away_says_how_much_is_not_archived_and_
         let bytes = status["lag_bytes"].as_u64().context("it has a lag")?;
         ensure!((100_000..300_000).contains(&bytes), "gracefully: {gracefully}: {status}");
         ensure!(status["shards"][1]["archived"].is_null(), "where the archive ends can't be known: {status}");
-        // As DuramenArchiveLagAge has it; and it goes on growing.
+        // The lag passes the threshold of the DuramenArchiveLagAge alert, and keeps growing.
         for at_least in [5.0 * SEGMENT_AGE, least + 2.0] {
             node.process().wait_until(Deadline::after_secs(60), || {
                 let lag = metric(&admin, LAG)?;

@@ -1,4 +1,4 @@
-//! Objects that a killed archiver left: found, removed when told to, and nothing else with them.
+//! Orphaned objects that a killed archiver left behind are listed, and deleted on request. No other object is deleted.
 
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -20,7 +20,7 @@ fn segments(archive: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// A segment of the same entries under another id, as an upload leaves it whose manifest was never written; `end` as given.
+/// Copies a segment under another id, simulating an upload whose manifest was never written. `end` overrides the end index in its name.
 fn leave(segment: &Path, end: Option<u64>) -> Result<PathBuf> {
     let name = segment.file_name().and_then(|name| name.to_str()).context("a name")?;
     let (first, rest) = name.split_once('-').context("first")?;
@@ -73,7 +73,7 @@ fn orphans_are_deleted_while_others_archive_and_restore_and_nothing_of_theirs_go
     const ROUNDS: usize = 25;
     let directory = tempfile::tempdir()?;
     let archive = directory.path().join("archive");
-    // Long enough for orphans to be looked for while a segment has no manifest yet.
+    // Delay each manifest, so that orphan scans see segments that have no manifest yet.
     let mut node =
         node(directory.path(), &archive).variable("FAILPOINTS", "upload.verified=sleep(200)").start()?;
     let url = format!("file://{}", archive.display());

@@ -1,6 +1,6 @@
-//! An object store that takes requests and never answers, or refuses them, holds up nobody for long.
+//! An object store that hangs or rejects requests never blocks a client or a node for long.
 //!
-//! The clock goes on whenever nothing else happens: minutes of waiting take no time.
+//! Most tests pause Tokio's clock, which then advances whenever the runtime is idle, so minutes of waiting take no real time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use tonic::transport::Channel;
 
 use crate::embedded::append;
 
-/// Goes with the runtime's clock.
+/// A clock that follows Tokio's time.
 #[derive(Debug)]
 struct TestClock(Instant);
 
@@ -37,7 +37,7 @@ impl Clock for TestClock {
     }
 }
 
-/// A node whose stream `old` is in the archive only, behind its ports, and a store that has just fallen silent.
+/// Starts a serving node whose stream `old` exists only in the archive, and then makes every store request hang.
 async fn start() -> Result<(Node, Serving, LogClient<Channel>)> {
     let clock = Arc::new(TestClock(Instant::now()));
     let objects = Arc::new(FaultyStore::new(Arc::new(InMemory::new()), 1));
@@ -122,7 +122,7 @@ async fn a_list_of_cursors_is_held_up_once() -> Result<()> {
     Ok(())
 }
 
-/// A log is not down for its archive: only a store that shows that it holds another one keeps a node from starting.
+/// A store outage must not take the log down. An established node fails to start only if the store holds a different archive.
 #[tokio::test(start_paused = true)]
 async fn a_node_starts_whatever_its_store_refuses_and_archives_once_it_is_well() -> Result<()> {
     let clock: Arc<dyn Clock> = Arc::new(TestClock(Instant::now()));
@@ -158,8 +158,8 @@ async fn a_node_starts_whatever_its_store_refuses_and_archives_once_it_is_well()
         node.shutdown(Duration::from_secs(60)).await?;
     }
 
-    // A node that was stopped between writing down its branch and taking it: another one may have the branch by now, and nothing that
-    // it took in the meantime could ever be archived.
+    // The exception is a node that stopped after recording its branch but before claiming it. Another node may own the branch by now, in
+    // which case nothing that this node accepted could ever be archived.
     let world = World::new(3);
     let directory = DataDir::open(Arc::new(world.disk.clone()), &config.node.data)?;
     directory.bind(&NodeDescription {
@@ -181,7 +181,7 @@ async fn a_node_starts_whatever_its_store_refuses_and_archives_once_it_is_well()
     Ok(())
 }
 
-/// What a restore downloaded is read without the archive: before the first start and later, now and as of before.
+/// Hydrated data is readable without the archive, on the first start and after a restart, both in current and in `as_of` reads.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hydrated_directory_starts_and_serves_what_it_holds_while_its_store_is_away() -> Result<()> {
     let directory = tempfile::tempdir()?;

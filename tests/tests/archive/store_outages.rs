@@ -1,4 +1,4 @@
-//! What a node says of its archive while the store fails, and after.
+//! The archive status that a node reports during and after a store outage.
 
 #![expect(clippy::disallowed_methods, reason = "a test takes a store away behind the node's back")]
 
@@ -20,7 +20,7 @@ fn an_archive_that_works_again_is_not_called_failing_although_nothing_more_is_ap
         ureq::Agent::config_builder().timeout_global(Some(Duration::from_secs(60))).build().new_agent();
     agent.post(&records).send("before")?;
 
-    // Segments and manifests can be written, and what closes the shards can't.
+    // Segments and manifests can still be written, but closed timestamps can't.
     let closed = directory.path().join("archive/main/closed");
     let away = directory.path().join("closed.away");
     node.process().wait_until(Deadline::after_secs(60), || Ok(std::fs::rename(&closed, &away)?))?;
@@ -55,7 +55,8 @@ fn failing(agent: &ureq::Agent, metrics: &str, wanted: &str) -> Result<()> {
     Ok(())
 }
 
-/// It has nothing to archive and no round to come, so only asking the store tells; Prometheus asks the node for metrics alone.
+/// An idle node runs no archive cycle, so only the periodic store check can detect the outage. Like Prometheus, the test polls only
+/// `/metrics`.
 #[test]
 fn an_idle_node_says_that_its_store_is_gone_and_that_it_is_back() -> Result<()> {
     let directory = tempfile::tempdir()?;
@@ -91,7 +92,7 @@ fn an_idle_node_says_that_its_store_is_gone_and_that_it_is_back() -> Result<()> 
     Ok(())
 }
 
-/// A disk that is unmounted under a node leaves nothing, or an empty mount point, where its archive was.
+/// Simulates an unmounted archive disk, which leaves either no directory or an empty mount point.
 #[test]
 fn nothing_counts_as_archived_while_the_archive_is_gone_and_nothing_local_goes() -> Result<()> {
     for mount_point in [false, true] {

@@ -1,5 +1,5 @@
-//! Two archivers of one branch at once, as when a data directory was copied and both copies run: one of them wins, the other
-//! says why it can't go on and what to do, what either calls archived is in the archive, and the archive verifies.
+//! Two archivers write one branch at once, as when a data directory was copied and both copies run. One wins, and the other reports why it
+//! stopped and what to do. Every record that either acknowledged as archived is in the archive, and the archive passes verification.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use duramen_tests::{Bucket, Deadline, NodeProcess, NodeSettings, Tool, agent, co
 use duramen_types::{ShardId, StreamName, TenantName, shard_of};
 use serde_json::Value;
 
-/// What whoever lost is told.
+/// The parts of the error message that the losing archiver reports.
 const TOLD: [&str; 3] = ["another node archives", "copy of this data directory", "duramen-restore hydrate"];
 
 fn settings(data: &Path, bucket: &Bucket) -> NodeSettings {
@@ -26,7 +26,7 @@ fn append(node: &NodeProcess, stream: &str, ack: &str, value: &str) -> Result<()
     Ok(())
 }
 
-/// A node's directory and a copy of it, of which some is archived.
+/// Creates a data directory with three archived records, copies it, and returns the settings for both directories.
 fn twins(directory: &Path, bucket: &Bucket) -> Result<[NodeSettings; 2]> {
     let (one, two) = (directory.join("one"), directory.join("two"));
     let mut node = settings(&one, bucket).start()?;
@@ -38,7 +38,7 @@ fn twins(directory: &Path, bucket: &Bucket) -> Result<[NodeSettings; 2]> {
     Ok([settings(&one, bucket), settings(&two, bucket)])
 }
 
-/// Appends until `count` records are archived, or one is not; which were.
+/// Appends up to `count` records with `ack=archived`, stopping at the first failure. Returns the acknowledged values.
 fn append_archived(node: &NodeProcess, name: &str, count: usize) -> Vec<String> {
     let mut archived = Vec::new();
     for number in 0..count {
@@ -51,7 +51,8 @@ fn append_archived(node: &NodeProcess, name: &str, count: usize) -> Vec<String> 
     archived
 }
 
-/// Waits until the node says so everywhere; appends to `stream` meanwhile, because it looks around when it has something to archive.
+/// Waits until the status, metrics and health all report the conflict. Keeps appending to `stream`, because a node checks for a competing
+/// writer when it has something to archive.
 fn wait_until_told(node: &mut NodeProcess, stream: &str, told: &[&str]) -> Result<()> {
     let (admin, clients) = (node.admin_url(), node.client_url());
     node.process().wait_until(Deadline::after_secs(60), || {
@@ -70,7 +71,7 @@ fn wait_until_told(node: &mut NodeProcess, stream: &str, told: &[&str]) -> Resul
     })
 }
 
-/// What the archive holds of the stream, after it was verified.
+/// Verifies the archive and returns the archived values of the stream `orders`.
 fn archived(bucket: &Bucket) -> Result<Vec<String>> {
     let restore = || Tool::restore(&bucket.archive_url("log")).map(|tool| tool.bucket(bucket));
     restore()?.line("verify --full").succeed()?;
@@ -114,7 +115,7 @@ fn of_two_nodes_on_copies_of_one_directory_one_archives_and_the_other_says_why_i
     expected.push("the winner goes on".to_owned());
     ensure!(archived(&bucket)? == expected, "the archive holds {:?}", archived(&bucket)?);
 
-    // After a restart it meets an archive that is ahead of it, or beside it.
+    // On restart, the loser finds an archive that is ahead of its log or has diverged from it.
     loser.kill_9()?;
     let refused = loser.start_again().err().context("it starts on a history that is not its own")?;
     ensure!(format!("{refused:#}").contains("duramen-restore hydrate"), "{refused:#}");
@@ -128,7 +129,7 @@ fn an_archiver_that_is_run_on_a_copy_while_its_node_goes_on_does_not_archive_ano
     let directory = tempfile::tempdir()?;
     let bucket = Bucket::create()?;
     let [one, two] = twins(directory.path(), &bucket)?;
-    // The copy has something that is archived nowhere.
+    // Give the copy a record that is not archived.
     let mut copied = two.set("archive.segment_age", "1h").start()?;
     append(&copied, "orders", "local", "only in the copy")?;
     copied.kill_9()?;
@@ -174,7 +175,8 @@ fn two_nodes_that_archive_different_shards_find_out_and_nothing_archived_is_lost
         let exported = exported.line("export --latest-per-shard").args([stream.as_str()]).succeed()?;
         ensure!(exported.contains("one or the other has it"), "{stream}: {exported}");
     }
-    // Until it knows of the other, each closes the shard that the other archives, with nothing in it.
+    // Until it detects the other node, each node publishes closed timestamps that omit the other's records. Only those may fail
+    // verification.
     let verified = Tool::restore(&bucket.archive_url("log"))?.bucket(&bucket).line("verify --full").run()?;
     let said = format!("{}{}", verified.stdout, verified.stderr);
     let found = said.lines().filter(|line| line.starts_with("main/") && !line.starts_with("main/closed/"));

@@ -1,8 +1,8 @@
-//! What people get wrong, one test for each: the message says what happened, where, and what to do.
+//! Common user mistakes, with one test each. Every error message must say what happened, where, and what to do.
 //!
-//! All goes through what a person touches: `duramenctl`, HTTP, gRPC, and the programs' command lines.
-//! More of the same, closer to where it is decided: names in `crates/types`, record batches in `crates/types/src/batch`,
-//! configuration files in `crates/config`, data directories in `crates/wal/src/datadir`.
+//! These tests use only public interfaces: `duramenctl`, HTTP, gRPC and the command lines of the other binaries. Unit tests cover more
+//! cases: names in `crates/types`, record batches in `crates/types/src/batch`, configuration files in `crates/config`, and data directories
+//! in `crates/wal/src/datadir`.
 
 mod archives;
 mod directories;
@@ -25,12 +25,12 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tonic::transport::Channel;
 
-/// A node with a directory as its archive, and everything that can be asked of it.
+/// A node with a directory archive, and clients for all of its interfaces.
 struct Asked {
     node: NodeProcess,
     runtime: Runtime,
     log: LogClient<Channel>,
-    /// Has the node's `data` and its `archive`.
+    /// Contains the node's `data` and `archive` directories.
     directory: TempDir,
 }
 
@@ -62,11 +62,12 @@ impl Asked {
         Ok(Tool::restore(&self.archive_url())?.line(line))
     }
 
-    /// The status and the body of a request; a path that does not begin with `/v1` is one of the tenant `default`.
+    /// Sends an HTTP request and returns the status and body. A path that does not begin with `/v1` is relative to the streams of the
+    /// tenant `default`.
     fn http(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Result<(u16, Value)> {
         let above = if path.starts_with("/v1") { "" } else { "/v1/tenants/default/streams" };
         let url = format!("{}{above}{path}", self.node.client_url());
-        // A stream of events that should have been refused never ends.
+        // The timeout is needed because an event stream that is wrongly accepted never ends.
         let agent = ureq::Agent::config_builder().http_status_as_error(false);
         let agent = agent.timeout_global(Some(Duration::from_secs(30))).build().new_agent();
         let request = tonic::codegen::http::Request::builder().method(method).uri(url);
@@ -77,7 +78,7 @@ impl Asked {
         Ok((status, if text.is_empty() { Value::Null } else { serde_json::from_str(&text)? }))
     }
 
-    /// An HTTP request that is refused in the one shape; gives the error.
+    /// Checks that an HTTP request is rejected with the standard error body, and returns the error.
     fn http_refused(
         &self,
         (method, path): (&str, &str),
@@ -96,7 +97,7 @@ impl Asked {
         Ok(error.clone())
     }
 
-    /// A gRPC call that is refused; gives the error.
+    /// Checks that a gRPC call is rejected, and returns the error details.
     fn grpc_refused<T: std::fmt::Debug>(
         &mut self,
         call: impl AsyncFnOnce(&mut LogClient<Channel>) -> Result<tonic::Response<T>, tonic::Status>,
@@ -114,7 +115,7 @@ impl Asked {
     }
 }
 
-/// An append of one record.
+/// Builds a request that appends one record.
 fn append(tenant: &str, stream: &str, value: impl Into<Vec<u8>>) -> v1::AppendRequest {
     let record = v1::Record { value: Some(value.into().into()), ..v1::Record::default() };
     v1::AppendRequest {
@@ -125,7 +126,7 @@ fn append(tenant: &str, stream: &str, value: impl Into<Vec<u8>>) -> v1::AppendRe
     }
 }
 
-/// A read of a stream from a place.
+/// Builds a request that reads a stream from the given position.
 fn read(stream: &str, from: v1::read_request::From) -> v1::ReadRequest {
     v1::ReadRequest { stream: stream.to_owned(), from: Some(from), ..v1::ReadRequest::default() }
 }

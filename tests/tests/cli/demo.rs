@@ -21,7 +21,7 @@ fn the_demo_needs_nothing_and_every_comparison_holds() {
     assert!(said.contains("every comparison held"), "{said}");
 }
 
-/// The sums that the demo says its records have, or the program `cksum` of what was read.
+/// Extracts the `cksum` results (checksum and length) that follow `before` on each line of the output.
 fn sums(said: &str, before: &str) -> Vec<String> {
     let of = |line: &str| {
         let sum = line.split_once(before)?.1;
@@ -31,7 +31,7 @@ fn sums(said: &str, before: &str) -> Vec<String> {
     said.lines().filter_map(of).collect()
 }
 
-/// Types every command that the demo printed, in their order, each in a terminal of its own where the demo says so.
+/// Runs every command that the demo printed, in order. Nodes run in the background, in place of a separate terminal.
 ///
 /// Only the ports differ, because other tests run at the same time.
 fn type_all(said: &str, directory: &Path) -> String {
@@ -81,7 +81,7 @@ fn replay(keep: &Path, arguments: &[&str]) -> String {
     let (demo, hand) = (sums(&said, "cksum: "), sums(&by_hand, ""));
     // Read back, as of the instant before, on the branch, and after the disaster.
     assert!(demo.len() == 4 && demo[0] == demo[1] && demo[0] == demo[2] && demo[0] != demo[3], "{said}");
-    // The records were appended a second time to what was left, so the first sum is another, and what is rebuilt has them twice too.
+    // The replay appends the records again to the kept data, so its first and last checksums cover them twice and differ from the demo's.
     assert_eq!(hand.get(1..3), demo.get(1..3), "by hand:\n{by_hand}\nthe demo:\n{said}");
     assert_eq!(hand.len(), 4, "by hand:\n{by_hand}");
     assert!(by_hand.contains("no damage"), "{by_hand}");

@@ -1,4 +1,4 @@
-//! Messages that a person acts on: each says what is there, and what to do.
+//! Messages that a user acts on. Each one describes the current state and what to do next.
 
 use anyhow::{Context, Result, ensure};
 use duramen_tests::{NodeProcess, NodeSettings, Tool};
@@ -99,7 +99,7 @@ fn a_directory_that_was_restored_says_from_where_and_when() -> Result<()> {
     }
     let json: Value = serde_json::from_str(&doctor()?.args(["--json"]).succeed()?)?;
     ensure!(json["restored"]["parent"] == "main" && json["restored"]["activated"] == true, "{json}");
-    // As it is before a restore has finished.
+    // Simulate a restore that has not finished.
     std::fs::remove_file(to.join("activated.json"))?;
     doctor()?.fail(3, &[])?;
     let said = doctor()?.run()?.stdout;
@@ -163,7 +163,7 @@ fn where_two_nodes_wrote_a_restore_asks_for_the_branch_and_changes_nothing() -> 
     ensure!(said["error"]["branches"][1]["branch"] == drilled.as_str(), "{said}");
     ensure!(!at("new").exists() && restore("list --json")?.succeed()? == before, "something was changed");
 
-    // Those that only read say it, and go on.
+    // Read-only commands print a warning and continue.
     let ran = restore("plan --latest --json")?.run()?;
     let plan: Value = serde_json::from_str(&ran.stdout)?;
     ensure!(ran.code == 0 && plan["branch"] == "main" && ran.stderr.contains(&lines[0]), "{ran:?}");
@@ -173,14 +173,14 @@ fn where_two_nodes_wrote_a_restore_asks_for_the_branch_and_changes_nothing() -> 
     let verdicts = [&verified["verdict"]["branch"], &verified["others"][0]["verdict"]["branch"]];
     ensure!(verdicts == ["main", drilled.as_str()], "{verified}");
 
-    // A name that is typed is that branch, and what the surroundings name is a place to begin at.
+    // `--branch` selects exactly that branch. `DURAMEN_BRANCH` only names the branch at which the search for a successor starts.
     let ran = restore("plan --latest --json --branch main")?.run()?;
     ensure!(ran.stderr.is_empty() && serde_json::from_str::<Value>(&ran.stdout)? == plan, "{ran:?}");
     let report = hydrate("new", "hydrate --latest --json")?.variable("DURAMEN_BRANCH", &drilled).succeed()?;
     let report: Value = serde_json::from_str(&report)?;
     ensure!(report["plan"]["branch"] == drilled.as_str(), "{report}");
 
-    // Without the first description none of them can be read: that is to be mended, and no question helps.
+    // Without the root branch's description, no branch can be read. That is corruption, and naming a branch would not help.
     std::fs::remove_file(archive.join("branches/main.json"))?;
     let broken = ["no branch of this archive can be read", "branches/main.json is missing"];
     hydrate("other", "hydrate --latest")?.fail(3, &broken)?;

@@ -1,4 +1,4 @@
-//! What all four programs have in common: version, help with exit codes, completions, and quiet ends.
+//! Behaviour that all four binaries share: version, help with exit codes, completions, and a quiet exit on a closed pipe.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::PathBuf;
@@ -93,7 +93,7 @@ fn every_program_gives_completions_for_every_shell() -> Result<()> {
     Ok(())
 }
 
-/// Reads one line of a program's output and closes it, as `head -1` does; gives its exit code and standard error.
+/// Reads one line of a command's output and closes the pipe, as `head -1` does. Returns the exit code and standard error.
 fn first_line_only(command: &mut Command) -> Result<(Option<i32>, String)> {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let mut line = String::new();

@@ -1,4 +1,4 @@
-//! `duramenctl` and a node that takes connections and never answers.
+//! `duramenctl` against a node that accepts connections but never responds.
 
 use std::net::TcpListener;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use duramen_tests::{Ran, Tool, programs};
 use duramen_types::{Clock as _, SystemClock};
 
-/// Takes every connection, and keeps it without a word for as long as the test runs.
+/// Starts a listener that accepts every connection and keeps it open without responding. Returns its URL.
 fn mute() -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;

@@ -1,4 +1,4 @@
-//! Leaders die or stand still under load.
+//! Leaders are killed or paused under load.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,10 +13,10 @@ use tokio::task::JoinHandle;
 
 use super::{Cluster, client, read_all, record};
 
-/// From one kill to the next, at least.
+/// The minimum time between two kills.
 const KILL_EVERY: Duration = Duration::from_secs(2);
 
-/// Idempotent producers, each of which counts upwards in a stream of its own.
+/// Idempotent producers, each of which appends consecutive numbers to its own stream.
 struct Producers {
     runtime: Runtime,
     stop: Arc<AtomicBool>,
@@ -51,7 +51,7 @@ impl Producers {
         Ok(Self { runtime, stop, each })
     }
 
-    /// Waits until each has got some more acknowledgements, or has failed.
+    /// Waits until every producer has received several more acknowledgements, or has failed.
     fn go_on(&self) -> Result<()> {
         let count = |producer: &Producer| producer.acknowledged.load(Ordering::Relaxed);
         let before: Vec<usize> = self.each.iter().map(count).collect();
@@ -67,7 +67,7 @@ impl Producers {
         })
     }
 
-    /// Stops them; each node has each record once.
+    /// Stops the producers, and checks that every node serves each record exactly once.
     fn check(self, cluster: &Cluster) -> Result<()> {
         self.stop.store(true, Ordering::Relaxed);
         for Producer { stream, acknowledged, task } in self.each {
@@ -89,7 +89,7 @@ fn led(node: &NodeProcess) -> usize {
     status["shards"].as_array().into_iter().flatten().filter(|shard| shard["leader"] == true).count()
 }
 
-/// `DURAMEN_TEST_KILLS=60 DURAMEN_TEST_LEASE=250ms` plays it for two minutes, on a machine that does nothing else.
+/// `DURAMEN_TEST_KILLS=60 DURAMEN_TEST_LEASE=250ms` runs this for two minutes, and needs an otherwise idle machine.
 #[test]
 fn whoever_leads_most_is_killed_and_each_record_is_there_once() -> Result<()> {
     let bucket = Bucket::create()?;
@@ -115,7 +115,7 @@ fn whoever_leads_most_is_killed_and_each_record_is_there_once() -> Result<()> {
 #[test]
 fn a_leader_that_stands_still_is_replaced_and_follows_when_it_goes_on() -> Result<()> {
     let mut cluster = Cluster::of_three()?;
-    // Clients go to the first node that they are told of.
+    // Clients connect to the first node in their list.
     let leader = cluster.leader()?;
     cluster.nodes.swap(0, leader);
     let producers = Producers::start(&cluster.urls(), 2)?;

@@ -1,4 +1,4 @@
-//! `local` appends to real processes.
+//! Appends with `ack=local` on a cluster of real processes.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ fn read(cluster: &Cluster, stream: &str) -> Result<Vec<String>> {
     Deadline::after_secs(60).wait(|| runtime.block_on(read_all(&cluster.urls(), &stream)))
 }
 
-/// A provisional answer is certain only where no follower can be faster than the leader.
+/// The followers are paused, because an acknowledgement is certain to be provisional only if no follower can be faster than the leader.
 #[test]
 fn only_who_says_local_is_answered_without_the_followers() -> Result<()> {
     let mut cluster = Cluster::with(|node| {
@@ -43,7 +43,8 @@ fn only_who_says_local_is_answered_without_the_followers() -> Result<()> {
     Ok(())
 }
 
-/// Each leader goes on alone for a moment, and is killed. `DURAMEN_TEST_KILLS` says how many; the last one's disk is lost.
+/// In each round, the leader briefly accepts appends without followers and is then killed. `DURAMEN_TEST_KILLS` sets the number of rounds.
+/// The last leader's disk is lost.
 #[test]
 fn each_acknowledged_record_is_in_its_stream_or_rescued_or_reported() -> Result<()> {
     let mut cluster = Cluster::of_three()?;
@@ -64,7 +65,7 @@ fn each_acknowledged_record_is_in_its_stream_or_rescued_or_reported() -> Result<
         };
         (0..10).try_for_each(|_| append().map(drop))?;
         followers.iter_mut().try_for_each(NodeProcess::kill_9)?;
-        // On a busy machine the lease may be over before the last, and the round doesn't count.
+        // On a busy machine the lease may expire before the last append. Such a round doesn't count.
         displacing += usize::from(append()? && append()? && append()?);
         leader.kill_9()?;
         // Neither is ready without the other.
@@ -113,7 +114,7 @@ fn each_acknowledged_record_is_in_its_stream_or_rescued_or_reported() -> Result<
     Ok(())
 }
 
-/// Nothing here is idempotent, so nothing can hide an unknown outcome. The lease is so long that no leader changes by itself.
+/// The appender is not idempotent, so no retry can hide an unknown outcome. The long lease prevents unplanned leader changes.
 #[test]
 fn a_plain_appender_finds_the_leader_and_outlasts_a_rolling_restart() -> Result<()> {
     let mut cluster = Cluster::with(|node| node.set("cluster.lease", "5s"))?;

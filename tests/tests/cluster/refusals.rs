@@ -1,4 +1,4 @@
-//! Nodes that don't fit their cluster say what to do, and harm nobody.
+//! A node whose settings or data don't match its cluster reports what to do, and does not disturb the cluster.
 
 use anyhow::{Result, ensure};
 use duramen_tests::{Deadline, NodeSettings, copy_directory, free_addresses};
@@ -51,7 +51,7 @@ fn a_node_that_does_not_fit_is_refused_and_the_cluster_goes_on() -> Result<()> {
     copy_directory(cluster.nodes[2].data(), &root.join("copy"))?;
     cluster.nodes[2].start_again()?;
     cluster.wait_until_healthy(2)?;
-    // The directory says that it is a cluster's, where the settings don't.
+    // The data directory records that the node is a cluster member, even though the settings don't.
     is_refused(alone("copy", "archive").set("wal.fsync", "interval"), &["wal.fsync", "always"])?;
     is_refused(fourth("copy"), &["copy", ".lost"])?;
 

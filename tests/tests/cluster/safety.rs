@@ -1,4 +1,4 @@
-//! Corruption and truthful status on real processes.
+//! Corruption handling and accurate status reporting on real processes.
 
 #![expect(clippy::disallowed_methods, reason = "the tests corrupt and replace files on purpose")]
 
@@ -16,7 +16,7 @@ use crate::cluster::Cluster;
 
 const LAST: &str = "the last acknowledged record";
 
-/// A node that may not get ready, with an admin port that is known beforehand.
+/// A node that may never become ready, with an admin port that is chosen in advance.
 struct Unready {
     process: Process,
     admin: String,
@@ -69,7 +69,7 @@ fn read(cluster: &Cluster, at: usize) -> Result<String> {
     Deadline::after_secs(60).wait(|| Tool::ctl(&cluster.nodes[at])?.line("read orders").succeed())
 }
 
-/// Only the first two nodes have [`LAST`], and all three are down.
+/// Returns a cluster whose three nodes are all down, and in which only the first two have [`LAST`].
 fn acknowledged_by_two() -> Result<Cluster> {
     let mut cluster = Cluster::with(|settings| settings.set("archive.segment_age", "10m"))?;
     append(&cluster, 0, "first")?;
@@ -155,7 +155,7 @@ fn accept_tail_loss_resumes_and_is_audited() -> Result<()> {
     suspect.ctl("health --degraded-ok --wait 60s")?.succeed()?;
     ensure!(!read(&cluster, 0)?.contains(LAST));
 
-    // The ignored node has the record, and must neither serve it nor give it up.
+    // The ignored node has the record, and must neither serve it nor discard it.
     let (status, said) = cluster.settings[1].clone().start_expecting_refusal()?;
     ensure!(status.code() == Some(1) && said.contains("salvage --copy"), "{said}");
     assert_copy_has_last(&cluster)
@@ -170,7 +170,7 @@ fn ignored_node_keeps_its_records_among_nodes_of_0_2_0() -> Result<()> {
     let (mut suspect, _stale) = (Unready::spawn(&cluster.settings[0])?, Unready::spawn(&old(2))?);
     Deadline::after_secs(60).wait(|| suspect.ctl("node accept-tail-loss")?.succeed())?;
     suspect.ctl("health --degraded-ok --wait 60s")?.succeed()?;
-    // Only the node of 0.2.0 is left to pass the exclusion on.
+    // Only the 0.2.0 node is left to propagate the exclusion.
     suspect.process.kill_9()?;
 
     let (status, output) = old(1).start_expecting_refusal()?;
@@ -243,7 +243,7 @@ fn nodes_without_a_majority_are_not_ready() -> Result<()> {
             .set("cluster.join", &peers.join(","))
             .set("listen.peers", &peers[at])
     };
-    // Without an archive, nobody can bootstrap the cluster.
+    // Without an archive, no node can bootstrap the cluster.
     Unready::spawn(&member("joiner", 1))?.wait_until_unready("startup")?;
     let with_tokens = member("joiner-with-tokens", 2).set("access.tokens", "require");
     Unready::spawn(&with_tokens)?.wait_until_unready("startup")?;

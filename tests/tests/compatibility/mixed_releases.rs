@@ -1,4 +1,5 @@
-//! The real binaries of release 0.2.0 beside today's: a rolling upgrade and a rollback lose no acknowledged record.
+//! Runs the real binaries of release 0.2.0 together with the current ones. A rolling upgrade and a rollback must lose no acknowledged
+//! record.
 
 mod producers;
 
@@ -13,7 +14,7 @@ use serde_json::Value;
 
 use self::producers::{Ids, Producer};
 
-/// As many as there are nodes, so that each node of a healthy cluster leads one.
+/// Equal to the number of nodes, so that each node of a healthy cluster leads one data shard.
 const DATA_SHARDS: usize = 3;
 const TIMEOUT_SECONDS: u64 = 180;
 

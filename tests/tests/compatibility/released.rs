@@ -1,4 +1,4 @@
-//! What released versions stored opens, whole, with the programs of today: data directory, archive, branch, and a hydrated copy.
+//! The current binaries open everything that released versions stored, without loss: data directory, archive, branch and hydrated copy.
 
 mod cluster;
 mod restore_notes;
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::archive::expiry::expire_through;
 
-/// What `tests/released/make` stored, and the instant at which nothing was wrong yet.
+/// The data that `tests/released/make` stored, and a point in time (`then`) just before the incident that the script simulates.
 struct Stored {
     directory: tempfile::TempDir,
     then: String,
@@ -25,7 +25,7 @@ struct Stored {
 /// The longest value of a retention setting. The stored data has fixed dates, so any default would exclude it one day.
 const CENTURY: &str = "36500d";
 
-/// The folder with what a release stored.
+/// Returns the directory that holds the stored data of a release.
 fn release(commit: &str) -> PathBuf {
     workspace().join("tests/released").join(commit)
 }
@@ -80,13 +80,13 @@ fn read(node: &NodeProcess, line: &str) -> Result<Vec<Value>> {
     said.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
 }
 
-/// The values alone: these records have the time at which they were made.
+/// Returns only the values, for records whose timestamps depend on when the data was generated.
 fn values(node: &NodeProcess, line: &str) -> Result<Vec<String>> {
     let value = |record: Value| Ok(record["value"].as_str().context("a text")?.to_owned());
     read(node, line)?.into_iter().map(value).collect()
 }
 
-/// The log as it was before the mishap, with `as_of` or on a branch.
+/// Checks that the node serves the log as it was before the incident, either with `--as-of` in `options` or on a branch.
 fn holds_the_past(node: &NodeProcess, options: &str) -> Result<()> {
     let quakes = earthquakes()?;
     for stream in ["ci", "nc"] {
@@ -117,7 +117,7 @@ fn holds_the_latest(node: &NodeProcess) -> Result<()> {
         json!({"offset": 1, "timestamp": 1_700_000_000_001_u64, "key": "gone", "value": null, "headers": []}),
     ];
     ensure!(read(node, "headers")? == headers);
-    // Was on the disk only.
+    // These records were on the local disk only, not in the archive.
     let tail: Vec<String> = (1..=2000).map(|number| format!("not archived {number}")).collect();
     ensure!(values(node, "tail")? == tail);
     let cursor = Tool::ctl(node)?.line("cursor get nc seismologist --json").succeed()?;
@@ -156,7 +156,7 @@ fn opens(release: &Path) -> Result<()> {
     expires(&Stored::unpack(release)?)
 }
 
-/// With the floor at the mishap, and then at the end.
+/// Runs expiry with the retention horizon at the incident and then at the present, and checks restores after each run.
 fn expires(stored: &Stored) -> Result<()> {
     let (url, now) = (format!("file://{}", stored.archive().display()), || SystemClock::new().now());
     let restored = |name: &str, target: &str| {

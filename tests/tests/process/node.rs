@@ -1,5 +1,5 @@
-//! A node as a process: it starts, says where it listens, survives being killed, and stops when asked. What it refuses to
-//! start on is in `bad_input`.
+//! A node as a process: it starts, reports its addresses, recovers from a kill, and stops on request. `cli::bad_input` covers startup
+//! failures.
 
 use std::net::TcpStream;
 

@@ -1,4 +1,4 @@
-//! A node under a service manager: it says when it is ready, alive, reloading and stopping, and reloads on SIGHUP.
+//! A node under a service manager: it sends readiness, watchdog, reload and stop notifications, and reloads on SIGHUP.
 
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use duramen_tests::{Deadline, NodeProcess, NodeSettings, Signal};
 
-/// The node's reports within this time keep it alive.
+/// The watchdog timeout, within which the node must report that it is alive.
 const WATCHDOG: Duration = Duration::from_secs(3);
 
 /// The service manager's end of the socket that `NOTIFY_SOCKET` names.
@@ -22,7 +22,7 @@ impl Manager {
         Ok(Self(socket))
     }
 
-    /// Waits for a message that has the line; those before it are dropped.
+    /// Waits for a message that contains `line`, discarding earlier messages.
     fn wait_for(&self, line: &str) -> Result<String> {
         let mut buffer = [0; 4096];
         loop {
@@ -59,7 +59,7 @@ fn a_node_says_that_it_is_ready_alive_and_stopping_and_is_silent_while_it_is_unh
     manager.wait_for("WATCHDOG=1")?;
     manager.wait_for("WATCHDOG=1")?;
 
-    // The probe of the data directory can't be written where a directory lies.
+    // A directory in place of the probe file makes the health check of the data directory fail.
     let probe = directory.path().join("data/health.probe");
     node.process().wait_until(Deadline::after_secs(60), || {
         let _ = std::fs::remove_file(&probe);
@@ -108,7 +108,7 @@ fn a_hang_up_reloads_the_log_level_and_the_schedule_and_says_what_waits_for_a_re
     let line = hang_up(wanted, "these settings change with the next restart only")?;
     ensure!(line.contains("\"wal.cache\""), "{line}");
 
-    // The schedule: a snapshot now comes by itself. The level: what archiving does is told.
+    // The new schedule triggers a snapshot, and the new log level shows the archiver's debug lines.
     let admin = node.admin_url();
     node.process().wait_until(Deadline::after_secs(60), || {
         let status =

@@ -1,4 +1,4 @@
-//! Processes that tests start are watched, stopped and cleaned up.
+//! The `Process` helper monitors, stops and cleans up the processes that tests start.
 
 #![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
 

@@ -1,4 +1,4 @@
-//! What a person reads where no credentials come: what happened, where they were looked for, and what to do.
+//! The error messages for missing credentials: what happened, which provider was asked, and what to do.
 
 use anyhow::{Result, ensure};
 use duramen_tests::{Bucket, Tool};
@@ -8,7 +8,7 @@ use super::{HOUR, ROLE, metadata, not_there, restore};
 
 const WHAT_TO_DO: &str = "mend that, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, AWS_PROFILE";
 
-/// What `list` says: it must fail with `code` in one line that has all of `parts`.
+/// Checks that `list` exits with `code` and prints a single line that contains all of `parts`.
 fn says(tool: &Tool, code: i32, parts: &[&str]) -> Result<()> {
     let said = tool.clone().args(["list", "--attempts", "1"]).fail(code, parts)?;
     ensure!(said.trim_end().lines().count() == 1, "more than a line: {said}");
@@ -29,7 +29,7 @@ async fn a_container_s_refusal_is_told_with_its_address() -> Result<()> {
         let status = format!("StatusCode({status})");
         says(&tool, 1, &["no usable credentials", &status, &place, WHAT_TO_DO])?;
     }
-    // Who can't answer refuses nothing: that is worth another try.
+    // An unavailable provider has not rejected the request, so the error is retryable.
     service.answer_with(|_| (503, "away".to_owned()));
     let for_now = "credentials are temporarily unavailable (1 attempt)";
     says(&tool, 6, &[for_now, "StatusCode(503)", &place, "if this continues"])?;
@@ -66,7 +66,7 @@ async fn a_machine_without_metadata_or_without_a_role_is_told() -> Result<()> {
     )?;
     ensure!(said.contains("may not have an IAM role associated"), "{said}");
 
-    // The whole answer of a server, which the library has in its message, is of no use to anybody.
+    // The SDK's error message contains the server's whole response, which must not be shown.
     service.answer_with(|asked| match asked.target.as_str() {
         "/latest/meta-data/iam/security-credentials/archive-role" => (400, "secret-answer".to_owned()),
         _ => metadata(String::new())(asked),

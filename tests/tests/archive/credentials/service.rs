@@ -1,4 +1,4 @@
-//! Something that gives out credentials over HTTP, as AWS has it in several places.
+//! A mock of the AWS services that issue credentials over HTTP.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use hyper_util::server::conn::auto::Builder;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
-/// A request that came.
+/// A request that the mock received.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Asked {
     pub method: String,
@@ -37,7 +37,7 @@ pub type Answer = (u16, String);
 
 type Answers = dyn Fn(&Asked) -> Answer + Send + Sync;
 
-/// A service on a loopback port; it answers as it was told last, and keeps what it was asked.
+/// A mock HTTP service on a loopback port. It responds with the most recently set handler, and records each request.
 #[derive(Clone)]
 pub struct Service {
     pub address: SocketAddr,
@@ -65,7 +65,7 @@ impl Service {
                 async move { this.answer(request).await }
             });
             tokio::spawn(async move {
-                // A connection that breaks is the client's to notice.
+                // The client notices and reports a broken connection.
                 let _ =
                     Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(socket), service).await;
             });
@@ -88,19 +88,19 @@ impl Service {
         let answers = Arc::clone(&self.answers.lock());
         let (status, body) = answers(&asked);
         self.asked.lock().push(asked);
-        // Only instance metadata looks at the header: how long its token lasts.
+        // Only the instance metadata client reads this header, which gives the lifetime of its token.
         Ok(Response::builder()
             .status(status)
             .header("x-aws-ec2-metadata-token-ttl-seconds", "21600")
             .body(body)?)
     }
 
-    /// Answers like this from now on.
+    /// Replaces the handler.
     pub fn answer_with(&self, answers: impl Fn(&Asked) -> Answer + Send + Sync + 'static) {
         *self.answers.lock() = Arc::new(answers);
     }
 
-    /// What it was asked since the last time; taken.
+    /// Returns and clears the requests recorded since the last call.
     pub fn asked(&self) -> Vec<Asked> {
         std::mem::take(&mut *self.asked.lock())
     }
@@ -110,13 +110,13 @@ impl Service {
     }
 }
 
-/// The time `later` from now.
+/// Formats the time that is `later` from now.
 fn expiration(later: Duration) -> Result<String> {
     let at = SystemClock::new().now().after(later);
     Ok(when::format(at))
 }
 
-/// A session as containers and instance metadata answer it.
+/// Formats a session as the container credentials endpoint and the instance metadata service do.
 pub fn json(session: &Session, lasts: Duration) -> Result<String> {
     let answer = serde_json::json!({
         "Code": "Success",
@@ -129,7 +129,7 @@ pub fn json(session: &Session, lasts: Duration) -> Result<String> {
     Ok(answer.to_string())
 }
 
-/// A session as STS answers it to `action`.
+/// Formats a session as the STS response to `action`.
 pub fn xml(action: &str, session: &Session, lasts: Duration) -> Result<String> {
     let Session { access_key, secret_key, token } = session;
     let expiration = expiration(lasts)?;
@@ -141,7 +141,7 @@ pub fn xml(action: &str, session: &Session, lasts: Duration) -> Result<String> {
     ))
 }
 
-/// How STS refuses.
+/// Formats an STS error response.
 pub fn xml_refusal(code: &str, message: &str) -> String {
     format!(
         "<ErrorResponse xmlns=\"https://sts.amazonaws.com/doc/2011-06-15/\"><Error><Type>Sender</Type>\

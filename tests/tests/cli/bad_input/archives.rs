@@ -1,4 +1,4 @@
-//! Archive URLs: of another cluster, of a newer format, without permission, without conditional PUT, and of nothing.
+//! Unusable archives: another cluster's, a newer format, missing permissions, no conditional PUT, and URLs that lead to no archive.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// A node on its own data directory `name` below `directory`, with another archive.
+/// Returns the settings of a node whose data directory `name` and archive `archive` are both below `directory`.
 fn settings(directory: &Path, name: &str, archive: &str) -> NodeSettings {
     NodeSettings::in_directory(&directory.join(name))
         .archive_in_directory(&directory.join(archive))
@@ -45,7 +45,7 @@ fn the_archive_of_another_cluster_is_refused_and_stays_as_it_is() -> Result<()> 
             "set archive.url to that one",
         ],
     )?;
-    // A new node on a branch that somebody writes.
+    // A new node on a branch that another cluster writes.
     refused(
         settings(at, "three", "archive-two"),
         &[
@@ -57,7 +57,7 @@ fn the_archive_of_another_cluster_is_refused_and_stays_as_it_is() -> Result<()> 
             "duramen-restore branch",
         ],
     )?;
-    // One without the archive that it needs.
+    // A node that has an archive, started without an archive URL.
     let without = settings(at, "one", "archive-one").set("archive.url", "");
     refused(without, &["belongs to an archive", "set archive.url"])?;
     let archiver = Tool::archiver(&url("archive-two"))?.args(["run", "--data"]).args([at.join("one")]);
@@ -104,7 +104,7 @@ fn a_place_without_an_archive_is_refused_where_one_is_needed() -> Result<()> {
             .fail(5, &["there is no archive at", &url, "check the URL and its prefix"])?;
     }
     Tool::archiver(&url)?.line("orphans").fail(1, &["there is no archive at", &url])?;
-    // And a place that is in use for something else, where one is to be made.
+    // A new archive can't be created in a location that holds unrelated files.
     std::fs::create_dir_all(at.join("else/photos"))?;
     #[expect(clippy::disallowed_methods, reason = "somebody else's file")]
     std::fs::write(at.join("else/photos/cat.jpg"), "cat")?;
@@ -121,7 +121,7 @@ fn a_node_for_a_branch_that_is_not_there_says_how_to_get_one() -> Result<()> {
     let at = directory.path();
     let on_nowhere = || settings(at, "node", "archive").set("archive.branch", "nowhere");
     refused(on_nowhere(), &["has no branch nowhere; it has none", "leave archive.branch (--branch) out"])?;
-    // Nothing is in the way of what it advises.
+    // The failed start left nothing behind that would keep the suggested fix from working.
     let mut node = settings(at, "node", "archive").start()?;
     Tool::ctl(&node)?.line("append orders").input("one\n").succeed()?;
     ensure!(node.terminate()?.code() == Some(0), "{}", node.process().output());
@@ -134,7 +134,7 @@ fn a_node_for_a_branch_that_is_not_there_says_how_to_get_one() -> Result<()> {
     Ok(())
 }
 
-/// A directory with the archive of a node that was stopped after one record.
+/// Creates a directory with the archive of a node that was stopped after one record.
 fn with_one_record() -> Result<TempDir> {
     let directory = tempfile::tempdir()?;
     let mut node = settings(directory.path(), "node", "archive").start()?;
@@ -172,7 +172,7 @@ fn a_branch_whose_description_is_lost_is_damaged_and_one_that_never_was_is_unkno
         Ok(())
     };
     let unknown = || restore("verify --branch nobody")?.fail(5, &["has no branch nobody"]).map(drop);
-    // Its own objects speak of it, a branch that descends from it, or a verdict; of one nothing does.
+    // Evidence that a branch existed is its own objects, a descendant branch or a verification report. Without any, the branch is unknown.
     without("main", &|| is_found("main", "main/"))?;
     without("main", &unknown)?;
     without("middle", &|| is_found("middle", "branch last descends from it"))?;
@@ -242,10 +242,10 @@ fn a_bucket_without_permission_is_refused_with_what_to_grant() -> Result<()> {
         let settings = NodeSettings::in_directory(&directory.path().join(name)).archive_in(&bucket, "log");
         settings.set("cluster.shards", "2")
     };
-    // A key that the store does not know.
+    // A secret key that the store does not accept.
     let wrong = node("wrong-key").variable("AWS_SECRET_ACCESS_KEY", "not-the-secret");
     refused(wrong, &["log", "permission denied", "s3:"])?;
-    // Everybody may read and list, nobody may write.
+    // Anonymous clients may read and list, but not write.
     if !bucket.allow_anonymous(&["s3:GetObject", "s3:ListBucket"])? {
         eprintln!("SKIPPED: the in-process S3 server knows no policies");
         return Ok(());
@@ -258,7 +258,7 @@ fn a_bucket_without_permission_is_refused_with_what_to_grant() -> Result<()> {
     let check = Tool::restore(&url)?.bucket(&bucket).line("check").run()?;
     ensure!(check.code == 1 && check.stdout.contains("create an object: FAILED"), "{check:?}");
     ensure!(check.stdout.contains("grant s3:PutObject"), "{check:?}");
-    // And the other way round: a node that may write and not read.
+    // The opposite case: a client that may write, but not read.
     let bucket = Bucket::create()?;
     bucket.allow_anonymous(&["s3:PutObject"])?;
     let url = format!("{}&anonymous=true", bucket.archive_url("log"));

@@ -1,4 +1,4 @@
-//! Data directories: in use, of another node, of a newer version, and what is none.
+//! Unusable data directories: in use, owned by another node, written by a newer version, or not a data directory at all.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// A stopped node's directory, and its settings.
+/// Starts and stops a node, and returns its directory and settings.
 fn stopped() -> Result<(TempDir, NodeSettings)> {
     let directory = tempfile::tempdir()?;
     let settings = NodeSettings::in_directory(&directory.path().join("data"))
@@ -29,7 +29,7 @@ fn refused(settings: NodeSettings, parts: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Everything below a directory with its size, but for the lock file, which says who looked last.
+/// Lists all paths below a directory with their sizes. The lock file is left out, because it records the last process that opened it.
 fn contents(directory: &Path) -> Result<Vec<(String, u64)>> {
     let mut found = Vec::new();
     for file in std::fs::read_dir(directory)? {
@@ -90,11 +90,11 @@ fn a_directory_of_another_branch_is_not_started_as_main() -> Result<()> {
     node.terminate()?;
     let parts = ["belongs to branch beside", "the configuration names main", "leave archive.branch out"];
     refused(settings.clone().set("archive.branch", "main"), &parts)?;
-    // Where nothing is said, the directory says it.
+    // If no branch is configured, the node uses the one recorded in its directory.
     let mut node = settings.clone().start()?;
     ensure!(node.admin_get("/status")?.1.contains("\"branch\":\"beside\""), "{}", node.process().output());
     node.terminate()?;
-    // What duramen-restore is told is no setting of a node, which says so once.
+    // `DURAMEN_BRANCH` configures `duramen-restore`, not the node. The node warns once if it names a different branch.
     for (restores, warns) in [("main", true), ("beside", false)] {
         let mut node = settings.clone().variable("DURAMEN_BRANCH", restores).start()?;
         ensure!(
@@ -190,7 +190,7 @@ fn a_restore_into_a_directory_that_has_something_is_refused_and_leaves_it_alone(
     Ok(())
 }
 
-/// Copies a data directory of a stopped node, in the place of what is there.
+/// Copies the data directory of a stopped node, replacing `to`.
 fn copy(from: &Path, to: &Path) -> Result<()> {
     if to.exists() {
         std::fs::remove_dir_all(to)?;
@@ -199,7 +199,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     duramen_tests::run(copy.arg("-a").arg(from).arg(to)).map(drop)
 }
 
-/// A directory that was put back from a copy while its archive went on; `settings` say where that is.
+/// Rolls a data directory back to an old copy, so that the archive in `settings` is ahead of it.
 fn put_back(directory: &Path, settings: &NodeSettings) -> Result<()> {
     let (data, old) = (directory.join("node"), directory.join("old"));
     let mut node = settings.clone().start()?;
@@ -226,7 +226,7 @@ fn a_directory_older_than_its_archive_is_refused() -> Result<()> {
         .set("cluster.shards", "1");
     put_back(directory.path(), &settings)?;
     refused(settings.clone(), &OLDER)?;
-    // Not even for one that tries again and again, as a supervisor does.
+    // Repeated attempts, as a supervisor makes them, must fail too.
     for _ in 0..8 {
         refused(settings.clone(), &["duramen-restore hydrate"])?;
     }
@@ -261,7 +261,7 @@ fn the_number_of_shards_is_the_directorys_or_the_archives_where_nobody_says_it()
     Tool::restore(&url)?.line("branch beside --latest").succeed()?;
     let hydrated = directory.path().join("hydrated");
     Tool::restore(&url)?.args(["hydrate", "--latest", "--to"]).args([&hydrated]).succeed()?;
-    // Each as `branch` and `hydrate` print it, which is without a number.
+    // Start each node as `branch` and `hydrate` suggest, without a shard count.
     let beside = NodeSettings::in_directory(&directory.path().join("beside")).set("archive.branch", "beside");
     for settings in [NodeSettings::in_directory(&hydrated), beside] {
         let node = settings.archive_in_directory(&archive).start()?;

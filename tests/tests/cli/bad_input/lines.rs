@@ -1,4 +1,4 @@
-//! Lines that can't be appended, and files as people save them.
+//! Input lines that can't be appended, and input files with different encodings and line endings.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -7,7 +7,7 @@ use duramen_tests::{Deadline, Signal, programs};
 
 use super::*;
 
-/// What is in a stream: `jq`'s `.key, .value` of each record.
+/// Returns the key and value of each record in a stream.
 fn records(asked: &Asked, stream: &str) -> Result<Vec<(String, String)>> {
     let read = asked.ctl(&format!("read {stream} --json"))?.succeed()?;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -32,7 +32,7 @@ fn the_first_line_that_is_not_there_is_named_whatever_comes_after_it() -> Result
     let there = records(&asked, "orders")?;
     ensure!(there == [("1".to_owned(), "{\"id\":1}".to_owned())], "{there:?}");
 
-    // Lines of other streams go on: which ones are there is said.
+    // Lines for other streams are still appended, and the error lists the missing lines.
     let line = |stream: &str, x: &str| format!("{{\"s\":\"{stream}\",\"x\":\"{x}\"}}\n");
     let lines = [line("a", "1"), line("b", &large), line("a", "2"), line("b", "3"), line("a", "4")].concat();
     let said = asked.ctl("append --stream-field s --json")?.input(lines).fail(1, &["line 2 of standard"])?;

@@ -1,11 +1,11 @@
-//! Names that are too long, or have `/`, `~`, NUL or blanks in them.
+//! Names that are too long, or that contain `/`, `~`, NUL or whitespace.
 
 use anyhow::Result;
 use tonic::Code;
 
 use super::*;
 
-/// A bad name, the same for a URL's path, and what is wrong with it.
+/// Returns invalid names, each with its URL-encoded form and the expected reason.
 fn bad_names() -> [(String, String, &'static str); 8] {
     let name = |name: &str, in_path: &str, wrong| (name.to_owned(), in_path.to_owned(), wrong);
     let long = "x".repeat(250);
@@ -27,14 +27,14 @@ fn a_bad_stream_name_is_refused_with_its_rule_on_every_interface() -> Result<()>
     for (name, in_path, wrong) in bad_names() {
         let named = "stream name ";
         let arguments = ["stream", "create", &name];
-        // The system passes no NUL in an argument.
+        // A command-line argument can't contain NUL.
         if !name.contains('\0') {
             Tool::ctl(&asked.node)?.args(arguments).fail(2, &[named, wrong])?;
             let append = Tool::ctl(&asked.node)?.args(["append", name.as_str()]).input("x\n");
             append.fail(2, &[named, wrong, "give a stream's name first"])?;
         }
         let refusal = (400, "invalid_argument");
-        // `%2E%2E` is what a client may take for a step up.
+        // An HTTP client may normalise `%2E%2E` to the parent path.
         if name != ".." {
             asked.http_refused(("PUT", &format!("/{in_path}")), "", refusal, &[named, wrong])?;
             let body = r#"{"records":[{"value":"x"}]}"#;
@@ -60,7 +60,7 @@ fn bad_names_of_tenants_cursors_and_restore_points_are_refused_with_their_rules(
     ctl(&["cursor", "commit", "orders", "a\nb", "0"])?
         .fail(2, &["cursor name", "control character '\\n'"])?;
     ctl(&["restore-point", "create", "a b"])?.fail(2, &["restore point name", "contains ' '"])?;
-    // A cursor may have what a stream may not.
+    // Cursor names allow characters that stream names don't.
     ctl(&["cursor", "commit", "orders", "team a/1", "1"])?.succeed()?;
     let refusal = (400, "invalid_argument");
     let cursor = ("PUT", "/orders/cursors/a%00b");
@@ -98,7 +98,7 @@ fn slashes_tildes_blanks_and_nul_are_refused_in_names_of_every_kind() -> Result<
         let refusal = (Code::InvalidArgument, "invalid_argument");
         let parts = ["tenant name ", &wrong];
         asked.grpc_refused(async |log| log.append(append(bad, "orders", "x")).await, refusal, &parts)?;
-        // The system passes no NUL in an argument.
+        // A command-line argument can't contain NUL.
         if !bad.contains('\0') {
             let ctl =
                 |arguments: &[&str]| Ok::<_, anyhow::Error>(Tool::ctl(&asked.node)?.args(arguments.to_vec()));

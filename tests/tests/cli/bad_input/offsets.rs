@@ -5,7 +5,7 @@ use tonic::Code;
 
 use super::*;
 
-/// A stream `orders` with the offsets 4 to 10.
+/// Starts a node with a stream `orders` whose first readable offset is 4 and whose tail is 10.
 fn asked() -> Result<Asked> {
     let asked = Asked::start()?;
     asked.ctl("append orders")?.input("x\n".repeat(10)).succeed()?;
@@ -36,7 +36,7 @@ fn an_offset_beyond_the_tail_is_refused_with_the_tail() -> Result<()> {
     let from = v1::read_request::From::Offset(11);
     let error = asked.grpc_refused(async |log| log.read(read("orders", from)).await, refusal, &parts)?;
     ensure!((error.tail, error.first_readable) == (Some(10), Some(4)), "{error:?}");
-    // The tail itself is no mistake: there is nothing yet.
+    // Reading at the tail is valid, and returns no records.
     ensure!(asked.ctl("read orders --from 10")?.succeed()?.is_empty(), "nothing is there");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A record over the limit, an empty batch.
+//! Records and batches that exceed a limit, are empty or are malformed.
 
 use anyhow::Result;
 use duramen_types::batch::{BatchBuilder, Limits, Options, Record};
@@ -21,7 +21,7 @@ fn a_record_over_the_limit_is_refused_with_size_and_limit() -> Result<()> {
         .input(&lines)
         .fail(1, &["line 2 of standard input", "[record_too_large]"])?;
     for part in parts {
-        // Of which record of a batch it is, the line says.
+        // `duramenctl` names the input line instead of the record's index in the batch.
         ensure!(part.starts_with("record") || said.contains(part), "{part:?} is not in {said}");
     }
     let body = serde_json::json!({ "records": [{ "value": record }] }).to_string();
@@ -37,7 +37,7 @@ fn a_record_over_the_limit_is_refused_with_size_and_limit() -> Result<()> {
     Ok(())
 }
 
-/// It is over the limit of a batch as well.
+/// The record also exceeds the batch limit.
 #[test]
 fn a_record_of_many_times_the_limit_is_refused_like_any_other() -> Result<()> {
     let asked = Asked::start()?;
@@ -62,7 +62,7 @@ fn a_batch_over_the_limit_is_refused_with_size_and_limit() -> Result<()> {
     let refusal = (Code::InvalidArgument, "batch_too_large");
     let error = asked.grpc_refused(async |log| log.append(request).await, refusal, &parts)?;
     ensure!(error.limit == Some(4096), "{error:?}");
-    // A body that can't hold any batch that fits is not even kept.
+    // A body that is too large for any valid batch is rejected without being buffered.
     let body = "x".repeat(40_000);
     asked.http_refused(
         ("POST", "/orders/records"),
@@ -92,7 +92,7 @@ fn an_empty_batch_is_refused_and_appends_nothing() -> Result<()> {
         refusal,
         &["needs records or an encoded_batch"],
     )?;
-    // An empty file is no batch at all, and no mistake.
+    // Empty input sends no batch, and is not an error.
     asked.ctl("append orders")?.succeed()?;
     Ok(())
 }

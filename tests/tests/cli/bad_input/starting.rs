@@ -1,5 +1,4 @@
-//! A port in use, a configuration file with three mistakes, a disk that is full at the start. One that fills up later is in
-//! `disk_full`.
+//! Startup failures: a port in use, invalid configuration and a full disk. `recovery::disk_full` covers a disk that fills up later.
 
 use std::net::TcpListener;
 
@@ -51,7 +50,7 @@ fn three_mistakes_in_a_configuration_file_are_reported_at_once_with_their_lines(
         let said = tool.fail(2, &parts)?;
         ensure!(said.contains("3 mistakes") && said.contains("docs/CONFIGURATION.md"), "{said}");
     }
-    // The same file through its variable.
+    // The same file, named by the environment variable.
     let tool = Tool::node()?.variable("DURAMEN_CONFIG", &file.display().to_string());
     tool.fail(2, &parts)?;
     Ok(())
@@ -84,7 +83,7 @@ fn a_node_that_finds_its_disk_full_to_the_last_byte_says_so_and_starts_once_it_i
     let mut node = settings.clone().start()?;
     Tool::ctl(&node)?.line("append orders").input("before\n").succeed()?;
     node.kill_9()?;
-    // Files that were written ahead would be given up for it.
+    // Remove the preallocated WAL files, which the node would otherwise delete to free space.
     for file in std::fs::read_dir(data.join("wal"))? {
         let file = file?;
         if file.file_name().to_string_lossy().starts_with("spare-") {

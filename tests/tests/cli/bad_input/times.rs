@@ -7,11 +7,11 @@ use tonic::Code;
 
 use super::*;
 
-/// Later than any clock of a machine that runs this, and the same instant elsewhere.
+/// A time later than any test machine's clock, in UTC and in another time zone.
 const FUTURE: (&str, &str) = ("2199-12-31T23:00:00Z", "2200-01-01T01:00:00+02:00");
 const EARLY: (&str, &str) = ("1999-12-31T20:00:00Z", "2000-01-01T01:30:00+05:30");
 
-/// A node with one record, archived.
+/// Starts a node and archives one record.
 fn asked() -> Result<Asked> {
     let asked = Asked::start()?;
     asked.ctl("append orders")?.input("x\n").succeed()?;
@@ -23,7 +23,7 @@ fn micros(text: &str) -> Result<u64> {
     Ok(when::parse(text, HybridTime::ZERO)?.as_micros())
 }
 
-/// For a URL's query.
+/// Escapes a time for use in a query string.
 fn escaped(time: &str) -> String {
     time.replace('+', "%2B")
 }
@@ -98,7 +98,7 @@ fn an_instant_of_another_zone_is_taken_and_shown_in_utc() -> Result<()> {
         ensure!(text.contains(&format!(" at {utc}\n")), "{text}");
         let past = asked.ctl("read orders --as-of")?.args([time.as_str()]).succeed()?;
         ensure!(past.lines().count() == 1, "{time}: {past}");
-        // As it should be written in a query, and as people write it there.
+        // Both the escaped `+` and the unescaped one that users tend to type are accepted.
         for time in [escaped(&time), time] {
             let (status, page) = asked.http("GET", &format!("/orders/records?as_of={time}"), "")?;
             ensure!(status == 200 && page["tail"] == 1, "{time}: {status} {page}");

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::TIMEOUT_SECONDS;
 
-/// Ids from here on are made from a time or at random. Release 0.2.0 knows only ids that are log indexes, and rejects these.
+/// Ids from this value on are time-based or random. Release 0.2.0 knows only ids that are log indexes, and rejects these.
 const FIRST_NEW_ID: u64 = 1 << 48;
 /// Limits the load, which shares its CPU with the nodes.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -69,7 +69,7 @@ impl Producer {
         Ok(())
     }
 
-    /// How often a node has rejected its id.
+    /// Returns how many times a node has rejected this producer's id.
     pub fn rejected_ids(&self) -> u64 {
         self.progress.rejected_ids.load(Ordering::Relaxed)
     }
@@ -118,7 +118,7 @@ struct Nodes {
 }
 
 impl Nodes {
-    /// Repeats a request until a node gives a success or a definite error, and returns that response.
+    /// Retries a request until a node returns a success or a definite error, and returns that response.
     fn post(&mut self, path: &str, body: &str) -> Result<Value> {
         let deadline = Deadline::after_secs(TIMEOUT_SECONDS);
         loop {
