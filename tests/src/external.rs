@@ -25,8 +25,10 @@ pub fn tool(name: &str) -> Result<Option<PathBuf>> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     // Daemons and their utilities are not on every user's `PATH`.
     let directories = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
-    let found =
-        directories.chain(installed()).map(|directory| directory.join(name)).find(|file| file.is_file());
+    let found = directories
+        .chain(tool_cache_directories())
+        .map(|directory| directory.join(name))
+        .find(|file| file.is_file());
     if found.is_none() {
         pass_over(format_args!("there is no {name} (tests/tools/install gets it)"))?;
     }
@@ -35,8 +37,10 @@ pub fn tool(name: &str) -> Result<Option<PathBuf>> {
 
 /// Finds the Python interpreter that has the packages of `tests/tools/requirements.txt`. If it is missing, behaves like [`tool`].
 pub fn python() -> Result<Option<PathBuf>> {
-    let found =
-        installed().into_iter().map(|directory| directory.join("python3")).find(|file| file.is_file());
+    let found = tool_cache_directories()
+        .into_iter()
+        .map(|directory| directory.join("python3"))
+        .find(|file| file.is_file());
     if found.is_none() {
         pass_over("there are no Python packages (tests/tools/install gets them)")?;
     }
@@ -44,7 +48,7 @@ pub fn python() -> Result<Option<PathBuf>> {
 }
 
 /// Returns the directories in which `tests/tools/install` puts the tools that system package managers lack.
-fn installed() -> Vec<PathBuf> {
+fn tool_cache_directories() -> Vec<PathBuf> {
     let cache = match (std::env::var_os("XDG_CACHE_HOME"), std::env::var_os("HOME")) {
         (Some(cache), _) if !cache.is_empty() => PathBuf::from(cache),
         (_, Some(home)) => Path::new(&home).join(".cache"),
@@ -58,10 +62,10 @@ fn installed() -> Vec<PathBuf> {
 pub fn run(command: &mut Command) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let output = command.output()?;
-    let mut said = String::from_utf8_lossy(&output.stdout).into_owned();
-    said.push_str(&String::from_utf8_lossy(&output.stderr));
+    let mut printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    printed.push_str(&String::from_utf8_lossy(&output.stderr));
     if !output.status.success() {
-        bail!("{name}: {}\n{said}", output.status);
+        bail!("{name}: {}\n{printed}", output.status);
     }
-    Ok(said)
+    Ok(printed)
 }

@@ -76,7 +76,7 @@ async fn serve(
                     _ => Some(writes.lock().await),
                 };
                 if let Some(directory) = &replaces {
-                    forget_condition(directory, &request);
+                    delete_conditional_put_target(directory, &request);
                 }
                 hyper::service::Service::call(&service, request).await
             }
@@ -89,7 +89,7 @@ async fn serve(
 }
 
 /// Deletes the target of a conditional PUT, so that the PUT always succeeds. The header is signed and therefore can't be removed.
-fn forget_condition<B>(directory: &Path, request: &hyper::Request<B>) {
+fn delete_conditional_put_target<B>(directory: &Path, request: &hyper::Request<B>) {
     let conditional = request.headers().contains_key(hyper::header::IF_NONE_MATCH);
     if *request.method() == hyper::Method::PUT && conditional {
         // The object may not exist.

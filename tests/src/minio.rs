@@ -13,7 +13,7 @@ use crate::s3::{Credentials, REGION};
 use crate::{Deadline, Process, Signal, free_addresses};
 
 /// The name of the directory that holds the buckets.
-const DATA: &str = "data";
+const DATA_DIRECTORY: &str = "data";
 
 /// A MinIO server with a temporary directory; killed when dropped.
 #[derive(Debug)]
@@ -89,7 +89,7 @@ impl Minio {
 
     /// Returns the data directory. Move it only while the server is stopped.
     pub fn data(&self) -> PathBuf {
-        self.directory.path().join(DATA)
+        self.directory.path().join(DATA_DIRECTORY)
     }
 }
 
@@ -103,7 +103,7 @@ fn serve(program: &Path, address: SocketAddr, directory: &Path) -> Result<Proces
         .args(["--console-address", &console.to_string()])
         .arg("--certs-dir")
         .arg(directory.join("certs"))
-        .arg(directory.join(DATA))
+        .arg(directory.join(DATA_DIRECTORY))
         // The machine's environment may hold settings that are meant for other servers.
         .env_clear()
         .env("HOME", directory)
@@ -116,7 +116,7 @@ fn serve(program: &Path, address: SocketAddr, directory: &Path) -> Result<Proces
     // The health endpoint succeeds before MinIO accepts requests. It is ready once it returns 404 for a missing bucket.
     let endpoint = format!("http://{address}");
     process.wait_until(Deadline::after_secs(60), || {
-        match credentials.ask("GET", &endpoint, "readiness")? {
+        match credentials.send_request("GET", &endpoint, "readiness")? {
             (404, _) => Ok(()),
             (status, body) => bail!("it answers {status}: {body}"),
         }
@@ -125,7 +125,7 @@ fn serve(program: &Path, address: SocketAddr, directory: &Path) -> Result<Proces
 }
 
 /// Checks that the server at `endpoint` is MinIO. The error describes how the health request failed.
-pub(crate) fn answers_at(endpoint: &str) -> Result<()> {
+pub(crate) fn check_health(endpoint: &str) -> Result<()> {
     let health = ureq::get(format!("{endpoint}/minio/health/ready")).config();
     health.timeout_global(Some(Duration::from_secs(5))).build().call()?;
     Ok(())

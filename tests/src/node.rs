@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::{Bucket, Deadline, Process, Signal, agent, programs};
 
 /// How many seconds a node may take to start or stop before the test fails.
-const PATIENCE: u64 = 60;
+const START_STOP_TIMEOUT_SECS: u64 = 60;
 
 /// The binary, arguments and environment with which a node is started.
 #[derive(Debug, Clone)]
@@ -85,14 +85,14 @@ impl NodeSettings {
     pub fn start(self) -> Result<NodeProcess> {
         let running = self.start_unready()?;
         let mut node = NodeProcess { settings: self, running };
-        node.wait_until_ready(Deadline::after_secs(PATIENCE))?;
+        node.wait_until_ready(Deadline::after_secs(START_STOP_TIMEOUT_SECS))?;
         Ok(node)
     }
 
     /// Starts a node that is expected to fail at startup. Waits until it exits, and returns its exit status and output.
     pub fn start_expecting_refusal(self) -> Result<(ExitStatus, String)> {
         let mut process = self.spawn()?;
-        let status = process.wait(Deadline::after_secs(PATIENCE))?;
+        let status = process.wait(Deadline::after_secs(START_STOP_TIMEOUT_SECS))?;
         Ok((status, process.output()))
     }
 
@@ -110,10 +110,11 @@ impl NodeSettings {
         Process::start("duramen serve", &mut command)
     }
 
-    fn start_unready(&self) -> Result<Running> {
+    fn start_unready(&self) -> Result<RunningNode> {
         let mut process = self.spawn()?;
-        let (clients, admin) = process.wait_for_line(Deadline::after_secs(PATIENCE), listening)?;
-        Ok(Running { process, clients, admin })
+        let (clients, admin) =
+            process.wait_for_line(Deadline::after_secs(START_STOP_TIMEOUT_SECS), parse_listen_addresses)?;
+        Ok(RunningNode { process, clients, admin })
     }
 }
 
@@ -129,11 +130,11 @@ pub fn start_together(settings: impl IntoIterator<Item = NodeSettings>) -> Resul
 #[derive(Debug)]
 pub struct NodeProcess {
     settings: NodeSettings,
-    running: Running,
+    running: RunningNode,
 }
 
 #[derive(Debug)]
-struct Running {
+struct RunningNode {
     process: Process,
     clients: SocketAddr,
     admin: SocketAddr,
@@ -206,7 +207,7 @@ impl NodeProcess {
     /// Sends SIGTERM and waits until the node exits.
     pub fn terminate(&mut self) -> Result<ExitStatus> {
         self.running.process.signal(Signal::Terminate)?;
-        self.running.process.wait(Deadline::after_secs(PATIENCE))
+        self.running.process.wait(Deadline::after_secs(START_STOP_TIMEOUT_SECS))
     }
 
     /// Starts the node again, with the same settings and on new ports, after [`Self::kill_9`] or
@@ -216,7 +217,7 @@ impl NodeProcess {
             bail!("the node with process id {} still runs", self.running.process.id());
         }
         self.running = self.settings.start_unready()?;
-        self.wait_until_ready(Deadline::after_secs(PATIENCE))
+        self.wait_until_ready(Deadline::after_secs(START_STOP_TIMEOUT_SECS))
     }
 }
 
@@ -231,7 +232,7 @@ fn get(url: &str, token: &str) -> Result<(u16, String)> {
 }
 
 /// Parses the client and admin addresses from the log line that a node prints when it starts serving.
-fn listening(line: &str) -> Option<(SocketAddr, SocketAddr)> {
+fn parse_listen_addresses(line: &str) -> Option<(SocketAddr, SocketAddr)> {
     let line: serde_json::Value = serde_json::from_str(line).ok()?;
     let address = |key| line.get(key)?.as_str()?.parse().ok();
     Some((address("clients")?, address("admin")?))
@@ -242,17 +243,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_with_the_addresses_is_understood_and_others_are_passed_over() {
+    fn listen_addresses_are_parsed_only_from_the_serving_line() {
         let line = r#"{"level":"INFO","message":"serving","clients":"127.0.0.1:7700","admin":"[::1]:7702"}"#;
-        let (clients, admin) = listening(line).unwrap();
+        let (clients, admin) = parse_listen_addresses(line).unwrap();
         assert_eq!((clients.port(), admin.port()), (7700, 7702));
         for other in ["", "INFO serving clients=127.0.0.1:7700", "{}", r#"{"clients":"a","admin":"b"}"#] {
-            assert_eq!(listening(other), None, "{other:?}");
+            assert_eq!(parse_listen_addresses(other), None, "{other:?}");
         }
     }
 
     #[test]
-    fn a_setting_becomes_its_environment_variable() {
+    fn setting_maps_to_environment_variable() {
         let settings = NodeSettings::in_directory(Path::new("/d")).set("wal.segment_size", "1MiB");
         assert!(settings.environment.contains(&("DURAMEN_WAL__SEGMENT_SIZE".to_owned(), "1MiB".to_owned())));
     }

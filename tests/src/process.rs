@@ -13,13 +13,13 @@ use parking_lot::{Condvar, Mutex};
 use crate::Deadline;
 
 /// How many lines of output are kept; a chatty process must not fill the memory of a long test.
-const KEPT_LINES: usize = 20_000;
+const MAX_OUTPUT_LINES: usize = 20_000;
 
 /// Standard output and standard error.
-const PIPES: usize = 2;
+const OUTPUT_PIPES: usize = 2;
 
 /// The longest wait for a line of output before the condition is checked again.
-const PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A signal that a test sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,13 +120,13 @@ impl Process {
                 return Ok(found);
             }
             seen = lines.dropped + lines.kept.len();
-            if lines.ended == PIPES {
+            if lines.ended == OUTPUT_PIPES {
                 break;
             }
             if deadline.has_passed() {
                 bail!("{}: the expected line was not printed within {:?}", self.name, deadline.allowed());
             }
-            self.output.changed.wait_for(&mut lines, PAUSE);
+            self.output.changed.wait_for(&mut lines, POLL_INTERVAL);
         }
         let status = self.wait(deadline)?;
         bail!("{}: ended with {status} before it printed the expected line\n{}", self.name, self.output());
@@ -151,7 +151,7 @@ impl Process {
             if deadline.has_passed() {
                 return Err(last.context(format!("{}: not so within {:?}", self.name, deadline.allowed())));
             }
-            self.output.changed.wait_for(&mut self.output.lines.lock(), PAUSE);
+            self.output.changed.wait_for(&mut self.output.lines.lock(), POLL_INTERVAL);
         }
     }
 
@@ -185,7 +185,7 @@ impl Process {
             if deadline.has_passed() {
                 bail!("{}: still running after {:?}", self.name, deadline.allowed());
             }
-            self.output.changed.wait_for(&mut self.output.lines.lock(), PAUSE);
+            self.output.changed.wait_for(&mut self.output.lines.lock(), POLL_INTERVAL);
         }
     }
 
@@ -235,7 +235,7 @@ impl Output {
             while pipe.read_until(b'\n', &mut line).is_ok_and(|read| read > 0) {
                 let mut lines = output.lines.lock();
                 lines.kept.push_back(String::from_utf8_lossy(&line).trim_end().to_owned());
-                if lines.kept.len() > KEPT_LINES {
+                if lines.kept.len() > MAX_OUTPUT_LINES {
                     lines.kept.pop_front();
                     lines.dropped += 1;
                 }

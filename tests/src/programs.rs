@@ -20,7 +20,7 @@ pub struct Programs {
 
 /// A test target of this package that is built together with the binaries. Cargo then selects the same dependency features as `cargo test
 /// --workspace`, and builds no dependency twice.
-const ALONG: &str = "zz_object_store_used";
+const FEATURE_UNIFICATION_TEST: &str = "zz_object_store_used";
 const LAYOUT: &str = "a test is at TARGET/PROFILE/deps/NAME";
 
 /// Builds the binaries in the profile and target directory of the running test, and returns their paths.
@@ -103,7 +103,16 @@ fn cargo_build(kind: &str) -> Result<PathBuf> {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo
         .current_dir(workspace())
-        .args(["build", "--quiet", "--workspace", kind, "--test", ALONG, "--profile", profile])
+        .args([
+            "build",
+            "--quiet",
+            "--workspace",
+            kind,
+            "--test",
+            FEATURE_UNIFICATION_TEST,
+            "--profile",
+            profile,
+        ])
         .arg("--target-dir")
         .arg(target_directory);
     let output = without_package_variables(&mut cargo).output().context("cargo does not start")?;

@@ -63,9 +63,9 @@ pub fn s3_server() -> Result<Arc<S3Server>> {
         return Ok(server);
     }
     let server = match choice().as_ref().map_err(|reason| anyhow::anyhow!("{reason}"))? {
-        Choice::External(endpoint) => S3Server::external(endpoint),
-        Choice::Minio(program) => S3Server::start_minio(program)?,
-        Choice::InProcess { .. } => S3Server::in_process()?,
+        ServerChoice::External(endpoint) => S3Server::external(endpoint),
+        ServerChoice::Minio(program) => S3Server::start_minio(program)?,
+        ServerChoice::InProcess { .. } => S3Server::in_process()?,
     };
     let server = Arc::new(server);
     *shared = Arc::downgrade(&server);
@@ -75,9 +75,9 @@ pub fn s3_server() -> Result<Arc<S3Server>> {
 /// Returns a sentence that names the object store of this run. After a fallback to the in-process server, it includes the reason.
 pub fn object_store_used() -> Result<String> {
     Ok(match choice().as_ref().map_err(|reason| anyhow::anyhow!("{reason}"))? {
-        Choice::External(endpoint) => format!("S3 tests ran against the server at {endpoint}"),
-        Choice::Minio(program) => format!("S3 tests ran against MinIO ({})", program.display()),
-        Choice::InProcess { reason } => {
+        ServerChoice::External(endpoint) => format!("S3 tests ran against the server at {endpoint}"),
+        ServerChoice::Minio(program) => format!("S3 tests ran against MinIO ({})", program.display()),
+        ServerChoice::InProcess { reason } => {
             format!("S3 tests ran against the in-process server (s3s), not against MinIO: {reason}")
         }
     })
@@ -103,15 +103,15 @@ fn minio_is_required() -> bool {
 }
 
 #[derive(Debug)]
-enum Choice {
+enum ServerChoice {
     External(String),
     Minio(PathBuf),
     InProcess { reason: String },
 }
 
 /// Chooses the server once per process, so that each test does not retry a failing MinIO build.
-fn choice() -> &'static Result<Choice, String> {
-    static CHOICE: OnceLock<Result<Choice, String>> = OnceLock::new();
+fn choice() -> &'static Result<ServerChoice, String> {
+    static CHOICE: OnceLock<Result<ServerChoice, String>> = OnceLock::new();
     CHOICE.get_or_init(|| {
         let endpoint = std::env::var(ENDPOINT_VARIABLE).ok().filter(|endpoint| !endpoint.is_empty());
         choose(endpoint, minio_is_required(), minio::program)
@@ -122,22 +122,22 @@ fn choose(
     endpoint: Option<String>,
     required: bool,
     program: impl FnOnce() -> Result<PathBuf>,
-) -> Result<Choice, String> {
+) -> Result<ServerChoice, String> {
     if let Some(endpoint) = endpoint {
         let endpoint = endpoint.trim_end_matches('/').to_owned();
-        return match minio::answers_at(&endpoint) {
+        return match minio::check_health(&endpoint) {
             Err(error) if required => {
                 Err(format!("{REQUIRE_VARIABLE} is set, and {endpoint} is no MinIO: {error:#}"))
             }
-            _ => Ok(Choice::External(endpoint)),
+            _ => Ok(ServerChoice::External(endpoint)),
         };
     }
     match program() {
-        Ok(program) => Ok(Choice::Minio(program)),
+        Ok(program) => Ok(ServerChoice::Minio(program)),
         Err(error) if required => {
             Err(format!("{REQUIRE_VARIABLE} is set, and MinIO can't be had: {error:#}"))
         }
-        Err(error) => Ok(Choice::InProcess { reason: format!("{error:#}") }),
+        Err(error) => Ok(ServerChoice::InProcess { reason: format!("{error:#}") }),
     }
 }
 
@@ -145,8 +145,8 @@ impl S3Server {
     /// Starts a dedicated MinIO. Returns `None` if this run uses an external or in-process server.
     pub fn minio() -> Result<Option<Self>> {
         match choice().as_ref().map_err(|reason| anyhow::anyhow!("{reason}"))? {
-            Choice::Minio(program) => Self::start_minio(program).map(Some),
-            Choice::External(_) | Choice::InProcess { .. } => Ok(None),
+            ServerChoice::Minio(program) => Self::start_minio(program).map(Some),
+            ServerChoice::External(_) | ServerChoice::InProcess { .. } => Ok(None),
         }
     }
 
@@ -226,14 +226,14 @@ impl S3Server {
 
     /// Creates a bucket with the given name, for example to recreate it after the server has lost its data.
     pub fn make_bucket(&self, name: &str) -> Result<()> {
-        let (status, body) = self.credentials.ask("PUT", &self.endpoint, name)?;
+        let (status, body) = self.credentials.send_request("PUT", &self.endpoint, name)?;
         if status != 200 {
             bail!("{} makes no bucket: {status} {body}", self.endpoint);
         }
         Ok(())
     }
 
-    fn ours_to_stop(&self) -> Result<&Minio> {
+    fn managed_minio(&self) -> Result<&Minio> {
         match &self.server {
             Server::Minio { minio } => Ok(minio),
             Server::External | Server::InProcess { .. } => {
@@ -244,22 +244,22 @@ impl S3Server {
 
     /// Sends a signal to the MinIO process.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        self.ours_to_stop()?.signal(signal)
+        self.managed_minio()?.signal(signal)
     }
 
     /// Kills the MinIO process with SIGKILL.
     pub fn kill(&self) -> Result<()> {
-        self.ours_to_stop()?.kill()
+        self.managed_minio()?.kill()
     }
 
     /// Restarts MinIO at the same address after [`Self::kill`], and waits until it accepts requests.
     pub fn start_again(&self) -> Result<()> {
-        self.ours_to_stop()?.start_again()
+        self.managed_minio()?.start_again()
     }
 
     /// Returns the directory that holds MinIO's buckets, so that a test can remove and restore them while MinIO is down.
     pub fn data(&self) -> Result<PathBuf> {
-        Ok(self.ours_to_stop()?.data())
+        Ok(self.managed_minio()?.data())
     }
 }
 
@@ -279,12 +279,12 @@ impl Credentials {
     /// Sends a signed bucket-level request, and returns the status and body.
     ///
     /// `object_store` has no bucket-level operations, but it can sign their URLs.
-    pub fn ask(&self, method: &str, endpoint: &str, bucket: &str) -> Result<(u16, String)> {
+    pub fn send_request(&self, method: &str, endpoint: &str, bucket: &str) -> Result<(u16, String)> {
         let store = self.store(endpoint, bucket)?;
         let the_bucket = Path::ROOT;
         let url = store.signed_url(method.parse()?, &the_bucket, Duration::from_secs(60));
         let url = futures::executor::block_on(url)?;
-        ask(hyper::Request::builder().method(method).uri(url.as_str()).body(String::new())?)
+        send_request(hyper::Request::builder().method(method).uri(url.as_str()).body(String::new())?)
     }
 
     fn store(&self, endpoint: &str, bucket: &str) -> Result<AmazonS3> {
@@ -303,7 +303,7 @@ impl Credentials {
 }
 
 /// Sends a request, and returns the status and body of the response.
-pub(crate) fn ask(request: hyper::Request<String>) -> Result<(u16, String)> {
+pub(crate) fn send_request(request: hyper::Request<String>) -> Result<(u16, String)> {
     let agent = ureq::Agent::config_builder().http_status_as_error(false);
     let agent = agent.timeout_global(Some(Duration::from_secs(30))).build().new_agent();
     let uri = request.uri().clone();
@@ -379,7 +379,7 @@ impl Bucket {
         let uri = format!("{}/{}/?policy=", self.server.endpoint, self.name);
         let mut request = hyper::Request::put(uri).body(HttpRequestBody::from(body.clone()))?;
         AwsAuthorizer::new(&credential, "s3", REGION).try_authorize(&mut request, None)?;
-        let (status, answer) = ask(request.map(|_| body))?;
+        let (status, answer) = send_request(request.map(|_| body))?;
         if status != 204 && status != 200 {
             bail!("{} takes no policy for {}: {status} {answer}", self.server.endpoint, self.name);
         }
@@ -405,34 +405,36 @@ mod tests {
     }
 
     #[test]
-    fn minio_is_taken_where_it_can_be_had() {
-        assert!(matches!(choose(None, true, found), Ok(Choice::Minio(_))));
-        assert!(matches!(choose(None, false, found), Ok(Choice::Minio(_))));
+    fn minio_is_chosen_if_available() {
+        assert!(matches!(choose(None, true, found), Ok(ServerChoice::Minio(_))));
+        assert!(matches!(choose(None, false, found), Ok(ServerChoice::Minio(_))));
     }
 
     #[test]
-    fn without_minio_the_in_process_server_is_taken_and_the_reason_kept() {
-        let Ok(Choice::InProcess { reason }) = choose(None, false, missing) else { panic!("another choice") };
+    fn missing_minio_falls_back_to_in_process_with_reason() {
+        let Ok(ServerChoice::InProcess { reason }) = choose(None, false, missing) else {
+            panic!("another choice")
+        };
         assert_eq!(reason, "there is no Go");
     }
 
     #[test]
-    fn a_required_minio_that_is_missing_is_an_error() {
+    fn missing_minio_is_an_error_if_required() {
         let error = choose(None, true, missing).unwrap_err();
         assert_eq!(error, "DURAMEN_REQUIRE_MINIO is set, and MinIO can't be had: there is no Go");
     }
 
     #[test]
-    fn a_named_server_is_taken_but_must_be_minio_where_that_is_required() {
+    fn external_server_must_be_minio_if_required() {
         let other = S3Server::in_process().unwrap();
         let named = || Some(format!("{}/", other.endpoint()));
         assert!(
-            matches!(choose(named(), false, found), Ok(Choice::External(endpoint)) if endpoint == other.endpoint())
+            matches!(choose(named(), false, found), Ok(ServerChoice::External(endpoint)) if endpoint == other.endpoint())
         );
         assert!(choose(named(), true, found).unwrap_err().contains("is no MinIO"));
         if let Some(minio) = S3Server::minio().unwrap() {
             let named = Some(minio.endpoint().to_owned());
-            assert!(matches!(choose(named, true, missing), Ok(Choice::External(_))));
+            assert!(matches!(choose(named, true, missing), Ok(ServerChoice::External(_))));
         }
     }
 }

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail};
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::HttpRequestBody;
 
-use crate::s3::{Credentials, REGION, ask};
+use crate::s3::{Credentials, REGION, send_request};
 use crate::{Bucket, ServerKind};
 
 /// Temporary credentials for an S3 server. The keys are valid only together with the token.
@@ -30,7 +30,7 @@ impl Bucket {
             .header("content-type", "application/x-www-form-urlencoded")
             .body(HttpRequestBody::from(body.clone()))?;
         AwsAuthorizer::new(&credential, "sts", REGION).try_authorize(&mut request, None)?;
-        let (status, answer) = ask(request.map(|_| body))?;
+        let (status, answer) = send_request(request.map(|_| body))?;
         if status != 200 {
             bail!("{} gives no session: {status} {answer}", self.server().endpoint());
         }

@@ -133,7 +133,7 @@ mod tests {
                             \n```rust\nfn\n```\n\n**Second**, more\n\n```\necho c\n```\n\n## Three\n\n```\nfalse\n```\n";
 
     #[test]
-    fn a_section_s_blocks_are_found_and_named() {
+    fn blocks_of_a_section_are_found_and_named() {
         let blocks = shell_blocks(DOCUMENT, "Two");
         let found: Vec<_> =
             blocks.iter().map(|block| (block.name.as_str(), block.commands.as_str())).collect();
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_fails_is_named_with_its_block_and_what_was_started_ends() {
+    fn failure_names_block_and_command_and_stops_jobs() {
         assert!(run("X=1; echo \"said $X\"\n").is_ok_and(|output| output.contains("said 1")));
         let error = run("tail -f /dev/null &\necho \"child $!\"\nfalse || true\ncmp /dev/null /etc/passwd\n")
             .unwrap_err();

@@ -2,5 +2,5 @@
 
 mod cold_read;
 mod export_import;
-mod fuzzed;
+mod fuzz_targets;
 mod retention;

@@ -2,13 +2,13 @@
 
 mod archiver_run;
 mod branch_requests;
-mod bucket_replaced;
+mod bucket_replacement;
 mod credentials;
+mod durability;
 pub mod expiry;
-mod history_kept;
+mod minio_outages;
 mod object_store;
-mod object_store_away;
 mod orphans;
-mod silent_store;
 mod store_outages;
 mod two_archivers;
+mod unresponsive_store;

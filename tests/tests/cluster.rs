@@ -2,7 +2,7 @@
 
 mod failover;
 mod local;
-mod refusals;
+mod rejections;
 mod safety;
 
 use std::net::TcpListener;
@@ -127,7 +127,7 @@ pub fn record(value: String) -> Record {
 
 /// Appends records sequentially without retries until `stop` is set, and returns the acknowledged values. Unknown outcomes are tolerated,
 /// because a busy machine can cause an unplanned leader change.
-fn append_plainly(
+fn append_without_retries(
     node: &NodeProcess,
     name: &str,
     stop: &AtomicBool,
@@ -148,7 +148,7 @@ fn append_plainly(
 }
 
 #[test]
-fn a_leader_that_is_told_to_stop_refuses_and_loses_no_append() -> Result<()> {
+fn graceful_leader_stop_neither_rejects_nor_loses_appends() -> Result<()> {
     let mut cluster = Cluster::of_three()?;
     let mut expected = Vec::new();
     for round in 0..4 {
@@ -168,7 +168,7 @@ fn a_leader_that_is_told_to_stop_refuses_and_loses_no_append() -> Result<()> {
             let appending: Vec<_> = (0..4)
                 .map(|at| {
                     let node = &others[at % 2];
-                    scope.spawn(move || append_plainly(node, &format!("{round} {at}"), stop, count))
+                    scope.spawn(move || append_without_retries(node, &format!("{round} {at}"), stop, count))
                 })
                 .collect();
             let appended = until_more().and_then(|()| {
@@ -198,7 +198,7 @@ fn a_leader_that_is_told_to_stop_refuses_and_loses_no_append() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_disk_was_wiped_comes_back_by_itself() -> Result<()> {
+async fn wiped_node_rejoins_automatically() -> Result<()> {
     let mut cluster = tokio::task::block_in_place(Cluster::of_three)?;
     let stream = StreamName::parse("orders")?;
     let all = client(&cluster.urls()).await?;
@@ -229,7 +229,7 @@ async fn a_node_whose_disk_was_wiped_comes_back_by_itself() -> Result<()> {
 }
 
 #[test]
-fn each_node_takes_cursors_and_reads_of_the_past() -> Result<()> {
+fn every_node_serves_cursors_and_as_of_reads() -> Result<()> {
     let cluster = Cluster::of_three()?;
     let ctl = |at: usize, line: &str| Tool::ctl(&cluster.nodes[at % 3])?.line(line).input("x\n").succeed();
     let json = |at, line: &str| anyhow::Ok(serde_json::from_str::<Value>(&ctl(at, line)?)?);
@@ -247,7 +247,7 @@ fn each_node_takes_cursors_and_reads_of_the_past() -> Result<()> {
 }
 
 #[test]
-fn a_node_leaves_and_the_last_one_stays() -> Result<()> {
+fn nodes_can_leave_except_the_last_one() -> Result<()> {
     let cluster = Cluster::of_three()?;
     let status = cluster.status(0)?;
     let numbers: Vec<u64> =
@@ -278,7 +278,7 @@ fn a_node_leaves_and_the_last_one_stays() -> Result<()> {
 }
 
 /// Finds `n` such that the ports `10 * (n + i) + d` are free for every `i` in `0..3` and `d` in `1..=3`.
-fn free_tens() -> Result<u16> {
+fn free_port_prefix() -> Result<u16> {
     let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
     let mut tens = (2000..3200).step_by(3);
     let found = tens.find(|ten| (0..3).all(|more| (1..=3).all(|digit| is_free((ten + more) * 10 + digit))));
@@ -286,11 +286,11 @@ fn free_tens() -> Result<u16> {
 }
 
 #[test]
-fn the_commands_of_the_page_work() -> Result<()> {
+fn commands_in_cluster_guide_work() -> Result<()> {
     let root = workspace();
     let page = std::fs::read_to_string(root.join("docs/CLUSTER.md"))?;
     let directory = tempfile::tempdir()?;
-    let tens = free_tens()?;
+    let tens = free_port_prefix()?;
     let mut shell = Shell::new(directory.path())?;
     // A longer lease keeps a busy machine from looking like a dead node.
     shell.variable("DURAMEN_CLUSTER__LEASE", "1s").variable("DURAMEN_CLUSTER__SHARDS", "1");
@@ -302,9 +302,9 @@ fn the_commands_of_the_page_work() -> Result<()> {
         }
         shell.block(block);
     }
-    let said = shell.run(Deadline::after_secs(120))?;
+    let output = shell.run(Deadline::after_secs(120))?;
     for expected in ["the cluster is healthy", "one", "two"] {
-        ensure!(said.contains(expected), "{expected:?} is not in\n{said}");
+        ensure!(output.contains(expected), "{expected:?} is not in\n{output}");
     }
     Ok(())
 }

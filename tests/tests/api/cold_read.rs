@@ -21,17 +21,17 @@ use crate::embedded;
 
 /// Blocks file reads while it is shut.
 #[derive(Debug, Default)]
-struct Gate {
+struct ReadGate {
     shut: Mutex<bool>,
     opened: Condvar,
-    somebody_waits: AtomicBool,
+    reader_waiting: AtomicBool,
 }
 
-impl Gate {
+impl ReadGate {
     fn pass(&self) {
         let mut shut = self.shut.lock();
         while *shut {
-            self.somebody_waits.store(true, Ordering::Relaxed);
+            self.reader_waiting.store(true, Ordering::Relaxed);
             self.opened.wait(&mut shut);
         }
     }
@@ -43,24 +43,24 @@ impl Gate {
 }
 
 #[derive(Debug)]
-struct Gated {
+struct GatedDisk {
     disk: SimDisk,
-    gate: Arc<Gate>,
+    gate: Arc<ReadGate>,
 }
 
 #[derive(Debug)]
 struct GatedFile {
     file: File,
-    gate: Arc<Gate>,
+    gate: Arc<ReadGate>,
 }
 
-impl Gated {
+impl GatedDisk {
     fn file(&self, file: File) -> File {
         Arc::new(GatedFile { file, gate: Arc::clone(&self.gate) })
     }
 }
 
-impl Disk for Gated {
+impl Disk for GatedDisk {
     fn create(&self, path: &Path) -> io::Result<File> {
         self.disk.create(path).map(|file| self.file(file))
     }
@@ -124,7 +124,7 @@ async fn append(node: &Node) -> Result<()> {
     Ok(())
 }
 
-async fn first(node: &Node) -> Result<u64> {
+async fn read_first_offset(node: &Node) -> Result<u64> {
     let request = ReadRequest {
         stream: stream_ref("s"),
         from: ReadFrom::Earliest,
@@ -141,14 +141,14 @@ async fn first(node: &Node) -> Result<u64> {
 
 // A single-threaded runtime, so that a task that blocks its thread stalls every other task.
 #[tokio::test]
-async fn appends_go_on_while_a_read_waits_for_the_disk() -> Result<()> {
-    let gate = Arc::new(Gate::default());
+async fn appends_continue_while_a_read_waits_for_disk() -> Result<()> {
+    let gate = Arc::new(ReadGate::default());
     let mut config = Config::default();
     config.node.data = PathBuf::from("/data");
     config.cluster.shards = Some(1);
     config.wal.segment_size = ByteSize::mib(1);
     config.wal.cache = ByteSize::kib(64);
-    let disk = Arc::new(Gated { disk: SimDisk::new(1), gate: Arc::clone(&gate) });
+    let disk = Arc::new(GatedDisk { disk: SimDisk::new(1), gate: Arc::clone(&gate) });
     let node = Node::start_in(Environment { disk, ..Environment::machine() }, &config).await?;
     for _ in 0..50 {
         append(&node).await?;
@@ -168,9 +168,9 @@ async fn appends_go_on_while_a_read_waits_for_the_disk() -> Result<()> {
     gate.set(true);
     let reader = tokio::spawn({
         let node = node.clone();
-        async move { first(&node).await }
+        async move { read_first_offset(&node).await }
     });
-    while !gate.somebody_waits.load(Ordering::Relaxed) && !late.load(Ordering::Relaxed) {
+    while !gate.reader_waiting.load(Ordering::Relaxed) && !late.load(Ordering::Relaxed) {
         tokio::task::yield_now().await;
     }
     append(&node).await?;

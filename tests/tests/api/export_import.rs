@@ -57,7 +57,7 @@ fn contents(node: &NodeProcess) -> Result<BTreeMap<String, Vec<String>>> {
 }
 
 #[test]
-fn all_streams_of_all_tenants_are_carried_over_by_export_and_import() -> Result<()> {
+fn all_streams_of_all_tenants_round_trip() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let node = start(directory.path(), "old")?;
     fill(&node)?;
@@ -90,7 +90,7 @@ fn all_streams_of_all_tenants_are_carried_over_by_export_and_import() -> Result<
 }
 
 #[test]
-fn one_stream_is_carried_over_under_the_same_or_another_name() -> Result<()> {
+fn one_stream_imports_under_the_same_or_another_name() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let node = start(directory.path(), "old")?;
     fill(&node)?;
@@ -106,13 +106,13 @@ fn one_stream_is_carried_over_under_the_same_or_another_name() -> Result<()> {
 
     // A line that names its stream cannot be imported into another stream.
     let all = Tool::restore(&url)?.line("export --all --latest").succeed()?;
-    let refused = Tool::ctl(&node)?.line("append copy --import").input(&all);
-    refused.fail(
+    let rejected = Tool::ctl(&node)?.line("append copy --import").input(&all);
+    rejected.fail(
         1,
         &["line 1 of standard input", "the line is of stream", "not of default/copy", "--all in the place"],
     )?;
-    let refused = Tool::ctl(&node)?.line("append --import --all").input(&exported);
-    refused.fail(1, &["line 1 of standard input", "the line names no stream", "give STREAM"])?;
+    let rejected = Tool::ctl(&node)?.line("append --import --all").input(&exported);
+    rejected.fail(1, &["line 1 of standard input", "the line names no stream", "give STREAM"])?;
 
     // Export only the first records, or only one tenant. The target defaults to the latest point in time.
     let export = |line: &str| Tool::restore(&url)?.line("export").line(line).succeed();
@@ -128,7 +128,7 @@ fn one_stream_is_carried_over_under_the_same_or_another_name() -> Result<()> {
 }
 
 #[test]
-fn an_export_that_fails_leaves_no_file() -> Result<()> {
+fn failed_export_leaves_no_file() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let mut node = start(directory.path(), "old")?;
     node.terminate()?;
@@ -141,7 +141,7 @@ fn an_export_that_fails_leaves_no_file() -> Result<()> {
 }
 
 #[test]
-fn records_as_large_as_a_node_can_be_made_to_take_are_read_and_imported() -> Result<()> {
+fn largest_configurable_records_are_read_and_imported() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let settings = NodeSettings::in_directory(&directory.path().join("data"));
     let node = settings.set("log.record_limit", "30MiB").set("log.batch_limit", "32MiB").start()?;

@@ -26,7 +26,7 @@ async fn append(node: &Node, name: &str, batches: usize) -> Result<()> {
     Ok(())
 }
 
-async fn until(node: &Node, name: &str, done: impl Fn(&StreamInfo) -> bool) -> Result<StreamInfo> {
+async fn wait_for_stream(node: &Node, name: &str, done: impl Fn(&StreamInfo) -> bool) -> Result<StreamInfo> {
     let wait = async {
         let mut look = tokio::time::interval(Duration::from_millis(100));
         loop {
@@ -41,7 +41,7 @@ async fn until(node: &Node, name: &str, done: impl Fn(&StreamInfo) -> bool) -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn streams_are_trimmed_by_size_and_by_age_and_others_are_left_alone() -> Result<()> {
+async fn only_streams_with_size_or_age_limits_are_trimmed() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let mut config = Config::default();
     config.node.data = directory.path().join("node");
@@ -56,10 +56,10 @@ async fn streams_are_trimmed_by_size_and_by_age_and_others_are_left_alone() -> R
     }
     let before = node.latest_time();
 
-    let size = until(&node, "size", |info| info.first.get() > 0).await?;
+    let size = wait_for_stream(&node, "size", |info| info.first.get() > 0).await?;
     let kept = size.next.since(size.first) * (size.appended_bytes / 50);
     ensure!(kept <= limit && kept > limit / 2, "{kept} bytes are kept of a limit of {limit}");
-    until(&node, "age", |info| info.first == info.next).await?;
+    wait_for_stream(&node, "age", |info| info.first == info.next).await?;
     ensure!(
         node.describe_stream(&stream_ref("kept")).await?.first.get() == 0,
         "a stream without a limit was trimmed"
@@ -86,7 +86,7 @@ async fn streams_are_trimmed_by_size_and_by_age_and_others_are_left_alone() -> R
 
 /// Local segments are purged during appends. A purge must never remove entries that are not archived.
 #[tokio::test(flavor = "multi_thread")]
-async fn local_segments_that_go_while_appends_go_on_take_nothing_along_that_is_not_archived() -> Result<()> {
+async fn local_purge_during_appends_keeps_unarchived_entries() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let mut config = Config::default();
     config.node.data = directory.path().join("node");
@@ -132,7 +132,7 @@ fn index_was_purged(disk: &SimDisk) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_only_in_the_archive_is_trimmed_by_size_and_by_age_too() -> Result<()> {
+async fn archive_only_records_are_trimmed_by_size_and_age() -> Result<()> {
     let disk = SimDisk::new(1);
     let mut config = Config::default();
     config.node.data = PathBuf::from("/data");
@@ -164,15 +164,15 @@ async fn what_is_only_in_the_archive_is_trimmed_by_size_and_by_age_too() -> Resu
     };
     node.configure_stream(&stream_ref("size"), patch(Some(limit), None)).await?;
     node.configure_stream(&stream_ref("age"), patch(None, Some(2))).await?;
-    let size = until(&node, "size", |info| info.first.get() > 0).await?;
+    let size = wait_for_stream(&node, "size", |info| info.first.get() > 0).await?;
     let batch = size.appended_bytes / 50;
     let kept = size.next.since(size.first) * batch;
     ensure!(kept <= limit && kept + batch > limit, "{kept} bytes are kept of a limit of {limit}");
-    until(&node, "age", |info| info.first == info.next).await?;
+    wait_for_stream(&node, "age", |info| info.first == info.next).await?;
 
     // Later trims continue from the position that was found in the archive.
     append(&node, "size", 3).await?;
-    let more = until(&node, "size", |info| info.first > size.first).await?;
+    let more = wait_for_stream(&node, "size", |info| info.first > size.first).await?;
     ensure!(more.next.since(more.first) == size.next.since(size.first), "{more:?} after {size:?}");
     node.shutdown(Duration::from_secs(20)).await?;
     Ok(())
@@ -180,7 +180,7 @@ async fn what_is_only_in_the_archive_is_trimmed_by_size_and_by_age_too() -> Resu
 
 /// An index file of unarchived entries is missing. Their contents are unknown, but they are recent, so retention must keep them.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_neither_indexed_nor_archived_yet_is_kept_and_not_passed_over() -> Result<()> {
+async fn unindexed_unarchived_records_are_not_trimmed_or_skipped() -> Result<()> {
     let disk = SimDisk::new(2);
     let archive = tempfile::tempdir()?;
     let mut config = Config::default();
@@ -239,7 +239,7 @@ async fn what_is_neither_indexed_nor_archived_yet_is_kept_and_not_passed_over() 
     node.create_stream(&stream_ref("z"), StreamConfig { retention: little, ..StreamConfig::default() })
         .await?;
     append(&node, "z", 10).await?;
-    until(&node, "z", |info| info.first.get() > 0).await?;
+    wait_for_stream(&node, "z", |info| info.first.get() > 0).await?;
     let young = node.describe_stream(&stream_ref("young")).await?;
     ensure!((young.first.get(), young.next.get()) == (0, 11), "{young:?}");
     node.shutdown(Duration::from_secs(20)).await?;
@@ -248,9 +248,9 @@ async fn what_is_neither_indexed_nor_archived_yet_is_kept_and_not_passed_over() 
 
 /// The system clock plus an adjustable offset in seconds.
 #[derive(Debug)]
-struct WrongClock(SystemClock, AtomicU64);
+struct SkewedClock(SystemClock, AtomicU64);
 
-impl Clock for WrongClock {
+impl Clock for SkewedClock {
     fn now(&self) -> HybridTime {
         self.0.now().after(Duration::from_secs(self.1.load(Ordering::Relaxed)))
     }
@@ -261,13 +261,13 @@ impl Clock for WrongClock {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clock_that_leaps_ahead_expires_nothing_early() -> Result<()> {
+async fn forward_clock_jump_expires_nothing_early() -> Result<()> {
     const DAY: u64 = 24 * 3600;
     let directory = tempfile::tempdir()?;
     let mut config = Config::default();
     config.node.data = directory.path().join("node");
     config.cluster.shards = Some(1);
-    let clock = Arc::new(WrongClock(SystemClock::new(), AtomicU64::new(0)));
+    let clock = Arc::new(SkewedClock(SystemClock::new(), AtomicU64::new(0)));
     let start = || {
         let clock = Arc::clone(&clock) as Arc<dyn Clock>;
         Node::start_in(Environment { clock, ..Environment::machine() }, &config)
@@ -298,7 +298,7 @@ async fn a_clock_that_leaps_ahead_expires_nothing_early() -> Result<()> {
         // Check immediately, because the node accepts a jump that persists for a minute.
         ensure!(produced().await?.duplicate, "the clock leapt {leap}, and what a producer sent is forgotten");
         append(&node, "size", 50).await?;
-        trimmed = until(&node, "size", |info| info.first > trimmed).await?.first;
+        trimmed = wait_for_stream(&node, "size", |info| info.first > trimmed).await?.first;
         let first = node.describe_stream(&stream_ref("age")).await?.first;
         ensure!(first == Offset::ZERO, "the clock leapt {leap}, and records went before {first}");
         clock.1.fetch_add(60 * DAY, Ordering::Relaxed);

@@ -7,7 +7,7 @@ use duramen_tests::{NodeSettings, Tool};
 use duramen_types::{ShardId, StreamName, TenantName, shard_of};
 
 #[test]
-fn what_a_killed_node_left_is_archived_and_latest_restores_all_of_it() -> Result<()> {
+fn killed_node_tail_is_archived_and_restored_by_latest() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let data = directory.path().join("node");
     let archive = directory.path().join("archive");
@@ -30,8 +30,8 @@ fn what_a_killed_node_left_is_archived_and_latest_restores_all_of_it() -> Result
         |stream: &str| -> Result<_> { Tool::restore(&url)?.args(["export", stream, "--latest"]).run() };
     ensure!(export("orders")?.stdout.lines().count() == 1, "the rest is not archived yet");
     let run = Tool::archiver(&url)?.args(["run", "--data"]).args([&data]);
-    let said = run.succeed()?;
-    ensure!(said.contains("complete on every shard through"), "{said}");
+    let output = run.succeed()?;
+    ensure!(output.contains("complete on every shard through"), "{output}");
     ensure!(export("orders")?.stdout == whole, "--latest restores what was left");
     for stream in ["payments", "audit"] {
         ensure!(export(stream)?.stdout.lines().count() == 1, "{stream} is restored");
@@ -41,8 +41,8 @@ fn what_a_killed_node_left_is_archived_and_latest_restores_all_of_it() -> Result
     // A second run has nothing to do.
     let objects = |directory: &std::path::Path| walk(directory).map(|found| found.len());
     let before = objects(&archive)?;
-    let said = run.clone().args(["--json"]).succeed()?;
-    ensure!(said.lines().count() == 4 && said.contains("\"closed_through\""), "{said}");
+    let output = run.clone().args(["--json"]).succeed()?;
+    ensure!(output.lines().count() == 4 && output.contains("\"closed_through\""), "{output}");
     ensure!(objects(&archive)? == before, "a second run writes nothing");
 
     // The node resumes, and its new records get timestamps after the closed timestamp.
@@ -61,7 +61,7 @@ fn what_a_killed_node_left_is_archived_and_latest_restores_all_of_it() -> Result
 }
 
 #[test]
-fn a_damaged_entry_keeps_neither_what_comes_before_it_nor_other_shards_from_the_archive() -> Result<()> {
+fn corrupt_entry_blocks_only_the_rest_of_its_shard() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (data, archive) = (directory.path().join("node"), directory.path().join("archive"));
     let url = format!("file://{}", archive.display());
@@ -78,11 +78,11 @@ fn a_damaged_entry_keeps_neither_what_comes_before_it_nor_other_shards_from_the_
         let mut names = (0..1000).filter_map(|n| StreamName::parse(&format!("stream-{n}")).ok());
         names.find(|name| shard_of(&tenant, name, 2) == ShardId::new(shard)).context("some name has the hash")
     };
-    let (damaged, sound) = (in_shard(1)?, in_shard(2)?);
+    let (damaged, intact) = (in_shard(1)?, in_shard(2)?);
     // Pad the WAL so that the corruption is in a completed file, because the tail of the WAL is read at startup.
     let rest = format!("{}\n", "x".repeat(60_000)).repeat(40);
     for (stream, lines) in
-        [(&damaged, "before\n"), (&damaged, "to be damaged\n"), (&damaged, &rest), (&sound, "elsewhere\n")]
+        [(&damaged, "before\n"), (&damaged, "to be damaged\n"), (&damaged, &rest), (&intact, "elsewhere\n")]
     {
         Tool::ctl(&node)?.args(["append", "--batch-records", "1", stream.as_str()]).input(lines).succeed()?;
     }
@@ -101,7 +101,7 @@ fn a_damaged_entry_keeps_neither_what_comes_before_it_nor_other_shards_from_the_
     for _ in 0..2 {
         run.clone()
             .fail(1, &["not everything could be archived: shard 1: ", "is damaged at byte", "repair"])?;
-        for (stream, value) in [(&damaged, "before"), (&sound, "elsewhere")] {
+        for (stream, value) in [(&damaged, "before"), (&intact, "elsewhere")] {
             let export = Tool::restore(&url)?.args(["export", stream.as_str(), "--latest-per-shard"]);
             let exported = export.succeed()?;
             ensure!(exported.lines().count() == 1 && exported.contains(value), "{stream}: {exported}");

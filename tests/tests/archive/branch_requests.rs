@@ -31,13 +31,13 @@ fn settings(data: &Path, bucket: &Bucket) -> NodeSettings {
 
 /// The number of requests for creating a branch, for the first start of a node on it, and for a restart of that node.
 #[derive(Debug, Clone, Copy)]
-struct Taken {
+struct RequestCounts {
     branch: u64,
     start: u64,
-    again: u64,
+    restart: u64,
 }
 
-fn measure(server: &S3Server, bucket: &Bucket, at: &Path, name: &str) -> Result<Taken> {
+fn measure(server: &S3Server, bucket: &Bucket, at: &Path, name: &str) -> Result<RequestCounts> {
     let count = || server.requests().context("the server counts");
     let before = count()?;
     Tool::restore(&bucket.archive_url("log"))?.bucket(bucket).args(["branch", name, "--latest"]).succeed()?;
@@ -53,11 +53,11 @@ fn measure(server: &S3Server, bucket: &Bucket, at: &Path, name: &str) -> Result<
             ensure!(status["reachable"] == true, "{status}");
             Ok(())
         })?;
-        let taken = count()? - before;
+        let requests = count()? - before;
         node.kill_9()?;
-        anyhow::Ok(taken)
+        anyhow::Ok(requests)
     };
-    Ok(Taken { branch: branched - before, start: started()?, again: started()? })
+    Ok(RequestCounts { branch: branched - before, start: started()?, restart: started()? })
 }
 
 /// Adds archived segments, each with a manifest of its own.
@@ -73,20 +73,20 @@ fn archive(node: &NodeProcess, segments: u64) -> Result<()> {
 }
 
 #[test]
-fn a_branch_and_a_start_on_it_take_no_more_requests_however_large_the_archive_is() -> Result<()> {
+fn branch_and_start_requests_do_not_grow_with_archive_size() -> Result<()> {
     let server = Arc::new(S3Server::in_process()?);
     let bucket = server.bucket()?;
     let directory = tempfile::tempdir()?;
     let node = settings(&directory.path().join("parent"), &bucket).start()?;
-    let taken = |more: u64, name: &str| {
+    let requests = |more: u64, name: &str| {
         archive(&node, more)?;
-        let taken = measure(&server, &bucket, directory.path(), name)?;
-        println!("{name}: {taken:?}");
-        anyhow::Ok(taken)
+        let requests = measure(&server, &bucket, directory.path(), name)?;
+        println!("{name}: {requests:?}");
+        anyhow::Ok(requests)
     };
-    let small = taken(3, "small")?;
-    let most = taken(245, "most")?;
-    let large = taken(10, "large")?;
+    let small = requests(3, "small")?;
+    let most = requests(245, "most")?;
+    let large = requests(10, "large")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let keys: Vec<ObjectMeta> = runtime.block_on(bucket.store().list(None).try_collect())?;
     let count = |part: &str| keys.iter().filter(|object| object.location.as_ref().contains(part)).count();
@@ -104,10 +104,10 @@ fn a_branch_and_a_start_on_it_take_no_more_requests_however_large_the_archive_is
     let others = |branches: u64| 3 * branches;
     ensure!(large.branch <= small.branch + more + others(2), "a branch: {small:?}, {large:?}");
     ensure!(large.start <= small.start + more, "a start: {small:?}, {large:?}");
-    ensure!(large.again <= small.again + more, "the next start: {small:?}, {large:?}");
+    ensure!(large.restart <= small.restart + more, "the next start: {small:?}, {large:?}");
     // The count peaks just before a checkpoint: each manifest is read once, and the segments since the last snapshot are replayed once.
     ensure!(most.branch <= small.branch + 250 + others(1), "a branch: {small:?}, {most:?}");
     ensure!(most.start <= small.start + 250 + 2 * 64, "a start: {small:?}, {most:?}");
-    ensure!(most.again <= small.again + 250 + 2 * 64, "the next start: {small:?}, {most:?}");
+    ensure!(most.restart <= small.restart + 250 + 2 * 64, "the next start: {small:?}, {most:?}");
     Ok(())
 }

@@ -3,7 +3,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
-mod refused;
+mod error_messages;
 mod service;
 
 use std::path::Path;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use duramen_tests::{Bucket, Deadline, NodeSettings, ServerKind, Tool};
 
-use self::service::{Answer, Asked, Service, json, xml};
+use self::service::{MockResponse, MockService, RecordedRequest, json, xml};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const ROLE: &str = "arn:aws:iam::123456789012:role/archive";
@@ -24,27 +24,27 @@ fn restore(bucket: &Bucket, home: &Path) -> Result<Tool> {
         .variable("AWS_EC2_METADATA_DISABLED", "true"))
 }
 
-fn not_there(asked: &Asked) -> Answer {
+fn not_found(asked: &RecordedRequest) -> MockResponse {
     (404, format!("{} is not here", asked.target))
 }
 
 /// Returns a handler that mocks the instance metadata service of a machine with one role.
-fn metadata(credentials: String) -> impl Fn(&Asked) -> Answer + Send + Sync + 'static {
-    move |asked: &Asked| match (asked.method.as_str(), asked.target.as_str()) {
+fn metadata(credentials: String) -> impl Fn(&RecordedRequest) -> MockResponse + Send + Sync + 'static {
+    move |asked: &RecordedRequest| match (asked.method.as_str(), asked.target.as_str()) {
         ("PUT", "/latest/api/token") => (200, "token-of-this-instance".to_owned()),
         ("GET", "/latest/meta-data/iam/security-credentials/") => (200, "archive-role".to_owned()),
         ("GET", "/latest/meta-data/iam/security-credentials/archive-role") => (200, credentials.clone()),
-        _ => not_there(asked),
+        _ => not_found(asked),
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_has_its_credentials_from_the_address_in_its_environment() -> Result<()> {
+async fn container_credentials_come_from_the_configured_uri() -> Result<()> {
     let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
     let answer = json(&bucket.session()?, HOUR)?;
-    let service = Service::start(move |asked| match asked.target.as_str() {
+    let service = MockService::start(move |asked| match asked.target.as_str() {
         "/v2/credentials/of-a-task" => (200, answer.clone()),
-        _ => not_there(asked),
+        _ => not_found(asked),
     })
     .await?;
     let address = format!("{}/v2/credentials/of-a-task", service.url());
@@ -64,9 +64,9 @@ async fn a_container_has_its_credentials_from_the_address_in_its_environment() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_virtual_machine_has_the_credentials_of_its_role_from_its_metadata() -> Result<()> {
+async fn instance_role_credentials_come_from_metadata() -> Result<()> {
     let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
-    let service = Service::start(metadata(json(&bucket.session()?, HOUR)?)).await?;
+    let service = MockService::start(metadata(json(&bucket.session()?, HOUR)?)).await?;
     let tool = restore(&bucket, home.path())?
         .variable("AWS_EC2_METADATA_DISABLED", "false")
         .variable("AWS_EC2_METADATA_SERVICE_ENDPOINT", &service.url());
@@ -82,10 +82,10 @@ async fn a_virtual_machine_has_the_credentials_of_its_role_from_its_metadata() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_web_identity_is_exchanged_for_the_credentials_of_its_role() -> Result<()> {
+async fn web_identity_is_exchanged_for_role_credentials() -> Result<()> {
     let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
     let answer = xml("AssumeRoleWithWebIdentity", &bucket.session()?, HOUR)?;
-    let service = Service::start(move |_| (200, answer.clone())).await?;
+    let service = MockService::start(move |_| (200, answer.clone())).await?;
     let token = home.path().join("token");
     std::fs::write(&token, "identity-of-a-pod")?;
     let tool = restore(&bucket, home.path())?
@@ -108,10 +108,10 @@ async fn a_web_identity_is_exchanged_for_the_credentials_of_its_role() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_person_who_logged_in_by_sso_has_the_credentials_of_the_profile() -> Result<()> {
+async fn sso_login_provides_profile_credentials() -> Result<()> {
     let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
     let session = bucket.session()?;
-    let service = Service::start(move |asked| match asked.target.as_str() {
+    let service = MockService::start(move |asked| match asked.target.as_str() {
         "/federation/credentials?role_name=archive&account_id=123456789012" => {
             // The expiration is in milliseconds since 1970, and far in the future because this test does not cover expiry.
             let credentials = serde_json::json!({ "roleCredentials": {
@@ -120,7 +120,7 @@ async fn a_person_who_logged_in_by_sso_has_the_credentials_of_the_profile() -> R
             }});
             (200, credentials.to_string())
         }
-        _ => not_there(asked),
+        _ => not_found(asked),
     })
     .await?;
     let cache = home.path().join(".aws/sso/cache");
@@ -146,7 +146,7 @@ async fn a_person_who_logged_in_by_sso_has_the_credentials_of_the_profile() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_profile_has_keys_a_program_that_prints_them_or_a_role_to_assume() -> Result<()> {
+async fn profile_supports_keys_credential_process_and_roles() -> Result<()> {
     let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
     let environment = bucket.environment();
     let value = |name: &str| {
@@ -174,7 +174,7 @@ async fn a_profile_has_keys_a_program_that_prints_them_or_a_role_to_assume() -> 
         ),
     )?;
     let answer = xml("AssumeRole", &session, HOUR)?;
-    let service = Service::start(move |_| (200, answer.clone())).await?;
+    let service = MockService::start(move |_| (200, answer.clone())).await?;
     for profile in ["keys", "program", "role"] {
         let tool = restore(&bucket, home.path())?.variable("AWS_PROFILE", profile);
         tool.variable("AWS_ENDPOINT_URL_STS", &service.url()).args(["check"]).succeed()?;
@@ -188,22 +188,22 @@ async fn a_profile_has_keys_a_program_that_prints_them_or_a_role_to_assume() -> 
 
 /// The usual setup for users who run their own object store and use AWS for everything else.
 #[test]
-fn the_endpoint_of_s3_alone_wins_over_that_of_all_services() -> Result<()> {
+fn s3_endpoint_overrides_the_global_endpoint() -> Result<()> {
     let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
-    let nobody = format!("http://{}", std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?);
+    let closed_port = format!("http://{}", std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?);
     let here = bucket.server().endpoint();
     let tool = Tool::restore(&format!("s3://{}/duramen", bucket.name()))?
         .bucket(&bucket)
         .variable("HOME", &home.path().display().to_string())
         .args(["check", "--attempts", "1"]);
     tool.clone().variable("AWS_ENDPOINT_URL", here).succeed()?;
-    let elsewhere = tool.clone().variable("AWS_ENDPOINT_URL", &nobody);
+    let elsewhere = tool.clone().variable("AWS_ENDPOINT_URL", &closed_port);
     ensure!(elsewhere.run()?.code == 6, "{:?}", elsewhere.run()?);
     elsewhere.variable("AWS_ENDPOINT_URL_S3", here).succeed()?;
 
     std::fs::create_dir(home.path().join(".aws"))?;
     let profile = format!(
-        "[profile own]\nservices = own\nendpoint_url = {nobody}\n[services own]\ns3 =\n  endpoint_url = {here}\n"
+        "[profile own]\nservices = own\nendpoint_url = {closed_port}\n[services own]\ns3 =\n  endpoint_url = {here}\n"
     );
     std::fs::write(home.path().join(".aws/config"), profile)?;
     tool.variable("AWS_PROFILE", "own").succeed()?;
@@ -212,8 +212,8 @@ fn the_endpoint_of_s3_alone_wins_over_that_of_all_services() -> Result<()> {
 
 /// Some stores reject path-style requests. The mock acts as a proxy, which shows the requests for a host that does not exist.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bucket_that_is_not_in_the_path_is_in_the_name_of_the_host() -> Result<()> {
-    let service = Service::start(not_there).await?;
+async fn virtual_hosted_style_puts_the_bucket_in_the_host_name() -> Result<()> {
+    let service = MockService::start(not_found).await?;
     let url =
         "s3://acme-log/prod?endpoint=http://store.test:81&path_style=false&allow_http=true&anonymous=true";
     let tool = Tool::restore(url)?
@@ -231,7 +231,7 @@ async fn a_bucket_that_is_not_in_the_path_is_in_the_name_of_the_host() -> Result
 
 /// Rotating keys requires no restart.
 #[test]
-fn keys_that_the_store_refuses_are_looked_for_again_where_they_came_from() -> Result<()> {
+fn rejected_keys_are_reloaded_from_their_provider() -> Result<()> {
     let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
     let environment = bucket.environment();
     let value = |name: &str| {
@@ -253,12 +253,12 @@ fn keys_that_the_store_refuses_are_looked_for_again_where_they_came_from() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn credentials_that_expire_soon_are_asked_for_again() -> Result<()> {
+async fn credentials_are_refreshed_shortly_before_expiry() -> Result<()> {
     let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
     let (first, second) = (bucket.session()?, bucket.session()?);
     ensure!(first != second || bucket.server().kind() == ServerKind::InProcess, "two sessions are one");
     let soon = json(&first, Duration::from_secs(240))?;
-    let service = Service::start(move |_| (200, soon.clone())).await?;
+    let service = MockService::start(move |_| (200, soon.clone())).await?;
     let tool = restore(&bucket, home.path())?.variable("AWS_CONTAINER_CREDENTIALS_FULL_URI", &service.url());
     let tool = tool.args(["check"]);
     tool.succeed()?;
@@ -268,7 +268,7 @@ async fn credentials_that_expire_soon_are_asked_for_again() -> Result<()> {
     // The first credentials expire soon and the second are long-lived, so there are no more requests after the second.
     let answers = [json(&first, Duration::from_secs(240))?, json(&second, HOUR)?];
     let count = std::sync::atomic::AtomicUsize::new(0);
-    service.answer_with(move |_| {
+    service.set_handler(move |_| {
         let turn = count.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
         (200, answers[turn.min(1)].clone())
     });
@@ -279,11 +279,11 @@ async fn credentials_that_expire_soon_are_asked_for_again() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn credentials_that_are_still_valid_outlast_the_service_that_gave_them() -> Result<()> {
+async fn valid_credentials_are_kept_when_a_refresh_fails() -> Result<()> {
     let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
     let soon = json(&bucket.session()?, Duration::from_secs(240))?;
     let is_first = std::sync::atomic::AtomicBool::new(true);
-    let service = Service::start(move |_| {
+    let service = MockService::start(move |_| {
         if is_first.swap(false, std::sync::atomic::Ordering::SeqCst) {
             (200, soon.clone())
         } else {
@@ -301,11 +301,11 @@ async fn credentials_that_are_still_valid_outlast_the_service_that_gave_them() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_starts_while_its_credentials_cannot_be_had_and_archives_once_they_can() -> Result<()> {
+async fn node_starts_without_credentials_and_archives_later() -> Result<()> {
     let (bucket, directory) = (Bucket::create()?, tempfile::tempdir()?);
     let answer = json(&bucket.session()?, HOUR)?;
     let given = answer.clone();
-    let service = Service::start(move |_| (200, given.clone())).await?;
+    let service = MockService::start(move |_| (200, given.clone())).await?;
     let settings = NodeSettings::in_directory(&directory.path().join("data"))
         .set("archive.url", &format!("{}&attempts=1", bucket.archive_url("duramen")))
         .set("archive.segment_age", "1s")
@@ -320,7 +320,7 @@ async fn a_node_starts_while_its_credentials_cannot_be_had_and_archives_once_the
     agent.post(records(node.client_url(), "archived")).send("before")?;
     ensure!(node.terminate()?.success(), "the node stops badly");
 
-    service.answer_with(|_| (503, "away".to_owned()));
+    service.set_handler(|_| (503, "away".to_owned()));
     node.start_again()?;
     agent.post(records(node.client_url(), "local")).send("meanwhile")?;
     let status = || {
@@ -332,7 +332,7 @@ async fn a_node_starts_while_its_credentials_cannot_be_had_and_archives_once_the
         ensure!(!deadline.has_passed(), "{}", status()?);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    service.answer_with(move |_| (200, answer.clone()));
+    service.set_handler(move |_| (200, answer.clone()));
     agent.post(records(node.client_url(), "archived")).send("after")?;
     ensure!(node.terminate()?.success(), "the node stops badly");
     Ok(())

@@ -31,41 +31,41 @@ const STREAMS: [&str; 2] = ["a", "b"];
 
 /// The system clock, plus an offset that the test can advance.
 #[derive(Debug, Default)]
-struct Moved(SystemClock, AtomicU64);
+struct OffsetClock(SystemClock, AtomicU64);
 
-impl Moved {
-    fn pass(&self, time: Duration) {
+impl OffsetClock {
+    fn advance(&self, time: Duration) {
         self.1.fetch_add(time.as_secs(), Ordering::Relaxed);
     }
 
-    fn passed(&self) -> Duration {
+    fn offset(&self) -> Duration {
         Duration::from_secs(self.1.load(Ordering::Relaxed))
     }
 }
 
-impl Clock for Moved {
+impl Clock for OffsetClock {
     fn now(&self) -> HybridTime {
-        self.0.now().after(self.passed())
+        self.0.now().after(self.offset())
     }
 
     fn monotonic(&self) -> Duration {
-        self.0.monotonic() + self.passed()
+        self.0.monotonic() + self.offset()
     }
 }
 
 /// Runs expiry on ten simulated days, with the retention horizon no later than `last`. Returns the number of deleted segments.
 pub fn expire_through(url: &str, last: HybridTime) -> Result<u64> {
     tokio::runtime::Runtime::new()?.block_on(async {
-        let clock = Arc::new(Moved::default());
+        let clock = Arc::new(OffsetClock::default());
         let store =
             Store::open(url, &Default::default(), Arc::clone(&clock) as _, Random::from_system()).await?;
         // Resume from the simulated time that an earlier call reached, because the same days don't count twice.
-        clock.pass(
+        clock.advance(
             Floor::newest(&store).await?.map_or(Duration::ZERO, |floor| floor.written.since(clock.now())),
         );
         let mut deleted = 0;
         for _ in 0..10 {
-            clock.pass(DAY);
+            clock.advance(DAY);
             deleted +=
                 expire(&store, &Options { window: Some(MINUTE), floor: Some(last), delete: true, lost: &[] })
                     .await?
@@ -77,14 +77,14 @@ pub fn expire_through(url: &str, last: HybridTime) -> Result<u64> {
 }
 
 /// Fast-forwards through the retention task's sleeps until it has trimmed every stream completely.
-async fn trimmed(node: &Node) -> Result<()> {
+async fn wait_until_trimmed(node: &Node) -> Result<()> {
     for name in STREAMS {
-        for look in 0.. {
+        for attempt in 0.. {
             if node.describe_stream(&stream_ref(name)).await.map(|info| info.first == info.next)? {
                 break;
             }
-            ensure!(look < 6000, "retention does nothing");
-            if look % 200 == 0 {
+            ensure!(attempt < 6000, "retention does nothing");
+            if attempt % 200 == 0 {
                 tokio::time::pause();
                 tokio::time::advance(Duration::from_secs(10)).await;
                 tokio::time::resume();
@@ -97,11 +97,12 @@ async fn trimmed(node: &Node) -> Result<()> {
 
 /// `DURAMEN_TEST_EXPIRY_MIB=1024` is the full size, with 50 restores.
 #[tokio::test]
-async fn after_ten_weeks_the_archive_stands_still_and_its_window_restores() -> Result<()> {
+async fn archive_size_levels_off_and_recovery_window_restores() -> Result<()> {
     const DAYS: usize = 70;
     const RECORDS: usize = 16;
     let mib: usize = setting("DURAMEN_TEST_EXPIRY_MIB")?.unwrap_or(32);
-    let (bucket, directory, clock) = (Bucket::create()?, tempfile::tempdir()?, Arc::new(Moved::default()));
+    let (bucket, directory, clock) =
+        (Bucket::create()?, tempfile::tempdir()?, Arc::new(OffsetClock::default()));
     let store = Store::new(bucket.store(), "log".into(), Arc::clone(&clock) as _, Random::from_system());
     let environment = || Environment {
         clock: Arc::clone(&clock) as _,
@@ -120,14 +121,14 @@ async fn after_ten_weeks_the_archive_stands_still_and_its_window_restores() -> R
     let (mut random, mut sizes, mut today) = (StdRng::seed_from_u64(1), Vec::new(), Vec::new());
     let options = Options { window: Some(MINUTE * 10), floor: None, delete: true, lost: &[] };
     for _ in 0..DAYS {
-        clock.pass(DAY - MINUTE * 2);
+        clock.advance(DAY - MINUTE * 2);
         today.clear();
         for name in STREAMS.iter().cycle().take(RECORDS) {
             let value = Alphanumeric.sample_string(&mut random, (mib << 20).div_ceil(DAYS * RECORDS));
             today.push((embedded::append(&node, name, value.clone()).await?.time, *name, value));
         }
-        clock.pass(MINUTE * 2);
-        trimmed(&node).await?;
+        clock.advance(MINUTE * 2);
+        wait_until_trimmed(&node).await?;
         node.archive_flush().await?;
         node.snapshot().await?;
         expire(&store, &options).await?;
@@ -160,7 +161,7 @@ async fn after_ten_weeks_the_archive_stands_still_and_its_window_restores() -> R
 }
 
 #[test]
-fn an_operator_is_asked_first_and_everybody_is_told_what_has_expired() -> Result<()> {
+fn expiry_needs_confirmation_and_expired_targets_fail() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (archive, copy) = (directory.path().join("archive"), directory.path().join("copy"));
     let url = format!("file://{}", archive.display());
@@ -169,7 +170,7 @@ fn an_operator_is_asked_first_and_everybody_is_told_what_has_expired() -> Result
     let data = directory.path().join("node");
     let node = settings(&data).start()?;
     let ctl = |line: &str| Tool::ctl(&node)?.line(line).input("x\n").succeed();
-    let json = |said: String| serde_json::from_str::<Value>(&said);
+    let json = |output: String| serde_json::from_str::<Value>(&output);
     let [archiver, restore] =
         [Tool::archiver(&url)?, Tool::restore(&url)?].map(|tool| move |line: &str| tool.clone().line(line));
     let mut then = String::new();
@@ -218,8 +219,8 @@ fn an_operator_is_asked_first_and_everybody_is_told_what_has_expired() -> Result
     let backup = directory.path().join("backup");
     duramen_tests::copy_directory(&archive, &backup)?;
     ensure!(expire_through(&url, SystemClock::new().now())? >= 4);
-    let said = archiver("expire").succeed()?;
-    ensure!(said.contains("stream default/audit has no retention"), "{said}");
+    let output = archiver("expire").succeed()?;
+    ensure!(output.contains("stream default/audit has no retention"), "{output}");
     restore("verify --full").succeed()?;
     for command in ["plan", "branch", "export clicks"] {
         restore(&format!("{command} --target-name then")).fail(4, &["the earliest is"])?;
@@ -245,14 +246,14 @@ fn an_operator_is_asked_first_and_everybody_is_told_what_has_expired() -> Result
 }
 
 /// A node with one data shard and a directory archive that holds a few segments, each followed by a snapshot.
-struct Small {
+struct SmallArchive {
     node: NodeProcess,
     archive: PathBuf,
     url: String,
     _directory: tempfile::TempDir,
 }
 
-impl Small {
+impl SmallArchive {
     fn start() -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let archive = directory.path().join("archive");
@@ -277,13 +278,13 @@ impl Small {
         Ok(Tool::archiver(&self.url)?.line("expire").line(line))
     }
 
-    /// Runs expiry with a clock that is `days` ahead. `FloorIs::Typed` sets the retention horizon to the start of the window, like
+    /// Runs expiry with a clock that is `days` ahead. `Horizon::Explicit` sets the retention horizon to the start of the window, like
     /// `--floor`.
-    fn expire_ahead(&self, days: u32, window: Duration, floor: FloorIs) -> Result<Report> {
+    fn expire_ahead(&self, days: u32, window: Duration, floor: Horizon) -> Result<Report> {
         tokio::runtime::Runtime::new()?.block_on(async {
-            let clock = Arc::new(Moved::default());
-            clock.pass(DAY * days);
-            let floor = (floor == FloorIs::Typed).then(|| clock.now().before(window));
+            let clock = Arc::new(OffsetClock::default());
+            clock.advance(DAY * days);
+            let floor = (floor == Horizon::Explicit).then(|| clock.now().before(window));
             let store = Store::open(&self.url, &Default::default(), clock, Random::from_system()).await?;
             Ok(expire(&store, &Options { window: Some(window), floor, delete: true, lost: &[] }).await?)
         })
@@ -291,30 +292,30 @@ impl Small {
 }
 
 #[derive(PartialEq)]
-enum FloorIs {
-    Typed,
-    Found,
+enum Horizon {
+    Explicit,
+    Computed,
 }
 
 #[test]
-fn copies_are_named_before_they_lapse() -> Result<()> {
-    let small = Small::start()?;
+fn copy_branches_are_reported_before_they_expire() -> Result<()> {
+    let small = SmallArchive::start()?;
     Tool::restore(&small.url)?.line("branch copy-for-audit --latest").succeed()?;
     small.expire("--window 1min --delete")?.fail(2, &["copy-for-audit", "duramen-restore branch"])?;
-    let report = small.expire_ahead(3, MINUTE, FloorIs::Typed)?;
+    let report = small.expire_ahead(3, MINUTE, Horizon::Explicit)?;
     let lapsed = report.branches.iter().filter(|(_, kept)| kept.is_none()).map(|(name, _)| name.as_str());
     ensure!(lapsed.eq(["copy-for-audit"]) && report.to_string().contains("copy-for-audit"), "{report:?}");
-    ensure!(!small.expire_ahead(4, MINUTE, FloorIs::Found)?.to_string().contains("copy-for-audit"));
+    ensure!(!small.expire_ahead(4, MINUTE, Horizon::Computed)?.to_string().contains("copy-for-audit"));
     Ok(())
 }
 
 #[test]
-fn a_clock_that_is_ahead_is_doubted_and_costs_nothing_that_is_written_later() -> Result<()> {
-    let (small, window) = (Small::start()?, DAY * 30);
-    small.expire_ahead(0, window, FloorIs::Found)?;
-    let said = small.expire_ahead(60, window, FloorIs::Found)?.to_string();
-    ensure!(said.contains("check this machine's clock") && !said.contains("--floor"), "{said}");
-    small.expire_ahead(60, window, FloorIs::Typed)?;
+fn clock_ahead_warns_and_expires_no_later_writes() -> Result<()> {
+    let (small, window) = (SmallArchive::start()?, DAY * 30);
+    small.expire_ahead(0, window, Horizon::Computed)?;
+    let output = small.expire_ahead(60, window, Horizon::Computed)?.to_string();
+    ensure!(output.contains("check this machine's clock") && !output.contains("--floor"), "{output}");
+    small.expire_ahead(60, window, Horizon::Explicit)?;
     small.write(1)?;
     small.ctl("restore-point create later")?;
     small.write(1)?;
@@ -323,8 +324,8 @@ fn a_clock_that_is_ahead_is_doubted_and_costs_nothing_that_is_written_later() ->
 }
 
 #[test]
-fn a_lost_branch_that_is_back_counts_again() -> Result<()> {
-    let small = Small::start()?;
+fn lost_branch_is_required_again_once_it_reappears() -> Result<()> {
+    let small = SmallArchive::start()?;
     Tool::restore(&small.url)?.line("branch saved --latest").succeed()?;
     small.expire("--window 30d --delete --yes")?.succeed()?;
     let accept = small.expire("--delete --yes --lost branches/saved.json")?;
@@ -341,17 +342,17 @@ fn a_lost_branch_that_is_back_counts_again() -> Result<()> {
 }
 
 #[test]
-fn a_segment_that_a_branch_has_saved_is_missed_like_any_other() -> Result<()> {
-    let small = Small::start()?;
+fn missing_segment_retained_by_a_branch_fails_expiry() -> Result<()> {
+    let small = SmallArchive::start()?;
     small.ctl("restore-point create early")?;
     small.ctl("stream trim clicks 2")?;
     small.write(4)?;
     small.ctl("stream trim clicks 6")?;
     small.ctl("archive flush")?;
-    small.expire_ahead(1, MINUTE, FloorIs::Typed)?;
-    let waiting = small.expire_ahead(2, MINUTE, FloorIs::Typed)?.waiting.segments;
+    small.expire_ahead(1, MINUTE, Horizon::Explicit)?;
+    let waiting = small.expire_ahead(2, MINUTE, Horizon::Explicit)?.waiting.segments;
     Tool::restore(&small.url)?.line("branch saved --target-name early --ignore-floor").succeed()?;
-    ensure!(small.expire_ahead(3, MINUTE, FloorIs::Typed)?.waiting.segments < waiting);
+    ensure!(small.expire_ahead(3, MINUTE, Horizon::Explicit)?.waiting.segments < waiting);
     let segments = small.archive.join("main/shard-0001/segments").read_dir()?;
     let segments = segments.map(|file| Ok(file?.path())).collect::<Result<BTreeSet<_>>>()?;
     std::fs::remove_file(segments.iter().nth(1).context("the segment with the second record")?)?;
@@ -359,8 +360,8 @@ fn a_segment_that_a_branch_has_saved_is_missed_like_any_other() -> Result<()> {
 }
 
 #[test]
-fn an_archive_without_a_branch_gets_no_floor() -> Result<()> {
-    let mut small = Small::start()?;
+fn expiry_fails_on_an_archive_without_branches() -> Result<()> {
+    let mut small = SmallArchive::start()?;
     small.node.terminate()?;
     for folder in ["main", "branches"] {
         std::fs::remove_dir_all(small.archive.join(folder))?;
@@ -369,7 +370,7 @@ fn an_archive_without_a_branch_gets_no_floor() -> Result<()> {
 }
 
 #[test]
-fn the_model_of_the_rules_holds() -> Result<()> {
+fn python_model_of_expiry_rules_passes() -> Result<()> {
     let Some(python) = duramen_tests::tool("python3")? else { return Ok(()) };
     let model = duramen_tests::workspace().join("specs/expiry.py");
     duramen_tests::run(Command::new(python).arg(model)).map(drop)

@@ -23,22 +23,22 @@ async fn create(bucket: &Bucket, key: &Path, value: &'static str) -> object_stor
 }
 
 #[tokio::test]
-async fn of_many_creations_of_one_object_exactly_one_succeeds() {
+async fn exactly_one_concurrent_create_succeeds() {
     for server in servers() {
         let bucket = server.bucket().unwrap();
         for round in 0..20 {
             let key = Path::from(format!("manifest/{round}"));
             let outcomes = futures::future::join_all((0..8).map(|_| create(&bucket, &key, "mine"))).await;
-            let refused =
+            let rejected =
                 outcomes.iter().filter(|outcome| matches!(outcome, Err(Error::AlreadyExists { .. }))).count();
-            assert_eq!(refused, 7, "{:?}: {outcomes:?}", server.kind());
+            assert_eq!(rejected, 7, "{:?}: {outcomes:?}", server.kind());
             assert_eq!(outcomes.iter().filter(|outcome| outcome.is_ok()).count(), 1, "{:?}", server.kind());
         }
     }
 }
 
 #[tokio::test]
-async fn a_refused_creation_leaves_the_object_as_it_was() {
+async fn rejected_create_leaves_the_object_unchanged() {
     for server in servers() {
         let bucket = server.bucket().unwrap();
         let key = Path::from("archive.json");
@@ -50,7 +50,7 @@ async fn a_refused_creation_leaves_the_object_as_it_was() {
 }
 
 #[tokio::test]
-async fn ranges_and_listings_give_what_was_stored() {
+async fn range_reads_and_listings_return_stored_data() {
     for server in servers() {
         let bucket = server.bucket().unwrap();
         for name in ["a/1", "a/2", "b/1"] {
@@ -66,7 +66,7 @@ async fn ranges_and_listings_give_what_was_stored() {
 }
 
 #[tokio::test]
-async fn one_bucket_does_not_see_another_s_objects() {
+async fn buckets_are_isolated() {
     for server in servers() {
         let (one, other) = (server.bucket().unwrap(), server.bucket().unwrap());
         let key = Path::from("key");
@@ -76,7 +76,7 @@ async fn one_bucket_does_not_see_another_s_objects() {
 }
 
 #[test]
-fn a_minio_ends_with_its_handle_and_takes_its_data_along() {
+fn minio_stops_when_its_handle_is_dropped() {
     let Some(minio) = S3Server::minio().unwrap() else { return };
     let address = minio.endpoint().strip_prefix("http://").unwrap().to_owned();
     TcpStream::connect(&address).expect("it runs");

@@ -21,7 +21,7 @@ fn segments(archive: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Copies a segment under another id, simulating an upload whose manifest was never written. `end` overrides the end index in its name.
-fn leave(segment: &Path, end: Option<u64>) -> Result<PathBuf> {
+fn create_orphan(segment: &Path, end: Option<u64>) -> Result<PathBuf> {
     let name = segment.file_name().and_then(|name| name.to_str()).context("a name")?;
     let (first, rest) = name.split_once('-').context("first")?;
     let (found, _) = rest.split_once('-').context("end")?;
@@ -37,7 +37,7 @@ fn node(directory: &Path, archive: &Path) -> NodeSettings {
 }
 
 #[test]
-fn orphans_are_listed_and_removed_and_what_may_still_be_committed_is_spared() -> Result<()> {
+fn orphans_are_deleted_but_in_flight_uploads_are_kept() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let archive = directory.path().join("archive");
     let mut node = node(directory.path(), &archive).start()?;
@@ -48,28 +48,31 @@ fn orphans_are_listed_and_removed_and_what_may_still_be_committed_is_spared() ->
     ensure!(node.terminate()?.success(), "the node stops badly");
     let committed = segments(&archive)?;
     let first = committed.first().context("something is archived")?;
-    let orphan = leave(first, None)?;
-    let on_its_way = leave(first, Some(1_000_000))?;
+    let orphan = create_orphan(first, None)?;
+    let in_flight = create_orphan(first, Some(1_000_000))?;
 
     let url = format!("file://{}", archive.display());
     let orphans = || Ok::<_, anyhow::Error>(Tool::archiver(&url)?.line("orphans"));
     let name =
         |path: &Path| path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    let said = orphans()?.succeed()?;
-    ensure!(said.contains(&name(&orphan)), "{said}");
-    ensure!(!said.contains(&name(&on_its_way)), "its manifest may come yet: {said}");
-    ensure!(!committed.iter().any(|path| said.contains(&name(path))), "it is named by a manifest: {said}");
+    let output = orphans()?.succeed()?;
+    ensure!(output.contains(&name(&orphan)), "{output}");
+    ensure!(!output.contains(&name(&in_flight)), "its manifest may come yet: {output}");
+    ensure!(
+        !committed.iter().any(|path| output.contains(&name(path))),
+        "it is named by a manifest: {output}"
+    );
     ensure!(orphan.exists(), "nothing was to be deleted");
 
     orphans()?.args(["--delete"]).succeed()?;
-    ensure!(!orphan.exists() && on_its_way.exists(), "{:?}", segments(&archive)?);
+    ensure!(!orphan.exists() && in_flight.exists(), "{:?}", segments(&archive)?);
     ensure!(committed.iter().all(|path| path.exists()), "{:?}", segments(&archive)?);
     Tool::restore(&url)?.line("verify --full").succeed()?;
     Ok(())
 }
 
 #[test]
-fn orphans_are_deleted_while_others_archive_and_restore_and_nothing_of_theirs_goes() -> Result<()> {
+fn orphan_deletion_is_safe_during_archiving_and_restores() -> Result<()> {
     const ROUNDS: usize = 25;
     let directory = tempfile::tempdir()?;
     let archive = directory.path().join("archive");
@@ -86,7 +89,7 @@ fn orphans_are_deleted_while_others_archive_and_restore_and_nothing_of_theirs_go
     thread::scope(|threads| {
         let deleting = threads.spawn(|| {
             for _ in 0..ROUNDS {
-                let orphan = leave(&first, None)?;
+                let orphan = create_orphan(&first, None)?;
                 Tool::archiver(&url)?.line("orphans --delete").succeed()?;
                 ensure!(!orphan.exists(), "{} is still there", orphan.display());
             }

@@ -9,7 +9,7 @@ use duramen_tests::{Deadline, NodeSettings};
 use serde_json::Value;
 
 #[test]
-fn an_archive_that_works_again_is_not_called_failing_although_nothing_more_is_appended() -> Result<()> {
+fn archive_health_recovers_without_further_appends() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let mut node = NodeSettings::in_directory(&directory.path().join("data"))
         .archive_in_directory(&directory.path().join("archive"))
@@ -48,7 +48,7 @@ fn an_archive_that_works_again_is_not_called_failing_although_nothing_more_is_ap
     wait_for("ok")
 }
 
-fn failing(agent: &ureq::Agent, metrics: &str, wanted: &str) -> Result<()> {
+fn expect_failing_metric(agent: &ureq::Agent, metrics: &str, wanted: &str) -> Result<()> {
     let text = agent.get(metrics).call()?.into_body().read_to_string()?;
     let line = text.lines().find(|line| line.starts_with("duramen_archive_failing"));
     ensure!(line == Some(&format!("duramen_archive_failing {wanted}")), "{line:?}");
@@ -58,7 +58,7 @@ fn failing(agent: &ureq::Agent, metrics: &str, wanted: &str) -> Result<()> {
 /// An idle node runs no archive cycle, so only the periodic store check can detect the outage. Like Prometheus, the test polls only
 /// `/metrics`.
 #[test]
-fn an_idle_node_says_that_its_store_is_gone_and_that_it_is_back() -> Result<()> {
+fn idle_node_reports_store_outage_and_recovery() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let archive = directory.path().join("archive");
     let mut node = NodeSettings::in_directory(&directory.path().join("data"))
@@ -71,10 +71,10 @@ fn an_idle_node_says_that_its_store_is_gone_and_that_it_is_back() -> Result<()> 
     let records = format!("{}/v1/tenants/default/streams/s/records?ack=archived", node.client_url());
     agent.post(&records).send("all there is")?;
     let metrics = format!("{}/metrics", node.admin_url());
-    node.process().wait_until(Deadline::after_secs(60), || failing(&agent, &metrics, "0"))?;
+    node.process().wait_until(Deadline::after_secs(60), || expect_failing_metric(&agent, &metrics, "0"))?;
     let away = directory.path().join("archive.away");
     std::fs::rename(&archive, &away)?;
-    node.process().wait_until(Deadline::after_secs(60), || failing(&agent, &metrics, "1"))?;
+    node.process().wait_until(Deadline::after_secs(60), || expect_failing_metric(&agent, &metrics, "1"))?;
     let admin = node.admin_url();
     let page = |path: &str| -> Result<Value> {
         let url = format!("{admin}{path}");
@@ -87,14 +87,14 @@ fn an_idle_node_says_that_its_store_is_gone_and_that_it_is_back() -> Result<()> 
     agent.post(&local).send("appends go on")?;
 
     std::fs::rename(&away, &archive)?;
-    node.process().wait_until(Deadline::after_secs(60), || failing(&agent, &metrics, "0"))?;
+    node.process().wait_until(Deadline::after_secs(60), || expect_failing_metric(&agent, &metrics, "0"))?;
     ensure!(page("/health")?["condition"] == "ok", "its store is back");
     Ok(())
 }
 
 /// Simulates an unmounted archive disk, which leaves either no directory or an empty mount point.
 #[test]
-fn nothing_counts_as_archived_while_the_archive_is_gone_and_nothing_local_goes() -> Result<()> {
+fn missing_archive_stops_archived_acks_and_local_purges() -> Result<()> {
     for mount_point in [false, true] {
         let directory = tempfile::tempdir()?;
         let archive = directory.path().join("archive");

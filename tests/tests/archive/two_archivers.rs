@@ -9,7 +9,8 @@ use duramen_types::{ShardId, StreamName, TenantName, shard_of};
 use serde_json::Value;
 
 /// The parts of the error message that the losing archiver reports.
-const TOLD: [&str; 3] = ["another node archives", "copy of this data directory", "duramen-restore hydrate"];
+const CONFLICT_MESSAGE: [&str; 3] =
+    ["another node archives", "copy of this data directory", "duramen-restore hydrate"];
 
 fn settings(data: &Path, bucket: &Bucket) -> NodeSettings {
     NodeSettings::in_directory(data)
@@ -21,8 +22,8 @@ fn settings(data: &Path, bucket: &Bucket) -> NodeSettings {
 
 /// Appends a record that must be acknowledged.
 fn append(node: &NodeProcess, stream: &str, ack: &str, value: &str) -> Result<()> {
-    let (status, said) = node.append(stream, &format!("ack={ack}"), value)?;
-    ensure!(status == 200, "{status} {said}");
+    let (status, output) = node.append(stream, &format!("ack={ack}"), value)?;
+    ensure!(status == 200, "{status} {output}");
     Ok(())
 }
 
@@ -53,7 +54,7 @@ fn append_archived(node: &NodeProcess, name: &str, count: usize) -> Vec<String> 
 
 /// Waits until the status, metrics and health all report the conflict. Keeps appending to `stream`, because a node checks for a competing
 /// writer when it has something to archive.
-fn wait_until_told(node: &mut NodeProcess, stream: &str, told: &[&str]) -> Result<()> {
+fn wait_for_conflict(node: &mut NodeProcess, stream: &str, parts: &[&str]) -> Result<()> {
     let (admin, clients) = (node.admin_url(), node.client_url());
     node.process().wait_until(Deadline::after_secs(60), || {
         agent().post(format!("{clients}/v1/tenants/default/streams/{stream}/records")).send("meanwhile")?;
@@ -62,7 +63,7 @@ fn wait_until_told(node: &mut NodeProcess, stream: &str, told: &[&str]) -> Resul
         };
         let status: Value = serde_json::from_str(&read("/admin/archive/status")?)?;
         let troubles = status["troubles"].to_string();
-        for part in told {
+        for part in parts {
             ensure!(troubles.contains(part), "its status does not say {part:?}: {troubles}");
         }
         ensure!(read("/metrics")?.contains("\nduramen_archive_failing 1"), "the metric does not say it");
@@ -88,7 +89,7 @@ fn common() -> Vec<String> {
 }
 
 #[test]
-fn of_two_nodes_on_copies_of_one_directory_one_archives_and_the_other_says_why_it_does_not() -> Result<()> {
+fn one_of_two_copied_nodes_archives_and_the_other_reports() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let bucket = Bucket::create()?;
     let [one, two] = twins(directory.path(), &bucket)?;
@@ -104,7 +105,7 @@ fn of_two_nodes_on_copies_of_one_directory_one_archives_and_the_other_says_why_i
         _ => bail!("of one {first:?} is archived, and of two {second:?}"),
     };
     ensure!(lost.is_empty(), "both were told that their records are archived: {won:?}, {lost:?}");
-    wait_until_told(loser, "orders", &TOLD)?;
+    wait_for_conflict(loser, "orders", &CONFLICT_MESSAGE)?;
     append(loser, "orders", "local", "only here")?;
     let (status, _) = loser.admin_get("/ready")?;
     ensure!(status == 200, "the loser goes on serving: {status}");
@@ -125,7 +126,7 @@ fn of_two_nodes_on_copies_of_one_directory_one_archives_and_the_other_says_why_i
 }
 
 #[test]
-fn an_archiver_that_is_run_on_a_copy_while_its_node_goes_on_does_not_archive_another_history() -> Result<()> {
+fn archiver_rejects_a_diverged_copy_of_a_running_node() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let bucket = Bucket::create()?;
     let [one, two] = twins(directory.path(), &bucket)?;
@@ -138,7 +139,7 @@ fn an_archiver_that_is_run_on_a_copy_while_its_node_goes_on_does_not_archive_ano
         append(&node, "orders", "archived", &format!("node {number}"))?;
     }
     let run = Tool::archiver(&bucket.archive_url("log"))?.bucket(&bucket);
-    run.line("run --data").args([directory.path().join("two")]).fail(1, &TOLD)?;
+    run.line("run --data").args([directory.path().join("two")]).fail(1, &CONFLICT_MESSAGE)?;
     append(&node, "orders", "archived", "it goes on")?;
     ensure!(node.terminate()?.success(), "{}", node.process().output());
     let mut expected = common();
@@ -148,7 +149,7 @@ fn an_archiver_that_is_run_on_a_copy_while_its_node_goes_on_does_not_archive_ano
 }
 
 #[test]
-fn two_nodes_that_archive_different_shards_find_out_and_nothing_archived_is_lost() -> Result<()> {
+fn writers_of_different_shards_detect_each_other() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let bucket = Bucket::create()?;
     let twins = twins(directory.path(), &bucket)?;
@@ -167,7 +168,7 @@ fn two_nodes_that_archive_different_shards_find_out_and_nothing_archived_is_lost
         append(node, stream.as_str(), "archived", "one or the other has it")?;
     }
     for (node, stream) in nodes.iter_mut().zip(&streams) {
-        wait_until_told(node, stream.as_str(), &TOLD)?;
+        wait_for_conflict(node, stream.as_str(), &CONFLICT_MESSAGE)?;
         ensure!(append(node, stream.as_str(), "archived", "no more").is_err(), "it archives all the same");
     }
     for stream in &streams {
@@ -178,8 +179,8 @@ fn two_nodes_that_archive_different_shards_find_out_and_nothing_archived_is_lost
     // Until it detects the other node, each node publishes closed timestamps that omit the other's records. Only those may fail
     // verification.
     let verified = Tool::restore(&bucket.archive_url("log"))?.bucket(&bucket).line("verify --full").run()?;
-    let said = format!("{}{}", verified.stdout, verified.stderr);
-    let found = said.lines().filter(|line| line.starts_with("main/") && !line.starts_with("main/closed/"));
+    let output = format!("{}{}", verified.stdout, verified.stderr);
+    let found = output.lines().filter(|line| line.starts_with("main/") && !line.starts_with("main/closed/"));
     ensure!([0, 3].contains(&verified.code) && found.count() == 0, "{verified:?}");
     Ok(())
 }

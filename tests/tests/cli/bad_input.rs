@@ -8,11 +8,11 @@ mod archives;
 mod directories;
 mod lines;
 mod names;
+mod not_found;
 mod offsets;
 mod records;
-mod starting;
+mod startup;
 mod times;
-mod unknown;
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use tokio::runtime::Runtime;
 use tonic::transport::Channel;
 
 /// A node with a directory archive, and clients for all of its interfaces.
-struct Asked {
+struct Fixture {
     node: NodeProcess,
     runtime: Runtime,
     log: LogClient<Channel>,
@@ -34,7 +34,7 @@ struct Asked {
     directory: TempDir,
 }
 
-impl Asked {
+impl Fixture {
     fn start() -> Result<Self> {
         Self::start_with(|settings| settings)
     }
@@ -79,7 +79,7 @@ impl Asked {
     }
 
     /// Checks that an HTTP request is rejected with the standard error body, and returns the error.
-    fn http_refused(
+    fn expect_http_error(
         &self,
         (method, path): (&str, &str),
         body: impl AsRef<[u8]>,
@@ -98,7 +98,7 @@ impl Asked {
     }
 
     /// Checks that a gRPC call is rejected, and returns the error details.
-    fn grpc_refused<T: std::fmt::Debug>(
+    fn expect_grpc_error<T: std::fmt::Debug>(
         &mut self,
         call: impl AsyncFnOnce(&mut LogClient<Channel>) -> Result<tonic::Response<T>, tonic::Status>,
         (status, code): (tonic::Code, &str),

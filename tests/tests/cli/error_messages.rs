@@ -9,7 +9,7 @@ fn ctl(node: &NodeProcess, line: &str) -> Result<Tool> {
 }
 
 #[test]
-fn what_is_done_a_second_time_says_what_the_first_did() -> Result<()> {
+fn repeated_commands_report_the_earlier_result() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let archive = directory.path().join("archive");
     let node =
@@ -34,7 +34,7 @@ fn what_is_done_a_second_time_says_what_the_first_did() -> Result<()> {
 }
 
 #[test]
-fn a_refused_line_is_told_by_its_number_alone() -> Result<()> {
+fn rejected_record_is_identified_by_line_not_batch_index() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let node = NodeSettings::in_directory(&directory.path().join("node"))
         .set("log.record_limit", "64KiB")
@@ -51,7 +51,7 @@ fn a_refused_line_is_told_by_its_number_alone() -> Result<()> {
 }
 
 #[test]
-fn a_page_that_the_operators_port_does_not_have_is_looked_for_on_the_right_one() -> Result<()> {
+fn admin_port_404_points_to_the_client_port() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let node = NodeSettings::in_directory(&directory.path().join("node")).start()?;
     let agent = ureq::Agent::config_builder().http_status_as_error(false).build().new_agent();
@@ -73,7 +73,7 @@ fn a_page_that_the_operators_port_does_not_have_is_looked_for_on_the_right_one()
 }
 
 #[test]
-fn a_directory_that_was_restored_says_from_where_and_when() -> Result<()> {
+fn doctor_shows_source_and_time_of_a_restored_directory() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let archive = directory.path().join("archive");
     let mut node =
@@ -93,18 +93,18 @@ fn a_directory_that_was_restored_says_from_where_and_when() -> Result<()> {
         Tool::restore(&url)?.args(["hydrate", "--target-time", &at, "--new-branch", "again", "--to"]);
     hydrate.args([&to]).succeed()?;
     let doctor = || Ok::<_, anyhow::Error>(Tool::node()?.args(["doctor", "--data"]).args([&to]));
-    let said = doctor()?.succeed()?;
+    let output = doctor()?.succeed()?;
     for part in [format!("from branch main of {url} as of {at}"), "as branch again: activated".to_owned()] {
-        ensure!(said.contains(&part), "{part:?} is not in {said}");
+        ensure!(output.contains(&part), "{part:?} is not in {output}");
     }
     let json: Value = serde_json::from_str(&doctor()?.args(["--json"]).succeed()?)?;
     ensure!(json["restored"]["parent"] == "main" && json["restored"]["activated"] == true, "{json}");
     // Simulate a restore that has not finished.
     std::fs::remove_file(to.join("activated.json"))?;
     doctor()?.fail(3, &[])?;
-    let said = doctor()?.run()?.stdout;
-    ensure!(said.contains("as branch again: not activated"), "{said}");
-    ensure!(said.contains("run `duramen-restore hydrate` again"), "{said}");
+    let output = doctor()?.run()?.stdout;
+    ensure!(output.contains("as branch again: not activated"), "{output}");
+    ensure!(output.contains("run `duramen-restore hydrate` again"), "{output}");
 
     let release = |id: &str| Ok::<_, anyhow::Error>(Tool::restore(&url)?.args(["hold", "release", id]));
     release("nope")?.fail(5, &["there is no hold nope", "the archive has none"])?;
@@ -112,14 +112,13 @@ fn a_directory_that_was_restored_says_from_where_and_when() -> Result<()> {
 }
 
 #[test]
-fn what_was_rescued_is_imported_under_a_plain_name_where_that_is_asked_for() -> Result<()> {
+fn rescued_stream_imports_only_with_rename_rescued() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let node = NodeSettings::in_directory(&directory.path().join("node")).start()?;
     let lines = "{\"tenant\":\"default\",\"stream\":\"orders\",\"value\":\"a\"}\n\
                  {\"tenant\":\"default\",\"stream\":\"orders~rescued\",\"value\":\"b\"}\n";
-    let refused =
-        ["line 2 of standard input", "default/orders~rescued", "--rename-rescued", "orders.rescued"];
-    ctl(&node, "append --import --all")?.input(lines).fail(1, &refused)?;
+    let parts = ["line 2 of standard input", "default/orders~rescued", "--rename-rescued", "orders.rescued"];
+    ctl(&node, "append --import --all")?.input(lines).fail(1, &parts)?;
     ctl(&node, "append --import --all --rename-rescued")?.input(lines).succeed()?;
     let read = ctl(&node, "read orders.rescued --json")?.succeed()?;
     ensure!(read.lines().count() == 1 && read.contains("\"value\":\"b\""), "{read}");
@@ -128,7 +127,7 @@ fn what_was_rescued_is_imported_under_a_plain_name_where_that_is_asked_for() -> 
 }
 
 #[test]
-fn where_two_nodes_wrote_a_restore_asks_for_the_branch_and_changes_nothing() -> Result<()> {
+fn ambiguous_restore_asks_for_a_branch_and_changes_nothing() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let archive = directory.path().join("archive");
     let url = format!("file://{}", archive.display());
@@ -158,9 +157,9 @@ fn where_two_nodes_wrote_a_restore_asks_for_the_branch_and_changes_nothing() -> 
     let asks = [&lines[0], &lines[1], "which branch? None is named", ", 2 since ", ", 1 since ", "--copy"];
     hydrate("new", "hydrate --latest")?.fail(2, &asks)?;
     restore("branch beside --latest")?.fail(2, &asks)?;
-    let said = restore("branch beside --latest --json")?.variable("DURAMEN_BRANCH", "main").fail(2, &[])?;
-    let said: Value = serde_json::from_str(&said)?;
-    ensure!(said["error"]["branches"][1]["branch"] == drilled.as_str(), "{said}");
+    let output = restore("branch beside --latest --json")?.variable("DURAMEN_BRANCH", "main").fail(2, &[])?;
+    let output: Value = serde_json::from_str(&output)?;
+    ensure!(output["error"]["branches"][1]["branch"] == drilled.as_str(), "{output}");
     ensure!(!at("new").exists() && restore("list --json")?.succeed()? == before, "something was changed");
 
     // Read-only commands print a warning and continue.

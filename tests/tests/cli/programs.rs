@@ -21,7 +21,7 @@ fn all() -> Result<[(&'static str, PathBuf); 4]> {
 }
 
 #[test]
-fn every_program_says_its_version_with_the_commit_and_its_exit_codes() -> Result<()> {
+fn every_binary_prints_version_commit_and_exit_codes() -> Result<()> {
     for (name, program) in all()? {
         let version = Tool::at(&program).args(["--version"]).succeed()?;
         let (shown, commit) = version.trim().split_once(" (").with_context(|| version.clone())?;
@@ -64,7 +64,7 @@ fn node_reports_its_build_and_warns_once_if_unoptimised() -> Result<()> {
 }
 
 #[test]
-fn an_option_that_does_nothing_for_a_command_is_refused() -> Result<()> {
+fn option_that_does_not_apply_to_a_command_is_rejected() -> Result<()> {
     let programs = programs()?;
     for (program, line, option) in [
         (&programs.duramenctl, "read orders --admin http://127.0.0.1:1", "--admin"),
@@ -82,7 +82,7 @@ fn an_option_that_does_nothing_for_a_command_is_refused() -> Result<()> {
 }
 
 #[test]
-fn every_program_gives_completions_for_every_shell() -> Result<()> {
+fn every_binary_generates_completions_for_every_shell() -> Result<()> {
     for (name, program) in all()? {
         for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
             let script = Tool::at(&program).args(["completions", shell]).succeed()?;
@@ -98,13 +98,13 @@ fn first_line_only(command: &mut Command) -> Result<(Option<i32>, String)> {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let mut line = String::new();
     BufReader::with_capacity(16, child.stdout.take().context("it has an output")?).read_line(&mut line)?;
-    let mut said = String::new();
-    child.stderr.take().context("it has an error output")?.read_to_string(&mut said)?;
-    Ok((child.wait()?.code(), said))
+    let mut stderr = String::new();
+    child.stderr.take().context("it has an error output")?.read_to_string(&mut stderr)?;
+    Ok((child.wait()?.code(), stderr))
 }
 
 #[test]
-fn a_reader_that_has_read_enough_is_no_failure() -> Result<()> {
+fn closed_output_pipe_is_not_a_failure() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let archive = directory.path().join("archive");
     let node =
@@ -125,8 +125,8 @@ fn a_reader_that_has_read_enough_is_no_failure() -> Result<()> {
         (&programs.duramen, vec!["config-reference"]),
         (&programs.duramen, vec!["demo"]),
     ] {
-        let (code, said) = first_line_only(Command::new(program).args(&arguments))?;
-        ensure!(code == Some(0) && !said.contains("panicked"), "{arguments:?}: {code:?} {said}");
+        let (code, stderr) = first_line_only(Command::new(program).args(&arguments))?;
+        ensure!(code == Some(0) && !stderr.contains("panicked"), "{arguments:?}: {code:?} {stderr}");
     }
     Ok(())
 }

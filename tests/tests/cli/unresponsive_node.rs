@@ -8,7 +8,7 @@ use duramen_tests::{Ran, Tool, programs};
 use duramen_types::{Clock as _, SystemClock};
 
 /// Starts a listener that accepts every connection and keeps it open without responding. Returns its URL.
-fn mute() -> Result<String> {
+fn silent_listener() -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
     std::thread::spawn(move || {
@@ -26,8 +26,8 @@ fn ctl(node: &str, line: &str) -> Result<Ran> {
 }
 
 #[test]
-fn a_silence_is_explained_and_then_given_up_with_what_may_have_happened() -> Result<()> {
-    let node = mute()?;
+fn long_wait_prints_a_notice_and_times_out_with_outcome() -> Result<()> {
+    let node = silent_listener()?;
     for (line, awaited, exit, outcome) in [
         ("read orders", "records of orders", 1, "nothing was changed"),
         (
@@ -44,22 +44,22 @@ fn a_silence_is_explained_and_then_given_up_with_what_may_have_happened() -> Res
         let clock = SystemClock::new();
         let ran = ctl(&node, &format!("{line} --timeout 4s"))?;
         let took = clock.monotonic();
-        let said: Vec<&str> = ran.stderr.lines().collect();
-        ensure!(ran.code == exit && said.len() == 3, "{line}: {ran:?}");
-        ensure!(said[0].starts_with(&format!("waiting for {awaited}")), "{line}: {ran:?}");
-        ensure!(said[0].ends_with("(--timeout 4s)"), "{line}: {ran:?}");
+        let lines: Vec<&str> = ran.stderr.lines().collect();
+        ensure!(ran.code == exit && lines.len() == 3, "{line}: {ran:?}");
+        ensure!(lines[0].starts_with(&format!("waiting for {awaited}")), "{line}: {ran:?}");
+        ensure!(lines[0].ends_with("(--timeout 4s)"), "{line}: {ran:?}");
         for part in ["error: ", "no answer within 4s", awaited, outcome] {
-            ensure!(said[1].contains(part), "{line} does not say {part:?}: {ran:?}");
+            ensure!(lines[1].contains(part), "{line} does not say {part:?}: {ran:?}");
         }
-        ensure!(said[2].contains("what to do: ") && said[2].contains("--timeout"), "{line}: {ran:?}");
+        ensure!(lines[2].contains("what to do: ") && lines[2].contains("--timeout"), "{line}: {ran:?}");
         ensure!((3..20).contains(&took.as_secs()), "{line} took {took:?}");
     }
     Ok(())
 }
 
 #[test]
-fn a_program_that_reads_json_is_told_once_and_a_short_wait_is_not_explained() -> Result<()> {
-    let node = mute()?;
+fn json_mode_and_short_waits_print_no_waiting_notice() -> Result<()> {
+    let node = silent_listener()?;
     let ran = ctl(&node, "read orders --json --timeout 4s")?;
     let error: serde_json::Value = serde_json::from_str(ran.stderr.trim())?;
     ensure!(ran.stdout.is_empty() && ran.code == 1 && error["error"]["code"] == "unavailable", "{ran:?}");

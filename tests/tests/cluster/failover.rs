@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use super::{Cluster, client, read_all, record};
 
 /// The minimum time between two kills.
-const KILL_EVERY: Duration = Duration::from_secs(2);
+const MIN_KILL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Idempotent producers, each of which appends consecutive numbers to its own stream.
 struct Producers {
@@ -52,7 +52,7 @@ impl Producers {
     }
 
     /// Waits until every producer has received several more acknowledgements, or has failed.
-    fn go_on(&self) -> Result<()> {
+    fn wait_for_progress(&self) -> Result<()> {
         let count = |producer: &Producer| producer.acknowledged.load(Ordering::Relaxed);
         let before: Vec<usize> = self.each.iter().map(count).collect();
         Deadline::after_secs(120).wait(|| {
@@ -84,28 +84,29 @@ impl Producers {
     }
 }
 
-fn led(node: &NodeProcess) -> usize {
+fn shards_led(node: &NodeProcess) -> usize {
     let status = node.admin_page("/status").unwrap_or_default();
     status["shards"].as_array().into_iter().flatten().filter(|shard| shard["leader"] == true).count()
 }
 
 /// `DURAMEN_TEST_KILLS=60 DURAMEN_TEST_LEASE=250ms` runs this for two minutes, and needs an otherwise idle machine.
 #[test]
-fn whoever_leads_most_is_killed_and_each_record_is_there_once() -> Result<()> {
+fn repeated_leader_kills_keep_each_record_exactly_once() -> Result<()> {
     let bucket = Bucket::create()?;
     let lease: String = setting("DURAMEN_TEST_LEASE")?.unwrap_or_else(|| "1s".to_owned());
     let mut cluster = Cluster::with(|settings| {
         settings.archive_in(&bucket, "log").set("cluster.shards", "3").set("cluster.lease", &lease)
     })?;
     let producers = Producers::start(&cluster.urls(), 10)?;
-    producers.go_on()?;
+    producers.wait_for_progress()?;
     for _ in 0..setting("DURAMEN_TEST_KILLS")?.unwrap_or(5_u32) {
         let clock = SystemClock::new();
-        let leader = cluster.nodes.iter_mut().max_by_key(|node| led(node)).context("there are nodes")?;
+        let leader =
+            cluster.nodes.iter_mut().max_by_key(|node| shards_led(node)).context("there are nodes")?;
         leader.kill_9()?;
         leader.start_again()?;
-        producers.go_on()?;
-        std::thread::sleep(KILL_EVERY.saturating_sub(clock.monotonic()));
+        producers.wait_for_progress()?;
+        std::thread::sleep(MIN_KILL_INTERVAL.saturating_sub(clock.monotonic()));
     }
     producers.check(&cluster)?;
     Deadline::after_secs(120).wait(|| Tool::ctl(&cluster.nodes[0])?.line("archive flush").succeed())?;
@@ -113,15 +114,15 @@ fn whoever_leads_most_is_killed_and_each_record_is_there_once() -> Result<()> {
 }
 
 #[test]
-fn a_leader_that_stands_still_is_replaced_and_follows_when_it_goes_on() -> Result<()> {
+fn paused_leader_is_replaced_and_resumes_as_follower() -> Result<()> {
     let mut cluster = Cluster::of_three()?;
     // Clients connect to the first node in their list.
     let leader = cluster.leader()?;
     cluster.nodes.swap(0, leader);
     let producers = Producers::start(&cluster.urls(), 2)?;
-    producers.go_on()?;
+    producers.wait_for_progress()?;
     cluster.nodes[0].process().signal(Signal::Stop)?;
-    producers.go_on()?;
+    producers.wait_for_progress()?;
     Tool::ctl(&cluster.nodes[1])?.line("cluster wait-healthy --wait 2s").fail(1, &["not healthy"])?;
     cluster.nodes[0].process().signal(Signal::Continue)?;
     cluster.wait_until_healthy(0)?;
@@ -129,19 +130,19 @@ fn a_leader_that_stands_still_is_replaced_and_follows_when_it_goes_on() -> Resul
 }
 
 #[test]
-fn clients_leave_a_node_that_answers_and_has_no_cluster_any_more() -> Result<()> {
+fn clients_fail_over_from_a_removed_but_running_node() -> Result<()> {
     let mut cluster = Cluster::of_three()?;
     let leader = cluster.leader()?;
     cluster.nodes.swap(0, leader);
     let producers = Producers::start(&cluster.urls(), 2)?;
-    producers.go_on()?;
+    producers.wait_for_progress()?;
     let number = cluster.nodes[0].admin_page("/status")?["node"].take();
     Deadline::after_secs(60).wait(|| {
         let left = Tool::ctl(&cluster.nodes[1])?.line(&format!("node leave {number}")).run()?;
         ensure!(cluster.status(1)?["shards"][1]["replicas"].as_array().map(Vec::len) == Some(2), "{left:?}");
         Ok(())
     })?;
-    producers.go_on()?;
+    producers.wait_for_progress()?;
     producers.runtime.block_on(read_all(&cluster.urls(), &producers.each[0].stream))?;
     cluster.nodes.remove(0);
     producers.check(&cluster)

@@ -20,7 +20,7 @@ fn read(cluster: &Cluster, stream: &str) -> Result<Vec<String>> {
 
 /// The followers are paused, because an acknowledgement is certain to be provisional only if no follower can be faster than the leader.
 #[test]
-fn only_who_says_local_is_answered_without_the_followers() -> Result<()> {
+fn only_local_appends_are_acknowledged_without_followers() -> Result<()> {
     let mut cluster = Cluster::with(|node| {
         node.set("cluster.lease", "30s").set("cluster.window_age", "60s").set("node.zone", "cellar")
     })?;
@@ -38,17 +38,17 @@ fn only_who_says_local_is_answered_without_the_followers() -> Result<()> {
         let (_, answer) = leader.append(stream, query, "ahead")?;
         ensure!(answer["provisional"] == true, "{stream}: {answer}");
     }
-    let said = Tool::ctl(leader)?.line("append fast --plain").input("one\ntwo\n").succeed()?;
-    ensure!(said.contains("provisional: 2 records"), "{said}");
+    let output = Tool::ctl(leader)?.line("append fast --plain").input("one\ntwo\n").succeed()?;
+    ensure!(output.contains("provisional: 2 records"), "{output}");
     Ok(())
 }
 
 /// In each round, the leader briefly accepts appends without followers and is then killed. `DURAMEN_TEST_KILLS` sets the number of rounds.
 /// The last leader's disk is lost.
 #[test]
-fn each_acknowledged_record_is_in_its_stream_or_rescued_or_reported() -> Result<()> {
+fn acknowledged_records_are_kept_rescued_or_reported_lost() -> Result<()> {
     let mut cluster = Cluster::of_three()?;
-    let (kills, mut told) =
+    let (kills, mut acknowledged) =
         (setting("DURAMEN_TEST_KILLS")?.unwrap_or(3_usize).max(2), BTreeMap::<String, Value>::new());
     let (mut sent, mut displacing) = (0, 0);
     while displacing < kills {
@@ -60,7 +60,7 @@ fn each_acknowledged_record_is_in_its_stream_or_rescued_or_reported() -> Result<
         let mut append = || {
             sent += 1;
             let (status, answer) = leader.append(STREAM, "ack=local", sent.to_string())?;
-            told.extend((status == 200).then(|| (sent.to_string(), answer)));
+            acknowledged.extend((status == 200).then(|| (sent.to_string(), answer)));
             anyhow::Ok(status == 200)
         };
         (0..10).try_for_each(|_| append().map(drop))?;
@@ -90,7 +90,7 @@ fn each_acknowledged_record_is_in_its_stream_or_rescued_or_reported() -> Result<
     let lost =
         windows.iter().find(|window| window["fate"] == "possibly_lost").context("nothing is reported")?;
     let (stream, rescued) = (read(&cluster, STREAM)?, read(&cluster, "readings~rescued")?);
-    for (value, answer) in &told {
+    for (value, answer) in &acknowledged {
         let offset = usize::try_from(answer["first_offset"].as_u64().context("it has an offset")?)?;
         let is_reported = answer["term"] == lost["term"] && answer["time"].as_u64() > lost["time"].as_u64();
         let places = rescued.iter().filter(|one| *one == value).count()
@@ -100,23 +100,23 @@ fn each_acknowledged_record_is_in_its_stream_or_rescued_or_reported() -> Result<
             "{value}: {answer} is in {places} places; {windows:?}"
         );
     }
-    let said = ctl("rescued")?;
+    let output = ctl("rescued")?;
     println!(
-        "{} acknowledged, {} in the stream, {} rescued\n{said}",
-        told.len(),
+        "{} acknowledged, {} in the stream, {} rescued\n{output}",
+        acknowledged.len(),
         stream.len(),
         rescued.len()
     );
-    ensure!(said.contains("default/readings~rescued") && said.contains("possibly lost"), "{said}");
+    ensure!(output.contains("default/readings~rescued") && output.contains("possibly lost"), "{output}");
     ensure!(ctl("cluster status")?.contains("possibly lost"));
-    let said = ctl(&format!("rescued --give-up {}", lost["node"]))?;
-    ensure!(said.contains("given up") && !said.contains("possibly lost"), "{said}");
+    let output = ctl(&format!("rescued --give-up {}", lost["node"]))?;
+    ensure!(output.contains("given up") && !output.contains("possibly lost"), "{output}");
     Ok(())
 }
 
 /// The appender is not idempotent, so no retry can hide an unknown outcome. The long lease prevents unplanned leader changes.
 #[test]
-fn a_plain_appender_finds_the_leader_and_outlasts_a_rolling_restart() -> Result<()> {
+fn plain_appender_follows_leader_through_rolling_restart() -> Result<()> {
     let mut cluster = Cluster::with(|node| node.set("cluster.lease", "5s"))?;
     let leader = cluster.leader()?;
     cluster.nodes.swap(2, leader);

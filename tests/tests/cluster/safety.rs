@@ -14,15 +14,15 @@ use serde_json::Value;
 
 use crate::cluster::Cluster;
 
-const LAST: &str = "the last acknowledged record";
+const LAST_RECORD: &str = "the last acknowledged record";
 
 /// A node that may never become ready, with an admin port that is chosen in advance.
-struct Unready {
+struct UnreadyNode {
     process: Process,
     admin: String,
 }
 
-impl Unready {
+impl UnreadyNode {
     fn spawn(settings: &NodeSettings) -> Result<Self> {
         let admin = free_addresses::<1>()?[0].to_string();
         Ok(Self { process: settings.clone().set("listen.admin", &admin).spawn()?, admin })
@@ -49,12 +49,13 @@ impl Unready {
     }
 }
 
-/// The WAL segment that holds [`LAST`], its bytes, and the record's offset in them.
+/// The WAL segment that holds [`LAST_RECORD`], its bytes, and the record's offset in them.
 fn find_last(data: &Path) -> Result<(PathBuf, Vec<u8>, usize)> {
     for file in std::fs::read_dir(data.join("wal"))? {
         let path = file?.path();
         let bytes = std::fs::read(&path)?;
-        if let Some(at) = bytes.windows(LAST.len()).position(|window| window == LAST.as_bytes()) {
+        if let Some(at) = bytes.windows(LAST_RECORD.len()).position(|window| window == LAST_RECORD.as_bytes())
+        {
             return Ok((path, bytes, at));
         }
     }
@@ -69,12 +70,12 @@ fn read(cluster: &Cluster, at: usize) -> Result<String> {
     Deadline::after_secs(60).wait(|| Tool::ctl(&cluster.nodes[at])?.line("read orders").succeed())
 }
 
-/// Returns a cluster whose three nodes are all down, and in which only the first two have [`LAST`].
+/// Returns a cluster whose three nodes are all down, and in which only the first two have [`LAST_RECORD`].
 fn acknowledged_by_two() -> Result<Cluster> {
     let mut cluster = Cluster::with(|settings| settings.set("archive.segment_age", "10m"))?;
     append(&cluster, 0, "first")?;
     cluster.nodes[2].terminate()?;
-    append(&cluster, 0, LAST)?;
+    append(&cluster, 0, LAST_RECORD)?;
     // With these, the second node's WAL records that the entry is committed.
     (0..2).try_for_each(|_| append(&cluster, 0, "later"))?;
     cluster.nodes[0].kill_9()?;
@@ -93,7 +94,8 @@ fn flipped_bit_in_last_frame_loses_no_quorum_write() -> Result<()> {
     std::fs::write(&file, &bytes)?;
     Tool::node()?.line("doctor --data").args([&data]).fail(3, &[])?;
 
-    let (corrupt, stale) = (Unready::spawn(&cluster.settings[0])?, Unready::spawn(&cluster.settings[2])?);
+    let (corrupt, stale) =
+        (UnreadyNode::spawn(&cluster.settings[0])?, UnreadyNode::spawn(&cluster.settings[2])?);
     corrupt.wait_until_unready("startup")?;
     ensure!(corrupt.get("/live")?.0 == 200 && std::fs::read(&file)? == bytes);
     Deadline::after_secs(60).wait(|| {
@@ -110,26 +112,26 @@ fn flipped_bit_in_last_frame_loses_no_quorum_write() -> Result<()> {
     cluster.nodes[1].start_again()?;
     corrupt.ctl("cluster wait-healthy --wait 100s")?.succeed()?;
     for at in 0..3 {
-        ensure!(read(&cluster, at)?.contains(LAST), "node {at} lacks the record");
+        ensure!(read(&cluster, at)?.contains(LAST_RECORD), "node {at} lacks the record");
     }
     ensure!(std::fs::read(data.join(".lost/wal").join(file.file_name().context("it has a name")?))? == bytes);
     Ok(())
 }
 
-/// The first node loses [`LAST`] together with its sync mark, as after a power cut.
+/// The first node loses [`LAST_RECORD`] together with its sync mark, as after a power cut.
 fn cut_wal_tail(cluster: &Cluster) -> Result<()> {
     let (file, bytes, at) = find_last(cluster.nodes[0].data())?;
     std::fs::write(&file, &bytes[..at])?;
     Ok(std::fs::remove_file(cluster.nodes[0].data().join("wal/synced"))?)
 }
 
-/// Checks that `salvage --copy` recovers [`LAST`] from the directory of the second node.
+/// Checks that `salvage --copy` recovers [`LAST_RECORD`] from the directory of the second node.
 fn assert_copy_has_last(cluster: &Cluster) -> Result<()> {
     let [archive, copy] = ["archive", "copy"].map(|name| cluster.nodes[1].data().with_file_name(name));
     let salvage = Tool::restore(&format!("file://{}", archive.display()))?.line("salvage --copy --to");
     salvage.args([&copy]).line("--from").args([cluster.nodes[1].data()]).succeed()?;
     let exported = NodeSettings::in_directory(&copy).archive_in_directory(&archive).start()?;
-    ensure!(Tool::ctl(&exported)?.line("read orders").succeed()?.contains(LAST));
+    ensure!(Tool::ctl(&exported)?.line("read orders").succeed()?.contains(LAST_RECORD));
     Ok(())
 }
 
@@ -137,7 +139,8 @@ fn assert_copy_has_last(cluster: &Cluster) -> Result<()> {
 fn accept_tail_loss_resumes_and_is_audited() -> Result<()> {
     let cluster = acknowledged_by_two()?;
     cut_wal_tail(&cluster)?;
-    let (mut suspect, stale) = (Unready::spawn(&cluster.settings[0])?, Unready::spawn(&cluster.settings[2])?);
+    let (mut suspect, stale) =
+        (UnreadyNode::spawn(&cluster.settings[0])?, UnreadyNode::spawn(&cluster.settings[2])?);
     suspect.wait_until_unready("membership")?;
     stale.wait_until_unready("shards")?;
     stale.ctl("node accept-tail-loss")?.fail(1, &[])?;
@@ -153,11 +156,11 @@ fn accept_tail_loss_resumes_and_is_audited() -> Result<()> {
         (line["act"] == "accept_tail_loss" && line["outcome"] == "ok").then_some(())
     })?;
     suspect.ctl("health --degraded-ok --wait 60s")?.succeed()?;
-    ensure!(!read(&cluster, 0)?.contains(LAST));
+    ensure!(!read(&cluster, 0)?.contains(LAST_RECORD));
 
     // The ignored node has the record, and must neither serve it nor discard it.
-    let (status, said) = cluster.settings[1].clone().start_expecting_refusal()?;
-    ensure!(status.code() == Some(1) && said.contains("salvage --copy"), "{said}");
+    let (status, output) = cluster.settings[1].clone().start_expecting_refusal()?;
+    ensure!(status.code() == Some(1) && output.contains("salvage --copy"), "{output}");
     assert_copy_has_last(&cluster)
 }
 
@@ -167,7 +170,7 @@ fn ignored_node_keeps_its_records_among_nodes_of_0_2_0() -> Result<()> {
     let cluster = acknowledged_by_two()?;
     cut_wal_tail(&cluster)?;
     let old = |at: usize| cluster.settings[at].clone().program(&release.duramen);
-    let (mut suspect, _stale) = (Unready::spawn(&cluster.settings[0])?, Unready::spawn(&old(2))?);
+    let (mut suspect, _stale) = (UnreadyNode::spawn(&cluster.settings[0])?, UnreadyNode::spawn(&old(2))?);
     Deadline::after_secs(60).wait(|| suspect.ctl("node accept-tail-loss")?.succeed())?;
     suspect.ctl("health --degraded-ok --wait 60s")?.succeed()?;
     // Only the 0.2.0 node is left to propagate the exclusion.
@@ -186,7 +189,7 @@ fn rolled_back_member_rejoins_without_a_supervisor() -> Result<()> {
     cluster.nodes[0].terminate()?;
     Tool::at(Path::new("cp")).line("-a").args([&data, &snapshot]).succeed()?;
     cluster.nodes[0].start_again()?;
-    append(&cluster, 0, LAST)?;
+    append(&cluster, 0, LAST_RECORD)?;
     // Once a peer reports the node's new position, it knows that the snapshot is outdated.
     Deadline::after_secs(60).wait(|| {
         let status = cluster.nodes[1].admin_page("/cluster")?;
@@ -197,28 +200,28 @@ fn rolled_back_member_rejoins_without_a_supervisor() -> Result<()> {
     std::fs::remove_dir_all(&data)?;
     std::fs::rename(&snapshot, &data)?;
 
-    let mut restored = Unready::spawn(&cluster.settings[0])?;
+    let mut restored = UnreadyNode::spawn(&cluster.settings[0])?;
     restored.process.wait_until(Deadline::after_secs(60), || {
         ensure!(data.join(".lost/node.json").exists(), "the files are not set aside");
         Ok(())
     })?;
     restored.ctl("cluster wait-healthy --wait 100s")?.succeed()?;
-    ensure!(read(&cluster, 0)?.contains(LAST));
+    ensure!(read(&cluster, 0)?.contains(LAST_RECORD));
     Ok(())
 }
 
 #[test]
 fn member_with_an_empty_node_json_rejoins() -> Result<()> {
     let mut cluster = Cluster::of_three()?;
-    append(&cluster, 0, LAST)?;
+    append(&cluster, 0, LAST_RECORD)?;
     cluster.nodes[0].terminate()?;
     let data = cluster.nodes[0].data().to_owned();
     std::fs::write(data.join("node.json"), "")?;
     Tool::node()?.line("doctor --data").args([&data]).fail(3, &[])?;
 
-    let restarted = Unready::spawn(&cluster.settings[0])?;
+    let restarted = UnreadyNode::spawn(&cluster.settings[0])?;
     restarted.ctl("cluster wait-healthy --wait 100s")?.succeed()?;
-    ensure!(data.join(".lost/node.json").exists() && read(&cluster, 0)?.contains(LAST));
+    ensure!(data.join(".lost/node.json").exists() && read(&cluster, 0)?.contains(LAST_RECORD));
     Ok(())
 }
 
@@ -229,8 +232,8 @@ fn single_node_with_too_few_shards_in_node_json_does_not_start() -> Result<()> {
     settings.clone().set("cluster.shards", "3").start()?.terminate()?;
     let file = directory.path().join("node.json");
     std::fs::write(&file, std::fs::read_to_string(&file)?.replace("\"shards\": 3", "\"shards\": 2"))?;
-    let (status, said) = settings.set("cluster.shards", "2").start_expecting_refusal()?;
-    ensure!(status.code() == Some(1) && said.contains("node.json"), "{said}");
+    let (status, output) = settings.set("cluster.shards", "2").start_expecting_refusal()?;
+    ensure!(status.code() == Some(1) && output.contains("node.json"), "{output}");
     Tool::node()?.line("doctor --data").args([directory.path()]).fail(3, &[]).map(drop)
 }
 
@@ -244,11 +247,11 @@ fn nodes_without_a_majority_are_not_ready() -> Result<()> {
             .set("listen.peers", &peers[at])
     };
     // Without an archive, no node can bootstrap the cluster.
-    Unready::spawn(&member("joiner", 1))?.wait_until_unready("startup")?;
+    UnreadyNode::spawn(&member("joiner", 1))?.wait_until_unready("startup")?;
     let with_tokens = member("joiner-with-tokens", 2).set("access.tokens", "require");
-    Unready::spawn(&with_tokens)?.wait_until_unready("startup")?;
+    UnreadyNode::spawn(&with_tokens)?.wait_until_unready("startup")?;
     let founder =
-        Unready::spawn(&member("founder", 0).archive_in_directory(&directory.path().join("archive")))?;
+        UnreadyNode::spawn(&member("founder", 0).archive_in_directory(&directory.path().join("archive")))?;
     founder.wait_until_unready("membership")?;
     founder.ctl("health")?.fail(2, &[]).map(drop)
 }

@@ -12,7 +12,7 @@ use duramen_tests::{
 };
 use serde_json::Value;
 
-use self::producers::{Ids, Producer};
+use self::producers::{IdPolicy, Producer};
 
 /// Equal to the number of nodes, so that each node of a healthy cluster leads one data shard.
 const DATA_SHARDS: usize = 3;
@@ -169,7 +169,7 @@ fn cluster_upgrades_and_rolls_back_under_load() -> Result<()> {
     let streams = cluster.stream_per_shard(old)?;
     let mut producers: Vec<_> = streams
         .iter()
-        .zip([Ids::KeepOne, Ids::KeepOne, Ids::Renew])
+        .zip([IdPolicy::KeepOne, IdPolicy::KeepOne, IdPolicy::Renew])
         .map(|(stream, ids)| Producer::start(cluster.urls(), stream, ids))
         .collect();
     wait_for_progress(&producers)?;
@@ -194,7 +194,7 @@ fn cluster_upgrades_and_rolls_back_under_load() -> Result<()> {
 
     // Finish the upgrade, and start a producer whose id comes from the new release alone.
     cluster.restart(2, new)?;
-    producers.push(Producer::start(cluster.urls(), "after-the-upgrade", Ids::KeepOne));
+    producers.push(Producer::start(cluster.urls(), "after-the-upgrade", IdPolicy::KeepOne));
     wait_for_progress(&producers)?;
 
     for index in 0..3 {
@@ -210,11 +210,11 @@ fn single_node_upgrades_and_rolls_back_under_load() -> Result<()> {
     let Some(old) = &released_programs()? else { return Ok(()) };
     let new = programs()?;
     let mut node = Deployment::start(1, old)?;
-    let mut producers = vec![Producer::start(node.urls(), "orders", Ids::KeepOne)];
+    let mut producers = vec![Producer::start(node.urls(), "orders", IdPolicy::KeepOne)];
     wait_for_progress(&producers)?;
 
     node.restart(0, new)?;
-    producers.push(Producer::start(node.urls(), "after-the-upgrade", Ids::KeepOne));
+    producers.push(Producer::start(node.urls(), "after-the-upgrade", IdPolicy::KeepOne));
     wait_for_progress(&producers)?;
     node.exchange_admin_requests(old)?;
     let taken = node.ctl(0, old, "snapshot")?;

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::archive::expiry::expire_through;
 
 /// The data that `tests/released/make` stored, and a point in time (`then`) just before the incident that the script simulates.
-struct Stored {
+struct ReleaseData {
     directory: tempfile::TempDir,
     then: String,
 }
@@ -40,7 +40,7 @@ fn extract(file: &Path) -> Result<tempfile::TempDir> {
     Ok(directory)
 }
 
-impl Stored {
+impl ReleaseData {
     fn unpack(release: &Path) -> Result<Self> {
         let directory = extract(&release.join("data.tar.zst"))?;
         let then = std::fs::read_to_string(release.join("then"))?.trim().to_owned();
@@ -76,8 +76,8 @@ fn earthquakes() -> Result<BTreeMap<String, Vec<Value>>> {
 }
 
 fn read(node: &NodeProcess, line: &str) -> Result<Vec<Value>> {
-    let said = Tool::ctl(node)?.line("read --json").line(line).succeed()?;
-    said.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
+    let output = Tool::ctl(node)?.line("read --json").line(line).succeed()?;
+    output.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
 }
 
 /// Returns only the values, for records whose timestamps depend on when the data was generated.
@@ -87,7 +87,7 @@ fn values(node: &NodeProcess, line: &str) -> Result<Vec<String>> {
 }
 
 /// Checks that the node serves the log as it was before the incident, either with `--as-of` in `options` or on a branch.
-fn holds_the_past(node: &NodeProcess, options: &str) -> Result<()> {
+fn check_before_incident(node: &NodeProcess, options: &str) -> Result<()> {
     let quakes = earthquakes()?;
     for stream in ["ci", "nc"] {
         ensure!(read(node, &format!("{stream} {options}"))? == quakes[stream], "{stream} {options}");
@@ -95,7 +95,7 @@ fn holds_the_past(node: &NodeProcess, options: &str) -> Result<()> {
     Ok(())
 }
 
-fn holds_the_latest(node: &NodeProcess) -> Result<()> {
+fn check_latest(node: &NodeProcess) -> Result<()> {
     for (stream, mut quakes) in earthquakes()? {
         let read = || read(node, &stream);
         match stream.as_str() {
@@ -127,19 +127,19 @@ fn holds_the_latest(node: &NodeProcess) -> Result<()> {
 
 #[test]
 fn node_and_archive_of_0_1_0_open_intact() -> Result<()> {
-    opens(&release("fd6e155"))
+    check_opens_intact(&release("fd6e155"))
 }
 
 #[test]
 fn node_and_archive_of_0_2_0_open_intact() -> Result<()> {
-    opens(&release("2d78640"))
+    check_opens_intact(&release("2d78640"))
 }
 
-fn opens(release: &Path) -> Result<()> {
-    let stored = Stored::unpack(release)?;
+fn check_opens_intact(release: &Path) -> Result<()> {
+    let stored = ReleaseData::unpack(release)?;
     let mut node = stored.settings("node").start()?;
-    holds_the_latest(&node)?;
-    holds_the_past(&node, &format!("--as-of {}", stored.then))?;
+    check_latest(&node)?;
+    check_before_incident(&node, &format!("--as-of {}", stored.then))?;
     Tool::ctl(&node)?.line("append plain").input("it goes on\n").succeed()?;
     Tool::ctl(&node)?.line("archive flush").succeed()?;
     node.terminate()?;
@@ -151,13 +151,13 @@ fn opens(release: &Path) -> Result<()> {
         .args(["--to"])
         .args([stored.directory.path().join("again")])
         .succeed()?;
-    holds_the_past(&stored.settings("again").start()?, "")?;
-    holds_the_past(&stored.settings("branch").set("archive.branch", "old").start()?, "")?;
-    expires(&Stored::unpack(release)?)
+    check_before_incident(&stored.settings("again").start()?, "")?;
+    check_before_incident(&stored.settings("branch").set("archive.branch", "old").start()?, "")?;
+    check_expiry(&ReleaseData::unpack(release)?)
 }
 
 /// Runs expiry with the retention horizon at the incident and then at the present, and checks restores after each run.
-fn expires(stored: &Stored) -> Result<()> {
+fn check_expiry(stored: &ReleaseData) -> Result<()> {
     let (url, now) = (format!("file://{}", stored.archive().display()), || SystemClock::new().now());
     let restored = |name: &str, target: &str| {
         stored.restore("verify --full --branch main")?.succeed()?;
@@ -166,7 +166,7 @@ fn expires(stored: &Stored) -> Result<()> {
         stored.settings(name).start()
     };
     expire_through(&url, duramen_client::when::parse(&stored.then, now())?)?;
-    holds_the_past(&restored("then", &format!("--target-time {}", stored.then))?, "")?;
+    check_before_incident(&restored("then", &format!("--target-time {}", stored.then))?, "")?;
     let mut node = stored.settings("node").start()?;
     for change in ["append scratch", "append scratch", "stream trim scratch 2", "append scratch"] {
         for line in [change, "archive flush", "snapshot"] {
@@ -175,6 +175,6 @@ fn expires(stored: &Stored) -> Result<()> {
     }
     node.terminate()?;
     ensure!(expire_through(&url, now())? > 0, "nothing was deleted");
-    holds_the_latest(&restored("latest", "--latest")?)?;
-    holds_the_past(&stored.settings("branch").set("archive.branch", "old").start()?, "")
+    check_latest(&restored("latest", "--latest")?)?;
+    check_before_incident(&stored.settings("branch").set("archive.branch", "old").start()?, "")
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use duramen_tests::{Bucket, Deadline, NodeProcess, NodeSettings, Tool};
 
 #[test]
-fn a_node_gets_ready_stops_when_asked_and_starts_again() {
+fn node_becomes_ready_stops_on_sigterm_and_restarts() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = NodeSettings::in_directory(directory.path()).start().unwrap();
     assert_eq!(node.admin_get("/ready").unwrap().0, 200);
@@ -21,7 +21,7 @@ fn a_node_gets_ready_stops_when_asked_and_starts_again() {
 }
 
 #[test]
-fn a_killed_node_starts_again_on_its_directory() {
+fn killed_node_restarts_on_its_directory() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = NodeSettings::in_directory(directory.path()).start().unwrap();
     for _ in 0..3 {
@@ -32,7 +32,7 @@ fn a_killed_node_starts_again_on_its_directory() {
 }
 
 #[test]
-fn a_node_gets_ready_with_an_archive_in_a_bucket() {
+fn node_becomes_ready_with_an_s3_archive() {
     let directory = tempfile::tempdir().unwrap();
     let bucket = Bucket::create().unwrap();
     let mut node = NodeSettings::in_directory(directory.path()).archive_in(&bucket, "log").start().unwrap();
@@ -40,7 +40,7 @@ fn a_node_gets_ready_with_an_archive_in_a_bucket() {
 }
 
 #[test]
-fn an_idle_node_that_starts_again_knows_up_to_where_it_is_archived() -> Result<()> {
+fn idle_node_reports_its_closed_timestamp_after_restart() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let settings = NodeSettings::in_directory(&directory.path().join("node"))
         .archive_in_directory(&directory.path().join("archive"));

@@ -10,12 +10,12 @@ use anyhow::{Context, Result, bail, ensure};
 use duramen_tests::{Deadline, NodeProcess, NodeSettings, Signal};
 
 /// The watchdog timeout, within which the node must report that it is alive.
-const WATCHDOG: Duration = Duration::from_secs(3);
+const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The service manager's end of the socket that `NOTIFY_SOCKET` names.
-struct Manager(UnixDatagram);
+struct NotifySocket(UnixDatagram);
 
-impl Manager {
+impl NotifySocket {
     fn listen(path: &Path) -> Result<Self> {
         let socket = UnixDatagram::bind(path)?;
         socket.set_read_timeout(Some(Duration::from_secs(60)))?;
@@ -35,16 +35,16 @@ impl Manager {
     }
 }
 
-fn start(directory: &Path, config: &str) -> Result<(NodeProcess, Manager)> {
+fn start(directory: &Path, config: &str) -> Result<(NodeProcess, NotifySocket)> {
     let socket = directory.join("notify");
-    let manager = Manager::listen(&socket)?;
+    let manager = NotifySocket::listen(&socket)?;
     let file = directory.join("duramen.toml");
     std::fs::write(&file, config)?;
     let node = NodeSettings::in_directory(&directory.join("data"))
         .archive_in_directory(&directory.join("archive"))
         .set("archive.segment_age", "1s")
         .variable("NOTIFY_SOCKET", &socket.display().to_string())
-        .variable("WATCHDOG_USEC", &WATCHDOG.as_micros().to_string())
+        .variable("WATCHDOG_USEC", &WATCHDOG_TIMEOUT.as_micros().to_string())
         .argument("--config")
         .argument(&file.display().to_string())
         .start()?;
@@ -52,7 +52,7 @@ fn start(directory: &Path, config: &str) -> Result<(NodeProcess, Manager)> {
 }
 
 #[test]
-fn a_node_says_that_it_is_ready_alive_and_stopping_and_is_silent_while_it_is_unhealthy() -> Result<()> {
+fn node_notifies_lifecycle_and_pauses_watchdog_if_unhealthy() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (mut node, manager) = start(directory.path(), "")?;
     manager.wait_for("READY=1")?;
@@ -77,7 +77,7 @@ fn a_node_says_that_it_is_ready_alive_and_stopping_and_is_silent_while_it_is_unh
 }
 
 #[test]
-fn a_hang_up_reloads_the_log_level_and_the_schedule_and_says_what_waits_for_a_restart() -> Result<()> {
+fn sighup_reloads_settings_and_lists_those_needing_restart() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let yearly = "[archive]\nsnapshot_schedule = \"0 0 0 1 1 *\"\n";
     let (mut node, manager) = start(directory.path(), yearly)?;
@@ -90,14 +90,14 @@ fn a_hang_up_reloads_the_log_level_and_the_schedule_and_says_what_waits_for_a_re
     ensure!(!snapshot_taken(&archived)?, "a snapshot before its time: {archived}");
 
     let file = directory.path().join("duramen.toml");
-    let mut hang_up = |config: &str, said: &str| -> Result<String> {
+    let mut hang_up = |config: &str, expected: &str| -> Result<String> {
         std::fs::write(&file, config)?;
         node.process().signal(Signal::HangUp)?;
         let message = manager.wait_for("RELOADING=1")?;
         ensure!(message.contains("MONOTONIC_USEC="), "newer service managers ask for the time: {message}");
         manager.wait_for("READY=1")?;
         node.process()
-            .wait_for_line(Deadline::after_secs(60), |line| line.contains(said).then(|| line.to_owned()))
+            .wait_for_line(Deadline::after_secs(60), |line| line.contains(expected).then(|| line.to_owned()))
     };
     let line = hang_up("[archive]\nsnapshot_schedule = \"often\"\n", "the configuration has mistakes")?;
     ensure!(line.contains("duramen.toml:2: archive.snapshot_schedule"), "{line}");

@@ -17,7 +17,7 @@ fn exists(id: u32) -> bool {
 }
 
 #[test]
-fn a_line_is_found_whether_it_comes_before_or_while_it_is_waited_for() {
+fn wait_for_line_finds_earlier_and_later_lines() {
     let mut process = shell("echo one; echo two >&2; exec tail -f /dev/null");
     for wanted in ["one", "two", "one"] {
         let found =
@@ -27,7 +27,7 @@ fn a_line_is_found_whether_it_comes_before_or_while_it_is_waited_for() {
 }
 
 #[test]
-fn waiting_for_a_line_ends_with_the_process_and_shows_what_it_said() {
+fn wait_for_line_fails_with_output_when_process_exits() {
     let mut process = shell("echo 'port in use' >&2; exit 7");
     let error =
         process.wait_for_line(Deadline::after_secs(30), |line| line.strip_prefix("listening").map(drop));
@@ -46,7 +46,7 @@ fn waiting_ends_at_the_deadline() {
 }
 
 #[test]
-fn a_terminated_process_may_finish_and_a_killed_one_may_not() {
+fn sigterm_allows_cleanup_and_sigkill_does_not() {
     let script = "trap 'echo bye; exit 3' TERM; echo started; while :; do :; done";
     for (signal, code) in [(Signal::Terminate, Some(3)), (Signal::Kill, None)] {
         let mut process = shell(script);
@@ -58,7 +58,7 @@ fn a_terminated_process_may_finish_and_a_killed_one_may_not() {
 }
 
 #[test]
-fn a_process_ends_with_its_handle() {
+fn process_is_killed_when_its_handle_is_dropped() {
     let process = shell("exec tail -f /dev/null");
     let id = process.id();
     assert!(exists(id));

@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 
 /// A request that the mock received.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Asked {
+pub struct RecordedRequest {
     pub method: String,
     /// Path and query.
     pub target: String,
@@ -26,32 +26,34 @@ pub struct Asked {
     pub body: String,
 }
 
-impl Asked {
+impl RecordedRequest {
     pub fn header(&self, name: &str) -> &str {
         self.headers.iter().find(|(given, _)| given == name).map_or("", |(_, value)| value)
     }
 }
 
 /// Status and body.
-pub type Answer = (u16, String);
+pub type MockResponse = (u16, String);
 
-type Answers = dyn Fn(&Asked) -> Answer + Send + Sync;
+type Handler = dyn Fn(&RecordedRequest) -> MockResponse + Send + Sync;
 
 /// A mock HTTP service on a loopback port. It responds with the most recently set handler, and records each request.
 #[derive(Clone)]
-pub struct Service {
+pub struct MockService {
     pub address: SocketAddr,
-    asked: Arc<Mutex<Vec<Asked>>>,
-    answers: Arc<Mutex<Arc<Answers>>>,
+    asked: Arc<Mutex<Vec<RecordedRequest>>>,
+    handler: Arc<Mutex<Arc<Handler>>>,
 }
 
-impl Service {
-    pub async fn start(answers: impl Fn(&Asked) -> Answer + Send + Sync + 'static) -> Result<Self> {
+impl MockService {
+    pub async fn start(
+        handler: impl Fn(&RecordedRequest) -> MockResponse + Send + Sync + 'static,
+    ) -> Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.context("no loopback port is free")?;
         let service = Self {
             address: listener.local_addr()?,
             asked: Arc::default(),
-            answers: Arc::new(Mutex::new(Arc::new(answers))),
+            handler: Arc::new(Mutex::new(Arc::new(handler))),
         };
         tokio::spawn(service.clone().serve(listener));
         Ok(service)
@@ -75,7 +77,7 @@ impl Service {
     async fn answer(&self, request: Request<hyper::body::Incoming>) -> Result<Response<String>> {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        let asked = Asked {
+        let asked = RecordedRequest {
             method: head.method.to_string(),
             target: head.uri.to_string(),
             headers: head
@@ -85,8 +87,8 @@ impl Service {
                 .collect::<Result<_>>()?,
             body: String::from_utf8(body.to_vec())?,
         };
-        let answers = Arc::clone(&self.answers.lock());
-        let (status, body) = answers(&asked);
+        let handler = Arc::clone(&self.handler.lock());
+        let (status, body) = handler(&asked);
         self.asked.lock().push(asked);
         // Only the instance metadata client reads this header, which gives the lifetime of its token.
         Ok(Response::builder()
@@ -96,12 +98,12 @@ impl Service {
     }
 
     /// Replaces the handler.
-    pub fn answer_with(&self, answers: impl Fn(&Asked) -> Answer + Send + Sync + 'static) {
-        *self.answers.lock() = Arc::new(answers);
+    pub fn set_handler(&self, handler: impl Fn(&RecordedRequest) -> MockResponse + Send + Sync + 'static) {
+        *self.handler.lock() = Arc::new(handler);
     }
 
     /// Returns and clears the requests recorded since the last call.
-    pub fn asked(&self) -> Vec<Asked> {
+    pub fn asked(&self) -> Vec<RecordedRequest> {
         std::mem::take(&mut *self.asked.lock())
     }
 
@@ -142,7 +144,7 @@ pub fn xml(action: &str, session: &Session, lasts: Duration) -> Result<String> {
 }
 
 /// Formats an STS error response.
-pub fn xml_refusal(code: &str, message: &str) -> String {
+pub fn xml_error(code: &str, message: &str) -> String {
     format!(
         "<ErrorResponse xmlns=\"https://sts.amazonaws.com/doc/2011-06-15/\"><Error><Type>Sender</Type>\
          <Code>{code}</Code><Message>{message}</Message></Error><RequestId>1</RequestId></ErrorResponse>"

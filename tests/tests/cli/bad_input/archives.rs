@@ -16,17 +16,17 @@ fn settings(directory: &Path, name: &str, archive: &str) -> NodeSettings {
         .set("cluster.shards", "2")
 }
 
-fn refused(settings: NodeSettings, parts: &[&str]) -> Result<()> {
-    let (status, said) = settings.start_expecting_refusal()?;
-    ensure!(status.code() == Some(1), "{status}: {said}");
+fn expect_start_failure(settings: NodeSettings, parts: &[&str]) -> Result<()> {
+    let (status, output) = settings.start_expecting_refusal()?;
+    ensure!(status.code() == Some(1), "{status}: {output}");
     for part in parts {
-        ensure!(said.contains(part), "the node does not say {part:?}:\n{said}");
+        ensure!(output.contains(part), "the node does not say {part:?}:\n{output}");
     }
     Ok(())
 }
 
 #[test]
-fn the_archive_of_another_cluster_is_refused_and_stays_as_it_is() -> Result<()> {
+fn foreign_archive_is_rejected_and_left_unchanged() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let at = directory.path();
     for (name, archive) in [("one", "archive-one"), ("two", "archive-two")] {
@@ -36,7 +36,7 @@ fn the_archive_of_another_cluster_is_refused_and_stays_as_it_is() -> Result<()> 
     let url = |archive: &str| format!("file://{}", at.join(archive).display());
     let before = Tool::restore(&url("archive-two"))?.line("list --json").succeed()?;
     // A data directory that belongs to another archive.
-    refused(
+    expect_start_failure(
         settings(at, "one", "archive-two"),
         &[
             &url("archive-two"),
@@ -46,7 +46,7 @@ fn the_archive_of_another_cluster_is_refused_and_stays_as_it_is() -> Result<()> 
         ],
     )?;
     // A new node on a branch that another cluster writes.
-    refused(
+    expect_start_failure(
         settings(at, "three", "archive-two"),
         &[
             "branch main of",
@@ -59,7 +59,7 @@ fn the_archive_of_another_cluster_is_refused_and_stays_as_it_is() -> Result<()> 
     )?;
     // A node that has an archive, started without an archive URL.
     let without = settings(at, "one", "archive-one").set("archive.url", "");
-    refused(without, &["belongs to an archive", "set archive.url"])?;
+    expect_start_failure(without, &["belongs to an archive", "set archive.url"])?;
     let archiver = Tool::archiver(&url("archive-two"))?.args(["run", "--data"]).args([at.join("one")]);
     archiver.fail(1, &["belongs to archive", "give the URL of that one"])?;
     let repair = Tool::restore(&url("archive-two"))?.args(["repair", "--data"]).args([at.join("one")]);
@@ -70,7 +70,7 @@ fn the_archive_of_another_cluster_is_refused_and_stays_as_it_is() -> Result<()> 
 }
 
 #[test]
-fn an_archive_of_a_newer_format_is_refused_by_every_program() -> Result<()> {
+fn newer_archive_format_is_rejected_by_every_binary() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let at = directory.path();
     let mut node = settings(at, "node", "archive").start()?;
@@ -83,8 +83,8 @@ fn an_archive_of_a_newer_format_is_refused_by_every_program() -> Result<()> {
     #[expect(clippy::disallowed_methods, reason = "a test changes an archive behind its back")]
     std::fs::write(&file, identity.to_string())?;
     let parts = ["archive.json", "version 2", "use a newer release"];
-    refused(settings(at, "node", "archive"), &parts)?;
-    refused(settings(at, "new-node", "archive"), &parts)?;
+    expect_start_failure(settings(at, "node", "archive"), &parts)?;
+    expect_start_failure(settings(at, "new-node", "archive"), &parts)?;
     let url = format!("file://{}", at.join("archive").display());
     Tool::restore(&url)?.line("list").fail(1, &parts)?;
     Tool::archiver(&url)?.line("orphans").fail(1, &parts)?;
@@ -92,7 +92,7 @@ fn an_archive_of_a_newer_format_is_refused_by_every_program() -> Result<()> {
 }
 
 #[test]
-fn a_place_without_an_archive_is_refused_where_one_is_needed() -> Result<()> {
+fn location_without_an_archive_is_rejected() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let at = directory.path();
     let url = format!("file://{}", at.join("empty").display());
@@ -108,7 +108,7 @@ fn a_place_without_an_archive_is_refused_where_one_is_needed() -> Result<()> {
     std::fs::create_dir_all(at.join("else/photos"))?;
     #[expect(clippy::disallowed_methods, reason = "somebody else's file")]
     std::fs::write(at.join("else/photos/cat.jpg"), "cat")?;
-    refused(
+    expect_start_failure(
         settings(at, "node", "else"),
         &["holds something else already", "photos/cat.jpg", "choose an empty prefix"],
     )?;
@@ -116,17 +116,20 @@ fn a_place_without_an_archive_is_refused_where_one_is_needed() -> Result<()> {
 }
 
 #[test]
-fn a_node_for_a_branch_that_is_not_there_says_how_to_get_one() -> Result<()> {
+fn missing_branch_error_says_how_to_create_it() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let at = directory.path();
     let on_nowhere = || settings(at, "node", "archive").set("archive.branch", "nowhere");
-    refused(on_nowhere(), &["has no branch nowhere; it has none", "leave archive.branch (--branch) out"])?;
+    expect_start_failure(
+        on_nowhere(),
+        &["has no branch nowhere; it has none", "leave archive.branch (--branch) out"],
+    )?;
     // The failed start left nothing behind that would keep the suggested fix from working.
     let mut node = settings(at, "node", "archive").start()?;
     Tool::ctl(&node)?.line("append orders").input("one\n").succeed()?;
     ensure!(node.terminate()?.code() == Some(0), "{}", node.process().output());
     std::fs::remove_dir_all(at.join("node"))?;
-    refused(on_nowhere(), &["it has main", "`duramen-restore branch`"])?;
+    expect_start_failure(on_nowhere(), &["it has main", "`duramen-restore branch`"])?;
     restore_at(at, "branch nowhere --latest")?.succeed()?;
     let mut node = on_nowhere().start()?;
     ensure!(Tool::ctl(&node)?.line("read orders").succeed()?.contains("one"));
@@ -148,7 +151,7 @@ fn restore_at(at: &Path, line: &str) -> Result<Tool> {
 }
 
 #[test]
-fn a_branch_whose_description_is_lost_is_damaged_and_one_that_never_was_is_unknown() -> Result<()> {
+fn verify_tells_lost_branch_description_from_unknown_branch() -> Result<()> {
     let directory = with_one_record()?;
     let at = directory.path();
     let restore = |line: &str| restore_at(at, line);
@@ -187,7 +190,7 @@ fn a_branch_whose_description_is_lost_is_damaged_and_one_that_never_was_is_unkno
 }
 
 #[test]
-fn places_and_numbers_that_duramen_restore_can_do_nothing_with_are_refused_with_what_to_do() -> Result<()> {
+fn restore_rejects_unusable_paths_and_numbers_with_a_hint() -> Result<()> {
     let directory = with_one_record()?;
     let at = directory.path();
     let restore = |line: &str| restore_at(at, line);
@@ -217,16 +220,16 @@ fn places_and_numbers_that_duramen_restore_can_do_nothing_with_are_refused_with_
 }
 
 #[test]
-fn an_url_that_names_no_archive_is_wrong_usage_everywhere() -> Result<()> {
-    for (url, wrong) in [
+fn invalid_archive_url_is_a_usage_error_in_every_binary() -> Result<()> {
+    for (url, reason) in [
         ("ftp://somewhere/else", "ftp"),
         ("bucket/prefix", "URL"),
         ("s3://bucket?endpont=http://127.0.0.1:1", "endpont"),
     ] {
-        Tool::restore(url)?.line("list").fail(2, &[wrong])?;
-        Tool::archiver(url)?.line("orphans").fail(2, &[wrong])?;
+        Tool::restore(url)?.line("list").fail(2, &[reason])?;
+        Tool::archiver(url)?.line("orphans").fail(2, &[reason])?;
         let node = Tool::node()?.args(["serve", "--validate", "--archive", url]);
-        node.fail(2, &["--archive: archive.url: ", wrong])?;
+        node.fail(2, &["--archive: archive.url: ", reason])?;
     }
     let none = Tool::restore("")?.line("list");
     none.fail(2, &["which archive?", "--archive URL", "DURAMEN_ARCHIVE"])?;
@@ -235,7 +238,7 @@ fn an_url_that_names_no_archive_is_wrong_usage_everywhere() -> Result<()> {
 }
 
 #[test]
-fn a_bucket_without_permission_is_refused_with_what_to_grant() -> Result<()> {
+fn permission_error_names_the_action_to_grant() -> Result<()> {
     let bucket = Bucket::create()?;
     let directory = tempfile::tempdir()?;
     let node = |name: &str| {
@@ -243,8 +246,8 @@ fn a_bucket_without_permission_is_refused_with_what_to_grant() -> Result<()> {
         settings.set("cluster.shards", "2")
     };
     // A secret key that the store does not accept.
-    let wrong = node("wrong-key").variable("AWS_SECRET_ACCESS_KEY", "not-the-secret");
-    refused(wrong, &["log", "permission denied", "s3:"])?;
+    let wrong_key = node("wrong-key").variable("AWS_SECRET_ACCESS_KEY", "not-the-secret");
+    expect_start_failure(wrong_key, &["log", "permission denied", "s3:"])?;
     // Anonymous clients may read and list, but not write.
     if !bucket.allow_anonymous(&["s3:GetObject", "s3:ListBucket"])? {
         eprintln!("SKIPPED: the in-process S3 server knows no policies");
@@ -254,7 +257,7 @@ fn a_bucket_without_permission_is_refused_with_what_to_grant() -> Result<()> {
     let may_read = node("may-read").set("archive.url", &url);
     let denied =
         ["the archive at s3://", "create an object", "permission denied", "grant s3:PutObject on the prefix"];
-    refused(may_read, &denied)?;
+    expect_start_failure(may_read, &denied)?;
     let check = Tool::restore(&url)?.bucket(&bucket).line("check").run()?;
     ensure!(check.code == 1 && check.stdout.contains("create an object: FAILED"), "{check:?}");
     ensure!(check.stdout.contains("grant s3:PutObject"), "{check:?}");
@@ -268,12 +271,12 @@ fn a_bucket_without_permission_is_refused_with_what_to_grant() -> Result<()> {
 }
 
 #[test]
-fn a_store_without_conditional_put_is_refused_before_anything_depends_on_it() -> Result<()> {
+fn store_without_conditional_put_is_rejected_before_use() -> Result<()> {
     let server = Arc::new(S3Server::without_conditional_put()?);
     let bucket = server.bucket()?;
     let directory = tempfile::tempdir()?;
     let settings = NodeSettings::in_directory(directory.path()).archive_in(&bucket, "log");
-    refused(
+    expect_start_failure(
         settings,
         &[
             "the archive at s3://",
@@ -294,12 +297,12 @@ fn a_store_without_conditional_put_is_refused_before_anything_depends_on_it() ->
 }
 
 #[test]
-fn a_bucket_that_does_not_exist_and_a_server_that_does_not_answer_are_told_apart() -> Result<()> {
+fn missing_bucket_and_unreachable_server_are_distinguished() -> Result<()> {
     let bucket = Bucket::create()?;
     let directory = tempfile::tempdir()?;
     let url = bucket.archive_url("log").replace(bucket.name(), "no-such-bucket-here");
     let none = NodeSettings::in_directory(&directory.path().join("none")).archive_in(&bucket, "log");
-    refused(
+    expect_start_failure(
         none.set("archive.url", &url),
         &["no-such-bucket-here", "does not exist", "create it, or correct"],
     )?;

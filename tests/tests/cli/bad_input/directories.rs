@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use super::*;
 
 /// Starts and stops a node, and returns its directory and settings.
-fn stopped() -> Result<(TempDir, NodeSettings)> {
+fn stopped_node() -> Result<(TempDir, NodeSettings)> {
     let directory = tempfile::tempdir()?;
     let settings = NodeSettings::in_directory(&directory.path().join("data"))
         .archive_in_directory(&directory.path().join("archive"))
@@ -20,11 +20,11 @@ fn stopped() -> Result<(TempDir, NodeSettings)> {
     Ok((directory, settings))
 }
 
-fn refused(settings: NodeSettings, parts: &[&str]) -> Result<()> {
-    let (status, said) = settings.start_expecting_refusal()?;
-    ensure!(status.code() == Some(1), "{status}: {said}");
+fn expect_start_failure(settings: NodeSettings, parts: &[&str]) -> Result<()> {
+    let (status, output) = settings.start_expecting_refusal()?;
+    ensure!(status.code() == Some(1), "{status}: {output}");
     for part in parts {
-        ensure!(said.contains(part), "the node does not say {part:?}:\n{said}");
+        ensure!(output.contains(part), "the node does not say {part:?}:\n{output}");
     }
     Ok(())
 }
@@ -49,38 +49,38 @@ fn contents(directory: &Path) -> Result<Vec<(String, u64)>> {
 }
 
 #[test]
-fn a_directory_in_use_is_refused_by_every_program_with_who_uses_it() -> Result<()> {
-    let asked = Asked::start()?;
-    let data = asked.node.data().to_owned();
+fn directory_in_use_is_rejected_with_the_owning_process() -> Result<()> {
+    let fixture = Fixture::start()?;
+    let data = fixture.node.data().to_owned();
     let named = data.display().to_string();
-    let mut asked = asked;
-    let holder = format!("is in use by process {}", asked.node.process().id());
+    let mut fixture = fixture;
+    let holder = format!("is in use by process {}", fixture.node.process().id());
     let parts = [named.as_str(), holder.as_str(), "stop that process, or use another data directory"];
-    refused(NodeSettings::in_directory(&data), &parts)?;
-    let url = asked.archive_url();
+    expect_start_failure(NodeSettings::in_directory(&data), &parts)?;
+    let url = fixture.archive_url();
     Tool::node()?.args(["doctor", "--data"]).args([data.as_os_str()]).fail(1, &parts)?;
     Tool::restore(&url)?.args(["repair", "--data"]).args([data.as_os_str()]).fail(1, &parts)?;
     Tool::archiver(&url)?.args(["run", "--data"]).args([data.as_os_str()]).fail(1, &parts)?;
-    ensure!(asked.node.admin_get("/ready")?.0 == 200, "the node that has it goes on");
+    ensure!(fixture.node.admin_get("/ready")?.0 == 200, "the node that has it goes on");
     Ok(())
 }
 
 #[test]
-fn a_directory_of_another_node_is_refused() -> Result<()> {
-    let (directory, settings) = stopped()?;
+fn directory_of_another_node_is_rejected() -> Result<()> {
+    let (directory, settings) = stopped_node()?;
     let data = directory.path().join("data").display().to_string();
     let parts = [data.as_str(), "belongs to node 1, but this is node 2", "use that one's data directory"];
-    refused(settings.clone().set("node.id", "2"), &parts)?;
+    expect_start_failure(settings.clone().set("node.id", "2"), &parts)?;
     let parts = [data.as_str(), "shard count 2", "cluster.shards is 5", "leave cluster.shards out"];
-    refused(settings.clone().set("cluster.shards", "5"), &parts)?;
+    expect_start_failure(settings.clone().set("cluster.shards", "5"), &parts)?;
     let parts = ["belongs to branch main", "the configuration names other", "leave archive.branch out"];
-    refused(settings.set("archive.branch", "other"), &parts)?;
+    expect_start_failure(settings.set("archive.branch", "other"), &parts)?;
     Ok(())
 }
 
 #[test]
-fn a_directory_of_another_branch_is_not_started_as_main() -> Result<()> {
-    let (directory, _) = stopped()?;
+fn directory_of_another_branch_does_not_start_as_main() -> Result<()> {
+    let (directory, _) = stopped_node()?;
     let archive = directory.path().join("archive");
     Tool::restore(&format!("file://{}", archive.display()))?.line("branch beside --latest").succeed()?;
     let settings = NodeSettings::in_directory(&directory.path().join("beside"))
@@ -89,7 +89,7 @@ fn a_directory_of_another_branch_is_not_started_as_main() -> Result<()> {
     let mut node = settings.clone().set("archive.branch", "beside").start()?;
     node.terminate()?;
     let parts = ["belongs to branch beside", "the configuration names main", "leave archive.branch out"];
-    refused(settings.clone().set("archive.branch", "main"), &parts)?;
+    expect_start_failure(settings.clone().set("archive.branch", "main"), &parts)?;
     // If no branch is configured, the node uses the one recorded in its directory.
     let mut node = settings.clone().start()?;
     ensure!(node.admin_get("/status")?.1.contains("\"branch\":\"beside\""), "{}", node.process().output());
@@ -103,16 +103,16 @@ fn a_directory_of_another_branch_is_not_started_as_main() -> Result<()> {
             node.process().output()
         );
         node.terminate()?;
-        let said = node.process().output();
-        let warnings = said.matches("DURAMEN_BRANCH is for duramen-restore").count();
-        ensure!(warnings == usize::from(warns), "{restores}: {said}");
+        let output = node.process().output();
+        let warnings = output.matches("DURAMEN_BRANCH is for duramen-restore").count();
+        ensure!(warnings == usize::from(warns), "{restores}: {output}");
     }
     Ok(())
 }
 
 #[test]
-fn a_directory_of_a_newer_version_is_refused_by_every_program_and_left_alone() -> Result<()> {
-    let (directory, settings) = stopped()?;
+fn newer_directory_format_is_rejected_and_left_unchanged() -> Result<()> {
+    let (directory, settings) = stopped_node()?;
     let data = directory.path().join("data");
     let file = data.join("node.json");
     let mut node: Value = serde_json::from_slice(&std::fs::read(&file)?)?;
@@ -123,7 +123,7 @@ fn a_directory_of_a_newer_version_is_refused_by_every_program_and_left_alone() -
     let before = contents(&data)?;
     let named = data.display().to_string();
     let parts = [named.as_str(), "format version 99", "use a newer release"];
-    refused(settings, &parts)?;
+    expect_start_failure(settings, &parts)?;
     let url = format!("file://{}", directory.path().join("archive").display());
     Tool::node()?.args(["doctor", "--data"]).args([&data]).fail(1, &parts)?;
     Tool::restore(&url)?.args(["repair", "--data"]).args([&data]).fail(1, &parts)?;
@@ -133,7 +133,7 @@ fn a_directory_of_a_newer_version_is_refused_by_every_program_and_left_alone() -
 }
 
 #[test]
-fn what_is_no_data_directory_is_refused_and_left_alone() -> Result<()> {
+fn non_data_directory_is_rejected_and_left_unchanged() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (absent, other) = (directory.path().join("absent"), directory.path().join("other"));
     std::fs::create_dir(&other)?;
@@ -154,26 +154,26 @@ fn what_is_no_data_directory_is_refused_and_left_alone() -> Result<()> {
 }
 
 #[test]
-fn a_refused_start_leaves_an_empty_directory_free_for_what_the_refusal_advises() -> Result<()> {
-    let (directory, _) = stopped()?;
+fn rejected_start_does_not_bind_an_empty_directory() -> Result<()> {
+    let (directory, _) = stopped_node()?;
     let empty = directory.path().join("new-disk");
     let settings = NodeSettings::in_directory(&empty)
         .archive_in_directory(&directory.path().join("archive"))
         .set("cluster.shards", "2");
-    refused(settings, &["written by cluster", "branch"])?;
+    expect_start_failure(settings, &["written by cluster", "branch"])?;
     ensure!(!empty.join("node.json").exists(), "it is bound to the branch that it was refused");
     Ok(())
 }
 
 #[test]
-fn a_restore_into_a_directory_that_has_something_is_refused_and_leaves_it_alone() -> Result<()> {
-    let asked = Asked::start()?;
-    asked.ctl("append orders")?.input("x\n").succeed()?;
-    asked.ctl("archive flush")?.succeed()?;
-    let hydrate = |to: &Path| Ok::<_, anyhow::Error>(asked.restore("hydrate --latest --to")?.args([to]));
-    let named = asked.node.data().display().to_string();
-    hydrate(asked.node.data())?.fail(1, &[&named, "is not empty", "restore into an empty directory"])?;
-    let (directory, _) = stopped()?;
+fn restore_into_non_empty_directory_is_rejected() -> Result<()> {
+    let fixture = Fixture::start()?;
+    fixture.ctl("append orders")?.input("x\n").succeed()?;
+    fixture.ctl("archive flush")?.succeed()?;
+    let hydrate = |to: &Path| Ok::<_, anyhow::Error>(fixture.restore("hydrate --latest --to")?.args([to]));
+    let named = fixture.node.data().display().to_string();
+    hydrate(fixture.node.data())?.fail(1, &[&named, "is not empty", "restore into an empty directory"])?;
+    let (directory, _) = stopped_node()?;
     let data = directory.path().join("data");
     let before = contents(&data)?;
     let named = data.display().to_string();
@@ -200,7 +200,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 }
 
 /// Rolls a data directory back to an old copy, so that the archive in `settings` is ahead of it.
-fn put_back(directory: &Path, settings: &NodeSettings) -> Result<()> {
+fn roll_back_directory(directory: &Path, settings: &NodeSettings) -> Result<()> {
     let (data, old) = (directory.join("node"), directory.join("old"));
     let mut node = settings.clone().start()?;
     let append = |node: &NodeProcess| {
@@ -216,46 +216,49 @@ fn put_back(directory: &Path, settings: &NodeSettings) -> Result<()> {
     copy(&old, &data)
 }
 
-const OLDER: [&str; 2] = ["older than its archive", "duramen-restore hydrate"];
+const STALE_DIRECTORY_MESSAGE: [&str; 2] = ["older than its archive", "duramen-restore hydrate"];
 
 #[test]
-fn a_directory_older_than_its_archive_is_refused() -> Result<()> {
+fn directory_older_than_its_archive_is_rejected() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let settings = NodeSettings::in_directory(&directory.path().join("node"))
         .archive_in_directory(&directory.path().join("archive"))
         .set("cluster.shards", "1");
-    put_back(directory.path(), &settings)?;
-    refused(settings.clone(), &OLDER)?;
+    roll_back_directory(directory.path(), &settings)?;
+    expect_start_failure(settings.clone(), &STALE_DIRECTORY_MESSAGE)?;
     // Repeated attempts, as a supervisor makes them, must fail too.
     for _ in 0..8 {
-        refused(settings.clone(), &["duramen-restore hydrate"])?;
+        expect_start_failure(settings.clone(), &["duramen-restore hydrate"])?;
     }
     Ok(())
 }
 
 #[test]
-fn a_node_that_finds_out_late_that_its_directory_is_older_ends() -> Result<()> {
+fn node_exits_if_it_detects_a_stale_directory_after_start() -> Result<()> {
     let Some(server) = S3Server::minio()?.map(Arc::new) else { return Ok(()) };
     let (directory, bucket) = (tempfile::tempdir()?, server.bucket()?);
     let settings = NodeSettings::in_directory(&directory.path().join("node"))
         .archive_in(&bucket, "log")
         .set("cluster.shards", "1");
-    put_back(directory.path(), &settings)?;
+    roll_back_directory(directory.path(), &settings)?;
     server.kill()?;
     let mut node = settings.clone().start()?;
     server.start_again()?;
     let status = node.process().wait(Deadline::after_secs(120))?;
-    let said = node.process().output();
-    ensure!(status.code() == Some(1) && OLDER.iter().all(|part| said.contains(part)), "{status}: {said}");
+    let output = node.process().output();
+    ensure!(
+        status.code() == Some(1) && STALE_DIRECTORY_MESSAGE.iter().all(|part| output.contains(part)),
+        "{status}: {output}"
+    );
     for _ in 0..4 {
-        refused(settings.clone(), &["duramen-restore hydrate"])?;
+        expect_start_failure(settings.clone(), &["duramen-restore hydrate"])?;
     }
     Ok(())
 }
 
 #[test]
-fn the_number_of_shards_is_the_directorys_or_the_archives_where_nobody_says_it() -> Result<()> {
-    let (directory, _) = stopped()?;
+fn shard_count_defaults_to_that_of_directory_or_archive() -> Result<()> {
+    let (directory, _) = stopped_node()?;
     let archive = directory.path().join("archive");
     let url = format!("file://{}", archive.display());
     Tool::restore(&url)?.line("branch beside --latest").succeed()?;
@@ -270,7 +273,7 @@ fn the_number_of_shards_is_the_directorys_or_the_archives_where_nobody_says_it()
         ensure!(status["shards"].as_array().map(Vec::len) == Some(3), "{status}");
     }
     let other = NodeSettings::in_directory(&directory.path().join("other")).archive_in_directory(&archive);
-    refused(
+    expect_start_failure(
         other.set("cluster.shards", "5"),
         &["created with 2 shards", "leave cluster.shards out for a new directory"],
     )?;

@@ -8,8 +8,8 @@ use duramen_tests::{Deadline, Signal, programs};
 use super::*;
 
 /// Returns the key and value of each record in a stream.
-fn records(asked: &Asked, stream: &str) -> Result<Vec<(String, String)>> {
-    let read = asked.ctl(&format!("read {stream} --json"))?.succeed()?;
+fn records(fixture: &Fixture, stream: &str) -> Result<Vec<(String, String)>> {
+    let read = fixture.ctl(&format!("read {stream} --json"))?.succeed()?;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let record = |line: &str| {
         let record: Value = serde_json::from_str(line)?;
@@ -19,8 +19,8 @@ fn records(asked: &Asked, stream: &str) -> Result<Vec<(String, String)>> {
 }
 
 #[test]
-fn the_first_line_that_is_not_there_is_named_whatever_comes_after_it() -> Result<()> {
-    let asked = Asked::start_with(|settings| settings.set("log.record_limit", "1KiB"))?;
+fn error_names_the_first_line_that_was_not_appended() -> Result<()> {
+    let fixture = Fixture::start_with(|settings| settings.set("log.record_limit", "1KiB"))?;
     let large = "x".repeat(5000);
     let lines = format!("{{\"id\":1}}\n{{\"id\":2,\"x\":\"{large}\"}}\n{{\"id\":3}}\nno json\n");
     let parts = [
@@ -28,26 +28,27 @@ fn the_first_line_that_is_not_there_is_named_whatever_comes_after_it() -> Result
         "[record_too_large]",
         "all lines before 2 are appended, and none from there on",
     ];
-    asked.ctl("append orders --key-field id")?.input(&lines).fail(1, &parts)?;
-    let there = records(&asked, "orders")?;
+    fixture.ctl("append orders --key-field id")?.input(&lines).fail(1, &parts)?;
+    let there = records(&fixture, "orders")?;
     ensure!(there == [("1".to_owned(), "{\"id\":1}".to_owned())], "{there:?}");
 
     // Lines for other streams are still appended, and the error lists the missing lines.
     let line = |stream: &str, x: &str| format!("{{\"s\":\"{stream}\",\"x\":\"{x}\"}}\n");
     let lines = [line("a", "1"), line("b", &large), line("a", "2"), line("b", "3"), line("a", "4")].concat();
-    let said = asked.ctl("append --stream-field s --json")?.input(lines).fail(1, &["line 2 of standard"])?;
-    let error: Value = serde_json::from_str(said.trim())?;
+    let output =
+        fixture.ctl("append --stream-field s --json")?.input(lines).fail(1, &["line 2 of standard"])?;
+    let error: Value = serde_json::from_str(output.trim())?;
     let missing = &error["error"]["lines"]["missing"];
     ensure!(missing[0] == serde_json::json!([2, 2]) && missing[1] == serde_json::json!([4, 4]), "{error}");
-    ensure!(records(&asked, "a")?.len() == 3 && records(&asked, "b")?.is_empty(), "others are there");
+    ensure!(records(&fixture, "a")?.len() == 3 && records(&fixture, "b")?.is_empty(), "others are there");
     Ok(())
 }
 
 #[test]
-fn a_node_that_stands_still_leaves_the_first_line_without_an_answer_unknown() -> Result<()> {
-    let mut asked = Asked::start()?;
+fn paused_node_leaves_unacknowledged_lines_unknown() -> Result<()> {
+    let mut fixture = Fixture::start()?;
     let mut append = Command::new(&programs()?.duramenctl)
-        .args(["append", "--stream-field", "s", "--timeout", "2s", "--endpoint", &asked.node.client_url()])
+        .args(["append", "--stream-field", "s", "--timeout", "2s", "--endpoint", &fixture.node.client_url()])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
@@ -55,37 +56,37 @@ fn a_node_that_stands_still_leaves_the_first_line_without_an_answer_unknown() ->
     let mut lines = append.stdin.take().context("it has an input")?;
     lines.write_all(b"{\"s\":\"a\"}\n")?;
     let deadline = Deadline::after_secs(60);
-    while !records(&asked, "a").is_ok_and(|records| !records.is_empty()) {
+    while !records(&fixture, "a").is_ok_and(|records| !records.is_empty()) {
         ensure!(!deadline.has_passed(), "the first line is not appended");
     }
-    asked.node.process().signal(Signal::Stop)?;
+    fixture.node.process().signal(Signal::Stop)?;
     lines.write_all(b"{\"s\":\"a\"}\n{\"s\":\"a\"}\n")?;
     lines.write_all(b"{\"s\":\"a\"}\n{\"s\":\"new\"}\n")?;
     let ended = append.wait_with_output();
-    asked.node.process().signal(Signal::Continue)?;
+    fixture.node.process().signal(Signal::Continue)?;
     let ended = ended?;
-    let said = String::from_utf8_lossy(&ended.stderr);
+    let output = String::from_utf8_lossy(&ended.stderr);
     ensure!(ended.status.code() == Some(3), "{ended:?}");
     for part in
         ["line 2 of standard input on", "appended or not: lines 2-4", "not appended: lines 5 to the end"]
     {
-        ensure!(said.contains(part), "it does not say {part:?}: {said}");
+        ensure!(output.contains(part), "it does not say {part:?}: {output}");
     }
     Ok(())
 }
 
 #[test]
-fn one_append_goes_to_more_streams_than_a_connection_has_room_for() -> Result<()> {
-    let asked = Asked::start()?;
+fn append_reaches_more_streams_than_a_connection_allows() -> Result<()> {
+    let fixture = Fixture::start()?;
     let lines: String = (0..2200).map(|n| format!("{{\"s\":\"device-{}\",\"n\":{n}}}\n", n % 1100)).collect();
-    let summary = asked.ctl("append --stream-field s --json")?.input(lines).succeed()?;
+    let summary = fixture.ctl("append --stream-field s --json")?.input(lines).succeed()?;
     let summary: Value = serde_json::from_str(&summary)?;
     let streams = summary["streams"].as_object().context("streams")?;
     ensure!(summary["records"] == 2200 && streams.len() == 1100, "{} streams", streams.len());
     for (name, stream) in streams {
         ensure!(stream["first_offset"] == 0 && stream["next_offset"] == 2, "{name}: {stream}");
     }
-    let values: Vec<String> = records(&asked, "device-7")?.into_iter().map(|(_, value)| value).collect();
+    let values: Vec<String> = records(&fixture, "device-7")?.into_iter().map(|(_, value)| value).collect();
     ensure!(
         values.len() == 2 && values[0].contains("\"n\":7") && values[1].contains("\"n\":1107"),
         "{values:?}"
@@ -94,14 +95,14 @@ fn one_append_goes_to_more_streams_than_a_connection_has_room_for() -> Result<()
 }
 
 #[test]
-fn a_file_gives_the_same_records_however_it_was_saved() -> Result<()> {
-    let asked = Asked::start()?;
+fn encoding_and_line_endings_do_not_change_records() -> Result<()> {
+    let fixture = Fixture::start()?;
     let clean = "{\"id\":18446744073709551616,\"x\":\"é\"}\n{\"id\":1.10}\n";
     let windows = format!("\u{feff}{}", clean.replace('\n', "\r\n\r\n").trim_end());
     let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (number, saved) in [clean.as_bytes(), windows.as_bytes(), &utf16].into_iter().enumerate() {
-        asked.ctl(&format!("append json-{number} --key-field id"))?.input(saved).succeed()?;
-        let there = records(&asked, &format!("json-{number}"))?;
+        fixture.ctl(&format!("append json-{number} --key-field id"))?.input(saved).succeed()?;
+        let there = records(&fixture, &format!("json-{number}"))?;
         let keys: Vec<&str> = there.iter().map(|(key, _)| key.as_str()).collect();
         ensure!(keys == ["18446744073709551616", "1.10"], "{keys:?}");
         ensure!(
@@ -111,21 +112,21 @@ fn a_file_gives_the_same_records_however_it_was_saved() -> Result<()> {
     }
     let latin = b"{\"id\":\"caf\xe9\"}\n";
     let parts = ["line 1 of standard input", "byte 0xE9", "not UTF-8", "iconv -f WINDOWS-1252"];
-    asked.ctl("append json-0 --key-field id")?.input(latin).fail(1, &parts)?;
+    fixture.ctl("append json-0 --key-field id")?.input(latin).fail(1, &parts)?;
     let seconds = "{\"time\":1509575121.648}\n";
     let parts = ["looks like seconds since 1970", "--timestamp-unit s"];
-    asked.ctl("append times --timestamp-field time")?.input(seconds).fail(1, &parts)?;
-    asked.ctl("append times --timestamp-field time --timestamp-unit s")?.input(seconds).succeed()?;
-    ensure!(asked.ctl("read times")?.succeed()?.contains("2017-11-01T22:25:21.648Z"), "another time");
+    fixture.ctl("append times --timestamp-field time")?.input(seconds).fail(1, &parts)?;
+    fixture.ctl("append times --timestamp-field time --timestamp-unit s")?.input(seconds).succeed()?;
+    ensure!(fixture.ctl("read times")?.succeed()?.contains("2017-11-01T22:25:21.648Z"), "another time");
     Ok(())
 }
 
 #[test]
-fn streams_and_cursors_are_shown_as_they_were() -> Result<()> {
-    let asked = Asked::start()?;
+fn as_of_shows_past_streams_and_cursors() -> Result<()> {
+    let fixture = Fixture::start()?;
     let ctl = |line: &str| -> Result<Value> {
         Ok(serde_json::from_str(
-            asked.ctl(line)?.input("a\nb\n").succeed()?.lines().next().context("a line")?,
+            fixture.ctl(line)?.input("a\nb\n").succeed()?.lines().next().context("a line")?,
         )?)
     };
     ctl("append orders --json")?;

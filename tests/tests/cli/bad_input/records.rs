@@ -6,31 +6,32 @@ use tonic::Code;
 
 use super::*;
 
-fn small(settings: NodeSettings) -> NodeSettings {
+fn small_limits(settings: NodeSettings) -> NodeSettings {
     settings.set("log.record_limit", "1KiB").set("log.batch_limit", "4KiB")
 }
 
 #[test]
-fn a_record_over_the_limit_is_refused_with_size_and_limit() -> Result<()> {
-    let mut asked = Asked::start_with(small)?;
+fn oversized_record_is_rejected_with_size_and_limit() -> Result<()> {
+    let mut fixture = Fixture::start_with(small_limits)?;
     let record = "x".repeat(2000);
     let parts = ["default/orders", "record 0 of the batch is 20", "the limit is 1024", "split it"];
     let lines = format!("fits\n{record}\nnever sent\n");
-    let said = asked
+    let output = fixture
         .ctl("append orders")?
         .input(&lines)
         .fail(1, &["line 2 of standard input", "[record_too_large]"])?;
     for part in parts {
         // `duramenctl` names the input line instead of the record's index in the batch.
-        ensure!(part.starts_with("record") || said.contains(part), "{part:?} is not in {said}");
+        ensure!(part.starts_with("record") || output.contains(part), "{part:?} is not in {output}");
     }
     let body = serde_json::json!({ "records": [{ "value": record }] }).to_string();
-    let error = asked.http_refused(("POST", "/orders/records"), body, (413, "record_too_large"), &parts)?;
+    let error =
+        fixture.expect_http_error(("POST", "/orders/records"), body, (413, "record_too_large"), &parts)?;
     ensure!(error["limit"] == 1024, "{error}");
-    let refusal = (Code::InvalidArgument, "record_too_large");
-    let error = asked.grpc_refused(
+    let expected = (Code::InvalidArgument, "record_too_large");
+    let error = fixture.expect_grpc_error(
         async |log| log.append(append("", "orders", record.clone())).await,
-        refusal,
+        expected,
         &parts,
     )?;
     ensure!(error.limit == Some(1024), "{error:?}");
@@ -39,32 +40,32 @@ fn a_record_over_the_limit_is_refused_with_size_and_limit() -> Result<()> {
 
 /// The record also exceeds the batch limit.
 #[test]
-fn a_record_of_many_times_the_limit_is_refused_like_any_other() -> Result<()> {
-    let asked = Asked::start()?;
+fn record_over_the_batch_limit_is_record_too_large() -> Result<()> {
+    let fixture = Fixture::start()?;
     let lines = format!("fits\n{}\nnever sent\n", "x".repeat(20 << 20));
     let parts =
         ["line 2 of standard input", "[record_too_large]", "the record is 20971", "the limit is 1048576"];
-    asked.ctl("append orders")?.input(&lines).fail(1, &parts)?;
-    ensure!(asked.ctl("read orders --json")?.succeed()?.contains("fits"), "the first record is there");
+    fixture.ctl("append orders")?.input(&lines).fail(1, &parts)?;
+    ensure!(fixture.ctl("read orders --json")?.succeed()?.contains("fits"), "the first record is there");
     Ok(())
 }
 
 #[test]
-fn a_batch_over_the_limit_is_refused_with_size_and_limit() -> Result<()> {
-    let mut asked = Asked::start_with(small)?;
+fn oversized_batch_is_rejected_with_the_limit() -> Result<()> {
+    let mut fixture = Fixture::start_with(small_limits)?;
     let record = "x".repeat(900);
     let parts = ["default/orders", "the limit is 4096", "send fewer records at once"];
     let body = serde_json::json!({ "records": vec![serde_json::json!({ "value": record }); 8] }).to_string();
-    asked.http_refused(("POST", "/orders/records"), body, (413, "batch_too_large"), &parts)?;
+    fixture.expect_http_error(("POST", "/orders/records"), body, (413, "batch_too_large"), &parts)?;
     let mut request = append("", "orders", "x");
     let one = v1::Record { value: Some(record.into()), ..v1::Record::default() };
     request.payload = Some(v1::append_request::Payload::Records(vec![one; 8].into_iter().collect()));
-    let refusal = (Code::InvalidArgument, "batch_too_large");
-    let error = asked.grpc_refused(async |log| log.append(request).await, refusal, &parts)?;
+    let expected = (Code::InvalidArgument, "batch_too_large");
+    let error = fixture.expect_grpc_error(async |log| log.append(request).await, expected, &parts)?;
     ensure!(error.limit == Some(4096), "{error:?}");
     // A body that is too large for any valid batch is rejected without being buffered.
     let body = "x".repeat(40_000);
-    asked.http_refused(
+    fixture.expect_http_error(
         ("POST", "/orders/records"),
         body,
         (413, "batch_too_large"),
@@ -74,47 +75,52 @@ fn a_batch_over_the_limit_is_refused_with_size_and_limit() -> Result<()> {
 }
 
 #[test]
-fn an_empty_batch_is_refused_and_appends_nothing() -> Result<()> {
-    let mut asked = Asked::start()?;
-    let refusal = (400, "empty_batch");
+fn empty_batch_is_rejected() -> Result<()> {
+    let mut fixture = Fixture::start()?;
+    let expected = (400, "empty_batch");
     let body = r#"{"records":[]}"#;
-    asked.http_refused(("POST", "/orders/records"), body, refusal, &["no record", "at least one"])?;
+    fixture.expect_http_error(("POST", "/orders/records"), body, expected, &["no record", "at least one"])?;
     let mut request = append("", "orders", "x");
     request.payload = Some(v1::append_request::Payload::Records(v1::Records::default()));
-    let refusal = (Code::InvalidArgument, "empty_batch");
+    let expected = (Code::InvalidArgument, "empty_batch");
     let parts = ["default/orders", "no records", "at least one"];
-    asked.grpc_refused(async |log| log.append(request).await, refusal, &parts)?;
+    fixture.expect_grpc_error(async |log| log.append(request).await, expected, &parts)?;
     let none = append("", "orders", "x");
     let none = v1::AppendRequest { payload: None, ..none };
-    let refusal = (Code::InvalidArgument, "invalid_argument");
-    asked.grpc_refused(
+    let expected = (Code::InvalidArgument, "invalid_argument");
+    fixture.expect_grpc_error(
         async |log| log.append(none).await,
-        refusal,
+        expected,
         &["needs records or an encoded_batch"],
     )?;
     // Empty input sends no batch, and is not an error.
-    asked.ctl("append orders")?.succeed()?;
+    fixture.ctl("append orders")?.succeed()?;
     Ok(())
 }
 
 #[test]
-fn a_line_that_is_no_record_is_named_and_what_came_before_it_stays() -> Result<()> {
-    let asked = Asked::start()?;
+fn malformed_line_is_named_and_earlier_lines_are_kept() -> Result<()> {
+    let fixture = Fixture::start()?;
     let lines = "{\"value\":\"a\"}\n{\"value\":5}\n";
-    asked.ctl("append orders --import")?.input(lines).fail(
+    fixture.ctl("append orders --import")?.input(lines).fail(
         1,
         &["line 2 of standard input", "not a record", "correct the line; all lines before 2 are appended"],
     )?;
-    ensure!(asked.ctl("read orders --json")?.succeed()?.lines().count() == 1, "the first record is there");
+    ensure!(fixture.ctl("read orders --json")?.succeed()?.lines().count() == 1, "the first record is there");
     let body = "{\"records\":[{\"value\":{\"base64\":\"?\"}}]}";
-    let refusal = (400, "invalid_argument");
-    asked.http_refused(("POST", "/orders/records"), body, refusal, &["record 1", "value", "Base64"])?;
+    let expected = (400, "invalid_argument");
+    fixture.expect_http_error(
+        ("POST", "/orders/records"),
+        body,
+        expected,
+        &["record 1", "value", "Base64"],
+    )?;
     Ok(())
 }
 
 #[test]
-fn an_encoded_batch_is_held_to_the_same_limits() -> Result<()> {
-    let mut asked = Asked::start_with(small)?;
+fn encoded_batch_has_the_same_limits() -> Result<()> {
+    let mut fixture = Fixture::start_with(small_limits)?;
     let encoded = |values: &[usize]| -> Result<Vec<u8>> {
         let mut builder = BatchBuilder::new(Limits::default());
         for length in values {
@@ -138,9 +144,9 @@ fn an_encoded_batch_is_held_to_the_same_limits() -> Result<()> {
     ] {
         let mut request = append("", "orders", "");
         request.payload = Some(v1::append_request::Payload::EncodedBatch(batch.into()));
-        let refusal = (Code::InvalidArgument, code);
-        asked.grpc_refused(async |log| log.append(request).await, refusal, &parts)?;
+        let expected = (Code::InvalidArgument, code);
+        fixture.expect_grpc_error(async |log| log.append(request).await, expected, &parts)?;
     }
-    ensure!(asked.ctl("stream list --json")?.succeed()?.lines().count() <= 1, "nothing else was created");
+    ensure!(fixture.ctl("stream list --json")?.succeed()?.lines().count() <= 1, "nothing else was created");
     Ok(())
 }

@@ -14,13 +14,13 @@ use super::TIMEOUT_SECONDS;
 /// Ids from this value on are time-based or random. Release 0.2.0 knows only ids that are log indexes, and rejects these.
 const FIRST_NEW_ID: u64 = 1 << 48;
 /// Limits the load, which shares its CPU with the nodes.
-const PAUSE: Duration = Duration::from_millis(50);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 /// Enough requests to go through each node twice.
-const PROGRESS: u64 = 6;
+const ACKS_PER_PROGRESS_CHECK: u64 = 6;
 
 /// When a producer asks for an id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ids {
+pub enum IdPolicy {
     /// At the start, and again only if its id is rejected.
     KeepOne,
     /// Every few records.
@@ -42,7 +42,7 @@ pub struct Producer {
 }
 
 impl Producer {
-    pub fn start(urls: Vec<String>, stream: &str, ids: Ids) -> Self {
+    pub fn start(urls: Vec<String>, stream: &str, ids: IdPolicy) -> Self {
         let progress = Arc::new(Progress::default());
         let (shared, stream) = (Arc::clone(&progress), stream.to_owned());
         let thread = std::thread::spawn(move || {
@@ -56,7 +56,7 @@ impl Producer {
     pub fn wait_for_progress(&self) -> Result<()> {
         let acknowledged = || self.progress.acknowledged.load(Ordering::Relaxed);
         let has_failed = || self.thread.as_ref().is_none_or(JoinHandle::is_finished);
-        let goal = acknowledged() + PROGRESS;
+        let goal = acknowledged() + ACKS_PER_PROGRESS_CHECK;
         Deadline::after_secs(TIMEOUT_SECONDS).wait(|| {
             ensure!(
                 acknowledged() >= goal || has_failed(),
@@ -87,12 +87,12 @@ impl Drop for Producer {
     }
 }
 
-fn produce(mut nodes: Nodes, stream: &str, ids: Ids, progress: &Progress) -> Result<Written> {
+fn produce(mut nodes: Nodes, stream: &str, ids: IdPolicy, progress: &Progress) -> Result<Written> {
     let mut written = Written { stream: stream.to_owned(), ..Written::default() };
     while !progress.stop.load(Ordering::Relaxed) {
         let allocated = nodes.post("/v1/producers", "")?;
         let id = allocated["producer_id"].as_u64().with_context(|| format!("no id: {allocated}"))?;
-        let records = if ids == Ids::Renew { 4 } else { u64::MAX };
+        let records = if ids == IdPolicy::Renew { 4 } else { u64::MAX };
         for sequence in (0..records).take_while(|_| !progress.stop.load(Ordering::Relaxed)) {
             let number = written.next;
             written.next += 1;
@@ -122,7 +122,7 @@ impl Nodes {
     fn post(&mut self, path: &str, body: &str) -> Result<Value> {
         let deadline = Deadline::after_secs(TIMEOUT_SECONDS);
         loop {
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(REQUEST_INTERVAL);
             self.urls.rotate_left(1);
             let sent = self.agent.post(format!("{}{path}", self.urls[0])).send(body);
             let failure = match sent.and_then(|mut response| response.body_mut().read_to_string()) {

@@ -27,8 +27,8 @@ fn cluster_of_0_2_0_opens_intact_at_new_addresses() -> Result<()> {
         Tool::ctl(node)?.line("cluster wait-healthy --wait 180s --timeout 60s").succeed()?;
     }
     for node in &nodes {
-        holds_the_records(node)?;
-        enforces_the_access_rules(node, root)?;
+        check_records(node)?;
+        check_access_rules(node, root)?;
     }
     Tool::ctl(&nodes[0])?.line("append tail").input("more\n").succeed()?;
     Tool::ctl(&nodes[0])?.line("archive flush").succeed()?;
@@ -48,7 +48,7 @@ fn json(node: &NodeProcess, line: &str) -> Result<Value> {
     Ok(serde_json::from_str(&Tool::ctl(node)?.line(line).line("--json").succeed()?)?)
 }
 
-fn holds_the_records(node: &NodeProcess) -> Result<()> {
+fn check_records(node: &NodeProcess) -> Result<()> {
     let quakes = earthquakes()?;
     for stream in ["ak", "ci", "nc"] {
         ensure!(read(node, stream)? == quakes[stream], "{stream}");
@@ -64,7 +64,7 @@ fn holds_the_records(node: &NodeProcess) -> Result<()> {
     Ok(())
 }
 
-fn enforces_the_access_rules(node: &NodeProcess, root: &Path) -> Result<()> {
+fn check_access_rules(node: &NodeProcess, root: &Path) -> Result<()> {
     let read_with = |file: &str| {
         let token = std::fs::read_to_string(root.join(file))?;
         Tool::ctl(node)?

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use duramen_golden::golden;
 use serde_json::Value;
 
-use super::{Stored, release};
+use super::{ReleaseData, release};
 
 /// Replaces every value by a fixed one of its type, because ids, times and paths differ from run to run.
 fn blank(value: &mut Value) {
@@ -37,7 +37,7 @@ fn assert_members(name: &str, data: &Path) -> Result<()> {
 
 #[test]
 fn hydrate_note_matches_golden_file() -> Result<()> {
-    let stored = Stored::unpack(&release("2d78640"))?;
+    let stored = ReleaseData::unpack(&release("2d78640"))?;
     let data = stored.directory.path().join("hydrated");
     stored.restore(&format!("hydrate --target-time {} --to", stored.then))?.args([&data]).succeed()?;
     assert_members("restore-hydrate.json", &data)
@@ -45,7 +45,7 @@ fn hydrate_note_matches_golden_file() -> Result<()> {
 
 #[test]
 fn repair_note_matches_golden_file() -> Result<()> {
-    let stored = Stored::unpack(&release("2d78640"))?;
+    let stored = ReleaseData::unpack(&release("2d78640"))?;
     let data = stored.directory.path().join("node");
     let segment = File::options().write(true).open(data.join("wal/00000000000000000001.wal"))?;
     segment.write_all_at(b"corruption", 100_000)?;

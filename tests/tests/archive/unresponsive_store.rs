@@ -68,14 +68,14 @@ async fn start() -> Result<(Node, Serving, LogClient<Channel>)> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_gives_up_although_it_shows_that_it_lives() -> Result<()> {
+async fn read_sends_heartbeats_and_then_times_out() -> Result<()> {
     let (_node, _serving, mut log) = start().await?;
     for format in [v1::ReadFormat::Batches, v1::ReadFormat::Records] {
         let began = Instant::now();
         let request =
             v1::ReadRequest { stream: "old".to_owned(), format: format.into(), ..v1::ReadRequest::default() };
         let mut read = log.read(request).await?.into_inner();
-        let mut signs = 0;
+        let mut heartbeats = 0;
         let refused = loop {
             match read.message().await {
                 Ok(message) => {
@@ -83,19 +83,19 @@ async fn a_read_gives_up_although_it_shows_that_it_lives() -> Result<()> {
                 }
                 Err(status) => break status,
             }
-            signs += 1;
+            heartbeats += 1;
             ensure!(began.elapsed() < Duration::from_secs(120), "it waits for ever");
         };
         let error = error_of(&refused).with_context(|| format!("{refused:?}"))?;
         ensure!(error.code == "unavailable" && error.message.contains("no answer"), "{error:?}");
         ensure!(began.elapsed() < Duration::from_secs(40), "after {:?}", began.elapsed());
-        ensure!(signs > 3, "{signs} signs of life");
+        ensure!(heartbeats > 3, "{heartbeats} signs of life");
     }
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_list_of_cursors_is_held_up_once() -> Result<()> {
+async fn listing_cursors_waits_for_the_store_only_once() -> Result<()> {
     let (node, _serving, mut log) = start().await?;
     for n in 0..200 {
         node.commit_cursor(&stream_ref("old"), &CursorName::parse(&format!("c{n:03}"))?, Offset::ZERO)
@@ -124,7 +124,7 @@ async fn a_list_of_cursors_is_held_up_once() -> Result<()> {
 
 /// A store outage must not take the log down. An established node fails to start only if the store holds a different archive.
 #[tokio::test(start_paused = true)]
-async fn a_node_starts_whatever_its_store_refuses_and_archives_once_it_is_well() -> Result<()> {
+async fn node_starts_despite_store_errors_and_archives_later() -> Result<()> {
     let clock: Arc<dyn Clock> = Arc::new(TestClock(Instant::now()));
     let objects = Arc::new(FaultyStore::new(Arc::new(InMemory::new()), 2));
     let store =
@@ -183,7 +183,7 @@ async fn a_node_starts_whatever_its_store_refuses_and_archives_once_it_is_well()
 
 /// Hydrated data is readable without the archive, on the first start and after a restart, both in current and in `as_of` reads.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hydrated_directory_starts_and_serves_what_it_holds_while_its_store_is_away() -> Result<()> {
+async fn hydrated_node_serves_reads_while_store_is_unreachable() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let objects = Arc::new(FaultyStore::new(Arc::new(InMemory::new()), 4));

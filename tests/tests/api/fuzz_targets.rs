@@ -24,7 +24,7 @@ use rand::{Rng, SeedableRng};
 mod targets;
 
 /// Set in the child process that runs only this test.
-const ALONE: &str = "DURAMEN_FUZZ_ALONE";
+const CHILD_PROCESS_VARIABLE: &str = "DURAMEN_FUZZ_ALONE";
 
 type Target = fn(&[u8]);
 
@@ -99,21 +99,21 @@ fn mutate(random: &mut StdRng, corpus: &[Vec<u8>]) -> Vec<u8> {
 static PANICKED: AtomicBool = AtomicBool::new(false);
 
 /// Returns true if the target processes the input without a panic on any thread.
-fn takes(target: Target, input: &[u8]) -> bool {
+fn runs_without_panic(target: Target, input: &[u8]) -> bool {
     let taken = catch_unwind(AssertUnwindSafe(|| target(input))).is_ok();
     taken && !PANICKED.swap(false, Ordering::SeqCst)
 }
 
 #[test]
-fn every_target_takes_its_inputs_and_what_is_like_them() -> Result<()> {
+fn targets_survive_seed_corpus_and_mutations() -> Result<()> {
     // The panic hook below is process-wide. Run in a child process, so that the panics of other tests don't count.
-    if std::env::var_os(ALONE).is_none() {
+    if std::env::var_os(CHILD_PROCESS_VARIABLE).is_none() {
         let name = std::thread::current().name().context("a test's thread has its name")?.to_owned();
-        let said = run(Command::new(std::env::current_exe()?)
+        let output = run(Command::new(std::env::current_exe()?)
             .args(["--exact", &name, "--nocapture"])
-            .env(ALONE, "1"))?;
-        ensure!(said.contains("1 passed"), "{said}");
-        print!("{said}");
+            .env(CHILD_PROCESS_VARIABLE, "1"))?;
+        ensure!(output.contains("1 passed"), "{output}");
+        print!("{output}");
         return Ok(());
     }
     let seed = setting("DURAMEN_FUZZ_SEED")?.unwrap_or(1);
@@ -128,10 +128,10 @@ fn every_target_takes_its_inputs_and_what_is_like_them() -> Result<()> {
     for (name, target, count) in TARGETS {
         let inputs = inputs(directory.path(), name)?;
         let mut random = StdRng::seed_from_u64(seed);
-        let broken = (0..count * percent / 100).map(|_| mutate(&mut random, &inputs));
+        let mutated = (0..count * percent / 100).map(|_| mutate(&mut random, &inputs));
         let (begun, mut tried) = (Instant::now(), 0);
-        for input in inputs.iter().cloned().chain(broken) {
-            if !takes(target, &input) {
+        for input in inputs.iter().cloned().chain(mutated) {
+            if !runs_without_panic(target, &input) {
                 let (_, file) = tempfile::NamedTempFile::with_prefix(format!("{name}-"))?.keep()?;
                 std::fs::write(&file, &input)?;
                 bail!("target {name} panics: `cargo fuzz run {name} {}` does so again", file.display());

@@ -16,12 +16,12 @@ use tokio::runtime::Runtime;
 type Objects = BTreeMap<Path, Bytes>;
 
 /// Direct access to a bucket that bypasses the node.
-struct Behind {
+struct DirectBucket {
     bucket: Bucket,
     runtime: Runtime,
 }
 
-impl Behind {
+impl DirectBucket {
     fn new() -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         Ok(Self { bucket: Bucket::create()?, runtime })
@@ -70,17 +70,17 @@ fn settings(data: &std::path::Path, bucket: &Bucket, age: &str) -> NodeSettings 
 }
 
 fn append_archived(node: &NodeProcess, value: &str) -> Result<()> {
-    let (status, answer) = node.append("s", "ack=archived", value)?;
-    ensure!(status == 200, "{status} {answer}");
+    let (status, response) = node.append("s", "ack=archived", value)?;
+    ensure!(status == 200, "{status} {response}");
     Ok(())
 }
 
 /// Checks that an `ack=archived` append fails with an unknown outcome, and reports that the record was appended but not archived.
-fn not_archived(node: &NodeProcess, value: &str) -> Result<()> {
-    let (status, answer) = node.append("s", "ack=archived", value)?;
-    ensure!(status == 504, "it was answered with {status} {answer}");
-    let error = &answer["error"];
-    ensure!(error["code"] == "unknown_outcome" && error["may_have_had_effect"] == true, "{answer}");
+fn expect_append_not_archived(node: &NodeProcess, value: &str) -> Result<()> {
+    let (status, response) = node.append("s", "ack=archived", value)?;
+    ensure!(status == 504, "it was answered with {status} {response}");
+    let error = &response["error"];
+    ensure!(error["code"] == "unknown_outcome" && error["may_have_had_effect"] == true, "{response}");
     let message = error["message"].as_str().unwrap_or_default();
     ensure!(
         message.contains("append to default/s: it is appended at offset ")
@@ -105,7 +105,7 @@ fn watermarks(node: &NodeProcess) -> Result<Vec<(u64, u64)>> {
 }
 
 /// Waits until the archive status and the health check both report that archiving fails. The status errors must contain each of `parts`.
-fn wait_for_complaint(node: &mut NodeProcess, parts: &[&str]) -> Result<()> {
+fn wait_for_archive_error(node: &mut NodeProcess, parts: &[&str]) -> Result<()> {
     let admin = node.admin_url();
     let get = |path: &str| -> Result<Value> {
         Ok(serde_json::from_str(
@@ -129,59 +129,59 @@ fn wait_for_complaint(node: &mut NodeProcess, parts: &[&str]) -> Result<()> {
 }
 
 fn flush(node: &NodeProcess) -> Result<(u16, String)> {
-    let mut answer = agent().post(format!("{}/admin/archive/flush", node.admin_url())).send_empty()?;
-    Ok((answer.status().as_u16(), answer.body_mut().read_to_string()?))
+    let mut response = agent().post(format!("{}/admin/archive/flush", node.admin_url())).send_empty()?;
+    Ok((response.status().as_u16(), response.body_mut().read_to_string()?))
 }
 
 #[test]
-fn nothing_counts_as_archived_in_an_emptied_bucket_and_nothing_local_goes() -> Result<()> {
+fn emptied_bucket_stops_archiving_and_local_purges() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let behind = Behind::new()?;
-    let mut node = settings(directory.path(), &behind.bucket, "1s").start()?;
+    let direct = DirectBucket::new()?;
+    let mut node = settings(directory.path(), &direct.bucket, "1s").start()?;
     append_archived(&node, "before")?;
-    let (status, said) = flush(&node)?;
-    ensure!(status == 200, "{said}");
+    let (status, body) = flush(&node)?;
+    ensure!(status == 200, "{body}");
 
-    let archive = behind.objects()?;
-    behind.replace(&Objects::new())?;
+    let archive = direct.objects()?;
+    direct.replace(&Objects::new())?;
     let before = watermarks(&node)?;
     // Append far more than local retention would keep if it were archived.
     for _ in 0..40 {
-        let (status, answer) = node.append("s", "", "x".repeat(60_000))?;
-        ensure!(status == 200, "appends go on: {status} {answer}");
+        let (status, response) = node.append("s", "", "x".repeat(60_000))?;
+        ensure!(status == 200, "appends go on: {status} {response}");
     }
-    not_archived(&node, "during")?;
-    wait_for_complaint(&mut node, &["there is no archive at s3://", "check the URL and its prefix"])?;
-    let (status, said) = flush(&node)?;
-    ensure!(status == 503 && said.contains("could not be flushed"), "{status} {said}");
+    expect_append_not_archived(&node, "during")?;
+    wait_for_archive_error(&mut node, &["there is no archive at s3://", "check the URL and its prefix"])?;
+    let (status, body) = flush(&node)?;
+    ensure!(status == 503 && body.contains("could not be flushed"), "{status} {body}");
     let during = watermarks(&node)?;
     ensure!(
         during == before,
         "an end of the archive moved, or local entries went: {before:?}, then {during:?}"
     );
     ensure!(value(&node, 41)? == "during", "what was refused as archived is in the log");
-    let there: Vec<_> = behind.objects()?.into_keys().collect();
+    let there: Vec<_> = direct.objects()?.into_keys().collect();
     ensure!(there.is_empty(), "the node wrote into what is not its archive: {there:?}");
 
-    behind.replace(&archive)?;
-    goes_on(&mut node, 40)
+    direct.replace(&archive)?;
+    check_archiving_resumes(&mut node, 40)
 }
 
 #[test]
-fn nothing_is_archived_into_another_cluster_s_archive_that_took_the_place() -> Result<()> {
+fn node_never_writes_to_a_swapped_in_foreign_archive() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let (behind, other) = (Behind::new()?, Behind::new()?);
+    let (direct, other) = (DirectBucket::new()?, DirectBucket::new()?);
     // The nodes archive only on request, so both archives get the same number of manifests.
-    let mut node = settings(&directory.path().join("one"), &behind.bucket, "1h").start()?;
+    let mut node = settings(&directory.path().join("one"), &direct.bucket, "1h").start()?;
     let foreign = settings(&directory.path().join("two"), &other.bucket, "1h").start()?;
     append_archived(&node, "before")?;
     append_archived(&foreign, "foreign")?;
     for node in [&node, &foreign] {
-        let (status, said) = flush(node)?;
-        ensure!(status == 200, "{said}");
+        let (status, body) = flush(node)?;
+        ensure!(status == 200, "{body}");
     }
     drop(foreign);
-    let (archive, foreign) = (behind.objects()?, other.objects()?);
+    let (archive, foreign) = (direct.objects()?, other.objects()?);
     let manifests = |objects: &Objects| -> Vec<Path> {
         objects.keys().filter(|key| key.as_ref().contains("/manifest/")).cloned().collect()
     };
@@ -190,32 +190,32 @@ fn nothing_is_archived_into_another_cluster_s_archive_that_took_the_place() -> R
         "they go on alike"
     );
 
-    behind.replace(&foreign)?;
+    direct.replace(&foreign)?;
     let before = watermarks(&node)?;
     // The flush must fail even with nothing left to archive, because it can't vouch for the contents of another cluster's archive.
-    let (status, said) = flush(&node)?;
-    ensure!(status == 503 && said.contains("this node's data belongs to archive"), "{status} {said}");
-    not_archived(&node, "during")?;
-    wait_for_complaint(&mut node, &["another archive took this one's place"])?;
-    let (status, said) = flush(&node)?;
-    ensure!(status == 503 && said.contains("could not be flushed"), "{status} {said}");
+    let (status, body) = flush(&node)?;
+    ensure!(status == 503 && body.contains("this node's data belongs to archive"), "{status} {body}");
+    expect_append_not_archived(&node, "during")?;
+    wait_for_archive_error(&mut node, &["another archive took this one's place"])?;
+    let (status, body) = flush(&node)?;
+    ensure!(status == 503 && body.contains("could not be flushed"), "{status} {body}");
     ensure!(watermarks(&node)? == before, "an end of the archive moved");
-    let now = behind.objects()?;
+    let now = direct.objects()?;
     let written: Vec<_> = now.keys().filter(|key| !foreign.contains_key(*key)).collect();
     ensure!(now == foreign, "the node wrote into another cluster's archive: {written:?}");
 
-    behind.replace(&archive)?;
-    goes_on(&mut node, 0)
+    direct.replace(&archive)?;
+    check_archiving_resumes(&mut node, 0)
 }
 
 /// Checks that archiving resumes by itself once the archive is back, and that all records survive a crash. `large` is the number of 60 kB
 /// records.
-fn goes_on(node: &mut NodeProcess, large: u64) -> Result<()> {
+fn check_archiving_resumes(node: &mut NodeProcess, large: u64) -> Result<()> {
     let (client, admin) = (node.client_url(), node.admin_url());
     let url = format!("{client}/v1/tenants/default/streams/s/records?ack=archived");
     node.process().wait_until(Deadline::after_secs(120), || {
-        let answer = agent().post(&url).send("after")?;
-        if answer.status() == 200 { Ok(()) } else { bail!("the archive is back, and {answer:?}") }
+        let response = agent().post(&url).send("after")?;
+        if response.status() == 200 { Ok(()) } else { bail!("the archive is back, and {response:?}") }
     })?;
     let flushed = agent().post(format!("{admin}/admin/archive/flush")).send_empty()?;
     ensure!(flushed.status() == 200, "{flushed:?}");

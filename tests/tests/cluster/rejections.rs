@@ -5,17 +5,17 @@ use duramen_tests::{Deadline, NodeSettings, copy_directory, free_addresses};
 
 use super::Cluster;
 
-fn is_refused(settings: NodeSettings, parts: &[&str]) -> Result<()> {
-    let (status, said) = settings.start_expecting_refusal()?;
+fn expect_start_failure(settings: NodeSettings, parts: &[&str]) -> Result<()> {
+    let (status, output) = settings.start_expecting_refusal()?;
     ensure!(
-        !status.success() && parts.iter().all(|part| said.contains(part)),
-        "{status}, and not {parts:?}:\n{said}"
+        !status.success() && parts.iter().all(|part| output.contains(part)),
+        "{status}, and not {parts:?}:\n{output}"
     );
     Ok(())
 }
 
 #[test]
-fn a_node_that_does_not_fit_is_refused_and_the_cluster_goes_on() -> Result<()> {
+fn mismatched_node_is_rejected_and_cluster_stays_healthy() -> Result<()> {
     let mut cluster = Cluster::of_three()?;
     let root = cluster.directory.path().to_owned();
     let like_the_third =
@@ -25,23 +25,26 @@ fn a_node_that_does_not_fit_is_refused_and_the_cluster_goes_on() -> Result<()> {
         NodeSettings::in_directory(&root.join(name)).archive_in_directory(&root.join(archive))
     };
 
-    is_refused(fourth("new").set("cluster.shards", "2"), &["has 1 shards", "leave it out"])?;
-    is_refused(fourth("new").set("archive.branch", "other"), &["writes branch main", "leave it out"])?;
-    is_refused(fourth("new").set("wal.fsync", "interval"), &["wal.fsync", "always"])?;
-    is_refused(fourth("new").archive_in_directory(&root.join("empty")), &["the same archive.url"])?;
+    expect_start_failure(fourth("new").set("cluster.shards", "2"), &["has 1 shards", "leave it out"])?;
+    expect_start_failure(
+        fourth("new").set("archive.branch", "other"),
+        &["writes branch main", "leave it out"],
+    )?;
+    expect_start_failure(fourth("new").set("wal.fsync", "interval"), &["wal.fsync", "always"])?;
+    expect_start_failure(fourth("new").archive_in_directory(&root.join("empty")), &["the same archive.url"])?;
     // A wiped node that has lost its --join too.
-    is_refused(alone("new", "archive"), &["--join"])?;
+    expect_start_failure(alone("new", "archive"), &["--join"])?;
 
     alone("stranger", "other").set("cluster.shards", "1").start()?.terminate()?;
-    is_refused(fourth("new").archive_in_directory(&root.join("other")), &["the same archive.url"])?;
+    expect_start_failure(fourth("new").archive_in_directory(&root.join("other")), &["the same archive.url"])?;
     let mut stranger = fourth("stranger").archive_in_directory(&root.join("other")).spawn()?;
     stranger.wait_for_line(Deadline::after_secs(60), |line| {
         line.contains("the node asked belongs to cluster").then_some(())
     })?;
     drop(stranger);
 
-    let [nobody] = free_addresses()?;
-    let mut waiting = fourth("new").set("cluster.join", &nobody.to_string()).spawn()?;
+    let [unused_address] = free_addresses()?;
+    let mut waiting = fourth("new").set("cluster.join", &unused_address.to_string()).spawn()?;
     waiting.wait_for_line(Deadline::after_secs(60), |line| {
         line.contains("none of its nodes answers").then_some(())
     })?;
@@ -52,8 +55,8 @@ fn a_node_that_does_not_fit_is_refused_and_the_cluster_goes_on() -> Result<()> {
     cluster.nodes[2].start_again()?;
     cluster.wait_until_healthy(2)?;
     // The data directory records that the node is a cluster member, even though the settings don't.
-    is_refused(alone("copy", "archive").set("wal.fsync", "interval"), &["wal.fsync", "always"])?;
-    is_refused(fourth("copy"), &["copy", ".lost"])?;
+    expect_start_failure(alone("copy", "archive").set("wal.fsync", "interval"), &["wal.fsync", "always"])?;
+    expect_start_failure(fourth("copy"), &["copy", ".lost"])?;
 
     (0..3).try_for_each(|at| cluster.wait_until_healthy(at))
 }

@@ -15,9 +15,9 @@ use object_store::ObjectStore as _;
 use serde_json::Value;
 
 /// The archive lag metric that dashboards and alerts use.
-const LAG: &str = "duramen_archive_lag_seconds";
+const LAG_METRIC: &str = "duramen_archive_lag_seconds";
 /// The counter of failed uploads.
-const ATTEMPTS: &str = "duramen_archive_uploads_total{result=\"failed\"";
+const FAILED_UPLOADS_METRIC: &str = "duramen_archive_uploads_total{result=\"failed\"";
 
 const STREAMS: [(&str, &str); 2] = [("quick", "local"), ("sure", "archived")];
 
@@ -36,11 +36,11 @@ fn settings(data: &std::path::Path, bucket: &Bucket) -> NodeSettings {
 }
 
 /// Waits until `more` further records are acknowledged on the stream with the given index.
-fn wait_for(node: &mut NodeProcess, load: &Load, stream: usize, more: u64) -> Result<()> {
-    let owed = load.acknowledged()[stream] + more;
+fn wait_for_acks(node: &mut NodeProcess, load: &Load, stream: usize, more: u64) -> Result<()> {
+    let target = load.acknowledged()[stream] + more;
     node.process().wait_until(Deadline::after_secs(90), || {
         let acknowledged = load.acknowledged();
-        ensure!(acknowledged[stream] >= owed, "{acknowledged:?} are acknowledged, {owed} are waited for");
+        ensure!(acknowledged[stream] >= target, "{acknowledged:?} are acknowledged, {target} are waited for");
         Ok(())
     })
 }
@@ -57,11 +57,11 @@ fn metric(admin: &str, name: &str) -> Result<f64> {
 }
 
 /// Waits until the node reports an archiving failure and a lag, with each of `parts` in its errors.
-fn wait_for_complaint(node: &mut NodeProcess, parts: &[&str]) -> Result<()> {
+fn wait_for_archive_error(node: &mut NodeProcess, parts: &[&str]) -> Result<()> {
     let admin = node.admin_url();
     node.process().wait_until(Deadline::after_secs(90), || {
         ensure!(metric(&admin, "duramen_archive_failing")? > 0.0, "the metric says that all is well");
-        ensure!(metric(&admin, LAG)? > 1.0, "no lag is reported: {}", metric(&admin, LAG)?);
+        ensure!(metric(&admin, LAG_METRIC)? > 1.0, "no lag is reported: {}", metric(&admin, LAG_METRIC)?);
         let status: Value = serde_json::from_str(&page(&admin, "/admin/archive/status")?)?;
         let troubles = status["troubles"].to_string();
         for part in parts {
@@ -110,12 +110,12 @@ fn minio() -> Result<Option<(Arc<S3Server>, Bucket)>> {
 }
 
 #[test]
-fn a_minio_that_is_killed_or_stands_still_under_load_is_caught_up_with() -> Result<()> {
+fn archiving_catches_up_after_minio_is_killed_or_paused() -> Result<()> {
     let Some((server, bucket)) = minio()? else { return Ok(()) };
     let directory = tempfile::tempdir()?;
     let mut node = settings(directory.path(), &bucket).start()?;
     let load = Load::start(&node.client_url(), &STREAMS, 20_000);
-    wait_for(&mut node, &load, 1, 2)?;
+    wait_for_acks(&mut node, &load, 1, 2)?;
     for round in 0..3 {
         if round == 1 {
             // A paused server accepts connections but never responds.
@@ -123,16 +123,16 @@ fn a_minio_that_is_killed_or_stands_still_under_load_is_caught_up_with() -> Resu
         } else {
             server.kill()?;
         }
-        wait_for(&mut node, &load, 0, 60).context("appends go on")?;
+        wait_for_acks(&mut node, &load, 0, 60).context("appends go on")?;
         if round == 0 {
-            wait_for_complaint(&mut node, &[])?;
+            wait_for_archive_error(&mut node, &[])?;
         }
         if round == 1 {
             server.signal(Signal::Continue)?;
         } else {
             server.start_again()?;
         }
-        wait_for(&mut node, &load, 1, 2).context("archived appends go on")?;
+        wait_for_acks(&mut node, &load, 1, 2).context("archived appends go on")?;
     }
     let written = check(node, &bucket, load)?;
     ensure!(written[0].refused == 0, "local appends were refused: {}", written[0].refused);
@@ -140,28 +140,28 @@ fn a_minio_that_is_killed_or_stands_still_under_load_is_caught_up_with() -> Resu
 }
 
 #[test]
-fn a_minio_that_comes_back_without_its_data_is_refused_and_the_old_one_caught_up_with() -> Result<()> {
+fn emptied_minio_is_rejected_until_its_data_is_restored() -> Result<()> {
     let Some((server, bucket)) = minio()? else { return Ok(()) };
     let directory = tempfile::tempdir()?;
     let mut node = settings(directory.path(), &bucket).start()?;
     let load = Load::start(&node.client_url(), &STREAMS, 20_000);
-    wait_for(&mut node, &load, 1, 2)?;
+    wait_for_acks(&mut node, &load, 1, 2)?;
 
     server.kill()?;
     let (data, away) = (server.data()?, server.data()?.with_extension("away"));
     std::fs::rename(&data, &away)?;
     server.start_again()?;
-    wait_for_complaint(&mut node, &[bucket.name()]).context("without the bucket")?;
+    wait_for_archive_error(&mut node, &[bucket.name()]).context("without the bucket")?;
     server.make_bucket(bucket.name())?;
-    wait_for_complaint(&mut node, &["there is no archive at s3://", "check the URL and its prefix"])?;
+    wait_for_archive_error(&mut node, &["there is no archive at s3://", "check the URL and its prefix"])?;
     let (archived, admin) = (load.acknowledged()[1], node.admin_url());
     // Wait for several upload retries, so that the checks below cover real attempts to write.
-    let attempts = metric(&admin, ATTEMPTS)? + 3.0;
+    let attempts = metric(&admin, FAILED_UPLOADS_METRIC)? + 3.0;
     node.process().wait_until(Deadline::after_secs(90), || {
-        ensure!(metric(&admin, ATTEMPTS)? >= attempts, "archiving is not tried again");
+        ensure!(metric(&admin, FAILED_UPLOADS_METRIC)? >= attempts, "archiving is not tried again");
         Ok(())
     })?;
-    wait_for(&mut node, &load, 0, 50).context("appends go on")?;
+    wait_for_acks(&mut node, &load, 0, 50).context("appends go on")?;
     ensure!(load.acknowledged()[1] == archived, "something counts as archived in an empty bucket");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let there: Vec<_> = runtime.block_on(bucket.store().list(None).try_collect())?;
@@ -171,13 +171,13 @@ fn a_minio_that_comes_back_without_its_data_is_refused_and_the_old_one_caught_up
     std::fs::remove_dir_all(&data)?;
     std::fs::rename(&away, &data)?;
     server.start_again()?;
-    wait_for(&mut node, &load, 1, 2).context("archived appends go on")?;
+    wait_for_acks(&mut node, &load, 1, 2).context("archived appends go on")?;
     check(node, &bucket, load)?;
     Ok(())
 }
 
 #[test]
-fn a_permission_that_is_lost_under_load_and_given_back_is_caught_up_with() -> Result<()> {
+fn archiving_catches_up_after_a_permission_is_restored() -> Result<()> {
     const ALL: [&str; 4] = ["s3:GetObject", "s3:PutObject", "s3:DeleteObject", "s3:ListBucket"];
     let bucket = Bucket::create()?;
     if !bucket.allow_anonymous(&ALL)? {
@@ -187,15 +187,15 @@ fn a_permission_that_is_lost_under_load_and_given_back_is_caught_up_with() -> Re
     let anonymous = format!("{}&anonymous=true", bucket.archive_url("log"));
     let mut node = settings(directory.path(), &bucket).set("archive.url", &anonymous).start()?;
     let load = Load::start(&node.client_url(), &STREAMS, 20_000);
-    wait_for(&mut node, &load, 1, 2)?;
+    wait_for_acks(&mut node, &load, 1, 2)?;
     for left in [&ALL[..1], &ALL[1..2], &[]] {
         bucket.allow_anonymous(left)?;
-        wait_for_complaint(&mut node, &["denied"]).with_context(|| format!("with {left:?}"))?;
+        wait_for_archive_error(&mut node, &["denied"]).with_context(|| format!("with {left:?}"))?;
         let archived = load.acknowledged()[1];
-        wait_for(&mut node, &load, 0, 60).context("appends go on")?;
+        wait_for_acks(&mut node, &load, 0, 60).context("appends go on")?;
         ensure!(load.acknowledged()[1] <= archived + 1, "with {left:?} records are archived");
         bucket.allow_anonymous(&ALL)?;
-        wait_for(&mut node, &load, 1, 2).context("archived appends go on")?;
+        wait_for_acks(&mut node, &load, 1, 2).context("archived appends go on")?;
     }
     let written = check(node, &bucket, load)?;
     ensure!(written[0].refused == 0, "local appends were refused: {}", written[0].refused);
@@ -204,9 +204,8 @@ fn a_permission_that_is_lost_under_load_and_given_back_is_caught_up_with() -> Re
 
 /// The reported lag survives a restart, whether graceful or not, and reaches back no further than the last archive cycle.
 #[test]
-fn a_node_that_starts_while_its_store_is_away_says_how_much_is_not_archived_and_how_old_that_is() -> Result<()>
-{
-    const ALL: [&str; 3] = [LAG, "duramen_archive_lag_entries", "duramen_archive_lag_bytes"];
+fn node_started_during_an_outage_reports_its_archive_lag() -> Result<()> {
+    const ALL: [&str; 3] = [LAG_METRIC, "duramen_archive_lag_entries", "duramen_archive_lag_bytes"];
     const SEGMENT_AGE: f64 = 1.0;
     let Some((server, bucket)) = minio()? else { return Ok(()) };
     let directory = tempfile::tempdir()?;
@@ -248,7 +247,7 @@ fn a_node_that_starts_while_its_store_is_away_says_how_much_is_not_archived_and_
         // The lag passes the threshold of the DuramenArchiveLagAge alert, and keeps growing.
         for at_least in [5.0 * SEGMENT_AGE, least + 2.0] {
             node.process().wait_until(Deadline::after_secs(60), || {
-                let lag = metric(&admin, LAG)?;
+                let lag = metric(&admin, LAG_METRIC)?;
                 ensure!(lag > at_least, "the lag is {lag} s, {at_least} s are waited for");
                 Ok(())
             })?;

@@ -17,7 +17,7 @@ use duramen_wal::sim::SimDisk;
 use crate::embedded::{all_of, append, append_at, count};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_checkpoint_is_never_ahead_of_what_a_power_cut_leaves() -> Result<()> {
+async fn checkpoint_is_never_ahead_of_the_wal_after_power_cut() -> Result<()> {
     let disk = SimDisk::new(6);
     let mut config = Config::default();
     config.node.data = PathBuf::from("/data");
@@ -48,7 +48,7 @@ async fn a_checkpoint_is_never_ahead_of_what_a_power_cut_leaves() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_archive_is_never_ahead_of_what_a_power_cut_leaves() -> Result<()> {
+async fn archive_is_never_ahead_of_the_wal_after_power_cut() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let disk = SimDisk::new(5);
     let mut config = Config::default();
@@ -82,9 +82,9 @@ async fn the_archive_is_never_ahead_of_what_a_power_cut_leaves() -> Result<()> {
 
 /// A wall clock that the test sets explicitly.
 #[derive(Debug)]
-struct SetClock(AtomicU64, SystemClock);
+struct ManualClock(AtomicU64, SystemClock);
 
-impl Clock for SetClock {
+impl Clock for ManualClock {
     fn now(&self) -> HybridTime {
         HybridTime::from_micros(self.0.load(Ordering::Relaxed))
     }
@@ -95,11 +95,10 @@ impl Clock for SetClock {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_branch_writes_after_its_cut_although_the_clock_is_set_back_before_its_first_change() -> Result<()>
-{
+async fn branch_writes_after_branch_point_despite_clock_rollback() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let url = format!("file://{}", directory.path().join("archive").display());
-    let clock = Arc::new(SetClock(AtomicU64::new(1_000_000_000_000), SystemClock::new()));
+    let clock = Arc::new(ManualClock(AtomicU64::new(1_000_000_000_000), SystemClock::new()));
     let start = |disk: &SimDisk, branch: &str| {
         let mut config = Config::default();
         config.node.data = Path::new("/data").join(branch);

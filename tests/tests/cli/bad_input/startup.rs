@@ -8,7 +8,7 @@ use duramen_tests::SmallDisk;
 use super::*;
 
 #[test]
-fn a_port_in_use_is_refused_with_its_setting_and_its_flag() -> Result<()> {
+fn port_in_use_error_names_setting_and_flag() -> Result<()> {
     let taken = TcpListener::bind("127.0.0.1:0")?;
     let address = taken.local_addr()?.to_string();
     let ports = [
@@ -19,12 +19,12 @@ fn a_port_in_use_is_refused_with_its_setting_and_its_flag() -> Result<()> {
     for (key, flag) in ports {
         let directory = tempfile::tempdir()?;
         let data = directory.path().join("data");
-        let (status, said) =
+        let (status, output) =
             NodeSettings::in_directory(&data).set(key, &address).start_expecting_refusal()?;
-        ensure!(status.code() == Some(1), "{status}: {said}");
+        ensure!(status.code() == Some(1), "{status}: {output}");
         let what = format!("{address} ({key}) is in use by another process");
         for part in [what.as_str(), "stop that", &format!("choose another address with {flag}")] {
-            ensure!(said.contains(part), "the node does not say {part:?}:\n{said}");
+            ensure!(output.contains(part), "the node does not say {part:?}:\n{output}");
         }
         ensure!(!data.exists(), "nothing was made before the ports were had");
     }
@@ -32,7 +32,7 @@ fn a_port_in_use_is_refused_with_its_setting_and_its_flag() -> Result<()> {
 }
 
 #[test]
-fn three_mistakes_in_a_configuration_file_are_reported_at_once_with_their_lines() -> Result<()> {
+fn all_configuration_errors_are_reported_with_their_lines() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("duramen.toml");
     let text = "[node]\nid = \"one\"\n\n[wal]\nsegment_sise = \"64MiB\"\n\n[cluster]\nshards = 300\n";
@@ -47,8 +47,8 @@ fn three_mistakes_in_a_configuration_file_are_reported_at_once_with_their_lines(
     let parts = parts.each_ref().map(String::as_str);
     for serve in [&["serve"][..], &[], &["serve", "--validate"]] {
         let tool = Tool::node()?.args(serve.to_vec()).args(["--config"]).args([file.as_os_str()]);
-        let said = tool.fail(2, &parts)?;
-        ensure!(said.contains("3 mistakes") && said.contains("docs/CONFIGURATION.md"), "{said}");
+        let output = tool.fail(2, &parts)?;
+        ensure!(output.contains("3 mistakes") && output.contains("docs/CONFIGURATION.md"), "{output}");
     }
     // The same file, named by the environment variable.
     let tool = Tool::node()?.variable("DURAMEN_CONFIG", &file.display().to_string());
@@ -57,21 +57,21 @@ fn three_mistakes_in_a_configuration_file_are_reported_at_once_with_their_lines(
 }
 
 #[test]
-fn a_disk_that_is_full_at_the_start_is_refused_with_what_is_missing() -> Result<()> {
+fn too_little_free_space_at_startup_is_reported() -> Result<()> {
     let Some(disk) = SmallDisk::mount(6 << 20)? else { return Ok(()) };
     let data = disk.path().join("data");
     let settings = NodeSettings::in_directory(&data).set("wal.segment_size", "32MiB");
-    let (status, said) = settings.clone().start_expecting_refusal()?;
-    ensure!(status.code() == Some(1), "{status}: {said}");
+    let (status, output) = settings.clone().start_expecting_refusal()?;
+    ensure!(status.code() == Some(1), "{status}: {output}");
     let named = data.display().to_string();
     for part in [named.as_str(), "bytes free", "Free space", "--data", "wal.reserve"] {
-        ensure!(said.contains(part), "the node does not say {part:?}:\n{said}");
+        ensure!(output.contains(part), "the node does not say {part:?}:\n{output}");
     }
     Ok(())
 }
 
 #[test]
-fn a_node_that_finds_its_disk_full_to_the_last_byte_says_so_and_starts_once_it_is_not() -> Result<()> {
+fn full_disk_fails_startup_until_space_is_freed() -> Result<()> {
     let Some(disk) = SmallDisk::mount(48 << 20)? else { return Ok(()) };
     let data = disk.path().join("data");
     let settings = NodeSettings::in_directory(&data)
@@ -93,10 +93,10 @@ fn a_node_that_finds_its_disk_full_to_the_last_byte_says_so_and_starts_once_it_i
     let ballast = disk.path().join("ballast");
     #[expect(clippy::disallowed_methods, reason = "somebody else's file, which fills the disk")]
     std::fs::write(&ballast, vec![0; 64 << 20]).expect_err("the disk is full");
-    let (status, said) = settings.start_expecting_refusal()?;
-    ensure!(status.code() == Some(1), "{status}: {said}");
+    let (status, output) = settings.start_expecting_refusal()?;
+    ensure!(status.code() == Some(1), "{status}: {output}");
     for part in [data.display().to_string().as_str(), "No space left on device"] {
-        ensure!(said.contains(part), "the node does not say {part:?}:\n{said}");
+        ensure!(output.contains(part), "the node does not say {part:?}:\n{output}");
     }
     std::fs::remove_file(&ballast)?;
     node.start_again()?;
