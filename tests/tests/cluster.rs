@@ -270,7 +270,12 @@ fn nodes_can_leave_except_the_last_one() -> Result<()> {
     }
     let status = cluster.status(0)?;
     ensure!(status["nodes"].as_array().map(Vec::len) == Some(1), "{status}");
-    ensure!(Tool::ctl(&cluster.nodes[0])?.line("cluster status").succeed()?.contains("`quorum` is one disk"));
+    let mut warnings = status["warnings"].as_array().into_iter().flatten();
+    let warning = warnings
+        .find(|warning| warning["code"] == "one_copy")
+        .and_then(|warning| warning["message"].as_str());
+    let warning = warning.with_context(|| format!("no one_copy warning: {status}"))?;
+    ensure!(Tool::ctl(&cluster.nodes[0])?.line("cluster status").succeed()?.contains(warning));
     Deadline::after_secs(30).wait(|| {
         ensure!(leave(me)? == 400, "the last one can't leave");
         Ok(())

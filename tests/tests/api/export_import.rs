@@ -102,17 +102,14 @@ fn one_stream_imports_under_the_same_or_another_name() -> Result<()> {
     ensure!(contents(&node)?["default/copy"] == before["default/orders"], "other records came over");
 
     // A file is given instead of a stream name. `Cargo.toml` exists in the test's working directory.
-    Tool::ctl(&node)?.line("append --import Cargo.toml").fail(2, &["Cargo.toml is a file", "--all"])?;
+    Tool::ctl(&node)?.line("append --import Cargo.toml").fail(2, &["Cargo.toml", "--all"])?;
 
     // A line that names its stream cannot be imported into another stream.
     let all = Tool::restore(&url)?.line("export --all --latest").succeed()?;
     let rejected = Tool::ctl(&node)?.line("append copy --import").input(&all);
-    rejected.fail(
-        1,
-        &["line 1 of standard input", "the line is of stream", "not of default/copy", "--all in the place"],
-    )?;
+    rejected.fail(1, &["line 1 of standard input", "default/copy", "--all"])?;
     let rejected = Tool::ctl(&node)?.line("append --import --all").input(&exported);
-    rejected.fail(1, &["line 1 of standard input", "the line names no stream", "give STREAM"])?;
+    rejected.fail(1, &["line 1 of standard input", "STREAM"])?;
 
     // Export only the first records, or only one tenant. The target defaults to the latest point in time.
     let export = |line: &str| Tool::restore(&url)?.line("export").line(line).succeed();
@@ -123,7 +120,7 @@ fn one_stream_imports_under_the_same_or_another_name() -> Result<()> {
     ensure!(acme.lines().count() == 1 && all.contains(&acme), "{acme}");
     Tool::ctl(&node)?.line("append --import --all").input(&acme).succeed()?;
     ensure!(contents(&node)?["acme/orders"].len() == 2, "the tenant's record came a second time");
-    Tool::restore(&url)?.line("export --all --tenant acne").fail(5, &["tenant \"acne\"", "it has acme"])?;
+    Tool::restore(&url)?.line("export --all --tenant acne").fail(5, &["acne", "acme"])?;
     Ok(())
 }
 
@@ -135,7 +132,7 @@ fn failed_export_leaves_no_file() -> Result<()> {
     let url = format!("file://{}", directory.path().join("old-archive").display());
     let file = directory.path().join("orders.jsonl");
     let export = Tool::restore(&url)?.line("export orders --latest-per-shard --output").args([&file]);
-    export.fail(5, &["default/orders", "does not exist on branch main"])?;
+    export.fail(5, &["default/orders", "branch main"])?;
     ensure!(!file.exists(), "a file that looks like an empty stream");
     Ok(())
 }

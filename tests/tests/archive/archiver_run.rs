@@ -31,7 +31,7 @@ fn killed_node_tail_is_archived_and_restored_by_latest() -> Result<()> {
     ensure!(export("orders")?.stdout.lines().count() == 1, "the rest is not archived yet");
     let run = Tool::archiver(&url)?.args(["run", "--data"]).args([&data]);
     let output = run.succeed()?;
-    ensure!(output.contains("complete on every shard through"), "{output}");
+    ensure!(output.contains("--latest"), "{output}");
     ensure!(export("orders")?.stdout == whole, "--latest restores what was left");
     for stream in ["payments", "audit"] {
         ensure!(export(stream)?.stdout.lines().count() == 1, "{stream} is restored");

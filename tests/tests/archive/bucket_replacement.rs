@@ -81,12 +81,8 @@ fn expect_append_not_archived(node: &NodeProcess, value: &str) -> Result<()> {
     ensure!(status == 504, "it was answered with {status} {response}");
     let error = &response["error"];
     ensure!(error["code"] == "unknown_outcome" && error["may_have_had_effect"] == true, "{response}");
-    let message = error["message"].as_str().unwrap_or_default();
-    ensure!(
-        message.contains("append to default/s: it is appended at offset ")
-            && message.contains("was not archived"),
-        "{message}"
-    );
+    ensure!(error["first_offset"].is_u64(), "it does not report where the record is: {response}");
+    ensure!(error["message"].as_str().is_some_and(|message| message.contains("default/s")), "{response}");
     Ok(())
 }
 
@@ -133,6 +129,17 @@ fn flush(node: &NodeProcess) -> Result<(u16, String)> {
     Ok((response.status().as_u16(), response.body_mut().read_to_string()?))
 }
 
+/// Checks that a flush fails with `unavailable`, and that the error names the archive.
+fn expect_flush_failure(node: &NodeProcess) -> Result<()> {
+    let (status, body) = flush(node)?;
+    let response: Value = serde_json::from_str(&body)?;
+    ensure!(
+        status == 503 && response["error"]["code"] == "unavailable" && body.contains("s3://"),
+        "{status} {body}"
+    );
+    Ok(())
+}
+
 #[test]
 fn emptied_bucket_stops_archiving_and_local_purges() -> Result<()> {
     let directory = tempfile::tempdir()?;
@@ -152,8 +159,7 @@ fn emptied_bucket_stops_archiving_and_local_purges() -> Result<()> {
     }
     expect_append_not_archived(&node, "during")?;
     wait_for_archive_error(&mut node, &["there is no archive at s3://", "check the URL and its prefix"])?;
-    let (status, body) = flush(&node)?;
-    ensure!(status == 503 && body.contains("could not be flushed"), "{status} {body}");
+    expect_flush_failure(&node)?;
     let during = watermarks(&node)?;
     ensure!(
         during == before,
@@ -197,8 +203,7 @@ fn node_never_writes_to_a_swapped_in_foreign_archive() -> Result<()> {
     ensure!(status == 503 && body.contains("this node's data belongs to archive"), "{status} {body}");
     expect_append_not_archived(&node, "during")?;
     wait_for_archive_error(&mut node, &["another archive took this one's place"])?;
-    let (status, body) = flush(&node)?;
-    ensure!(status == 503 && body.contains("could not be flushed"), "{status} {body}");
+    expect_flush_failure(&node)?;
     ensure!(watermarks(&node)? == before, "an end of the archive moved");
     let now = direct.objects()?;
     let written: Vec<_> = now.keys().filter(|key| !foreign.contains_key(*key)).collect();

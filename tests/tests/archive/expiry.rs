@@ -213,14 +213,20 @@ fn expiry_needs_confirmation_and_expired_targets_fail() -> Result<()> {
             && !archive.join("_floors").exists()
     );
     archiver("expire --window 30d --delete --yes").succeed()?;
-    ensure!(archiver("expire --delete").succeed()?.contains("window 30d"));
-    archiver("expire --window 3d --delete").fail(2, &["was 30d", "--yes"])?;
+    ensure!(json(archiver("expire --delete --json").succeed()?)?["window_seconds"] == (DAY * 30).as_secs());
+    archiver("expire --window 3d --delete").fail(2, &["30d", "--yes"])?;
 
     let backup = directory.path().join("backup");
     duramen_tests::copy_directory(&archive, &backup)?;
     ensure!(expire_through(&url, SystemClock::new().now())? >= 4);
     let output = archiver("expire").succeed()?;
-    ensure!(output.contains("stream default/audit has no retention"), "{output}");
+    ensure!(output.contains("default/audit"), "{output}");
+    let report = json(archiver("expire --json").succeed()?)?;
+    let mut retained = report["stays"].as_array().into_iter().flatten();
+    ensure!(
+        retained.any(|kept| kept["stream"] == "default/audit" && kept["has_retention"] == false),
+        "{report}"
+    );
     restore("verify --full").succeed()?;
     for command in ["plan", "branch", "export clicks"] {
         restore(&format!("{command} --target-name then")).fail(4, &["the earliest is"])?;
@@ -229,7 +235,7 @@ fn expiry_needs_confirmation_and_expired_targets_fail() -> Result<()> {
     Tool::ctl(&node)?
         .line(&format!("read clicks --as-of {then}"))
         .fail(1, &["the earliest is", "not_covered"])?;
-    ensure!(ctl("restore-point create now")?.to_lowercase().contains("restored until"));
+    ensure!(json(ctl("restore-point create now --json")?)?["kept_until"].is_string());
     ensure!(node.admin_get("/health")?.1.contains("expiry keeps 1m"));
     Deadline::after(MINUTE).wait(|| {
         node.admin_page("/stats")?["duramen_archive_floor_seconds"]
@@ -313,8 +319,12 @@ fn copy_branches_are_reported_before_they_expire() -> Result<()> {
 fn clock_ahead_warns_and_expires_no_later_writes() -> Result<()> {
     let (small, window) = (SmallArchive::start()?, DAY * 30);
     small.expire_ahead(0, window, Horizon::Computed)?;
-    let output = small.expire_ahead(60, window, Horizon::Computed)?.to_string();
-    ensure!(output.contains("check this machine's clock") && !output.contains("--floor"), "{output}");
+    let report = small.expire_ahead(60, window, Horizon::Computed)?;
+    let output = report.to_string();
+    ensure!(
+        report.idle_since.is_some() && output.contains("clock") && !output.contains("--floor"),
+        "{output}"
+    );
     small.expire_ahead(60, window, Horizon::Explicit)?;
     small.write(1)?;
     small.ctl("restore-point create later")?;

@@ -8,8 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use duramen::server::{Listeners, Serving};
 use duramen::status::Condition;
-use duramen::{Environment, Node};
+use duramen::{Environment, Node, StartError};
 use duramen_archive::{Identity, Limits, Random, Store};
+use duramen_node::archive::ClaimError;
 use duramen_proto::error_of;
 use duramen_proto::v1::{self, log_client::LogClient};
 use duramen_restore::{HydrateOptions, Target};
@@ -173,11 +174,17 @@ async fn node_starts_despite_store_errors_and_archives_later() -> Result<()> {
         cut: None,
     })?;
     drop(directory);
-    for (weather, why) in [(denied, "permission denied"), (Weather::clear(), "is written by cluster")] {
+    let start_error = async |weather| {
         objects.set(weather);
-        let error = Node::start_in(environment(&world), &config).await.err().context("it starts")?;
-        ensure!(error.to_string().contains(why), "{error}");
-    }
+        match Node::start_in(environment(&world), &config).await.err().context("it starts")? {
+            StartError::Claim(ClaimError::Archive(error)) => Ok(error),
+            other => Err(anyhow::Error::from(other)),
+        }
+    };
+    let error = start_error(denied).await?;
+    ensure!(matches!(error, duramen_archive::Error::Denied { .. }), "{error}");
+    let error = start_error(Weather::clear()).await?;
+    ensure!(matches!(error, duramen_archive::Error::Owned { .. }), "{error}");
     Ok(())
 }
 

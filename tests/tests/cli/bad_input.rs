@@ -115,6 +115,19 @@ impl Fixture {
     }
 }
 
+/// Runs a command with `--json`, checks its exit code and error code, and returns the error object.
+fn json_error(tool: Tool, exit: i32, code: &str) -> Result<Value> {
+    let stderr = tool.args(["--json"]).fail(exit, &[])?;
+    let error = serde_json::from_str::<Value>(&stderr).with_context(|| stderr.clone())?["error"].take();
+    ensure!(error["code"] == code, "expected {code}: {error}");
+    Ok(error)
+}
+
+/// Returns true if a JSON string contains each of `facts`.
+fn mentions(text: &Value, facts: &[&str]) -> bool {
+    text.as_str().is_some_and(|text| facts.iter().all(|fact| text.contains(fact)))
+}
+
 /// Builds a request that appends one record.
 fn append(tenant: &str, stream: &str, value: impl Into<Vec<u8>>) -> v1::AppendRequest {
     let record = v1::Record { value: Some(value.into().into()), ..v1::Record::default() };

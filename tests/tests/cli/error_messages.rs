@@ -17,8 +17,8 @@ fn repeated_commands_report_the_earlier_result() -> Result<()> {
     let point = ctl(&node, "restore-point create release --json")?.succeed()?;
     let point: Value = serde_json::from_str(&point)?;
     let time = point["time"].as_str().context("it has a time")?;
-    let exists = format!("restore point release exists already, it names {time}");
-    ctl(&node, "restore-point create release")?.fail(1, &[&exists, "[restore_point_exists]"])?;
+
+    ctl(&node, "restore-point create release")?.fail(1, &["release", time, "[restore_point_exists]"])?;
 
     ctl(&node, "append orders")?.input("x\n").succeed()?;
     ctl(&node, "archive flush")?.succeed()?;

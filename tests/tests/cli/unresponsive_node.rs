@@ -65,7 +65,8 @@ fn json_mode_and_short_waits_print_no_waiting_notice() -> Result<()> {
     ensure!(ran.stdout.is_empty() && ran.code == 1 && error["error"]["code"] == "unavailable", "{ran:?}");
     let clock = SystemClock::new();
     let ran = ctl(&node, "append orders --timeout 500ms")?;
-    ensure!(ran.code == 3 && !ran.stderr.contains("waiting for the answer to 2 records:"), "{ran:?}");
+    // Only the error and its hint, without a notice before them.
+    ensure!(ran.code == 3 && ran.stderr.lines().count() == 2, "{ran:?}");
     ensure!(clock.monotonic() < Duration::from_secs(10), "{:?}", clock.monotonic());
     Ok(())
 }

@@ -123,7 +123,10 @@ fn paused_leader_is_replaced_and_resumes_as_follower() -> Result<()> {
     producers.wait_for_progress()?;
     cluster.nodes[0].process().signal(Signal::Stop)?;
     producers.wait_for_progress()?;
-    Tool::ctl(&cluster.nodes[1])?.line("cluster wait-healthy --wait 2s").fail(1, &["not healthy"])?;
+    let waited = Tool::ctl(&cluster.nodes[1])?.line("cluster wait-healthy --wait 2s --json").run()?;
+    let status: serde_json::Value =
+        serde_json::from_str(&waited.stdout).with_context(|| format!("{waited:?}"))?;
+    ensure!(waited.code == 1 && status["healthy"] == false, "{waited:?}");
     cluster.nodes[0].process().signal(Signal::Continue)?;
     cluster.wait_until_healthy(0)?;
     producers.check(&cluster)

@@ -38,8 +38,8 @@ fn only_local_appends_are_acknowledged_without_followers() -> Result<()> {
         let (_, answer) = leader.append(stream, query, "ahead")?;
         ensure!(answer["provisional"] == true, "{stream}: {answer}");
     }
-    let output = Tool::ctl(leader)?.line("append fast --plain").input("one\ntwo\n").succeed()?;
-    ensure!(output.contains("provisional: 2 records"), "{output}");
+    let output = Tool::ctl(leader)?.line("append fast --plain --json").input("one\ntwo\n").succeed()?;
+    ensure!(serde_json::from_str::<Value>(&output)?["streams"]["fast"]["provisional"] == 2, "{output}");
     Ok(())
 }
 
@@ -107,10 +107,12 @@ fn acknowledged_records_are_kept_rescued_or_reported_lost() -> Result<()> {
         stream.len(),
         rescued.len()
     );
-    ensure!(output.contains("default/readings~rescued") && output.contains("possibly lost"), "{output}");
-    ensure!(ctl("cluster status")?.contains("possibly lost"));
-    let output = ctl(&format!("rescued --give-up {}", lost["node"]))?;
-    ensure!(output.contains("given up") && !output.contains("possibly lost"), "{output}");
+    ensure!(output.contains("default/readings~rescued") && output.contains("--give-up"), "{output}");
+    ensure!(ctl("cluster status")?.contains("duramenctl rescued"));
+    let windows: Vec<Value> =
+        serde_json::from_str(&ctl(&format!("rescued --json --give-up {}", lost["node"]))?)?;
+    let has_outcome = |outcome: &str| windows.iter().any(|window| window["fate"] == outcome);
+    ensure!(has_outcome("given_up") && !has_outcome("possibly_lost"), "{windows:?}");
     Ok(())
 }
 

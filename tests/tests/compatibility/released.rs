@@ -99,7 +99,9 @@ fn check_latest(node: &NodeProcess) -> Result<()> {
     for (stream, mut quakes) in earthquakes()? {
         let read = || read(node, &stream);
         match stream.as_str() {
-            "ci" => Tool::ctl(node)?.line("read ci").fail(1, &["ci"]).map(drop)?,
+            "ci" => {
+                Tool::ctl(node)?.line("read ci").fail(1, &["default/ci", "[unknown_stream]"]).map(drop)?
+            }
             "us" => ensure!(read()? == quakes.split_off(20), "the trimmed stream"),
             "nc" => {
                 let mut read = read()?;

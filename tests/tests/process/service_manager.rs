@@ -35,6 +35,12 @@ impl NotifySocket {
     }
 }
 
+/// Returns the text field `field` of a JSON log line, if the line has the given level.
+fn log_field(line: &str, level: &str, field: &str) -> Option<String> {
+    let line: serde_json::Value = serde_json::from_str(line).ok()?;
+    line[field].as_str().filter(|_| line["level"] == level).map(str::to_owned)
+}
+
 fn start(directory: &Path, config: &str) -> Result<(NodeProcess, NotifySocket)> {
     let socket = directory.join("notify");
     let manager = NotifySocket::listen(&socket)?;
@@ -65,9 +71,7 @@ fn node_notifies_lifecycle_and_pauses_watchdog_if_unhealthy() -> Result<()> {
         let _ = std::fs::remove_file(&probe);
         Ok(std::fs::create_dir(&probe)?)
     })?;
-    node.process().wait_for_line(Deadline::after_secs(60), |line| {
-        line.contains("not reported to the service manager").then_some(())
-    })?;
+    node.process().wait_for_line(Deadline::after_secs(60), |line| log_field(line, "ERROR", "details"))?;
     std::fs::remove_dir(&probe)?;
     manager.wait_for("WATCHDOG=1")?;
 
@@ -90,23 +94,22 @@ fn sighup_reloads_settings_and_lists_those_needing_restart() -> Result<()> {
     ensure!(!snapshot_taken(&archived)?, "a snapshot before its time: {archived}");
 
     let file = directory.path().join("duramen.toml");
-    let mut hang_up = |config: &str, expected: &str| -> Result<String> {
+    let mut hang_up = |config: &str, level: &str, field: &str| -> Result<String> {
         std::fs::write(&file, config)?;
         node.process().signal(Signal::HangUp)?;
         let message = manager.wait_for("RELOADING=1")?;
         ensure!(message.contains("MONOTONIC_USEC="), "newer service managers ask for the time: {message}");
         manager.wait_for("READY=1")?;
-        node.process()
-            .wait_for_line(Deadline::after_secs(60), |line| line.contains(expected).then(|| line.to_owned()))
+        node.process().wait_for_line(Deadline::after_secs(60), |line| log_field(line, level, field))
     };
-    let line = hang_up("[archive]\nsnapshot_schedule = \"often\"\n", "the configuration has mistakes")?;
-    ensure!(line.contains("duramen.toml:2: archive.snapshot_schedule"), "{line}");
+    let logged = hang_up("[archive]\nsnapshot_schedule = \"often\"\n", "ERROR", "problems")?;
+    ensure!(logged.contains("duramen.toml:2: archive.snapshot_schedule"), "{logged}");
     let wanted = "[archive]\nsnapshot_schedule = \"* * * * * *\"\n[wal]\ncache = \"32MiB\"\n\
                   [telemetry]\nlog_level = \"info,duramen=debug\"\n";
-    let line = hang_up(wanted, "the configuration was reloaded")?;
-    ensure!(line.contains("archive.snapshot_schedule, telemetry.log_level"), "{line}");
-    let line = hang_up(wanted, "these settings change with the next restart only")?;
-    ensure!(line.contains("\"wal.cache\""), "{line}");
+    let logged = hang_up(wanted, "INFO", "changed")?;
+    ensure!(logged.contains("archive.snapshot_schedule, telemetry.log_level"), "{logged}");
+    let logged = hang_up(wanted, "WARN", "settings")?;
+    ensure!(logged == "wal.cache", "{logged}");
 
     // The new schedule triggers a snapshot, and the new log level shows the archiver's debug lines.
     let admin = node.admin_url();

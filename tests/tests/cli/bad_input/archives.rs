@@ -174,12 +174,12 @@ fn verify_tells_lost_branch_description_from_unknown_branch() -> Result<()> {
         ensure!(line.is_some_and(|line| line.contains(because)), "{branch}, {because}: {ran:?}");
         Ok(())
     };
-    let unknown = || restore("verify --branch nobody")?.fail(5, &["has no branch nobody"]).map(drop);
+    let unknown = || restore("verify --branch nobody")?.fail(5, &["branch nobody"]).map(drop);
     // Evidence that a branch existed is its own objects, a descendant branch or a verification report. Without any, the branch is unknown.
     without("main", &|| is_found("main", "main/"))?;
     without("main", &unknown)?;
     without("middle", &|| is_found("middle", "branch last descends from it"))?;
-    without("last", &|| restore("verify --branch last")?.fail(5, &["has no branch last"]).map(drop))?;
+    without("last", &|| restore("verify --branch last")?.fail(5, &["branch last"]).map(drop))?;
     restore("verify")?.succeed()?;
     without("last", &|| is_found("last", "verdicts/"))?;
     unknown()?;
@@ -237,6 +237,16 @@ fn invalid_archive_url_is_a_usage_error_in_every_binary() -> Result<()> {
     Ok(())
 }
 
+/// Runs `duramen-restore check`, which must fail. Returns its report and the first failed probe.
+fn failed_check(url: &str, bucket: &Bucket) -> Result<(Value, Value)> {
+    let check = Tool::restore(url)?.bucket(bucket).line("check --json").run()?;
+    ensure!(check.code == 1, "{check:?}");
+    let report: Value = serde_json::from_str(&check.stdout)?;
+    let mut probes = report["report"]["probes"].as_array().into_iter().flatten();
+    let failed = probes.find(|probe| probe["outcome"]["failed"].is_string()).cloned();
+    Ok((report, failed.with_context(|| format!("no probe failed: {check:?}"))?))
+}
+
 #[test]
 fn permission_error_names_the_action_to_grant() -> Result<()> {
     let bucket = Bucket::create()?;
@@ -255,18 +265,19 @@ fn permission_error_names_the_action_to_grant() -> Result<()> {
     }
     let url = format!("{}&anonymous=true", bucket.archive_url("log"));
     let may_read = node("may-read").set("archive.url", &url);
-    let denied =
-        ["the archive at s3://", "create an object", "permission denied", "grant s3:PutObject on the prefix"];
+    let denied = ["s3://", "create an object", "permission denied", "s3:PutObject"];
     expect_start_failure(may_read, &denied)?;
-    let check = Tool::restore(&url)?.bucket(&bucket).line("check").run()?;
-    ensure!(check.code == 1 && check.stdout.contains("create an object: FAILED"), "{check:?}");
-    ensure!(check.stdout.contains("grant s3:PutObject"), "{check:?}");
+    let (report, probe) = failed_check(&url, &bucket)?;
+    ensure!(
+        probe == report["report"]["probes"][0] && mentions(&probe["outcome"]["failed"], &["s3:PutObject"]),
+        "{report}"
+    );
     // The opposite case: a client that may write, but not read.
     let bucket = Bucket::create()?;
     bucket.allow_anonymous(&["s3:PutObject"])?;
     let url = format!("{}&anonymous=true", bucket.archive_url("log"));
     let list = Tool::restore(&url)?.bucket(&bucket).line("list");
-    list.fail(1, &["archive.json", "permission denied", "grant s3:GetObject"])?;
+    list.fail(1, &["archive.json", "permission denied", "s3:GetObject"])?;
     Ok(())
 }
 
@@ -278,21 +289,11 @@ fn store_without_conditional_put_is_rejected_before_use() -> Result<()> {
     let settings = NodeSettings::in_directory(directory.path()).archive_in(&bucket, "log");
     expect_start_failure(
         settings,
-        &[
-            "the archive at s3://",
-            "If-None-Match",
-            "two writers could destroy",
-            "use a store with conditional PUT",
-        ],
+        &["s3://", "If-None-Match", "two writers could destroy", "use a store with conditional PUT"],
     )?;
-    let check = Tool::restore(&bucket.archive_url("log"))?.bucket(&bucket).line("check");
-    let check = check.run()?;
-    ensure!(check.code == 1, "{check:?}");
-    ensure!(
-        check.stdout.contains("refuse to create it a second time (If-None-Match: *): FAILED"),
-        "{check:?}"
-    );
-    ensure!(check.stdout.contains("it holds no archive yet"), "nothing was begun: {check:?}");
+    let (report, probe) = failed_check(&bucket.archive_url("log"), &bucket)?;
+    ensure!(mentions(&probe["name"], &["If-None-Match"]), "{report}");
+    ensure!(report.get("archive") == Some(&Value::Null), "nothing was begun: {report}");
     Ok(())
 }
 

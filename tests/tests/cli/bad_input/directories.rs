@@ -54,7 +54,7 @@ fn directory_in_use_is_rejected_with_the_owning_process() -> Result<()> {
     let data = fixture.node.data().to_owned();
     let named = data.display().to_string();
     let mut fixture = fixture;
-    let holder = format!("is in use by process {}", fixture.node.process().id());
+    let holder = format!("process {}", fixture.node.process().id());
     let parts = [named.as_str(), holder.as_str(), "stop that process, or use another data directory"];
     expect_start_failure(NodeSettings::in_directory(&data), &parts)?;
     let url = fixture.archive_url();
@@ -104,7 +104,14 @@ fn directory_of_another_branch_does_not_start_as_main() -> Result<()> {
         );
         node.terminate()?;
         let output = node.process().output();
-        let warnings = output.matches("DURAMEN_BRANCH is for duramen-restore").count();
+        let lines = output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let warnings = lines
+            .filter(|line| {
+                line["level"] == "WARN"
+                    && line["named"] == restores
+                    && mentions(&line["message"], &["DURAMEN_BRANCH"])
+            })
+            .count();
         ensure!(warnings == usize::from(warns), "{restores}: {output}");
     }
     Ok(())

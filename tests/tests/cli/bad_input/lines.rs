@@ -23,22 +23,19 @@ fn error_names_the_first_line_that_was_not_appended() -> Result<()> {
     let fixture = Fixture::start_with(|settings| settings.set("log.record_limit", "1KiB"))?;
     let large = "x".repeat(5000);
     let lines = format!("{{\"id\":1}}\n{{\"id\":2,\"x\":\"{large}\"}}\n{{\"id\":3}}\nno json\n");
-    let parts = [
-        "error: line 2 of standard input",
-        "[record_too_large]",
-        "all lines before 2 are appended, and none from there on",
-    ];
-    fixture.ctl("append orders --key-field id")?.input(&lines).fail(1, &parts)?;
+    let error =
+        json_error(fixture.ctl("append orders --key-field id")?.input(&lines), 1, "record_too_large")?;
+    ensure!(mentions(&error["message"], &["line 2", "standard input"]), "{error}");
+    ensure!(error["lines"] == serde_json::json!({ "missing": [[2, null]], "unknown": [] }), "{error}");
     let there = records(&fixture, "orders")?;
     ensure!(there == [("1".to_owned(), "{\"id\":1}".to_owned())], "{there:?}");
 
     // Lines for other streams are still appended, and the error lists the missing lines.
     let line = |stream: &str, x: &str| format!("{{\"s\":\"{stream}\",\"x\":\"{x}\"}}\n");
     let lines = [line("a", "1"), line("b", &large), line("a", "2"), line("b", "3"), line("a", "4")].concat();
-    let output =
-        fixture.ctl("append --stream-field s --json")?.input(lines).fail(1, &["line 2 of standard"])?;
-    let error: Value = serde_json::from_str(output.trim())?;
-    let missing = &error["error"]["lines"]["missing"];
+    let error = json_error(fixture.ctl("append --stream-field s")?.input(lines), 1, "record_too_large")?;
+    ensure!(mentions(&error["message"], &["line 2"]), "{error}");
+    let missing = &error["lines"]["missing"];
     ensure!(missing[0] == serde_json::json!([2, 2]) && missing[1] == serde_json::json!([4, 4]), "{error}");
     ensure!(records(&fixture, "a")?.len() == 3 && records(&fixture, "b")?.is_empty(), "others are there");
     Ok(())
@@ -48,7 +45,16 @@ fn error_names_the_first_line_that_was_not_appended() -> Result<()> {
 fn paused_node_leaves_unacknowledged_lines_unknown() -> Result<()> {
     let mut fixture = Fixture::start()?;
     let mut append = Command::new(&programs()?.duramenctl)
-        .args(["append", "--stream-field", "s", "--timeout", "2s", "--endpoint", &fixture.node.client_url()])
+        .args([
+            "append",
+            "--json",
+            "--stream-field",
+            "s",
+            "--timeout",
+            "2s",
+            "--endpoint",
+            &fixture.node.client_url(),
+        ])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
@@ -65,13 +71,11 @@ fn paused_node_leaves_unacknowledged_lines_unknown() -> Result<()> {
     let ended = append.wait_with_output();
     fixture.node.process().signal(Signal::Continue)?;
     let ended = ended?;
-    let output = String::from_utf8_lossy(&ended.stderr);
+
     ensure!(ended.status.code() == Some(3), "{ended:?}");
-    for part in
-        ["line 2 of standard input on", "appended or not: lines 2-4", "not appended: lines 5 to the end"]
-    {
-        ensure!(output.contains(part), "it does not say {part:?}: {output}");
-    }
+    let error = serde_json::from_slice::<Value>(&ended.stderr)?["error"].take();
+    ensure!(error["code"] == "unknown_outcome" && mentions(&error["message"], &["line 2"]), "{error}");
+    ensure!(error["lines"] == serde_json::json!({ "unknown": [[2, 4]], "missing": [[5, null]] }), "{error}");
     Ok(())
 }
 
@@ -114,7 +118,7 @@ fn encoding_and_line_endings_do_not_change_records() -> Result<()> {
     let parts = ["line 1 of standard input", "byte 0xE9", "not UTF-8", "iconv -f WINDOWS-1252"];
     fixture.ctl("append json-0 --key-field id")?.input(latin).fail(1, &parts)?;
     let seconds = "{\"time\":1509575121.648}\n";
-    let parts = ["looks like seconds since 1970", "--timestamp-unit s"];
+    let parts = ["line 1", "--timestamp-unit s"];
     fixture.ctl("append times --timestamp-field time")?.input(seconds).fail(1, &parts)?;
     fixture.ctl("append times --timestamp-field time --timestamp-unit s")?.input(seconds).succeed()?;
     ensure!(fixture.ctl("read times")?.succeed()?.contains("2017-11-01T22:25:21.648Z"), "another time");

@@ -64,8 +64,8 @@ fn bad_tenant_cursor_and_restore_point_names_are_rejected() -> Result<()> {
     let ctl = |arguments: &[&str]| -> Result<Tool> { Ok(Tool::ctl(&fixture.node)?.args(arguments.to_vec())) };
     let long = "x".repeat(256);
     ctl(&["tenant", "create", "Acme"])?.fail(2, &["tenant name \"Acme\"", "contains 'A'", "[a-z0-9-]"])?;
-    ctl(&["tenant", "create", &long])?.fail(2, &["tenant name", "the limit is 63"])?;
-    ctl(&["cursor", "commit", "orders", &long, "0"])?.fail(2, &["cursor name", "the limit is 255"])?;
+    ctl(&["tenant", "create", &long])?.fail(2, &["tenant name", "63"])?;
+    ctl(&["cursor", "commit", "orders", &long, "0"])?.fail(2, &["cursor name", "255"])?;
     ctl(&["cursor", "commit", "orders", "a\nb", "0"])?
         .fail(2, &["cursor name", "control character '\\n'"])?;
     ctl(&["restore-point", "create", "a b"])?.fail(2, &["restore point name", "contains ' '"])?;

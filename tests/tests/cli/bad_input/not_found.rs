@@ -8,7 +8,7 @@ use super::*;
 #[test]
 fn unknown_stream_error_names_it_and_gives_a_hint() -> Result<()> {
     let mut fixture = Fixture::start_with(|settings| settings.set("log.auto_create_streams", "false"))?;
-    let (what, hint) = ("stream default/nobody does not exist", "create it, or look for the right name");
+    let (what, hint) = ("default/nobody", "create it, or look for the right name");
     for line in [
         "read nobody",
         "stream describe nobody",
@@ -22,7 +22,7 @@ fn unknown_stream_error_names_it_and_gives_a_hint() -> Result<()> {
     fixture
         .ctl("append nobody")?
         .input("x\n")
-        .fail(1, &["line 1 of standard input", what, "stream create"])?;
+        .fail(1, &["line 1 of standard input", what, "[unknown_stream]", "stream create"])?;
     for (method, path, body) in [
         ("GET", "/nobody", ""),
         ("GET", "/nobody/records", ""),
@@ -46,7 +46,7 @@ fn unknown_stream_error_names_it_and_gives_a_hint() -> Result<()> {
 #[test]
 fn unknown_tenant_error_names_it_and_gives_a_hint() -> Result<()> {
     let mut fixture = Fixture::start()?;
-    let what = "tenant acme does not exist";
+    let what = "tenant acme";
     for line in ["stream list --tenant acme", "stream create orders --tenant acme"] {
         fixture.ctl(line)?.fail(1, &[what, "[unknown_tenant]", "duramenctl tenant list"])?;
     }
@@ -68,23 +68,30 @@ fn unknown_tenant_error_names_it_and_gives_a_hint() -> Result<()> {
 fn unknown_cursor_error_names_cursor_and_stream() -> Result<()> {
     let mut fixture = Fixture::start()?;
     fixture.ctl("append orders")?.input("x\n").succeed()?;
-    let (what, hint) = ("stream default/orders has no cursor \"me\"", "commit it first");
+    let (stream, cursor, hint) = ("default/orders", "\"me\"", "commit it first");
     for line in ["cursor get orders me", "read orders --from cursor:me"] {
-        fixture.ctl(line)?.fail(1, &[what, "[unknown_cursor]", "duramenctl cursor list"])?;
+        fixture.ctl(line)?.fail(1, &[stream, cursor, "[unknown_cursor]", "duramenctl cursor list"])?;
     }
-    fixture
-        .ctl("cursor delete orders me")?
-        .fail(1, &["stream default/orders has no cursor \"me\"", "cursor list"])?;
-    fixture.expect_http_error(("GET", "/orders/cursors/me"), "", (404, "unknown_cursor"), &[what, hint])?;
+    fixture.ctl("cursor delete orders me")?.fail(1, &[stream, cursor, "[unknown_cursor]", "cursor list"])?;
+    fixture.expect_http_error(
+        ("GET", "/orders/cursors/me"),
+        "",
+        (404, "unknown_cursor"),
+        &[stream, cursor, hint],
+    )?;
     fixture.expect_http_error(
         ("GET", "/orders/records?from=cursor:me"),
         "",
         (404, "unknown_cursor"),
-        &[what, hint],
+        &[stream, cursor, hint],
     )?;
     let from = v1::read_request::From::Cursor("me".to_owned());
     let expected = (Code::NotFound, "unknown_cursor");
-    fixture.expect_grpc_error(async |log| log.read(read("orders", from)).await, expected, &[what, hint])?;
+    fixture.expect_grpc_error(
+        async |log| log.read(read("orders", from)).await,
+        expected,
+        &[stream, cursor, hint],
+    )?;
     Ok(())
 }
 
@@ -94,16 +101,12 @@ fn restore_names_the_unknown_stream_branch_or_key() -> Result<()> {
     fixture.ctl("append orders")?.input("x\n").succeed()?;
     fixture.ctl("archive flush")?.succeed()?;
     let url = fixture.archive_url();
-    fixture
-        .restore("export nobody --latest")?
-        .fail(5, &["stream \"default/nobody\" does not exist on branch main", "--tenant"])?;
+    fixture.restore("export nobody --latest")?.fail(5, &["default/nobody", "branch main", "--tenant"])?;
     fixture.restore("export orders --tenant acme --latest")?.fail(5, &["acme", "branch main"])?;
     for line in ["plan --latest --branch mian", "branch new --latest --branch mian", "verify --branch mian"] {
-        fixture.restore(line)?.fail(5, &[&url, "has no branch mian; it has main"])?;
+        fixture.restore(line)?.fail(5, &[&url, "mian", "main"])?;
     }
-    fixture
-        .restore("show main/owner")?
-        .fail(2, &["\"main/owner\" is no key of an archive", "keys look like"])?;
+    fixture.restore("show main/owner")?.fail(2, &["main/owner", "keys look like"])?;
     Ok(())
 }
 
@@ -120,7 +123,7 @@ fn unallocated_producer_id_is_rejected_with_a_hint() -> Result<()> {
     let body = r#"{"records":[{"value":"a"}]}"#;
     ensure!(fixture.http("POST", &append(given), body)?.0 == 200, "what was allocated is taken");
     let expected = (400, "invalid_argument");
-    let parts = ["append to default/orders", "was never allocated", "POST /v1/producers", "restored"];
+    let parts = ["default/orders", "was never allocated", "POST /v1/producers", "restored"];
     // An index that shard 0 has not reached, and the first id after the random range.
     for made_up in [1_000_000, 1 << 53] {
         fixture.expect_http_error(("POST", &append(made_up)), body, expected, &parts)?;

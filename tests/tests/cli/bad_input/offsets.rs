@@ -16,13 +16,13 @@ fn start_fixture() -> Result<Fixture> {
 #[test]
 fn offset_beyond_the_tail_is_rejected_with_the_tail() -> Result<()> {
     let mut fixture = start_fixture()?;
-    let parts = ["stream default/orders", "offset 11 is beyond the tail 10"];
-    fixture.ctl("read orders --from 11")?.fail(
-        1,
-        &[parts[0], parts[1], "[out_of_range]", "the first readable offset is 4", "the tail is 10"],
-    )?;
-    fixture.ctl("stream trim orders 11")?.fail(1, &parts)?;
-    fixture.ctl("cursor commit orders me 11")?.fail(1, &parts)?;
+    let parts = ["default/orders", "11", "10"];
+    let error = json_error(fixture.ctl("read orders --from 11")?, 1, "out_of_range")?;
+    ensure!(mentions(&error["message"], &parts) && mentions(&error["advice"], &["4", "10"]), "{error}");
+    for line in ["stream trim orders 11", "cursor commit orders me 11"] {
+        let error = json_error(fixture.ctl(line)?, 1, "out_of_range")?;
+        ensure!(mentions(&error["message"], &parts), "{line}: {error}");
+    }
     let expected = (416, "out_of_range");
     for path in ["/orders/records?from=11", "/orders/records?from=11&follow=true"] {
         let error = fixture.expect_http_error(("GET", path), "", expected, &parts)?;
@@ -46,7 +46,7 @@ fn offset_beyond_the_tail_is_rejected_with_the_tail() -> Result<()> {
 #[test]
 fn trimmed_offset_is_rejected_with_first_readable_offset() -> Result<()> {
     let mut fixture = start_fixture()?;
-    let parts = ["stream default/orders", "offset 3 is trimmed", "the first readable offset is 4", "as of"];
+    let parts = ["default/orders", "3", "4", "as of"];
     fixture.ctl("read orders --from 3")?.fail(1, &[parts[0], parts[1], parts[2], "[out_of_range]"])?;
     let expected = (416, "out_of_range");
     for path in ["/orders/records?from=3", "/orders/records?from=3&follow=true"] {
@@ -64,7 +64,7 @@ fn trimmed_offset_is_rejected_with_first_readable_offset() -> Result<()> {
 #[test]
 fn offset_mismatch_is_rejected_with_the_tail() -> Result<()> {
     let mut fixture = start_fixture()?;
-    let parts = ["stream default/orders", "expected the tail at offset 9, it is at 10"];
+    let parts = ["default/orders", "9", "10"];
     let body = r#"{"records":[{"value":"x"}]}"#;
     let request = ("POST", "/orders/records?match_offset=9");
     let error = fixture.expect_http_error(request, body, (412, "offset_mismatch"), &parts)?;

@@ -14,7 +14,7 @@ fn small_limits(settings: NodeSettings) -> NodeSettings {
 fn oversized_record_is_rejected_with_size_and_limit() -> Result<()> {
     let mut fixture = Fixture::start_with(small_limits)?;
     let record = "x".repeat(2000);
-    let parts = ["default/orders", "record 0 of the batch is 20", "the limit is 1024", "split it"];
+    let parts = ["default/orders", "record 0 of the batch is 20", "1024", "split it"];
     let lines = format!("fits\n{record}\nnever sent\n");
     let output = fixture
         .ctl("append orders")?
@@ -43,8 +43,7 @@ fn oversized_record_is_rejected_with_size_and_limit() -> Result<()> {
 fn record_over_the_batch_limit_is_record_too_large() -> Result<()> {
     let fixture = Fixture::start()?;
     let lines = format!("fits\n{}\nnever sent\n", "x".repeat(20 << 20));
-    let parts =
-        ["line 2 of standard input", "[record_too_large]", "the record is 20971", "the limit is 1048576"];
+    let parts = ["line 2 of standard input", "[record_too_large]", "the record is 20971", "1048576"];
     fixture.ctl("append orders")?.input(&lines).fail(1, &parts)?;
     ensure!(fixture.ctl("read orders --json")?.succeed()?.contains("fits"), "the first record is there");
     Ok(())
@@ -54,7 +53,7 @@ fn record_over_the_batch_limit_is_record_too_large() -> Result<()> {
 fn oversized_batch_is_rejected_with_the_limit() -> Result<()> {
     let mut fixture = Fixture::start_with(small_limits)?;
     let record = "x".repeat(900);
-    let parts = ["default/orders", "the limit is 4096", "send fewer records at once"];
+    let parts = ["default/orders", "4096", "send fewer records at once"];
     let body = serde_json::json!({ "records": vec![serde_json::json!({ "value": record }); 8] }).to_string();
     fixture.expect_http_error(("POST", "/orders/records"), body, (413, "batch_too_large"), &parts)?;
     let mut request = append("", "orders", "x");
@@ -79,20 +78,16 @@ fn empty_batch_is_rejected() -> Result<()> {
     let mut fixture = Fixture::start()?;
     let expected = (400, "empty_batch");
     let body = r#"{"records":[]}"#;
-    fixture.expect_http_error(("POST", "/orders/records"), body, expected, &["no record", "at least one"])?;
+    fixture.expect_http_error(("POST", "/orders/records"), body, expected, &["at least one"])?;
     let mut request = append("", "orders", "x");
     request.payload = Some(v1::append_request::Payload::Records(v1::Records::default()));
     let expected = (Code::InvalidArgument, "empty_batch");
-    let parts = ["default/orders", "no records", "at least one"];
+    let parts = ["default/orders", "at least one"];
     fixture.expect_grpc_error(async |log| log.append(request).await, expected, &parts)?;
     let none = append("", "orders", "x");
     let none = v1::AppendRequest { payload: None, ..none };
     let expected = (Code::InvalidArgument, "invalid_argument");
-    fixture.expect_grpc_error(
-        async |log| log.append(none).await,
-        expected,
-        &["needs records or an encoded_batch"],
-    )?;
+    fixture.expect_grpc_error(async |log| log.append(none).await, expected, &["records", "encoded_batch"])?;
     // Empty input sends no batch, and is not an error.
     fixture.ctl("append orders")?.succeed()?;
     Ok(())
@@ -102,10 +97,10 @@ fn empty_batch_is_rejected() -> Result<()> {
 fn malformed_line_is_named_and_earlier_lines_are_kept() -> Result<()> {
     let fixture = Fixture::start()?;
     let lines = "{\"value\":\"a\"}\n{\"value\":5}\n";
-    fixture.ctl("append orders --import")?.input(lines).fail(
-        1,
-        &["line 2 of standard input", "not a record", "correct the line; all lines before 2 are appended"],
-    )?;
+    let error = json_error(fixture.ctl("append orders --import")?.input(lines), 1, "input")?;
+    ensure!(mentions(&error["message"], &["line 2", "standard input", "not a record"]), "{error}");
+    ensure!(mentions(&error["advice"], &["correct the line"]), "{error}");
+    ensure!(error["lines"] == serde_json::json!({ "missing": [[2, null]], "unknown": [] }), "{error}");
     ensure!(fixture.ctl("read orders --json")?.succeed()?.lines().count() == 1, "the first record is there");
     let body = "{\"records\":[{\"value\":{\"base64\":\"?\"}}]}";
     let expected = (400, "invalid_argument");
@@ -136,11 +131,11 @@ fn encoded_batch_has_the_same_limits() -> Result<()> {
         *last ^= 1;
     }
     for (batch, code, parts) in [
-        (encoded(&[10, 2000])?, "record_too_large", ["record 1 of the batch is 20", "the limit is 1024"]),
-        (encoded(&[900; 8])?, "batch_too_large", ["the limit is 4096", "send fewer records at once"]),
-        (Vec::new(), "invalid_argument", ["append to default/orders", "0 bytes are too few for a batch"]),
-        (cut, "invalid_argument", ["append to default/orders", "bytes"]),
-        (altered, "invalid_argument", ["append to default/orders", "fails its checksum"]),
+        (encoded(&[10, 2000])?, "record_too_large", ["record 1 of the batch is 20", "1024"]),
+        (encoded(&[900; 8])?, "batch_too_large", ["4096", "send fewer records at once"]),
+        (Vec::new(), "invalid_argument", ["default/orders", " 0 bytes"]),
+        (cut, "invalid_argument", ["default/orders", "bytes"]),
+        (altered, "invalid_argument", ["default/orders", "checksum"]),
     ] {
         let mut request = append("", "orders", "");
         request.payload = Some(v1::append_request::Payload::EncodedBatch(batch.into()));

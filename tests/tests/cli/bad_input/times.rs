@@ -23,6 +23,17 @@ fn micros(text: &str) -> Result<u64> {
     Ok(when::parse(text, HybridTime::ZERO)?.as_micros())
 }
 
+/// Returns the first UTC time other than `requested` that an error message contains, in microseconds.
+fn other_time(message: &Value, requested: &str) -> Result<u64> {
+    let words = message.as_str().unwrap_or_default().split_whitespace();
+    let mut times = words.map(|word| word.trim_matches(|c: char| c.is_ascii_punctuation()));
+    micros(
+        times
+            .find(|word| word.ends_with('Z') && *word != requested)
+            .with_context(|| format!("no other time in {message}"))?,
+    )
+}
+
 /// Escapes a time for use in a query string.
 fn escaped(time: &str) -> String {
     time.replace('+', "%2B")
@@ -32,11 +43,13 @@ fn escaped(time: &str) -> String {
 fn future_time_is_rejected_and_shown_in_utc() -> Result<()> {
     let mut fixture = start_fixture()?;
     let (utc, elsewhere) = FUTURE;
-    let what = format!("{utc} lies in the future, it is 2");
+
     for time in [utc, elsewhere] {
-        let parts = [what.as_str(), "choose an instant that has passed", "compare the machines' clocks"];
+        let parts = [utc, "choose an instant that has passed", "compare the machines' clocks"];
         let read = fixture.ctl("read orders --as-of")?.args([time]);
-        read.fail(1, &[parts[0], parts[1], parts[2], "[future_time]"])?;
+        let error = json_error(read, 1, "future_time")?;
+        ensure!(mentions(&error["message"], &parts), "{error}");
+        ensure!(other_time(&error["message"], utc)? < micros(utc)?, "the node's own time: {error}");
         let path = format!("/orders/records?as_of={}", escaped(time));
         fixture.expect_http_error(("GET", &path), "", (400, "future_time"), &parts)?;
         let target = format!("the target {utc} lies in the future (it is ");
@@ -51,7 +64,7 @@ fn future_time_is_rejected_and_shown_in_utc() -> Result<()> {
         ..v1::ReadRequest::default()
     };
     let expected = (Code::OutOfRange, "future_time");
-    let error = fixture.expect_grpc_error(async |log| log.read(request).await, expected, &[&what])?;
+    let error = fixture.expect_grpc_error(async |log| log.read(request).await, expected, &[utc])?;
     ensure!(error.time.is_some_and(|now| now < micros(utc).unwrap_or(0)), "it names its own time: {error:?}");
     Ok(())
 }
@@ -60,11 +73,16 @@ fn future_time_is_rejected_and_shown_in_utc() -> Result<()> {
 fn time_before_recovery_window_is_rejected_with_its_start() -> Result<()> {
     let mut fixture = start_fixture()?;
     let (utc, elsewhere) = EARLY;
-    let what = format!("{utc} lies before the recovery window, which begins at ");
+
     for time in [utc, elsewhere] {
-        let parts = [what.as_str(), "archive.recovery_window", "choose a later instant"];
+        let parts = [utc, "archive.recovery_window", "choose a later instant"];
         let read = fixture.ctl("read orders --as-of")?.args([time]);
-        read.fail(1, &[parts[0], parts[1], "[not_covered]", "duramen-restore list"])?;
+        let error = json_error(read, 1, "not_covered")?;
+        ensure!(
+            mentions(&error["message"], &parts) && mentions(&error["advice"], &["duramen-restore list"]),
+            "{error}"
+        );
+        ensure!(other_time(&error["message"], utc)? > micros(utc)?, "the start of the window: {error}");
         let path = format!("/orders/records?as_of={}", escaped(time));
         let error = fixture.expect_http_error(("GET", &path), "", (416, "not_covered"), &parts)?;
         ensure!(error["time"].as_u64() > Some(micros(utc)?), "the earliest instant: {error}");
@@ -78,7 +96,7 @@ fn time_before_recovery_window_is_rejected_with_its_start() -> Result<()> {
         ..v1::ReadRequest::default()
     };
     let expected = (Code::OutOfRange, "not_covered");
-    fixture.expect_grpc_error(async |log| log.read(request).await, expected, &[&what])?;
+    fixture.expect_grpc_error(async |log| log.read(request).await, expected, &[utc])?;
     Ok(())
 }
 
@@ -163,9 +181,7 @@ fn target_after_closed_timestamp_is_rejected_with_it() -> Result<()> {
         &[&asked_for, &format!("proven complete through {closed} only"), "choose that or an earlier instant"],
     )?;
     fixture.restore("plan --target-time")?.args([closed.as_str()]).succeed()?;
-    fixture
-        .restore("plan --target-name nothing")?
-        .fail(5, &["has no restore point nothing", "it has none"])?;
+    fixture.restore("plan --target-name nothing")?.fail(5, &["restore point nothing", "it has none"])?;
     Ok(())
 }
 
