@@ -1,4 +1,4 @@
-//! The commands and programs that the manual shows.
+//! Tests of the commands and example programs in the manual.
 
 mod documents;
 mod runbook;

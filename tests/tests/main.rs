@@ -1,4 +1,4 @@
-//! The end-to-end tests, one program: it links once, and what waits for processes waits together.
+//! The end-to-end tests. They form one binary, so they are linked once and wait for their child processes in parallel.
 
 mod api;
 mod archive;

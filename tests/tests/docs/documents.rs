@@ -1,4 +1,4 @@
-//! Every command that a document shows exists, with every option that it is given.
+//! Checks that every command and option shown in the documentation exists.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ const PROGRAMS: [&str; 4] = ["duramen", "duramenctl", "duramen-restore", "durame
 fn commands(document: &str) -> Vec<String> {
     let spans = document.split('`').skip(1).step_by(2);
     let lines = document.lines().map(str::trim_start);
-    // Part of a pipeline or of a list is a command too.
+    // Each part of a pipeline or command list is a command too.
     let parts = spans.chain(lines).flat_map(|text| text.split(['|', ';', '\n']));
     let mut found: Vec<String> = parts
         .map(str::trim)
         .filter(|text| PROGRAMS.iter().any(|program| text.split(' ').next() == Some(program)))
-        // A picture is no command.
+        // Skip the lines of ASCII diagrams.
         .filter(|text| !text.contains("   "))
         .map(ToOwned::to_owned)
         .collect();
@@ -25,7 +25,7 @@ fn commands(document: &str) -> Vec<String> {
     found
 }
 
-/// The help of a program's command, which is asked for once.
+/// The `--help` output of each command, fetched once.
 struct Help {
     known: BTreeMap<Vec<String>, String>,
 }
@@ -48,7 +48,7 @@ impl Help {
     }
 }
 
-/// What a help text lists under `Commands:`; a line that goes on with a description is indented more.
+/// Returns the names that a help text lists under `Commands:`. Continuation lines of a description are indented further and skipped.
 fn subcommands(help: &str) -> Vec<&str> {
     let listed =
         help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
@@ -58,13 +58,13 @@ fn subcommands(help: &str) -> Vec<&str> {
         .collect()
 }
 
-/// Walks a command line; the error says what of it there is not.
+/// Checks a command line against the help texts. The error names the subcommand or option that doesn't exist.
 fn check(help: &mut Help, command: &str) -> Result<()> {
     let mut words = command.split_whitespace().peekable();
     let mut path = vec![words.next().context("a command has a word")?.to_owned()];
     while let Some(word) = words.next() {
         let text = help.of(&path)?.to_owned();
-        // What is left is the shell's, or left out.
+        // The rest of the line is shell syntax or an ellipsis.
         if word.starts_with(['>', '&', '#', '\u{2026}']) || word == "2>&1" {
             break;
         }
@@ -81,7 +81,7 @@ fn check(help: &mut Help, command: &str) -> Result<()> {
         } else if !subcommands(&text).is_empty() {
             let known = subcommands(&text);
             path.push(word.to_owned());
-            // One that only documents are made with is not listed.
+            // Hidden commands, which only generate documentation, are not listed but still have a help text.
             ensure!(
                 known.contains(&word) || help.of(&path).is_ok(),
                 "there is no command {path:?}; there are {known:?}"

@@ -1,4 +1,4 @@
-//! The commands of the runbook, run from its first to its last against a real node and its archive.
+//! Runs all commands of the runbook, in order, against a real node and its archive.
 
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
@@ -59,7 +59,7 @@ wait_for_voters() {
 }
 "#;
 
-/// A machine's files below a directory of the test, and the node that runs on them.
+/// A simulated machine: its files under a test directory, and the node that runs on them.
 struct Machine {
     root: PathBuf,
     bucket: Bucket,
@@ -70,7 +70,7 @@ struct Machine {
     peers: [String; 5],
     /// The numbers of the nodes that leave when the cluster shrinks.
     leaving: String,
-    /// `duramenctl` chooses it by itself on the default ports only.
+    /// The URL scheme. `duramenctl` only detects it on the default ports.
     scheme: &'static str,
 }
 
@@ -99,7 +99,7 @@ impl Machine {
             ports[1],
         );
         std::fs::write(root.join("etc/duramen/duramen.toml"), config)?;
-        // What programs know of the store comes from this file alone, as on a machine.
+        // As on a real machine, this file is the binaries' only source of object store settings.
         let mut environment = std::fs::read_to_string(workspace().join("deploy/duramen.env"))?;
         let archive = ("DURAMEN_ARCHIVE".to_owned(), machine.url());
         for (name, value) in machine.bucket.environment().into_iter().chain([archive]) {
@@ -113,13 +113,13 @@ impl Machine {
         self.bucket.archive_url("runbook")
     }
 
-    /// Commands for a whole machine, for this one.
+    /// Rewrites commands that were written for a real machine so that they run in the test directory.
     fn here(&self, commands: &str) -> String {
         commands
             .replace("/var/lib/duramen", &self.root.join("var/lib/duramen").display().to_string())
             .replace("/etc/duramen", &self.root.join("etc/duramen").display().to_string())
             .replace("s3://bucket/prefix", &self.url())
-            // The package makes this user.
+            // This user only exists if the package is installed.
             .replace(" -g duramen ", " ")
             .replace("chown -R duramen: ", "chown -R \"$(id -un):\" ")
     }
@@ -144,7 +144,7 @@ impl Machine {
             .env("BEFORE", &self.before)
             .env("LEAVING", &self.leaving)
             .stdin(Stdio::null());
-        // A file and not a pipe: a node that is started here would keep that open.
+        // Use a file, because a node started by the script would keep a pipe open.
         let said = self.root.join("said");
         let file = std::fs::File::create(&said)?;
         let status = bash.stdout(file.try_clone()?).stderr(file).status().context("bash does not start")?;
@@ -156,25 +156,25 @@ impl Machine {
         Ok(said)
     }
 
-    /// Brings about what the section is about.
+    /// Creates the situation that a runbook section handles.
     fn set_the_scene(&mut self, section: &str) -> Result<()> {
         let scene = match section {
             "Daily check" => "printf 'one\\ntwo\\nthree\\n' | duramenctl append orders --ack archived",
             "Node down" => "kill -9 $(cat duramen.pid)",
             "Corruption" => {
-                // Whatever is not archived could not be repaired, and the runbook's command would say so.
+                // Unarchived records can't be repaired, and the runbook's command would report that.
                 self.run("scene", "duramenctl archive flush")?;
                 "cat > after-stop <<'END'\n#!/bin/sh\nset -e\n\
                  for file in /var/lib/duramen/wal/*; do\n\
                  printf 'damage' | dd of=\"$file\" bs=1 seek=4200 conv=notrunc status=none\ndone\nEND\nchmod +x after-stop"
             }
-            // The node has stopped, and finds no bucket any more.
+            // The node is stopped, and its bucket no longer exists.
             "Bucket lost, node stopped" => {
                 "systemctl stop duramen\ncp -r etc/duramen kept\n\
                  sed -i 's#s3://[^/]*/#s3://gone-for-good/#' /etc/duramen/duramen.toml /etc/duramen/duramen.env\n\
                  if systemctl start duramen; then echo 'it starts without its archive'; exit 1; fi"
             }
-            // The data on a disk of its own, as Install has it: its directory can't be moved.
+            // The Install section puts the data on its own disk, so the directory is a mount point and can't be moved.
             "Node lost" => "mount --bind /var/lib/duramen /var/lib/duramen || echo 'no leave to mount'",
             // Later sections are about a cluster, and this machine is one of its nodes.
             "Single node to three" => {
@@ -199,7 +199,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Does what a section asks of the other machines. Nodes in empty directories wait until this machine's node runs.
+    /// Performs the steps of a section that run on the other machines. Nodes with empty data directories wait until this machine's node
+    /// runs.
     fn set_the_cluster_scene(&mut self, section: &str) -> Result<()> {
         let (own, others, more) =
             (self.peers[0].clone(), self.peers[1..3].join(" "), self.peers[3..].join(" "));
@@ -220,7 +221,7 @@ impl Machine {
                 let nodes = status["nodes"].as_array().into_iter().flatten();
                 let leaving = nodes.filter(|node| self.peers[3..].iter().any(|peer| node["address"] == *peer));
                 self.leaving = leaving.map(|node| node["node"].to_string()).collect::<Vec<_>>().join(" ");
-                // The last step of growing: this node expects five from now on.
+                // The last step of "Cluster growth": after the restart, this node expects five nodes.
                 "systemctl restart duramen".to_owned()
             }
             // The other nodes die within `archive.segment_age` of the last append.
@@ -259,7 +260,7 @@ impl Machine {
         self.run("the end of Cluster shrink", &steps).map(drop)
     }
 
-    /// Sets `BEFORE` to the present.
+    /// Sets `BEFORE` to the current time.
     fn note_the_time(&mut self) -> Result<()> {
         let said = self.run("the time", "set +x\ndate -u +%Y-%m-%dT%H:%M:%S.%6NZ")?;
         said.lines().last().context("date prints a time")?.clone_into(&mut self.before);
@@ -272,10 +273,11 @@ impl Machine {
         Ok(said.lines().last().context("wc prints a number")?.trim().parse()?)
     }
 
-    /// A node that was lost once is lost again, with its machine: the same commands bring back what it wrote in between.
+    /// Loses an already recovered node again, this time with its whole machine, and checks that the same commands restore the records
+    /// written in between.
     fn is_lost_again(&self, commands: &str) -> Result<()> {
         self.run("between the losses", "printf 'since\\n' | duramenctl append since --ack archived")?;
-        // The new machine has /etc/duramen, the package, and nothing that a node has ever made.
+        // The new machine has /etc/duramen and the package, but no file that a node has created.
         let gone = "systemctl stop duramen\numount /var/lib/duramen || true\nrm -r /var/lib/duramen";
         self.run("the machine is gone", gone)?;
         self.run("Node lost, again", commands)?;
@@ -346,7 +348,7 @@ fn every_command_of_the_runbook_works() -> Result<()> {
             _ => {}
         }
         if section == "Bucket lost, node stopped" {
-            // For the sections after it, there is the archive again.
+            // Bring the archive back for the following sections.
             ensure!(said.contains("3 orders-of-the-lost.jsonl"), "the node has other records:\n{said}");
             machine.run("the bucket", "rm -r etc/duramen\nmv kept etc/duramen\nsystemctl start duramen")?;
         }
@@ -363,11 +365,11 @@ fn every_command_of_the_runbook_works() -> Result<()> {
     Ok(())
 }
 
-/// Each section of an alert or a loss says by what it is known, and each ends with how to see that it worked.
+/// Each section about an alert or a loss states its symptom, and each section explains how to confirm that the procedure worked.
 #[test]
 fn every_section_says_what_it_looks_like_and_when_it_worked() -> Result<()> {
     let page = std::fs::read_to_string(workspace().join("docs/operations/RUNBOOK.md"))?;
-    // Nothing has happened there.
+    // Planned procedures have no symptom.
     let planned = [
         "Install",
         "Upgrade and rollback",
@@ -385,10 +387,10 @@ fn every_section_says_what_it_looks_like_and_when_it_worked() -> Result<()> {
         let (title, text) = section.split_once('\n').context("a section has lines")?;
         ensure!(planned.contains(&title) || text.contains("**Symptom**: "), "{title} has no symptom");
         ensure!(title == "Daily check" || text.contains("**Worked** when "), "{title}: when did it work?");
-        // A command whose failure is hidden would pass here too.
+        // A command whose failure is ignored would also pass `runbook_commands_succeed`.
         let hidden = text.lines().find(|line| line.starts_with("duramen") && line.contains("|| true"));
         ensure!(hidden.is_none(), "{title}: {hidden:?}");
-        // Each section is read in a shell of its own.
+        // An operator may run any section in a new shell, so each must load the credentials itself.
         let (archive, loads) =
             (text.find("\nduramen-restore "), text.find("\nset -a; . /etc/duramen/duramen.env"));
         ensure!(

@@ -5,8 +5,8 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use duramen_tests::{Deadline, Shell, minio_program, programs, shell_blocks, workspace};
 
-/// All that differs from what the page says: where files are, which ports are taken, and that the programs are those
-/// of this build. Each of the texts must be there, or the page has moved on without this test.
+/// Adapts the page's commands to the test: temporary paths, free ports and the binaries of this build. Fails if a substituted text is
+/// missing, because the page has then changed without this test.
 fn as_in_a_test(commands: &str, files: &Path, ports: &Ports) -> Result<String> {
     let built = programs()?.duramen.parent().context("a program is in a directory")?;
     let substitutions = [
@@ -35,7 +35,7 @@ struct Ports {
 }
 
 impl Ports {
-    /// Ports that were free a moment ago, all different.
+    /// Returns distinct ports that were free a moment ago.
     fn free() -> Result<Self> {
         let [minio, clients, admin, branch_clients, branch_admin] =
             duramen_tests::free_addresses()?.map(|address| address.port());
@@ -63,7 +63,7 @@ fn the_tour_works_command_by_command() -> Result<()> {
 
     let mut shell = Shell::new(root)?;
     shell.program(&minio)?;
-    // The default ports, which the commands of the first node don't name.
+    // Override the default ports, which the first node's commands don't specify.
     for (name, port) in [("DURAMEN_LISTEN__CLIENTS", ports.clients), ("DURAMEN_LISTEN__ADMIN", ports.admin)] {
         shell.variable(name, format!("127.0.0.1:{port}"));
     }

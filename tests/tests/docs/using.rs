@@ -1,4 +1,4 @@
-//! Every program and every command of docs/USING.md, as it stands there, against a real node.
+//! Runs every program and command of docs/USING.md, as printed, against a real node.
 
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
@@ -22,14 +22,14 @@ use self::network::Network;
 
 /// The node's address on the page.
 const NODE: &str = "127.0.0.1:7700";
-/// Records that are there before the programs run: more than two pages of them.
+/// The number of records appended before the programs run. They fill more than two pages.
 const BEFORE: usize = 250;
 
 fn page() -> Result<String> {
     Ok(std::fs::read_to_string(workspace().join("docs/USING.md"))?)
 }
 
-/// The page's programs by the name of their file, which is the first word of their first comment.
+/// Returns the page's programs by file name, which is the first word of each program's first comment.
 fn programs_of(page: &str) -> BTreeMap<String, String> {
     let mut programs = BTreeMap::new();
     for block in page.split("\n```").skip(1).step_by(2) {
@@ -51,7 +51,7 @@ enum Language {
 }
 
 impl Language {
-    /// The name that the page gives a program.
+    /// Returns the file name that the page uses for a program in this language.
     fn file(self, name: &str) -> String {
         match self {
             Self::Python => format!("{name}.py"),
@@ -61,7 +61,7 @@ impl Language {
         }
     }
 
-    /// Whether this machine can run it.
+    /// Whether this machine has the language's toolchain.
     fn is_here(self) -> Result<bool> {
         let (program, version) = match self {
             Self::Python => ("python3", "--version"),
@@ -77,7 +77,7 @@ impl Language {
     }
 }
 
-/// A node, what lies between it and the programs of one language, and the directory that they run in.
+/// A node, a proxy between the node and the programs of one language, and the programs' working directory.
 struct Scene {
     language: Language,
     directory: TempDir,
@@ -98,7 +98,7 @@ impl Scene {
         self.directory.path().join(name)
     }
 
-    /// A program of the page, ready to be started any number of times.
+    /// Returns a command that runs one of the page's programs. It can be started repeatedly.
     fn program(&self, name: &str) -> Result<Command> {
         let file = self.language.file(name);
         let programs = programs_of(&page()?);
@@ -158,7 +158,7 @@ impl Scene {
         Ok(())
     }
 
-    /// The page's first task: nothing is left out where a read has several pages.
+    /// Checks the page's first task: a paginated read returns every record.
     fn appends_and_reads(&self) -> Result<()> {
         self.append(0..BEFORE)?;
         let said = run(&mut self.program("orders")?)?;
@@ -170,7 +170,7 @@ impl Scene {
         Ok(())
     }
 
-    /// The second one: it goes on after a broken connection, and after it was killed behind what it committed.
+    /// Checks the second task: the reader resumes after a broken connection, and resumes from its committed cursor after it is killed.
     fn follows(&self) -> Result<()> {
         let tail = BEFORE + 2;
         let billed = |process: &mut Process, value: &str| {
@@ -201,7 +201,7 @@ impl Scene {
         Ok(())
     }
 
-    /// The third one: each line is appended once, though an answer is lost and the program's own count is old.
+    /// Checks the third task: each line is appended exactly once, even if a response is lost or the program's saved count is stale.
     fn produces(&self) -> Result<()> {
         let before = self.get("")?["tail"].as_u64().context("a stream has a tail")?;
         let line = |number: usize| format!("line {number}, with an é and a \"quotation\" of some length");
@@ -214,7 +214,7 @@ impl Scene {
         let said = run(&mut self.program("produce")?)?;
         ensure!(said.contains("the stream has 250 lines") && !self.network.is_to_lose(), "{said}");
 
-        // As if it had been killed before it could save: with the batches as they were, and with others.
+        // Simulate a kill before the program saved its count: first with the same batch boundaries, then with different ones.
         let saved = std::fs::read_to_string(self.file("producer"))?;
         let id = saved.strip_suffix(" 250").with_context(|| format!("the producer's file has {saved:?}"))?;
         for (count, lines) in [(100, 250), (170, 280)] {
@@ -279,7 +279,7 @@ fn the_commands_with_curl_and_each_start_of_a_read_work() -> Result<()> {
         ("After an unknown outcome", &[r#""code":"offset_mismatch""#, r#""tail":1"#, r#""value":"first""#]),
     ] {
         let mut shell = Shell::new(directory.path())?;
-        // A progress bar would come in the middle of what is read.
+        // A progress bar would be interleaved with the checked output.
         std::fs::write(directory.path().join(".curlrc"), "silent\nshow-error\n")?;
         shell.variable("CURL_HOME", directory.path());
         let blocks = shell_blocks(&page, section);

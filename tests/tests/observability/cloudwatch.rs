@@ -1,5 +1,5 @@
-//! The metrics that a node writes for CloudWatch are what its specification wants, all of them are there, and lines of the
-//! log don't come in between.
+//! Checks that a node emits every documented CloudWatch metric in valid Embedded Metric Format (EMF), and that server log output is never
+//! interleaved within a line.
 
 #![expect(
     clippy::panic,
@@ -18,13 +18,13 @@ use anyhow::{Context, Result, bail, ensure};
 use duramen_tests::{Deadline, Process, Signal, programs, run, workspace};
 use serde_json::Value;
 
-/// The units that CloudWatch knows, but those of rates and of other multiples, which no metric here has.
+/// CloudWatch's units, without the rates and other multiples, which no metric uses.
 const UNITS: [&str; 5] = ["Seconds", "Bytes", "Percent", "Count", "None"];
-/// CloudWatch's limits: of metrics in a line, of dimensions in a set, of characters in a name.
+/// CloudWatch's limits on metrics per line, dimensions per set and characters per name.
 const METRICS: usize = 100;
 const DIMENSIONS: usize = 30;
 const NAME: usize = 255;
-/// CloudWatch drops metrics that are older than two weeks or more than two hours ahead; here they are of now.
+/// How far a timestamp may be from the current time. CloudWatch drops metrics that are older than two weeks or more than two hours ahead.
 const FRESH: Duration = Duration::from_secs(600);
 
 /// The metrics that `docs/METRICS.md` promises, with their units.
@@ -54,7 +54,7 @@ fn members(value: &Value, expected: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Checks a line by the rules of the Embedded Metric Format; gives its metrics with their units.
+/// Validates a line against the Embedded Metric Format and returns its metrics with their units.
 fn metrics_of(line: &Value) -> Result<BTreeMap<String, String>> {
     let metadata = &line["_aws"];
     members(metadata, &["Timestamp", "CloudWatchMetrics"])?;
@@ -70,7 +70,7 @@ fn metrics_of(line: &Value) -> Result<BTreeMap<String, String>> {
             let set = set.as_array().context("a set of dimensions is a list")?;
             ensure!(set.len() <= DIMENSIONS, "a set has {} dimensions", set.len());
             for dimension in set {
-                // Only members of the root, and only strings.
+                // A dimension must name a top-level member whose value is a string.
                 name(&line[name(dimension)?]).with_context(|| format!("dimension {dimension}"))?;
             }
         }
@@ -115,7 +115,7 @@ fn the_rules_find_what_breaks_them() -> Result<()> {
     Ok(())
 }
 
-/// The command of a node that writes a line a second if `settings` switch that on.
+/// Returns the command for a node that writes one metrics line per second, if `settings` enable EMF.
 fn command(data: &Path, settings: &[(&str, &str)]) -> Result<Command> {
     let mut command = Command::new(&programs()?.duramen);
     command.arg("serve");
@@ -138,7 +138,7 @@ fn command(data: &Path, settings: &[(&str, &str)]) -> Result<Command> {
     Ok(command)
 }
 
-/// The node, running, and its address for clients.
+/// Starts the node and returns it with its client URL.
 fn start(command: &mut Command) -> Result<(Process, String)> {
     let mut process = Process::start("duramen serve", command)?;
     let clients = process.wait_for_line(Deadline::after_secs(60), |line| {
@@ -148,18 +148,19 @@ fn start(command: &mut Command) -> Result<(Process, String)> {
     Ok((process, format!("http://{clients}")))
 }
 
-/// Ends with its test.
+/// A child process that is killed when dropped.
 struct Killed(Child);
 
 impl Drop for Killed {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// A datagram socket keeps what was written apart: what is received at once is one write of the node.
+/// The server log and the metrics can only share a pipe if each line is one write. A datagram socket preserves write boundaries, so each
+/// received datagram is one write by the node.
 #[test]
 fn every_line_is_written_at_once_so_that_log_and_metrics_can_share_a_pipe() -> Result<()> {
     let directory = tempfile::tempdir()?;
@@ -196,7 +197,7 @@ fn every_metric_is_in_lines_that_cloudwatch_takes() -> Result<()> {
         ("archive.url", archive.as_str()),
         ("archive.segment_age", "1s"),
         ("archive.snapshot_schedule", "*/2 * * * * *"),
-        // The first node of a cluster says what the others would.
+        // With a peer port, the first node of a cluster emits the same metrics as the other nodes would.
         ("listen.peers", "127.0.0.1:0"),
         ("log.append_timeout", "2m"),
     ];

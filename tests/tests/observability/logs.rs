@@ -1,4 +1,4 @@
-//! The fields and messages that documented queries and CloudWatch's filters name are in a node's lines.
+//! Checks that a node logs the fields and messages used by the documented queries and the CloudWatch filters.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use duramen_tests::{Deadline, NodeSettings, text};
 use serde_json::Value;
 
-/// The fields that queries of either language ask for, but those of CloudWatch itself (`@timestamp`).
+/// Returns the fields that Logs Insights or Loki queries use, except CloudWatch's own fields (`@timestamp`).
 fn asked_for(text: &str) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     let parts = text.split(['|', '\n']).map(str::trim);
@@ -18,7 +18,7 @@ fn asked_for(text: &str) -> BTreeSet<String> {
             _ => part.split_once(" by (").and_then(|(_, rest)| rest.split(')').next()).unwrap_or_default(),
         };
         let words = list.split(',').map(str::trim);
-        // Loki may give a field another name: `name="path"`.
+        // Loki can rename a field: `name="path"`.
         let words = words.map(|word| word.split_once('=').map_or(word, |(_, path)| path.trim_matches('"')));
         let is_name = |word: &&str| word.starts_with(|c: char| c.is_ascii_lowercase()) && !word.contains('(');
         names.extend(words.filter(is_name).map(str::to_owned));
@@ -26,10 +26,10 @@ fn asked_for(text: &str) -> BTreeSet<String> {
     names
 }
 
-/// The fields that filters of either language compare with texts, each with all texts that stand for what is looked for.
+/// Returns the (field, value) pairs that Logs Insights or Loki filters match, with one pair for each alternative value.
 fn compared_with(text: &str) -> BTreeSet<(String, String)> {
     let mut pairs = BTreeSet::new();
-    // A stroke between spaces begins a filter; one without them stands for "or" in a text.
+    // A `|` between spaces starts a filter. Without spaces, it separates alternatives within a string.
     for part in text.lines().flat_map(|line| line.split(" | ")) {
         let part = part.trim().trim_start_matches("| ");
         let part = part.strip_prefix("filter ").unwrap_or(part);
@@ -45,7 +45,7 @@ fn compared_with(text: &str) -> BTreeSet<(String, String)> {
     pairs
 }
 
-/// What stands in the page's fenced blocks.
+/// Returns the contents of the page's fenced code blocks.
 fn fenced(page: &str) -> String {
     page.split("\n```").skip(1).step_by(2).collect()
 }
@@ -72,11 +72,11 @@ fn a_line_has_the_request_and_what_it_was_about_where_queries_look_for_it() -> R
     ensure!(refused["request_id"] == "of-this-test" && refused["method"] == "GET", "{refused:#}");
     ensure!(refused["tenant"] == "default" && refused["stream"] == "nothing", "{refused:#}");
     ensure!(refused["code"] == "unknown_stream" && refused["node"] == 1, "{refused:#}");
-    // What an administrator does.
+    // Administrative actions.
     ureq::put(format!("{streams}/made")).send("")?;
     ureq::post(format!("{streams}/made/trim")).send("{\"to\":0}")?;
     ureq::delete(format!("{streams}/made")).call()?;
-    // Something about a shard, and an error.
+    // Cause a line about a shard, and an error.
     ureq::post(format!("{streams}/s/records?ack=archived")).send("a record")?;
     std::fs::remove_dir_all(&archive)?;
     ureq::post(format!("{streams}/s/records")).send("another record")?;
@@ -118,7 +118,7 @@ fn a_line_has_the_request_and_what_it_was_about_where_queries_look_for_it() -> R
     for (file, compared) in [("LOGS.md", compared_with(&fenced(&page))), ("monitoring", compared_with(query))]
     {
         ensure!(compared.len() >= 2, "{file} compares {compared:?}");
-        // An id stands for any.
+        // The request id in a query is only a placeholder.
         let compared = compared.into_iter().filter(|(field, _)| field != "request_id");
         let missing: Vec<_> = compared.filter(|pair| !values.contains(pair)).collect();
         ensure!(missing.is_empty(), "{file} looks for {missing:?}, and no line has that");

@@ -1,4 +1,4 @@
-//! Dashboards and alerts: what can be checked of them as files, and that every query gives data on a live node.
+//! Static checks of the dashboards and alerts. The submodules run their queries against live nodes.
 
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 #![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
@@ -19,7 +19,7 @@ use anyhow::Result;
 use duramen_tests::{python, run, text, tool, workspace};
 use serde_json::Value;
 
-/// The dashboards' files with what is in them.
+/// Returns the path and parsed contents of each dashboard.
 fn dashboards() -> Vec<(PathBuf, Value)> {
     let directory = workspace().join("grafana/dashboards");
     let mut files: Vec<PathBuf> =
@@ -33,15 +33,15 @@ fn read_json(path: &Path) -> Value {
     serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap()
 }
 
-/// The panels that show something.
+/// Returns the panels, without row headers.
 fn panels(dashboard: &Value) -> Vec<&Value> {
     dashboard["panels"].as_array().unwrap().iter().filter(|panel| panel["type"] != "row").collect()
 }
 
-/// Long enough for a scrape a second, short enough that what happened at the start doesn't count for long.
+/// Long enough for one scrape per second, and short enough that startup events soon drop out.
 const RATE_INTERVAL: &str = "15s";
 
-/// What Grafana would put in for variables.
+/// Substitutes the dashboard variables as Grafana would.
 fn filled_in(query: &str) -> String {
     let variables =
         [("$__rate_interval", RATE_INTERVAL), ("$cluster", ".*"), ("$node", ".*"), ("$tenant", ".*")];
@@ -50,19 +50,19 @@ fn filled_in(query: &str) -> String {
     query
 }
 
-/// Only nodes that have others give it data.
+/// Whether the query only has data on a multi-node cluster.
 fn is_of_a_cluster(query: &str) -> bool {
     query.contains("duramen_cluster_")
 }
 
-/// Only nodes with certificates, tokens or expiry give it data.
+/// Whether the query only has data on nodes with certificates, tokens or archive expiry.
 fn is_optional(query: &str) -> bool {
     ["duramen_certificate_", "duramen_token_", "duramen_audit_", "duramen_archive_floor_"]
         .iter()
         .any(|part| query.contains(part))
 }
 
-/// Every name that begins like a metric of a node.
+/// Returns every name in the query that has the prefix of a node metric.
 fn metric_names(query: &str) -> BTreeSet<&str> {
     query
         .split(|character: char| !(character.is_ascii_alphanumeric() || character == '_'))
@@ -70,7 +70,7 @@ fn metric_names(query: &str) -> BTreeSet<&str> {
         .collect()
 }
 
-/// The metrics that `docs/METRICS.md` has, and for histograms their series.
+/// Returns the metrics in `docs/METRICS.md`. A histogram is expanded to its series.
 fn documented() -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for row in text("docs/METRICS.md").lines().filter(|line| line.starts_with("| `duramen_")) {

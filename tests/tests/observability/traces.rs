@@ -26,7 +26,7 @@ const CLIENT: &str = "00f067aa0ba902b7";
 const OTHER: &str = "11111111111111111111111111111111";
 const UNSAMPLED: &str = "22222222222222222222222222222222";
 
-/// What a collector was sent.
+/// An OTLP collector that stores the requests it receives.
 #[derive(Debug, Clone, Default)]
 struct Received(Arc<Mutex<Vec<ExportTraceServiceRequest>>>);
 
@@ -76,7 +76,7 @@ fn text(value: &str) -> Option<Value> {
     Some(Value::StringValue(value.to_owned()))
 }
 
-/// The one span of that name in the trace.
+/// Returns the span with this name in the trace. Fails unless there is exactly one.
 fn only<'a>(spans: &'a [Span], trace: &str, name: &str) -> Result<&'a Span> {
     let mut found = spans.iter().filter(|s| s.name == name && hexadecimal(&s.trace_id) == trace);
     let first = found.next().with_context(|| {
@@ -87,7 +87,7 @@ fn only<'a>(spans: &'a [Span], trace: &str, name: &str) -> Result<&'a Span> {
     Ok(first)
 }
 
-/// Checks that a request and an append below it are in the client's trace.
+/// Checks that the client's trace contains a request span, with an append span and a commit span nested in it.
 fn is_append(spans: &[Span], trace: &str, request_id: &str) -> Result<()> {
     let request = only(spans, trace, "request")?;
     ensure!(hexadecimal(&request.parent_span_id) == CLIENT, "{request:#?}");
@@ -144,7 +144,7 @@ async fn appends_and_archiving_are_traced_and_a_clients_trace_goes_on() -> Resul
     metadata.insert("x-request-id", "by-grpc".parse()?);
     log.append(request).await?;
 
-    // A node that stops sends what it still has.
+    // A node flushes its remaining spans when it stops.
     let mut node = node;
     let stopped = tokio::task::spawn_blocking(move || node.terminate()).await??;
     ensure!(stopped.success(), "{stopped}");

@@ -1,6 +1,6 @@
-//! Every dependency keeps the rules of `deny.toml`: its licence, where it comes from, and what is banned.
+//! Checks every dependency against the rules of `deny.toml`: licences, sources and bans.
 //!
-//! `cargo deny` reads the same file. This test needs no program that would have to be built first.
+//! `cargo deny` reads the same file, but would have to be built first.
 
 #![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
 
@@ -11,7 +11,7 @@ use duramen_tests::workspace;
 use serde_json::Value;
 use spdx::{Expression, Licensee, ParseMode};
 
-/// How Cargo names crates.io, wherever it is fetched from.
+/// Cargo's source id for crates.io, also when a mirror is used.
 const CRATES_IO: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
 #[derive(Debug, Clone)]
@@ -19,7 +19,7 @@ struct Package {
     name: String,
     version: String,
     license: Option<String>,
-    /// `None` for what is in this repository.
+    /// `None` for packages in this repository.
     source: Option<String>,
 }
 
@@ -79,7 +79,7 @@ fn packages(targets: &[String]) -> Vec<Package> {
         .collect()
 }
 
-/// What is wrong, one sentence each.
+/// Returns one message for each violation.
 fn violations(rules: &Rules, packages: &[Package]) -> Vec<String> {
     let mut found = Vec::new();
     let mut versions: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
@@ -120,7 +120,7 @@ fn every_dependency_keeps_the_rules_of_deny_toml() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
-/// The packages of a lock file, each with its version and where it is from.
+/// Returns the packages of a lock file, each with its version and source.
 fn locked(file: &str) -> BTreeSet<String> {
     let file: toml::Table = std::fs::read_to_string(workspace().join(file)).unwrap().parse().unwrap();
     let packages = file["package"].as_array().unwrap().iter();
@@ -188,7 +188,7 @@ fn built(kinds: &str) -> BTreeSet<String> {
     lines.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
 }
 
-/// `crates/failpoint` is empty where it does not depend on `fail`.
+/// `crates/failpoint` does nothing unless it depends on `fail`.
 #[test]
 fn programs_have_failpoints_only_where_tests_are_built() {
     let (shipped, tested) = (built("normal,build"), built("normal,build,dev"));

@@ -1,5 +1,5 @@
-//! What deploys a node: every path, port, flag and variable that those files name exists, real tools accept them, and the
-//! arrangement of `compose.yaml` runs.
+//! Checks the deployment files: every path, port, flag and variable that they name exists, real tools accept them, and the services of
+//! `compose.yaml` run.
 
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
@@ -13,14 +13,14 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use duramen_tests::{programs, run, text, tool, workspace};
 
-/// The environment variables that `docs/CONFIGURATION.md` has.
+/// Returns the environment variables listed in `docs/CONFIGURATION.md`.
 fn documented_variables() -> BTreeSet<String> {
     let page = text("docs/CONFIGURATION.md");
     let names = page.lines().filter_map(|line| line.strip_prefix("- Environment: `"));
     names.map(|name| name.trim_end_matches('`').to_owned()).collect()
 }
 
-/// Variables that aren't settings: of the programs, of the AWS libraries, and of the C library.
+/// Variables that aren't node settings. They are read by the other binaries, the AWS libraries or the C library.
 const OTHER_VARIABLES: [&str; 7] = [
     "DURAMEN_ARCHIVE",
     "DURAMEN_BRANCH",
@@ -36,7 +36,7 @@ fn check_variable(place: &str, name: &str) {
     assert!(known, "{place}: {name} is neither a setting of docs/CONFIGURATION.md nor known otherwise");
 }
 
-/// Whether one of the programs takes the words of this command line.
+/// Checks that a command line names one of the binaries, and that its subcommand and flags exist.
 fn check_command(place: &str, words: &[&str]) -> Result<()> {
     let program =
         Path::new(words[0]).file_name().and_then(|name| name.to_str()).context("a command has a program")?;
@@ -63,7 +63,7 @@ fn directives<'a>(unit: &'a str, name: &str) -> Vec<&'a str> {
     lines.filter(|(key, _)| *key == name).map(|(_, value)| value).collect()
 }
 
-/// What the Debian package installs: source, below the workspace, and destination.
+/// Returns the files that the Debian package installs, as (source relative to the workspace, destination).
 fn assets() -> Vec<(String, String)> {
     let manifest: toml::Table = text("service/Cargo.toml").parse().expect("a manifest is TOML");
     let deb = &manifest["package"]["metadata"]["deb"];
@@ -79,7 +79,7 @@ fn assets() -> Vec<(String, String)> {
         }
         (source, to)
     });
-    // And each unit of these names, with its timer.
+    // The package also installs each listed unit and its timer.
     let units = deb["systemd-units"].as_array().expect("it has units").iter();
     let units = units.flat_map(|entry| {
         let name = entry["unit-name"].as_str().expect("a unit has a name");
@@ -98,7 +98,7 @@ fn everything_that_the_package_installs_is_there() {
             Some(program) => {
                 ["duramen", "duramen-archiver", "duramen-restore", "duramenctl"].contains(&program)
             }
-            // `deploy/package` makes these, and tests/packages/check installs them.
+            // `deploy/package` generates these, and tests/packages/check installs them.
             None if source.starts_with("target/package/") => true,
             None => workspace().join(&source).is_file(),
         };
@@ -144,11 +144,11 @@ fn every_unit_is_installed_and_every_timer_is_told_of() -> Result<()> {
         let start = start.lines().find(|line| line.starts_with("systemctl enable --now duramen "));
         ensure!(start.is_some_and(|line| line.contains(&name)), "the runbook does not enable {name}");
     }
-    // One of them looks again at what was clean once.
+    // One unit also verifies data that has already passed verification.
     let all = text("deploy/systemd/duramen-verify-all.service");
     let all = directives(&all, "ExecStart").join("\n");
     ensure!(!all.is_empty() && !all.contains("--since"), "{all}");
-    // Beside that they are the same.
+    // Otherwise the two units are identical.
     let differs = |name: &str| {
         let text = text(&format!("deploy/systemd/{name}.service"));
         let same = |line: &&str| {
@@ -182,7 +182,7 @@ fn units_are_accepted_hardened_and_name_what_the_package_installs() -> Result<()
         for path in files.chain(pages) {
             ensure!(installed.contains(path), "{name}: the package doesn't install {path}");
         }
-        // systemd looks for the programs where they are now.
+        // systemd checks that the binaries exist, so point it at the built ones.
         let built =
             programs()?.duramen.parent().context("programs are in a directory")?.display().to_string();
         std::fs::write(directory.path().join(name), unit.replace("/usr/bin/", &format!("{built}/")))?;
@@ -192,7 +192,7 @@ fn units_are_accepted_hardened_and_name_what_the_package_installs() -> Result<()
     let said = run(Command::new(&systemd).args(["verify", "--man=no"]).args(&units))?;
     ensure!(said.trim().is_empty(), "{said}");
     for unit in units.iter().filter(|unit| unit.extension().is_some_and(|kind| kind == "service")) {
-        // In tenths: 2.0 is what systemd calls OK.
+        // The threshold is in tenths. systemd rates an exposure of 2.0 as OK.
         run(Command::new(&systemd)
             .args(["security", "--offline=yes", "--threshold=20", "--no-pager"])
             .arg(unit))?;
@@ -203,7 +203,7 @@ fn units_are_accepted_hardened_and_name_what_the_package_installs() -> Result<()
 #[test]
 fn a_stop_has_the_time_that_a_node_takes_and_a_report_comes_before_its_deadline() -> Result<()> {
     let unit = text("deploy/systemd/duramen.service");
-    // Requests under way and then the archiver may take shutdown.timeout each.
+    // In-flight requests and then the archiver may each take up to `shutdown.timeout`.
     let page = text("docs/CONFIGURATION.md");
     let timeout = page.split("### `shutdown.timeout`").nth(1).context("the page has shutdown.timeout")?;
     ensure!(
@@ -267,7 +267,7 @@ fn the_image_is_linted_and_names_what_exists() -> Result<()> {
     for program in ["duramen", "duramen-archiver", "duramen-restore", "duramenctl"] {
         ensure!(file.contains(&format!("target/release/{program}")), "{program} is not in the image");
     }
-    // What it is built with is what the workspace is checked with, and it runs on the C library that it was built for.
+    // The image is built with the workspace's Rust version, and runs on the C library that it was built against.
     let manifest: toml::Table = text("Cargo.toml").parse()?;
     let version = manifest["workspace"]["package"]["rust-version"].as_str().context("a version of Rust")?;
     let minor: Vec<_> = version.split('.').take(2).collect();
@@ -308,14 +308,14 @@ fn the_image_is_linted_and_names_what_exists() -> Result<()> {
             _ => {}
         }
     }
-    // Every member of the workspace is in the build's context, or Cargo refuses to build any.
+    // Cargo can't build any workspace member unless all of them are in the build context.
     let ignored = text(".dockerignore");
     for member in manifest["workspace"]["members"].as_array().context("the workspace has members")? {
         let directory = member.as_str().unwrap_or_default().split('/').next().unwrap_or_default();
         ensure!(!ignored.lines().any(|line| line == directory), ".dockerignore leaves {directory} out");
     }
     image_has_the_programs_and_a_directory(&joined)?;
-    // The build is told the commit by the variable that the build script reads.
+    // The commit is passed in the variable that the build script reads.
     let told = joined.find("\nARG DURAMEN_COMMIT=\n").context("nobody can say which commit it is")?;
     let build = joined.find("\nRUN cargo build ").context("it builds")?;
     ensure!(told < build, "the build is not told its commit");
@@ -334,7 +334,7 @@ fn the_image_is_linted_and_names_what_exists() -> Result<()> {
     Ok(())
 }
 
-/// What is put into the image, put into a directory with the programs as they were built for the tests.
+/// Runs the Dockerfile's install step into a directory, with the binaries built for the tests, and checks the result.
 fn image_has_the_programs_and_a_directory(dockerfile: &str) -> Result<()> {
     let step = dockerfile.lines().find_map(|line| line.strip_prefix("RUN ")).context("it builds")?;
     let (_, install) = step.split_once(" --bins").context("it builds the programs")?;
@@ -377,7 +377,7 @@ fn logrotate_keeps_what_it_moves_and_the_node_goes_on_with_its_file() -> Result<
             .arg(directory.path().join("state"))
             .arg(&file))
     };
-    // As a node's standard error: the same file throughout.
+    // Like a node's standard error, the file stays open throughout.
     let mut log = std::fs::File::options().create(true).append(true).open(logs.join("node.log"))?;
     let read = |name: &str| std::fs::read_to_string(logs.join(name)).with_context(|| name.to_owned());
     for line in ["one", "two", "three"] {
@@ -388,7 +388,7 @@ fn logrotate_keeps_what_it_moves_and_the_node_goes_on_with_its_file() -> Result<
     }
     let oldest = run(Command::new("gzip").arg("-dc").arg(logs.join("node.log.3.gz")))?;
     ensure!(oldest == "one\n" && logs.join("node.log.2.gz").exists(), "{oldest}");
-    // What is empty stays as it is.
+    // An empty log is not rotated.
     rotate()?;
     ensure!(!logs.join("node.log.4.gz").exists(), "an empty log is moved");
     writeln!(log, "four")?;

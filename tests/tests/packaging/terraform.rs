@@ -1,5 +1,5 @@
-//! Terraform's files, checked by Terraform itself against the AWS provider's schema; what they render, by what will read it; and the
-//! archive's policies, by a MinIO that enforces them.
+//! Tests of the Terraform files. Terraform checks them against the AWS provider's schema, the files they render are passed to the programs
+//! that will read them, and a MinIO enforces the archive's policies.
 
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
@@ -24,7 +24,7 @@ use duramen_tests::{python, run, tool, workspace};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// The made-up values of the examples' variables.
+/// Returns dummy values for an example's variables.
 fn variables(example: &str, bucket: &str) -> Vec<(&'static str, String)> {
     let mut variables = vec![("bucket_name", bucket.to_owned())];
     match example {
@@ -51,16 +51,16 @@ fn variables(example: &str, bucket: &str) -> Vec<(&'static str, String)> {
     variables
 }
 
-/// A copy of what Terraform reads, and the programs to read it with.
+/// A temporary copy of the Terraform files, with the Terraform binary and the fake AWS provider.
 struct Terraform {
     program: PathBuf,
-    /// What `tests/terraform/build` made.
+    /// The output directory of `tests/terraform/build`.
     made: PathBuf,
     copy: TempDir,
 }
 
 impl Terraform {
-    /// `None` where Terraform or its provider can't be had, which was said.
+    /// Prints a notice and returns `None` if Terraform or the tools that build its provider are unavailable.
     fn find() -> Result<Option<Self>> {
         let Some(program) = tool("terraform")? else { return Ok(None) };
         for needed in ["go", "npm"] {
@@ -87,7 +87,7 @@ impl Terraform {
         self.copy.path().join("terraform/examples").join(name)
     }
 
-    /// Gives arguments to the example's node, in place of its settings.
+    /// Adds `arguments` to the example's `node` module, and removes its `settings`.
     fn give_node(&self, example: &str, arguments: &str) -> Result<()> {
         let file = self.example(example).join("main.tf");
         let text = std::fs::read_to_string(&file)?;
@@ -102,14 +102,14 @@ impl Terraform {
         self.run_in(&format!("examples/{example}"), arguments)
     }
 
-    /// Runs it in a folder of `terraform/`.
+    /// Runs Terraform in a subdirectory of `terraform/`.
     fn run_in(&self, folder: &str, arguments: &[&str]) -> Result<String> {
         let mut command = Command::new(&self.program);
         command.current_dir(self.copy.path().join("terraform").join(folder)).args(arguments);
         run(self.environment(&mut command))
     }
 
-    /// What Terraform needs to find the made-up AWS.
+    /// Sets the environment in which Terraform finds the fake AWS provider.
     fn environment<'a>(&self, command: &'a mut Command) -> &'a mut Command {
         command
             .env("TF_CLI_CONFIG_FILE", self.copy.path().join("terraform.rc"))
@@ -118,7 +118,7 @@ impl Terraform {
             .env("DURAMEN_PROVIDER_SCHEMA", self.made.join("schema.json"))
     }
 
-    /// `terraform apply` with the made-up values and these options; gives what it said.
+    /// Runs `terraform apply` with the dummy variables and `options`, and returns its output.
     fn apply_with(&self, example: &str, bucket: &str, options: &[&str]) -> Result<String> {
         let variables: Vec<_> =
             variables(example, bucket).iter().map(|(name, value)| format!("-var={name}={value}")).collect();
@@ -128,14 +128,14 @@ impl Terraform {
         self.run(example, &arguments)
     }
 
-    /// Applies the example to a made-up AWS; gives the resulting resources with all their values.
+    /// Applies the example to the fake AWS, and returns the resulting resources with all their values.
     fn apply(&self, example: &str, bucket: &str) -> Result<Vec<Value>> {
         self.run(example, &["init", "-input=false", "-no-color"])?;
         self.apply_with(example, bucket, &[])?;
         self.resources(example)
     }
 
-    /// What was made, with all values.
+    /// Returns the resources in the example's state, with all their values.
     fn resources(&self, example: &str) -> Result<Vec<Value>> {
         let state: Value = serde_json::from_str(&self.run(example, &["show", "-json"])?)?;
         let mut resources = Vec::new();
@@ -152,7 +152,7 @@ fn collect(module: &Value, resources: &mut Vec<Value>) {
     }
 }
 
-/// The one resource of its type and name that is made for `index`.
+/// Returns the values of the only resource with this type, name and index.
 fn indexed<'a>(resources: &'a [Value], kind: &str, name: &str, index: &str) -> Result<&'a Value> {
     let found = resources
         .iter()
@@ -160,7 +160,7 @@ fn indexed<'a>(resources: &'a [Value], kind: &str, name: &str, index: &str) -> R
     Ok(&one(found, &format!("{kind}.{name}[{index:?}]"))?["values"])
 }
 
-/// The only resource of its type and name.
+/// Returns the values of the only resource with this type and name.
 fn only<'a>(resources: &'a [Value], kind: &str, name: &str) -> Result<&'a Value> {
     let mut found = resources.iter().filter(|resource| resource["type"] == kind && resource["name"] == name);
     let one = found.next().with_context(|| format!("there is no {kind}.{name}"))?;
@@ -186,7 +186,8 @@ fn examples_are_valid_by_the_providers_schema_and_can_be_applied() -> Result<()>
         ensure!(said.contains("Success!") && !said.contains("Warning"), "{said}");
     }
 
-    // The check has teeth: an argument that no bucket has, and numbers of nodes that bear nothing, or that ECS doesn't run.
+    // Make sure that the check can fail: with an unknown bucket argument, and with two nodes, which tolerate no failure and which the ECS
+    // module doesn't support.
     let file = terraform.copy.path().join("terraform/modules/archive/main.tf");
     let text = std::fs::read_to_string(&file)?;
     std::fs::write(&file, text.replace("bucket_key_enabled", "bucket_keys_enabled"))?;
@@ -220,7 +221,7 @@ fn no_security_check_fails_without_a_reason_beside_the_resource() -> Result<()> 
         .map(|check| format!("{} of {} in {}", check["check_id"], check["resource"], check["file_path"]))
         .collect();
     ensure!(failed.is_empty() && output.status.success(), "{failed:#?}");
-    // What it can't read it passes over, with everything in it.
+    // checkov skips any file that it can't parse.
     let unread = results("parsing_errors");
     ensure!(unread.is_empty() && said["summary"]["parsing_errors"] == 0, "checkov can't read {unread:?}");
     let read = results("passed_checks").iter().chain(results("skipped_checks"));
@@ -231,7 +232,7 @@ fn no_security_check_fails_without_a_reason_beside_the_resource() -> Result<()> 
         let name = format!("/{}", file.strip_prefix(&directory)?.display());
         ensure!(!holds_resources || read.contains(&name.as_str()), "checkov says nothing of {name}");
     }
-    // checkov itself takes one without a reason too.
+    // checkov itself accepts a skip without a reason.
     let (mut skipped, mut without) = (0, Vec::new());
     for file in terraform_files(&workspace().join("terraform"))? {
         let text = std::fs::read_to_string(&file)?;
@@ -256,7 +257,7 @@ fn terraform_files(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Comments that leave out a check of checkov and don't say why, in a sentence of three words at least.
+/// Returns the `checkov:skip` comments that lack a reason of at least three words.
 fn skips_without_reason(text: &str) -> Vec<&str> {
     let skips = text.lines().map(str::trim).filter(|line| line.contains("checkov:skip"));
     skips
@@ -299,7 +300,7 @@ fn readmes_list_the_variables_and_outputs_that_there_are() -> Result<()> {
     Ok(())
 }
 
-/// The only one of some values.
+/// Returns the only item of `values`. Fails unless there is exactly one.
 fn one<T>(mut values: impl Iterator<Item = T>, what: &str) -> Result<T> {
     match (values.next(), values.next()) {
         (Some(value), None) => Ok(value),

@@ -1,4 +1,4 @@
-//! docs/RECOVERY.md: each disaster is brought about, and the page's own commands get out of it.
+//! Causes each disaster of docs/RECOVERY.md, and recovers from it with the page's own commands.
 
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
@@ -8,14 +8,14 @@ use anyhow::{Context, Result, ensure};
 use duramen_tests::{NodeProcess, NodeSettings, Ran, Tool, programs, shell_blocks, workspace};
 use tempfile::TempDir;
 
-/// The instant that the page's examples go back to.
+/// The target time in the page's examples.
 const INSTANT: &str = "2026-11-21T14:29:59Z";
-/// Where the page keeps data directories.
+/// The parent of the data directories on the page.
 const PLACE: &str = "/var/lib/";
-/// A second node of the page.
+/// The URL of the second node on the page.
 const OTHER_NODE: &str = "http://127.0.0.1:7800";
 
-/// The commands of a section, one a line.
+/// Returns the command lines of a section.
 fn commands(section: &str) -> Result<Vec<String>> {
     let root = workspace();
     let page = std::fs::read_to_string(root.join("docs/RECOVERY.md"))?;
@@ -24,7 +24,7 @@ fn commands(section: &str) -> Result<Vec<String>> {
     Ok(blocks.iter().flat_map(|block| block.commands.lines()).map(ToOwned::to_owned).collect())
 }
 
-/// A machine on which the page's commands are typed.
+/// A simulated machine that runs the page's commands.
 struct Scene {
     directory: TempDir,
     instant: String,
@@ -50,8 +50,8 @@ impl Scene {
             .set("archive.segment_age", "1s")
     }
 
-    /// The node of all sections, in the directory that the page calls `/var/lib/duramen`, with a stream `orders` of
-    /// 100 records and a cursor on it.
+    /// Starts the node that all sections use, in the directory that the page calls `/var/lib/duramen`. It has a stream `orders` with 100
+    /// records and a cursor.
     fn node(&self) -> Result<NodeProcess> {
         let node = self.settings("duramen").set("archive.url", &self.archive()).start()?;
         let lines: String = (0..100).map(|n| format!("order {n}\n")).collect();
@@ -60,7 +60,7 @@ impl Scene {
         Ok(node)
     }
 
-    /// What the page says, as it is typed here.
+    /// Replaces the page's time, paths and addresses with those of this test.
     fn here(&self, command: &str) -> String {
         let other = self.other.as_ref().map_or_else(|| OTHER_NODE.to_owned(), NodeProcess::client_url);
         command
@@ -69,7 +69,7 @@ impl Scene {
             .replace(OTHER_NODE, &other)
     }
 
-    /// Types a command that ends by itself, with `node` at the default addresses.
+    /// Runs a command that exits by itself. `node` takes the place of the default addresses.
     fn types(&self, command: &str, node: Option<&NodeProcess>) -> Result<Ran> {
         let mut bash = Command::new("bash");
         let built = programs()?.duramen.parent().context("a program is in a directory")?;
@@ -91,14 +91,14 @@ impl Scene {
         Ok(Ran { code, stdout: text(&output.stdout), stderr: text(&output.stderr) })
     }
 
-    /// Types a command that must succeed; gives its standard output.
+    /// Runs a command that must succeed, and returns its standard output.
     fn succeeds(&self, command: &str, node: Option<&NodeProcess>) -> Result<String> {
         let ran = self.types(command, node)?;
         ensure!(ran.code == 0, "{command}: exit code {}\n{}{}", ran.code, ran.stdout, ran.stderr);
         Ok(ran.stdout)
     }
 
-    /// Types a `duramen serve`, and waits until the node is ready.
+    /// Runs a `duramen serve` command, and waits until the node is ready.
     fn serves(&self, command: &str) -> Result<NodeProcess> {
         let command = self.here(command).replace("\"$DURAMEN_ARCHIVE\"", &self.archive());
         let arguments =
@@ -112,7 +112,7 @@ fn read(node: &NodeProcess, stream: &str) -> Result<String> {
     Tool::ctl(node)?.args(["read", stream, "--json"]).succeed()
 }
 
-/// Without offsets, which a stream that is brought back has anew.
+/// Parses records and removes their offsets, which change when a stream is re-imported.
 fn records(lines: &str) -> Result<Vec<serde_json::Value>> {
     let record = |line: &str| -> Result<serde_json::Value> {
         let mut record: serde_json::Value = serde_json::from_str(line)?;
@@ -122,7 +122,7 @@ fn records(lines: &str) -> Result<Vec<serde_json::Value>> {
     lines.lines().map(record).collect()
 }
 
-/// The time of the node's latest entry, as people write it.
+/// Returns the time of the stream's last append, in RFC 3339 format.
 fn now(node: &NodeProcess, stream: &str) -> Result<String> {
     let described = Tool::ctl(node)?.args(["stream", "describe", stream, "--json"]).succeed()?;
     let described: serde_json::Value = serde_json::from_str(&described)?;
@@ -136,7 +136,7 @@ fn wrong_records_were_written() -> Result<()> {
     let mut scene = Scene::new()?;
     let node = scene.node()?;
     let before = read(&node, "orders")?;
-    // The consumer's position was the last thing that was written.
+    // The cursor commit was the last write.
     let cursor = Tool::ctl(&node)?.line("cursor get orders billing --json").succeed()?;
     let cursor: serde_json::Value = serde_json::from_str(&cursor)?;
     cursor["committed"].as_str().context("when it was committed")?.clone_into(&mut scene.instant);
@@ -198,7 +198,7 @@ fn the_node_s_disk_is_lost_again_and_again() -> Result<()> {
     let scene = Scene::new()?;
     let mut node = scene.node()?;
     let mut first = None;
-    // What the surroundings say stays as it was set up once, or is what the first restore printed.
+    // `DURAMEN_BRANCH` is unset, still has its original value, or names the branch that the first restore printed.
     for loss in 1..=3 {
         Tool::ctl(&node)?.line("append orders").input(format!("before loss {loss}\n")).succeed()?;
         let before = read(&node, "orders")?;
@@ -237,7 +237,7 @@ fn the_data_directory_is_damaged() -> Result<()> {
     ensure!(said.code == 3 && said.stdout.contains("duramen-restore repair"), "{said:?}");
     let said = scene.types(dry_run, None)?;
     ensure!(said.stdout.contains("nothing was changed (dry run)"), "{said:?}");
-    // What was neither archived nor in a valid frame is gone, and may be a tick without records.
+    // Entries that were neither archived nor in a valid frame are lost, which gives exit code 3. That may be only a tick without records.
     let said = scene.types(repair, None)?;
     ensure!(matches!(said.code, 0 | 3) && said.stdout.contains("repaired"), "{said:?}");
     node.start_again()?;
@@ -264,7 +264,7 @@ fn an_object_of_the_archive_is_damaged() -> Result<()> {
     drop(file);
     let said = scene.types(full, None)?;
     ensure!(said.code == 3 && said.stdout.contains(&object), "it names {object}: {said:?}");
-    // Put back from a copy.
+    // Restore the object from a copy.
     std::fs::remove_file(&segment)?;
     #[expect(clippy::disallowed_methods, reason = "an object is put back")]
     std::fs::write(&segment, &whole)?;
@@ -306,13 +306,13 @@ fn what_can_be_restored_is_listed_and_planned() -> Result<()> {
     let commands: Vec<&str> = first.lines().collect();
     let [_, list, plan] = commands[..] else { anyhow::bail!("other commands: {commands:?}") };
     ensure!(scene.succeeds(list, None)?.contains("branch main"), "the branch is listed");
-    // A log that is younger than the example's time has no such past, and says so.
+    // The log is newer than the example's target time, so the plan is rejected.
     let said = scene.types(plan, None)?;
     ensure!(said.code == 4 && said.stderr.contains("its recovery window begins at"), "{said:?}");
     Ok(())
 }
 
-/// Turns one bit of a record that was appended: a frame that is known to be synced.
+/// Flips one bit of an appended record, whose frame is known to be synced.
 fn damage(wal: &Path, needle: &[u8]) -> Result<()> {
     for file in std::fs::read_dir(wal)? {
         let path = file?.path();
@@ -327,7 +327,7 @@ fn damage(wal: &Path, needle: &[u8]) -> Result<()> {
     anyhow::bail!("no segment holds the record")
 }
 
-/// The largest archived segment of a directory: its file, and its key.
+/// Returns the path and key of the largest segment in a directory archive.
 fn largest_segment(archive: &Path) -> Result<(PathBuf, String)> {
     let mut largest: Option<(u64, PathBuf)> = None;
     for shard in 0..=2 {

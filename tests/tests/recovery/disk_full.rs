@@ -1,4 +1,4 @@
-//! A full disk: appends are refused, reads go on, and the node goes on by itself once there is space again.
+//! On a full disk, a node rejects appends and keeps serving reads. It resumes by itself when there is free space again.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ async fn records(node: &Node, n: usize) -> Result<u64> {
     Ok(embedded::count(node, all_of(stream(n))).await?)
 }
 
-/// Appends to every stream at once until each was refused; gives how many records each got.
+/// Appends to all streams concurrently until each gets `DiskFull`. Returns the number of acknowledged records per stream.
 async fn fill(node: &Node) -> Result<Vec<u64>> {
     let writers = (0..STREAMS).map(|n| async move {
         let mut acknowledged = 0;
@@ -81,8 +81,8 @@ async fn busy_shards_that_fill_a_disk_together_are_refused_read_on_and_go_on_whe
             *expected += more;
         }
         ensure!(!ends(&node).await, "round {round}: a full disk ended the node");
-        // What was refused while others were on their way may fit now, and so may something in the place of a file that was being
-        // written ahead and is given up: until nothing does.
+        // An append that was rejected while others were in flight may fit now, and an abandoned preallocated file may free more space. Keep
+        // appending until nothing fits.
         let degraded = async {
             while node.health().await.condition != duramen::status::Condition::Degraded {
                 while append(&node, 0).await.is_ok() {
@@ -113,7 +113,7 @@ async fn refused_start(disk: &SimDisk, config: &Config) -> Result<()> {
     Ok(())
 }
 
-/// Leaves no space, neither on the disk nor in files that were written ahead.
+/// Leaves no free space, either on the disk or in preallocated WAL files.
 fn fill_up(disk: &SimDisk) -> Result<()> {
     let wal = Path::new("/data/wal");
     for spare in disk.list(wal)?.iter().filter(|name| name.starts_with("spare")) {
@@ -131,14 +131,14 @@ async fn a_disk_that_is_full_at_start_is_named_with_what_to_do() -> Result<()> {
     node.shutdown(Duration::from_secs(20)).await?;
     drop(node);
 
-    // The file that was written ahead is enough to be elected and to be read from.
+    // The preallocated file is enough to elect a leader and serve reads.
     disk.set_capacity(disk.used());
     let node = start(&disk, &config()).await?;
     ensure!(records(&node, 0).await? == 1);
     node.shutdown(Duration::from_secs(20)).await?;
     drop(node);
 
-    // Without it nobody can be elected.
+    // Without that file, no leader can be elected.
     fill_up(&disk)?;
     refused_start(&disk, &config()).await?;
 
@@ -146,7 +146,7 @@ async fn a_disk_that_is_full_at_start_is_named_with_what_to_do() -> Result<()> {
     disk.set_capacity(u64::MAX);
     let node = start(&disk, &config()).await?;
     append(&node, 0).await?;
-    // As after a crash, the end of the log has to be written anew, and there is no space for it.
+    // After a crash, the end of the WAL has to be rewritten, and there is no space for that.
     disk.kill();
     drop(node);
     fill_up(&disk)?;
@@ -191,7 +191,7 @@ async fn archiving_frees_a_full_disk_by_itself() -> Result<()> {
     Ok(())
 }
 
-/// How many of the node's segments are gone, which only the archive has.
+/// Returns the number of shards whose oldest entries have been purged locally and exist only in the archive.
 async fn purged(node: &Node) -> usize {
     node.status().await.shards.iter().filter(|shard| shard.local_first > 0).count()
 }
@@ -202,7 +202,7 @@ async fn archived_segments_go_before_an_append_is_refused_whatever_local_retenti
     let disk = SimDisk::new(4);
     let mut config = config();
     config.archive.url = Some(format!("file://{}", directory.path().join("archive").display()));
-    // Rounds come too seldom to be of help.
+    // Regular archive cycles are too rare to help.
     config.archive.segment_age = Duration::from_secs(600);
     ensure!(config.local_retention.bytes > ByteSize::gib(1));
     let node = start(&disk, &config).await?;
@@ -220,7 +220,7 @@ async fn archived_segments_go_before_an_append_is_refused_whatever_local_retenti
     disk.set_capacity(disk.used() + (24 << 20));
     let appends = async {
         for n in 1..60 {
-            // On a busy machine the archive may be too far behind for an append's patience.
+            // On a busy machine, archiving may lag for longer than an append waits for space.
             while let Err(error) = append(&node, n % 2).await {
                 ensure!(error.code == Code::DiskFull, "append {n}: {error}");
             }
@@ -229,7 +229,7 @@ async fn archived_segments_go_before_an_append_is_refused_whatever_local_retenti
     };
     tokio::time::timeout(Duration::from_secs(120), appends).await.context("nothing goes")??;
     ensure!(purged(&node).await > 0, "nothing had to go");
-    // Who was reading what went, and who begins now, go on from the archive.
+    // Both the existing reader and new readers get the purged records from the archive.
     let mut followed = 0;
     while followed < 30 {
         let next = tokio::time::timeout(Duration::from_secs(60), slow.next()).await?;
@@ -254,7 +254,7 @@ async fn a_full_disk_takes_what_is_small_one_kind_for_longer_than_the_other() ->
     node.create_restore_point(RestorePointName::parse("full").unwrap()).await.context("a restore point")?;
     ensure!(past(&node).await? > 0, "the past has no records");
 
-    // Whoever commits for ever leaves room for the others.
+    // Endless cursor commits must leave part of the reserve for other operations.
     let mut commits = 0;
     let refused = loop {
         match node.commit_cursor(&stream(0), &cursor, Offset::new(1)).await {
@@ -302,7 +302,7 @@ async fn an_archive_is_closed_while_others_fill_the_disk() -> Result<()> {
     // Half of the reserve is left.
     disk.set_capacity(disk.used() + (1 << 20));
     for _ in 0..8 {
-        // What was written ahead is used up by then, or it goes on in segments that are given back.
+        // Either the preallocated space runs out, or the node continues in recycled segments.
         let _ = append(&node, 0).await;
     }
     let before = node.archive_flush().await?.closed_through;

@@ -1,7 +1,7 @@
-//! Every program, killed at every step that it takes with an archive: run again it completes, nothing that was acknowledged is
-//! lost, doubled or out of order, and the archive verifies.
+//! Kills each binary at every step that it performs on an archive. A second run must complete, no acknowledged record may be lost,
+//! duplicated or reordered, and the archive must verify.
 //!
-//! The points are in `crates/failpoint`; each has its place in [`scenes`], and its line in docs/TESTING.md.
+//! The failpoints are defined in `crates/failpoint`. Each appears in [`scenes`] and has a row in docs/TESTING.md.
 
 mod node;
 mod tools;
@@ -13,12 +13,13 @@ use anyhow::{Result, ensure};
 use duramen_failpoint::Point;
 use parking_lot::Mutex;
 
-/// What is killed, and when.
+/// The process that is killed, and its situation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scene {
     /// A node at its first start.
     FirstStart,
-    /// A node under load that was there so often before; with records so large that local segments go.
+    /// A node under load, which passes the failpoint `before` times first. With `large`, the records are big enough that local segments are
+    /// purged.
     Load { before: u32, large: bool },
     /// `duramen-archiver run`.
     Run,
@@ -34,7 +35,7 @@ enum Scene {
     Repair,
 }
 
-/// Where each point is passed.
+/// Returns the scenarios that reach a failpoint.
 fn scenes(point: Point) -> Vec<Scene> {
     let load = |before| Scene::Load { before, large: false };
     let large = |before| Scene::Load { before, large: true };
@@ -63,13 +64,13 @@ fn scenes(point: Point) -> Vec<Scene> {
     }
 }
 
-/// Every point that is passed in a scene that is `wanted`.
+/// Returns every pair of a failpoint and a `wanted` scenario that reaches it.
 fn cases(wanted: impl Fn(Scene) -> bool) -> Vec<(Point, Scene)> {
     let all = Point::ALL.iter().flat_map(|point| scenes(*point).into_iter().map(|scene| (*point, scene)));
     all.filter(|(_, scene)| wanted(*scene)).collect()
 }
 
-/// Plays each case, a few at a time: most of what they do is wait.
+/// Runs all cases, several at a time because they mostly wait.
 fn play(cases: &[(Point, Scene)], case: impl Fn(Point, Scene) -> Result<()> + Sync) {
     const AT_ONCE: usize = 4;
     let (next, failed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
@@ -88,15 +89,15 @@ fn play(cases: &[(Point, Scene)], case: impl Fn(Point, Scene) -> Result<()> + Sy
     assert!(failed.is_empty(), "{} of {} fail:\n{}", failed.len(), cases.len(), failed.join("\n\n"));
 }
 
-/// The value of `FAILPOINTS` that ends a process where it comes to `point` after `before` times.
+/// Returns the value of `FAILPOINTS` that makes a process exit at `point` after passing it `before` times.
 fn killed_at(point: Point, before: u32) -> String {
     format!("{};{}={before}*off->return", WITHOUT, point.name())
 }
 
-/// Its value for a process that goes on, with checkpoints of manifests that come as early as in the one that was killed.
+/// The value of `FAILPOINTS` for a process that isn't killed. It writes manifest checkpoints as early as the killed process did.
 const WITHOUT: &str = "checkpoint.small=return";
 
-/// What a process that ended at `point` must have said.
+/// Checks the output of a process for the notice that it exited at `point`.
 fn check_said(point: Point, said: &str) -> Result<()> {
     ensure!(said.contains(&format!("failpoint {}: this process ends here", point.name())), "it said: {said}");
     Ok(())

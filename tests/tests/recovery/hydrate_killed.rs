@@ -1,5 +1,5 @@
-//! `kill -9` of `duramen-restore hydrate` at random moments, with its archive in a bucket: run again, it finishes; until then
-//! no node starts there; and then the directory is what an undisturbed restore makes.
+//! Kills `duramen-restore hydrate` with `kill -9` at random moments, with the archive in a bucket. No node starts on the unfinished
+//! directory, a further run finishes the restore, and the result equals an uninterrupted restore.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,12 +11,12 @@ use duramen_tests::{Bucket, Deadline, NodeProcess, NodeSettings, Process, Tool, 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// How often a directory is left with some of its objects where `DURAMEN_KILLS` says nothing else.
+/// The default for `DURAMEN_KILLS`: how many kills must leave a directory with only some of its objects.
 const KILLS: u64 = 12;
 const SEGMENTS: u64 = 24;
 const STREAM: &str = "orders";
 
-/// A node on a directory, for the bucket's archive.
+/// Returns the settings of a node that archives to the bucket.
 fn settings(data: &Path, bucket: &Bucket) -> NodeSettings {
     NodeSettings::in_directory(data)
         .archive_in(bucket, "log")
@@ -26,13 +26,13 @@ fn settings(data: &Path, bucket: &Bucket) -> NodeSettings {
         .set("wal.reserve", "8MiB")
 }
 
-/// A record's value: of some size, so that a download takes a while, and no two alike.
+/// Returns a unique record value that is large enough for downloads to take a while.
 fn record(number: u64) -> String {
     let mut random = StdRng::seed_from_u64(number);
     (0..40_000).map(|_| format!("{:08x}", random.random::<u32>())).collect()
 }
 
-/// An archive of many segments, whose node is gone.
+/// Creates an archive with many segments, and kills its node.
 fn archive(directory: &Path, bucket: &Bucket) -> Result<()> {
     let node = settings(&directory.join("origin"), bucket).start()?;
     let agent =
@@ -55,14 +55,14 @@ fn hydrate(bucket: &Bucket, to: &Path, branch: &str) -> Result<Process> {
             command.env_remove(name);
         }
     }
-    // Each of them is of main, however many nodes went on from it before.
+    // Always restore `main`, even if nodes have since continued on its successor branches.
     command.args(["hydrate", "--branch", "main", "--latest", "--parallelism", "2"]);
     command.args(["--new-branch", branch, "--to"]).arg(to);
     command.args(["--archive", &bucket.archive_url("log")]).envs(bucket.environment());
     Process::start("duramen-restore hydrate", &mut command)
 }
 
-/// Every file below a directory, with what is in it.
+/// Returns every file under a directory with its contents.
 fn files(directory: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
     let mut found = BTreeMap::new();
     let mut folders = vec![directory.to_owned()];
@@ -79,13 +79,14 @@ fn files(directory: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
     Ok(found)
 }
 
-/// What of a directory is the same for every restore of one target: every archived object, and which files there are.
+/// Returns the parts of a directory that are equal for all restores of one target: the file names, and the contents of the archived
+/// objects.
 fn comparable(directory: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
     let mut files = files(directory)?;
-    // Its names have the branch's.
+    // These file names contain the branch name.
     files.retain(|path, _| !path.starts_with("outline"));
     for (path, content) in &mut files {
-        // They name the branch and the cluster, which are new with each restore, and times.
+        // The other files contain times, and the branch and cluster, which are new for each restore.
         if !path.starts_with("hydrated") {
             content.clear();
         }
@@ -93,16 +94,16 @@ fn comparable(directory: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>> {
     Ok(files)
 }
 
-/// How many archived objects are among these files under their own names.
+/// Counts the archived objects that are completely downloaded.
 fn restored(files: &BTreeMap<PathBuf, Vec<u8>>) -> usize {
     let unfinished = |path: &Path| path.extension().is_some_and(|extension| extension == "tmp");
     files.keys().filter(|path| path.starts_with("hydrated") && !unfinished(path)).count()
 }
 
-/// Where a killed restore left a directory.
+/// The state in which a killed restore left a directory.
 #[derive(Debug, PartialEq, Eq)]
 enum Left {
-    /// Nothing is there that would make a directory more than empty.
+    /// The directory still counts as empty.
     Nothing,
     Half,
     Done,
@@ -128,13 +129,13 @@ fn check_refused(bucket: &Bucket, to: &Path, branch: &str) -> Result<()> {
         ensure!(said.contains(part), "the node does not say {part:?}:\n{said}");
     }
     let mut after = files(to)?;
-    // Who looked last.
+    // The lock file records the last process that opened the directory.
     after.insert("LOCK".into(), before.get(Path::new("LOCK")).cloned().unwrap_or_default());
     ensure!(before.keys().eq(after.keys()) && before == after, "the refused start changed the directory");
     Ok(())
 }
 
-/// The node starts on the directory, goes on there, and has every record.
+/// Checks that a node starts on the directory, has every record and accepts appends.
 fn check_starts(bucket: &Bucket, to: &Path, branch: &str) -> Result<()> {
     let mut node: NodeProcess = settings(to, bucket).set("archive.branch", branch).start()?;
     let read = Tool::ctl(&node)?.line(&format!("read {STREAM}")).succeed()?;
@@ -164,7 +165,7 @@ fn a_killed_hydrate_does_not_start_and_is_finished_by_running_it_again() -> Resu
     let clock = Deadline::after_secs(120);
     let status = hydrate(&bucket, &undisturbed, "undisturbed")?.wait(clock)?;
     ensure!(status.success(), "{status}");
-    // How far a restore comes before it is killed is a part of how long it takes here.
+    // Each kill comes after a random fraction of the time that a whole restore takes on this machine.
     let whole = clock.allowed() - clock.left();
     let expected = comparable(&undisturbed)?;
     let objects = restored(&expected);
@@ -187,7 +188,7 @@ fn a_killed_hydrate_does_not_start_and_is_finished_by_running_it_again() -> Resu
                     anyhow::bail!("it gave up halfway with {status}: {}", process.output());
                 }
                 Left::Half => {
-                    // Also one that has everything and does not say so yet must not start; but it is not halfway.
+                    // A directory with all objects that isn't activated yet must not start either, but doesn't count as halfway.
                     half += u64::from((1..objects).contains(&restored(&comparable(&to)?)));
                     check_refused(&bucket, &to, &branch).with_context(|| branch.clone())?;
                 }

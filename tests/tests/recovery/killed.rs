@@ -1,5 +1,5 @@
-//! `kill -9` of a node in a loop, under load, with its archive in a bucket: every acknowledged record is there again,
-//! offsets are dense, nothing is there twice, and the archive has no gap and verifies.
+//! Repeatedly kills a node under load with `kill -9`, with its archive in a bucket. Every acknowledged record must survive, offsets must be
+//! contiguous, no record may be duplicated, and the archive must have no gap and verify.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,14 +14,13 @@ use duramen_tests::{Bucket, Deadline, NodeSettings, setting};
 use duramen_types::batch::Record;
 use duramen_types::{BranchName, StreamName, SystemClock};
 
-/// How often the node is killed where `DURAMEN_KILLS` says nothing else.
+/// The default for `DURAMEN_KILLS`: how often the node is killed.
 const KILLS: u64 = 12;
 const STREAMS: [&str; 3] = ["orders", "payments", "audit"];
-/// Records acknowledged between two kills, at least.
+/// The minimum number of records acknowledged between two kills.
 const PROGRESS: u64 = 300;
 
-/// Appends numbered records until the node is gone; gives the highest number that was acknowledged, and the first
-/// that was not sent.
+/// Appends numbered records until the node is gone. Returns the exclusive ends of the acknowledged numbers and of the sent numbers.
 async fn append_until_killed(
     url: String,
     stream: StreamName,
@@ -86,12 +85,13 @@ async fn a_node_killed_under_load_keeps_every_acknowledged_record() -> Result<()
         .set("wal.segment_size", "1MiB")
         .set("local_retention.bytes", "2MiB");
     let mut node = settings.start()?;
-    // Per stream: the numbers acknowledged in each life, and the first number of the next one.
+    // Per stream: the numbers acknowledged in each run of the node, and the first number for the next run.
     let mut acknowledged: Vec<Vec<std::ops::Range<u64>>> = vec![Vec::new(); STREAMS.len()];
     let mut next = [0u64; STREAMS.len()];
     for life in 0..setting("DURAMEN_KILLS")?.unwrap_or(KILLS) {
         let progress = Arc::new(AtomicU64::new(0));
-        // An appender that is dropped goes on with what it was given: it must not find a later life at the same port.
+        // A dropped appender keeps sending its pending records. It gets its own runtime, so that it can be stopped before a restarted node
+        // reuses the port.
         let clients = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let writers: Vec<_> = STREAMS
             .iter()
@@ -113,7 +113,7 @@ async fn a_node_killed_under_load_keeps_every_acknowledged_record() -> Result<()
         for (at, writer) in writers.into_iter().enumerate() {
             let (through, sent) = writer.await?;
             acknowledged[at].push(next[at]..through);
-            // A gap in the numbers tells the lives apart.
+            // A gap in the numbers separates the runs.
             next[at] = sent + 1_000_000;
         }
         clients.shutdown_background();

@@ -1,4 +1,4 @@
-//! Files of a data directory that are gone: the node, `doctor` and `repair` say so, or make them anew.
+//! Deletes files from a data directory. The node, `doctor` and `repair` must report the loss or rebuild the files.
 
 #![expect(clippy::disallowed_methods, reason = "a test damages files as nothing of the project would")]
 
@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use duramen_tests::{NodeSettings, Tool};
 use tempfile::TempDir;
 
-/// The files below `folder` whose names end so, in order.
+/// Returns the files in `folder` whose names end with `ending`, sorted.
 fn files(folder: &Path, ending: &str) -> Result<Vec<PathBuf>> {
     let all = std::fs::read_dir(folder)?.map(|file| Ok(file?.path())).collect::<Result<Vec<_>>>()?;
     let mut found: Vec<_> = all.into_iter().filter(|path| path.to_string_lossy().ends_with(ending)).collect();
@@ -16,7 +16,7 @@ fn files(folder: &Path, ending: &str) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Everything that the streams hold, as `duramenctl` reads it.
+/// Returns the records of all streams, as `duramenctl` prints them.
 fn content(node: &duramen_tests::NodeProcess) -> Result<String> {
     let mut all = String::new();
     for stream in ["a", "b", "c"] {
@@ -30,7 +30,7 @@ struct Ending {
     killed: bool,
 }
 
-/// A node's directory with some segments, ended by `kill -9` or told to stop, and what its streams held.
+/// Runs a node until it has several segments, then kills it or stops it gracefully. Returns its directory, its settings and its records.
 fn ended(Ending { archived, killed }: Ending) -> Result<(TempDir, NodeSettings, String)> {
     let directory = tempfile::tempdir()?;
     let mut settings = NodeSettings::in_directory(&directory.path().join("data"))
@@ -63,7 +63,7 @@ fn doctor(directory: &TempDir) -> Result<Tool> {
     Ok(Tool::node()?.args(["doctor", "--data"]).args([directory.path().join("data")]))
 }
 
-/// The doctor finds something to do, and says so.
+/// Checks that `doctor` finds a problem and prints each of `parts`.
 fn diagnosed(directory: &TempDir, parts: &[&str]) -> Result<()> {
     let ran = doctor(directory)?.run()?;
     ensure!(ran.code == 3, "{ran:?}");
@@ -119,7 +119,7 @@ fn the_end_or_all_of_the_log() -> Result<()> {
             repair.fail(1, &["its log is gone", "duramen-restore hydrate"])?;
         }
     }
-    // Without a checkpoint it is the note of what was archived that tells.
+    // Without a checkpoint, the stored archive position reveals the loss.
     let (directory, ..) = ended(Ending { archived: true, killed: false })?;
     for folder in ["wal", "checkpoint"] {
         std::fs::remove_dir_all(directory.path().join("data").join(folder))?;

@@ -1,5 +1,5 @@
-//! The state at random instants of a random history: restored by `branch` and by `hydrate`, and read by `as_of`, it
-//! equals a model that replays the same operations.
+//! Checks point-in-time recovery against a model. At random timestamps of a random history, the state restored by `branch` and by
+//! `hydrate`, and the state read with `as_of`, must equal a model that replays the same operations.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ const OPERATIONS: usize = 600;
 const INSTANTS: usize = 200;
 const STOP: std::time::Duration = std::time::Duration::from_secs(20);
 
-/// A small node: little is written ahead, so that hundreds of them can be started.
+/// Configures a node that preallocates little space, so that hundreds can be started.
 fn config(data: &std::path::Path, archive: &str) -> Config {
     let mut config = Config::default();
     data.clone_into(&mut config.node.data);
@@ -44,7 +44,7 @@ async fn the_state_at_200_random_instants_is_what_a_model_says() -> Result<()> {
         let played = player.play(&node, &mut random).await;
         let what = || format!("seed {seed}, operation {operation}");
         ensure!(played.with_context(what)?, "{}: no answer", what());
-        // Cuts fall wherever they fall; some are forced, so that the history has many segments.
+        // Uploads happen at arbitrary points. Force some more, so that the history has many segments.
         if operation % 40 == 39 {
             node.archive_flush().await?;
         }

@@ -1,4 +1,4 @@
-//! Damage in the local log: found at the start, named, repaired from the archive, and the node goes on.
+//! Corruption in local files is detected, reported and repaired from the archive, and the node then resumes.
 
 #![expect(clippy::disallowed_methods, reason = "the test puts an archive away and back")]
 
@@ -28,7 +28,7 @@ fn said(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
 }
 
-/// Turns one bit of a record that was appended: a frame that is known to be synced.
+/// Flips one bit of an appended record, whose frame is known to be synced.
 fn damage(wal: &Path) -> Result<()> {
     for file in std::fs::read_dir(wal)? {
         let path = file?.path();
@@ -94,7 +94,7 @@ fn damage_met_by_a_running_node_is_told_and_the_archive_stands_in() -> Result<()
     ctl(&node.client_url(), &node.admin_url(), &["archive", "flush"], "")?;
     ensure!(node.terminate()?.success(), "{}", node.process().output());
 
-    // A sealed segment is not read as a whole at the start.
+    // A sealed segment is not read in full at startup.
     damage(&data.join("wal"))?;
     let mut node = settings.clone().start()?;
     let (endpoint, admin) = (node.client_url(), node.admin_url());
@@ -114,7 +114,7 @@ fn damage_met_by_a_running_node_is_told_and_the_archive_stands_in() -> Result<()
     ensure!(!metrics.contains("duramen_local_damage_total 0"), "{metrics}");
     ctl(&endpoint, &admin, &["append", "orders", "-"], "it goes on\n")?;
 
-    // Without the archive it is an error that says what to do.
+    // Without the archive, the read fails with an error that names the repair command.
     let away = directory.path().join("away");
     std::fs::rename(&archive, &away)?;
     ensure!(node.terminate()?.code().is_some(), "{}", node.process().output());
@@ -138,7 +138,7 @@ fn damage_met_by_a_running_node_is_told_and_the_archive_stands_in() -> Result<()
     Ok(())
 }
 
-/// The archived segments that a restore downloaded.
+/// Returns the archived segments that a restore downloaded.
 fn hydrated_segments(folder: &Path) -> Result<Vec<std::path::PathBuf>> {
     let (mut found, mut folders) = (Vec::new(), vec![folder.to_owned()]);
     while let Some(folder) = folders.pop() {
@@ -185,7 +185,7 @@ fn a_damaged_copy_of_what_was_restored_is_found_and_gives_way_to_the_archive() -
         let (code, said) = repair(&[&["--json"], more].concat())?;
         serde_json::from_str::<serde_json::Value>(&said).map(|said| (code, said)).context(said)
     };
-    // One that no node was ever started on can be sound all the same.
+    // A directory on which no node has started yet can still be intact.
     for more in [&[][..], &["--dry-run"]] {
         let (code, said) = repair(more)?;
         ensure!(code == 0 && said == "nothing is damaged, nothing was changed\n", "{code} {said}");
@@ -220,7 +220,7 @@ fn a_damaged_copy_of_what_was_restored_is_found_and_gives_way_to_the_archive() -
     ensure!(planned["dry_run"] == true && planned["removed"] == files, "{planned}");
     ensure!(doctor()?.status.code() == Some(3), "a dry run changes nothing");
 
-    // What the archive has not is not taken away, and nobody is told that it was mended.
+    // A file that has no copy in the archive is not removed, and is not reported as repaired.
     let (main, away) = (archive.join("main"), directory.path().join("away"));
     std::fs::rename(&main, &away)?;
     let (code, left) = repair(&[])?;
@@ -229,7 +229,7 @@ fn a_damaged_copy_of_what_was_restored_is_found_and_gives_way_to_the_archive() -
     ensure!(damaged.iter().all(|path| path.exists()), "the only copy was removed");
     std::fs::rename(&away, &main)?;
 
-    // Once for each way of saying it.
+    // Repair once with JSON output and once with text output.
     let kept = directory.path().join("kept");
     std::fs::copy(&damaged[0], &kept)?;
     let (code, mended) = json(&[])?;

@@ -142,7 +142,7 @@ fn wait_for_status(node: &NodeProcess, token: &str, expected: u16) -> Result<()>
     })
 }
 
-/// Starts three nodes that require tokens. The first founds the cluster, which also works without an archive.
+/// Starts three nodes that require tokens. The first bootstraps the cluster, which also works without an archive.
 fn cluster_with_tokens(root: &Path, archive: Option<&Path>) -> Result<Vec<NodeProcess>> {
     let peers = free_addresses::<3>()?.map(|address| address.to_string());
     let start = |at: usize| {
@@ -176,7 +176,7 @@ fn tokens_survive(has_archive: bool) -> Result<()> {
     let create =
         |node: &NodeProcess, name| ctl(node, &format!("token create {name} --tenant default --allow read"));
     let (early, revoked) = (create(&nodes[0], "early")?, create(&nodes[0], "revoked")?);
-    // Every change of tokens is archived at once, so the archive is put back to this moment below.
+    // Every token change is archived immediately, so the archive is rolled back to this moment below.
     let older_archive = root.path().join("older-archive");
     if let Some(archive) = archive {
         Deadline::after_secs(60).wait(|| ctl(&nodes[0], "archive flush"))?;
@@ -189,7 +189,7 @@ fn tokens_survive(has_archive: bool) -> Result<()> {
     }
     let late = create(&nodes[0], "late")?;
     nodes[1..].iter_mut().try_for_each(NodeProcess::kill_9)?;
-    // Without a majority, the revocation gets into no log.
+    // Without a majority, the revocation can't be committed.
     let revocation = Tool::ctl(&nodes[0])?.line("token revoke revoked --json").run()?;
     ensure!(serde_json::from_str::<Value>(&revocation.stdout)?["committed"] == false, "{revocation:?}");
     Deadline::after_secs(60).wait(|| {
@@ -212,7 +212,7 @@ fn tokens_survive(has_archive: bool) -> Result<()> {
     nodes[0].start_again()?;
     start_again(&mut nodes[1..])?;
     ctl(&nodes[1], "cluster wait-healthy")?;
-    // On a node that never saw the survivor's files.
+    // Check a node that never saw the survivor's files.
     wait_for_status(&nodes[1], &late, 503)?;
     Deadline::after_secs(60).wait(|| ctl(&nodes[1], "token accept-restored"))?;
     for node in &nodes {

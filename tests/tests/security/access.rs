@@ -27,7 +27,7 @@ use tonic::transport::Channel;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A node that requires tokens, with its archive in a directory.
+/// Starts a node that requires tokens, with its archive in a directory.
 fn guarded(change: impl FnOnce(NodeSettings) -> NodeSettings) -> Result<(TempDir, NodeProcess)> {
     let directory = tempfile::tempdir()?;
     let settings = NodeSettings::in_directory(&directory.path().join("data"))
@@ -45,7 +45,7 @@ fn small(settings: NodeSettings) -> NodeSettings {
     all.into_iter().fold(settings, |settings, (key, value)| settings.set(key, value))
 }
 
-/// What `duramenctl` prints, with the node's first token.
+/// Runs `duramenctl` with the node's bootstrap token, and returns its trimmed output.
 fn ctl(node: &NodeProcess, line: &str) -> Result<String> {
     Ok(Tool::ctl(node)?.line(line).succeed()?.trim().to_owned())
 }
@@ -55,7 +55,7 @@ fn ctl_json(node: &NodeProcess, line: &str) -> Result<Value> {
 }
 
 fn send(token: &str, method: &str, url: &str, body: &str) -> Result<ureq::http::Response<String>> {
-    // No proxy's word makes anybody local.
+    // A forwarding header must never make a client count as local.
     let mut request =
         ureq::http::Request::builder().method(method).uri(url).header("x-forwarded-for", "127.0.0.1");
     if !token.is_empty() {
@@ -70,7 +70,7 @@ fn send(token: &str, method: &str, url: &str, body: &str) -> Result<ureq::http::
     Ok(ureq::http::Response::from_parts(head, body.read_to_string()?))
 }
 
-/// A request like `POST acme/streams/s/records BODY`, which must be answered with `status`.
+/// Sends a request like `POST acme/streams/s/records BODY`, checks that the response has `status`, and returns its body.
 fn ask(node: &NodeProcess, token: &str, request: &str, status: u16) -> Result<String> {
     let mut words = request.splitn(3, ' ');
     let [method, path, body] = [(); 3].map(|()| words.next().unwrap_or_default());
@@ -83,7 +83,7 @@ fn soon<T>(look: impl Fn() -> Result<T>) -> Result<T> {
     Deadline::after(PATIENCE).wait(look)
 }
 
-/// The value of a series, once it is above 0.
+/// Waits until a metric series is above 0, and returns its value.
 fn counted(node: &NodeProcess, series: &str) -> Result<f64> {
     soon(|| {
         node.admin_page("/stats")?[series]
@@ -107,7 +107,7 @@ fn connect(url: &str) -> Result<TcpStream> {
     Ok(stream)
 }
 
-/// A follow over HTTP/1 that has begun; `stream` like `acme/streams/s`.
+/// Starts a tailing read over HTTP/1 and checks its status. `stream` is a path like `acme/streams/s`.
 fn follow(node: &NodeProcess, token: &str, stream: &str) -> Result<TcpStream> {
     let (mut connection, mut status) = (connect(&node.client_url())?, [0; 12]);
     write!(
@@ -138,7 +138,7 @@ fn with_token<T>(token: &str, message: T) -> Result<tonic::Request<T>> {
     Ok(request)
 }
 
-/// An append of one record of so many bytes.
+/// Returns a request that appends one record of `bytes` bytes.
 fn append(tenant: &str, stream: &str, bytes: usize) -> Result<v1::AppendRequest> {
     let mut batch = duramen_types::batch::BatchBuilder::new(duramen_types::batch::Limits::default());
     batch.push_record(&crate::cluster::record("x".repeat(bytes)))?;
@@ -153,7 +153,8 @@ fn append(tenant: &str, stream: &str, bytes: usize) -> Result<v1::AppendRequest>
     })
 }
 
-/// A session that sends these appends and stays open; gives `ok` or the code for each, and `ended` if it fails.
+/// Opens an append session that sends `appends` and stays open. Yields `ok` or the error code for each append, and `ended` if the session
+/// fails.
 async fn session(
     log: &mut LogClient<Channel>,
     token: &str,

@@ -1,4 +1,4 @@
-//! Clients that mean harm, or are broken: each is held to its place, memory stays bounded, and nobody else notices.
+//! Malicious or broken clients: each stays within its limits, the node's memory stays bounded, and other clients are unaffected.
 
 mod bodies;
 mod connections;
@@ -16,10 +16,10 @@ use anyhow::{Context, Result, bail, ensure};
 use duramen_tests::{Deadline, NodeProcess, NodeSettings, Tool};
 use tempfile::TempDir;
 
-/// How long anything may take that should happen at all.
+/// The timeout for anything that is expected to happen.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A node under attack, with a neighbour that appends all the while.
+/// A node under attack, with a well-behaved neighbour that appends continuously.
 struct Attacked {
     node: NodeProcess,
     address: SocketAddr,
@@ -46,7 +46,7 @@ impl Attacked {
         Ok(stream)
     }
 
-    /// Waits until the neighbour has had some more appends acknowledged.
+    /// Waits until 20 more of the neighbour's appends are acknowledged.
     fn neighbour_goes_on(&mut self) -> Result<()> {
         let neighbour = &self.neighbour;
         let wanted = neighbour.acknowledged.load(Ordering::Relaxed) + 20;
@@ -63,7 +63,8 @@ impl Attacked {
         peak_memory(&mut self.node)
     }
 
-    /// The node still serves, used at most `memory` MiB, kept every record of the neighbour once, and stops well.
+    /// Checks that the node still serves requests, used at most `memory` MiB, stored each of the neighbour's records once, and stops
+    /// cleanly.
     fn survives(mut self, memory: u64) -> Result<()> {
         self.neighbour_goes_on()?;
         let Self { mut node, neighbour, directory, .. } = self;
@@ -85,7 +86,7 @@ impl Attacked {
     }
 }
 
-/// The most memory that the node has used so far, in MiB.
+/// Returns the node's peak resident memory so far, in MiB.
 pub fn peak_memory(node: &mut NodeProcess) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.process().id()))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("no VmHWM")?;
@@ -93,7 +94,7 @@ pub fn peak_memory(node: &mut NodeProcess) -> Result<u64> {
     Ok(kib / 1024)
 }
 
-/// Appends one record after the other; the first that is not acknowledged ends it.
+/// A client that appends records sequentially, and stops at the first failure.
 #[derive(Debug)]
 struct Neighbour {
     acknowledged: Arc<AtomicU64>,
@@ -130,7 +131,7 @@ impl Neighbour {
     }
 }
 
-/// What the node answers until it closes the connection; a reset is a way to close, too.
+/// Reads the node's response until the connection is closed or reset.
 fn rest(stream: &mut TcpStream) -> Result<String> {
     let mut bytes = Vec::new();
     match stream.read_to_end(&mut bytes) {

@@ -1,4 +1,4 @@
-//! The page's programs with generated gRPC clients.
+//! Runs the page's programs that use generated gRPC clients.
 
 use std::path::Path;
 use std::process::Command;
@@ -19,7 +19,7 @@ fn generate(python: &Path, directory: &Path, options: &[String]) -> Result<()> {
     run(&mut protoc).map(drop)
 }
 
-/// Runs the page's `file` twice: the second append is refused.
+/// Runs the page's `file` twice and checks that the second append is rejected.
 fn appends_once(directory: &Path, file: &str, command: &mut Command) -> Result<()> {
     let node = NodeSettings::in_directory(&directory.join(".node")).start()?;
     let text = programs_of(&page()?).remove(file).with_context(|| format!("docs/USING.md has no {file}"))?;
@@ -56,7 +56,7 @@ fn the_program_in_go_does_what_the_page_says() -> Result<()> {
             &[format!("--plugin={}", plugin.display()), format!("--{name}_out=.")],
         )?;
     }
-    // The Terraform provider of the tests has pinned the same libraries, and compiled them.
+    // The tests' Terraform provider pins the same libraries, so they are already compiled.
     for file in ["go.mod", "go.sum"] {
         std::fs::copy(workspace().join("tests/terraform/provider").join(file), directory.path().join(file))?;
     }

@@ -1,4 +1,4 @@
-//! A network between a program and a node that loses what it is told to.
+//! A TCP proxy between a program and a node that can break connections and drop responses.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use anyhow::{Context as _, Result};
 use parking_lot::Mutex;
 
-/// More than any request has that appends nothing.
+/// Only append requests reach this size.
 const LARGE: usize = 2000;
 
-/// Passes on what comes to a port of its own.
+/// Listens on its own port and forwards connections to a node.
 #[derive(Debug)]
 pub struct Network {
     address: SocketAddr,
@@ -21,22 +21,22 @@ pub struct Network {
 #[derive(Debug, Default)]
 struct Shared {
     connections: Mutex<Vec<TcpStream>>,
-    /// How many answers to large requests are still to be lost.
+    /// The number of responses to large requests that are still to be dropped.
     to_lose: AtomicUsize,
 }
 
 impl Network {
-    /// To the node at `url`.
+    /// Starts a proxy to the node at `url`.
     pub fn to(url: &str) -> Result<Self> {
         let node: SocketAddr = url.strip_prefix("http://").context("a node's URL is plain")?.parse()?;
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?;
         let shared = Arc::new(Shared::default());
         let passed = Arc::clone(&shared);
-        // Ends with the test's process.
+        // The thread runs until the test process exits.
         std::thread::spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
-                // A connection that breaks is the program's business.
+                // The program under test must handle a broken connection.
                 let _ = passed.connect(client, node);
             }
         });
@@ -52,12 +52,12 @@ impl Network {
         self.shared.connections.lock().drain(..).for_each(|connection| close(&connection));
     }
 
-    /// Breaks the connection in place of the next answer to an append of many records: the node carried it out.
+    /// Breaks the connection instead of delivering the response to the next large append. The node has still applied that append.
     pub fn lose_an_answer(&self) {
         self.shared.to_lose.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Whether an answer that was to be lost has not come yet.
+    /// Whether a response is still waiting to be dropped.
     pub fn is_to_lose(&self) -> bool {
         self.shared.to_lose.load(Ordering::SeqCst) > 0
     }
@@ -70,7 +70,7 @@ impl Shared {
         node.set_nodelay(true)?;
         self.connections.lock().extend([client.try_clone()?, node.try_clone()?]);
         let (mut to_client, mut to_node) = (client.try_clone()?, node.try_clone()?);
-        // What was asked since the last answer.
+        // Request bytes since the last response.
         let asked = Arc::new(AtomicUsize::new(0));
         let answered = Arc::clone(&asked);
         std::thread::spawn(move || {
@@ -93,7 +93,7 @@ impl Shared {
     }
 }
 
-/// Passes on until either side ends, or `may_pass` says no to what came.
+/// Forwards bytes until either side closes or `may_pass` returns false for a chunk, given its length.
 fn pass(from: &mut TcpStream, to: &mut TcpStream, mut may_pass: impl FnMut(usize) -> bool) {
     let mut buffer = [0; 1 << 16];
     while let Ok(read @ 1..) = from.read(&mut buffer) {
@@ -105,7 +105,7 @@ fn pass(from: &mut TcpStream, to: &mut TcpStream, mut may_pass: impl FnMut(usize
     close(to);
 }
 
-/// Both ways; one that is closed already stays so.
+/// Shuts down both directions. Does nothing if the connection is already closed.
 fn close(connection: &TcpStream) {
     let _ = connection.shutdown(Shutdown::Both);
 }

@@ -1,4 +1,4 @@
-//! A cluster that loses its nodes one by one is seen: by its alerts, and on the panels that only clusters have data for.
+//! Checks that the loss of one node after another fires the cluster alerts and shows on the cluster panels.
 
 use anyhow::{Context, Result, bail, ensure};
 use duramen_tests::{Deadline, tool};
@@ -9,7 +9,7 @@ use super::scene::hurried;
 use super::{dashboards, filled_in, is_of_a_cluster, panels};
 use crate::cluster::Cluster;
 
-/// Waits until the query gives something.
+/// Waits until the query returns data.
 fn shows(prometheus: &mut Prometheus, query: &str) -> Result<()> {
     let client = prometheus.client();
     prometheus.wait_until(Deadline::after_secs(180), || {
@@ -39,7 +39,7 @@ fn a_cluster_that_loses_its_nodes_sets_off_its_alerts_and_no_other_one_does() ->
         .collect();
     ensure!(alerts.len() == 5, "{alerts:?}");
 
-    // Each of the three knows that all is well, and then nothing fires.
+    // Once all three nodes report a healthy cluster, no alert fires.
     shows(&mut prometheus, "count(duramen_cluster_voters == 3) == 3")?;
     shows(&mut prometheus, "count(duramen_cluster_peer_silent_seconds < 5) == 6")?;
     shows(&mut prometheus, "sum(duramen_cluster_shard_leaderless) == 0")?;
@@ -48,7 +48,7 @@ fn a_cluster_that_loses_its_nodes_sets_off_its_alerts_and_no_other_one_does() ->
 
     let first = cluster.leader()?;
     let number = cluster.nodes[first].admin_page("/status")?["node"].as_u64().context("it has a number")?;
-    // The second is committed behind the opening of the window.
+    // The second append is committed after the provisional window has opened.
     for _ in 0..2 {
         cluster.nodes[first].append("readings", "ack=local", "a record")?;
     }

@@ -1,4 +1,4 @@
-//! What goes wrong is seen: faults are caused for real, and a Prometheus sees each alert fire and data on every panel.
+//! Causes real faults and checks that Prometheus sees each alert fire and has data for every panel.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -14,10 +14,10 @@ use super::load::{Load, agent};
 use super::scene::{Scene, append, records};
 use super::{dashboards, filled_in, is_of_a_cluster, panels, workspace};
 
-/// How long a node stands still, again and again: longer than an append or an fsync may take.
+/// How long a node is paused each time. It exceeds the alert thresholds for append and fsync latency.
 const STANDSTILL: Duration = Duration::from_millis(110);
 
-/// Names a directory: the dashboards are drawn there as they are at the end (docs/images).
+/// Environment variable that names a directory. If it is set, the final state of the dashboards is plotted there (for docs/images).
 const PICTURES: &str = "DURAMEN_TEST_PICTURES";
 
 #[test]
@@ -28,7 +28,7 @@ fn every_fault_is_seen_by_its_alert_and_no_panel_stays_at_zero() -> Result<()> {
         return Ok(());
     };
     let mut scene = Scene::set(&program, server)?;
-    // A histogram is there from the first upload on.
+    // The upload histogram only exists after the first upload.
     ensure!(append(&archived(&scene.slow, "orders"), "before")? == 200);
     damage_the_archive(&scene)?;
     let load = Load::on(&scene.faulty);
@@ -52,14 +52,14 @@ fn every_fault_is_seen_by_its_alert_and_no_panel_stays_at_zero() -> Result<()> {
     Ok(())
 }
 
-/// Where an append waits for the archive.
+/// Returns the URL for appends that wait until the record is archived.
 fn archived(node: &NodeProcess, stream: &str) -> String {
     format!("{}?ack=archived", records(node, stream))
 }
 
-/// What is in the archive by now is altered, and a verification finds it.
+/// Corrupts the segments archived so far and checks that verification detects it.
 fn damage_the_archive(scene: &Scene) -> Result<()> {
-    // Nothing but its checksums tells that the record was another one.
+    // With a large random value, only the checksums can reveal the change.
     let value: String = (0..1500).map(|_| uuid::Uuid::new_v4().to_string()).collect();
     ensure!(append(&archived(&scene.faulty, "damaged"), &value)? == 200);
     damage_segments(&scene.bucket, "faulty")?;
@@ -67,7 +67,7 @@ fn damage_the_archive(scene: &Scene) -> Result<()> {
     verify.line("verify --full").fail(3, &[]).map(drop)
 }
 
-/// Reads of what is damaged, a full disk, a clock that is ahead, a client with another protocol.
+/// Causes reads of corrupt data, a full disk, a client clock that is ahead and requests in the wrong protocol.
 fn misuse(scene: &mut Scene, load: &Load) -> Result<()> {
     let mut alerts = vec!["DuramenClockRefused", "DuramenCorruption", "DuramenErrors"];
     alerts.extend(["DuramenVerificationFailed", "DuramenVerificationOld"]);
@@ -80,11 +80,11 @@ fn misuse(scene: &mut Scene, load: &Load) -> Result<()> {
         }
         Ok(())
     })?;
-    // It is ahead for less than half a second each time, and looked at every five.
+    // The node's clock is ahead for less than half a second each time, and is only sampled every five seconds.
     scene.shows(120, "duramen_hybrid_time_skew_seconds > 0", |scene| annoy(&scene.faulty))
 }
 
-/// Changes a byte in the middle of each segment that is archived under `prefix` by now.
+/// Flips a bit in the middle of each segment archived under `prefix` so far.
 fn damage_segments(bucket: &Bucket, prefix: &str) -> Result<()> {
     let store = bucket.store();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -103,7 +103,7 @@ fn damage_segments(bucket: &Bucket, prefix: &str) -> Result<()> {
     })
 }
 
-/// What a client with a wrong protocol, a clock somewhat ahead and a damaged stream does to a node.
+/// Sends a request that isn't HTTP, a request with a slightly future timestamp, and a read of the corrupt stream.
 fn annoy(node: &NodeProcess) -> Result<()> {
     let mut connection = TcpStream::connect(node.client_url().trim_start_matches("http://"))?;
     connection.write_all(b"\x00 this is no HTTP\r\n\r\n")?;
@@ -111,13 +111,13 @@ fn annoy(node: &NodeProcess) -> Result<()> {
     let ahead = SystemTime::now().duration_since(UNIX_EPOCH)? + Duration::from_millis(450);
     let streams = format!("{}/v1/tenants/default/streams", node.client_url());
     agent().get(streams).header("duramen-seen", ahead.as_micros().to_string()).call()?;
-    // As long as the record is still local this succeeds; the bytes of an answer that breaks off are of no interest.
+    // This succeeds while the record is still stored locally. A truncated response body is ignored.
     let damaged = agent().get(format!("{}?from=earliest", records(node, "damaged"))).call();
     damaged.map(|mut answer| answer.body_mut().read_to_string().ok()).ok();
     Ok(())
 }
 
-/// Nothing can be written into a folder that is none.
+/// Makes checkpoints fail by replacing their directory with a file.
 fn fail_checkpoints(scene: &mut Scene) -> Result<()> {
     let checkpoints = scene.faulty.data().join("checkpoint");
     let away = scene.directory.path().join("away");
@@ -130,7 +130,7 @@ fn fail_checkpoints(scene: &mut Scene) -> Result<()> {
     Ok(std::fs::rename(&away, &checkpoints)?)
 }
 
-/// A cursor stays at the beginning of the stream that small appends go to.
+/// Leaves a cursor at the start of the stream that receives the small appends.
 fn leave_a_consumer_behind(node: &NodeProcess) -> Result<()> {
     ensure!(append(&records(node, "small"), "the first")? == 200);
     let cursor = format!("{}/v1/tenants/default/streams/small/cursors/behind", node.client_url());
@@ -138,19 +138,19 @@ fn leave_a_consumer_behind(node: &NodeProcess) -> Result<()> {
     Ok(())
 }
 
-/// The store does not answer, and a machine stands still again and again.
+/// Pauses the object store, and repeatedly pauses one node.
 fn take_the_store_away(scene: &mut Scene) -> Result<()> {
-    // Nothing but the upload that comes next is to wait for the store. Its requests are counted every five seconds.
+    // Only the next upload should block on the store. The request counter is updated every five seconds.
     let idle = "sum(rate(duramen_archive_requests_total{cluster=\"slow\"}[11s])) == 0";
     scene.shows(120, idle, |_| Ok(()))?;
     scene.bucket.server().signal(Signal::Stop)?;
-    // Rounds begin with a read; who waits for the archive has an upload begin at once.
+    // An archive cycle starts with a read, but an `ack=archived` append starts an upload immediately.
     let waiting = [archived(&scene.faulty, "orders"), archived(&scene.slow, "orders")]
         .map(|records| std::thread::spawn(move || append(&records, "waits for the store")));
     let small = Load::of_small_appends(&scene.slow);
     scene.fires(120, &["DuramenAppendSlow", "DuramenWalSlow"], |scene| {
         scene.slow.process().signal(Signal::Stop)?;
-        // It is the fault itself that takes this long.
+        // The sleep is the injected fault.
         std::thread::sleep(STANDSTILL);
         scene.slow.process().signal(Signal::Continue)
     })?;
@@ -172,9 +172,9 @@ fn take_the_store_away(scene: &mut Scene) -> Result<()> {
     small.end()
 }
 
-/// A node dies, and then Prometheus is not told of it any more.
+/// Kills a node, and then removes it from Prometheus's targets.
 fn lose_a_node(scene: &mut Scene) -> Result<()> {
-    // Of this node: one that stands still may look down as well, and all are missing before the first is scraped.
+    // Select this node's alerts: a paused node may also look down, and all nodes are missing before the first scrape.
     let fires = |alert| format!("ALERTS{{alertname=\"{alert}\",alertstate=\"firing\",cluster=\"slow\"}}");
     scene.slow.kill_9()?;
     scene.shows(60, &fires("DuramenNodeDown"), |_| Ok(()))?;
@@ -184,7 +184,7 @@ fn lose_a_node(scene: &mut Scene) -> Result<()> {
     scene.fires(60, &["DuramenNodesMissing"], |_| Ok(()))
 }
 
-/// Each query of each panel had a value that was not zero at some time.
+/// Checks that each query of each panel had a non-zero value at some point.
 fn no_panel_stayed_at_zero(scene: &mut Scene) -> Result<()> {
     let client = scene.prometheus.client();
     for (path, dashboard) in dashboards() {

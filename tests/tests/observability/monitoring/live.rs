@@ -1,4 +1,4 @@
-//! Every query gives data: a Prometheus scrapes a node that is used, and asks it all.
+//! Runs every dashboard and alert query on a Prometheus that scrapes a node under load, and checks that each returns data.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -10,7 +10,7 @@ use super::load::Load;
 use super::prometheus::Prometheus;
 use super::{dashboards, filled_in, is_of_a_cluster, is_optional, panels, workspace};
 
-/// The sides of an alert's comparison that come from metrics: they must have values for it to be able to fire.
+/// Returns the operands of an alert's comparison that come from metrics. The alert can only fire if they have values.
 fn sides(expression: &str) -> Vec<String> {
     let mut depth = 0;
     let mut quoted = false;
@@ -30,16 +30,16 @@ fn sides(expression: &str) -> Vec<String> {
             _ => {}
         }
     }
-    // One that fires for what is not there has no sides on a node that is.
+    // An alert on absent series has no operands to check on a running node.
     Vec::new()
 }
 
-/// The query that gives what Grafana's `label_values(series, label)` offers.
+/// Translates Grafana's `label_values(series, label)` into an equivalent PromQL query.
 fn values_of(query: &str) -> Result<String> {
     let inner = query.strip_prefix("label_values(").and_then(|rest| rest.strip_suffix(')'));
     let (series, label) =
         inner.and_then(|inner| inner.rsplit_once(", ")).with_context(|| query.to_owned())?;
-    // A label that a series doesn't have is an empty one.
+    // PromQL treats a missing label as an empty one.
     let series = if series.contains('{') { series.to_owned() } else { format!("{series}{{}}") };
     Ok(format!("group by ({label}) ({})", series.replacen('{', &format!("{{{label}!=\"\","), 1)))
 }
@@ -60,21 +60,21 @@ fn every_query_of_every_panel_and_alert_gives_data_on_a_node_in_use() -> Result<
     let bucket = Bucket::create()?;
     let node = NodeSettings::in_directory(directory.path())
         .archive_in(&bucket, "watched")
-        // So that old records soon are in the archive only.
+        // Old records soon exist only in the archive.
         .set("wal.segment_size", "1MiB")
         .set("local_retention.bytes", "0B")
         .set("archive.segment_age", "1s")
         .set("log.record_limit", "64KiB")
         .set("log.batch_limit", "64KiB")
         .set("archive.snapshot_schedule", "*/5 * * * * *")
-        // A busy machine is slow, not wrong.
+        // Don't time out on a busy test machine.
         .set("log.append_timeout", "2m")
         .start()?;
     let rules = workspace().join("grafana/alerts/duramen.yaml");
     let mut prometheus = Prometheus::start(&program, &[("test", node.admin_url())], &rules)?;
     let client = prometheus.client();
     let load = Load::on(&node);
-    // A reader that follows for as long as the test runs.
+    // A tailing reader that stays connected for the whole test.
     let follow =
         format!("{}/v1/tenants/default/streams/orders/records?follow=true&from=tail", node.client_url());
     let follower = prometheus.wait_until(Deadline::after_secs(60), || Ok(ureq::get(&follow).call()?))?;
@@ -129,7 +129,7 @@ fn every_query_of_every_panel_and_alert_gives_data_on_a_node_in_use() -> Result<
     }
     answered?;
 
-    // A healthy node sets off none of them but those of its load's deliberate mistakes.
+    // On a healthy node, only the load's deliberate mistakes fire an alert.
     let expected = ["DuramenClockRefused"];
     for alert in client.alerts()? {
         let name = alert["name"].as_str().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A node in use.
+//! Background load for a node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use duramen_tests::NodeProcess;
 use serde_json::json;
 
-/// What is done to the node for as long as the value lives, so that rates are not zero.
+/// Sends requests to a node until it is dropped, so that rates are not zero.
 #[derive(Debug)]
 pub struct Load {
     stop: Arc<AtomicBool>,
@@ -16,13 +16,13 @@ pub struct Load {
 }
 
 impl Load {
-    /// Everything that gives a healthy node's panels data.
+    /// Starts a mixed workload that gives data to every panel of a healthy node.
     pub fn on(node: &NodeProcess) -> Self {
         let url = node.client_url();
         Self::start(move |stop| use_node(&url, stop))
     }
 
-    /// Small appends that wait for the local disk only, one after the other; until the node is gone, which is no error.
+    /// Starts sequential small appends with `ack=local`. They stop without an error when the node is gone.
     pub fn of_small_appends(node: &NodeProcess) -> Self {
         let records = format!("{}/v1/tenants/default/streams/small/records?ack=local", node.client_url());
         Self::start(move |stop| {
@@ -41,7 +41,7 @@ impl Load {
         Self { stop, thread: Some(thread) }
     }
 
-    /// An error if it ended by itself: the node refused something that it should not have.
+    /// Fails if the load has stopped by itself, which means that the node rejected a request it should have accepted.
     pub fn goes_on(&self) -> Result<()> {
         match &self.thread {
             Some(thread) if thread.is_finished() => bail!("the load has ended"),
@@ -61,13 +61,13 @@ impl Drop for Load {
     }
 }
 
-/// A patient client, to which no status is an error.
+/// Returns an HTTP client with a long timeout that doesn't treat any status as an error.
 pub fn agent() -> ureq::Agent {
     let agent = ureq::Agent::config_builder().http_status_as_error(false);
     agent.timeout_global(Some(Duration::from_secs(600))).build().new_agent()
 }
 
-/// Appends with every level, reads hot and cold, moves a cursor, asks for what isn't there; again and again.
+/// Repeatedly appends at every acknowledgement level, reads hot and cold data, sets a cursor and sends requests that must fail.
 fn use_node(url: &str, stop: &AtomicBool) -> Result<()> {
     let agent = agent();
     let streams = format!("{url}/v1/tenants/default/streams");

@@ -1,4 +1,4 @@
-//! The alerts of what is off by default fire on a node that has it all, and is neglected.
+//! Checks that the alerts for optional features fire on a neglected node that has them all enabled.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +35,7 @@ fn certificates_tokens_the_audit_trail_and_expiry_have_alerts_that_fire() -> Res
         .line("expire --window 30d --delete --yes")
         .succeed()?;
     ctl("snapshot").succeed()?;
-    // With its archive the node could make room.
+    // With access to its archive, the node could free disk space.
     std::fs::rename(&archive, directory.path().join("away"))?;
     std::fs::write(&pair.key, "")?;
     ensure!(std::fs::write(disk.path().join("filler"), vec![0; 64 << 20]).is_err());

@@ -9,7 +9,7 @@ use duramen_tests::{Deadline, Process, free_addresses};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// A Prometheus that scrapes every second, with the project's alerts; ends when dropped.
+/// A Prometheus that scrapes every second and evaluates the project's alerts. It is killed when dropped.
 #[derive(Debug)]
 pub struct Prometheus {
     url: String,
@@ -19,7 +19,7 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts `program` on a free port; it scrapes each node of `targets`, which are its cluster and its operators' URL.
+    /// Starts `program` on a free port. Each of `targets` is the cluster name and admin URL of a node to scrape.
     pub fn start(program: &Path, targets: &[(&str, String)], rules: &Path) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("duramen-prometheus-").tempdir()?;
         let discovered = directory.path().join("targets.json");
@@ -49,7 +49,7 @@ impl Prometheus {
         Ok(Self { url, process, targets: discovered, _directory: directory })
     }
 
-    /// Tells it of other nodes than before, as a service discovery does.
+    /// Replaces the scrape targets, as service discovery would.
     pub fn discover(&self, targets: &[(&str, String)]) -> Result<()> {
         write_targets(&self.targets, targets)
     }
@@ -62,32 +62,32 @@ impl Prometheus {
         self.process.is_running()
     }
 
-    /// Waits until `condition` gives a value.
+    /// Waits until `condition` succeeds.
     pub fn wait_until<T>(&mut self, deadline: Deadline, condition: impl FnMut() -> Result<T>) -> Result<T> {
         self.process.wait_until(deadline, condition)
     }
 
-    /// Asks it.
+    /// Returns a client for its HTTP API.
     pub fn client(&self) -> Client {
         Client { url: self.url.clone() }
     }
 }
 
-/// Asks a Prometheus.
+/// A client for the Prometheus HTTP API.
 #[derive(Debug, Clone)]
 pub struct Client {
     url: String,
 }
 
 impl Client {
-    /// The samples that an instant query gives now; NaN, which is no data, left out.
+    /// Runs an instant query and returns its samples. NaN means no data, and is left out.
     pub fn query(&self, query: &str) -> Result<Vec<Value>> {
         let answer = self.get("/api/v1/query", &[("query", query)])?;
         let samples = answer["data"]["result"].as_array().with_context(|| format!("{query}: {answer}"))?;
         Ok(samples.iter().filter(|sample| sample["value"][1] != "NaN").cloned().collect())
     }
 
-    /// The alerting rules as Prometheus has understood them.
+    /// Returns the alerting rules as Prometheus parsed them.
     pub fn alerts(&self) -> Result<Vec<Value>> {
         let answer = self.get("/api/v1/rules", &[("type", "alert")])?;
         let groups = answer["data"]["groups"].as_array().context("there are no groups of rules")?;
@@ -115,7 +115,7 @@ fn write_targets(file: &Path, targets: &[(&str, String)]) -> Result<()> {
         json!({ "targets": [url.trim_start_matches("http://")], "labels": { "cluster": cluster } })
     });
     let text = serde_json::to_string(&each.collect::<Vec<_>>())?;
-    // Renamed over the old one: it must not be read half written.
+    // Rename into place, so that Prometheus never reads a partly written file.
     let new = file.with_extension("new");
     std::fs::write(&new, text)?;
     Ok(std::fs::rename(&new, file)?)

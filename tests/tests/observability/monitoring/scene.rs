@@ -1,4 +1,4 @@
-//! The nodes that faults are caused on, and the Prometheus that watches them.
+//! The nodes that faults are injected into, and the Prometheus that monitors them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,18 +11,18 @@ use super::load::agent;
 use super::prometheus::Prometheus;
 use super::{is_of_a_cluster, is_optional, text};
 
-/// Before it is looked again at a condition.
+/// How long to wait before checking a condition again.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Nodes, of which each is alone in its cluster, and how they are watched.
+/// Three single-node clusters and their Prometheus.
 pub struct Scene {
-    /// Soon gives up on its store, in cluster `faulty`.
+    /// The node of cluster `faulty`. Its object store requests time out quickly.
     pub faulty: NodeProcess,
-    /// Waits for its store, in cluster `slow`.
+    /// The node of cluster `slow`. It waits up to ten minutes for the object store.
     pub slow: NodeProcess,
-    /// Its disk is small, in cluster `full`; `None` where this machine permits none.
+    /// The node of cluster `full`, on a small disk. `None` if this machine doesn't permit mounting one.
     pub full: Option<NodeProcess>,
-    /// Of the first two, on a MinIO of its own.
+    /// The bucket of `faulty` and `slow`, on a dedicated MinIO.
     pub bucket: Bucket,
     pub prometheus: Prometheus,
     /// The alerts that have not been seen firing yet.
@@ -77,7 +77,7 @@ impl Scene {
             .filter_map(|rule| rule["name"].as_str().map(str::to_owned))
             .collect();
         ensure!(unseen.len() >= 11, "Prometheus has the alerts {unseen:?}");
-        // No clock jumps in this scene. The rule's own test is in grafana/alerts/tests.
+        // No clock jumps in this test. The rule has a unit test in grafana/alerts/tests.
         unseen.remove("DuramenLogTimeAhead");
         if full.is_none() {
             unseen.retain(|name| !name.starts_with("DuramenDisk"));
@@ -85,7 +85,7 @@ impl Scene {
         Ok(Self { faulty, slow, full, bucket, prometheus, unseen, directory, _disk: disk })
     }
 
-    /// Does `cause` again and again until each of the `alerts` has been seen firing.
+    /// Repeats `cause` until each of `alerts` has been seen firing.
     pub fn fires(
         &mut self,
         seconds: u64,
@@ -101,7 +101,7 @@ impl Scene {
         })
     }
 
-    /// Waits until the query gives something, and does `cause` meanwhile.
+    /// Repeats `cause` until the query returns data.
     pub fn shows(
         &mut self,
         seconds: u64,
@@ -130,7 +130,7 @@ impl Scene {
         }
     }
 
-    /// Crosses off what fires now.
+    /// Removes the alerts that are firing now from `unseen`.
     fn look(&mut self) -> Result<()> {
         for rule in self.prometheus.client().alerts()? {
             ensure!(rule["health"] == "ok" || rule["health"] == "unknown", "{rule:#}");
@@ -146,8 +146,8 @@ impl Scene {
     }
 }
 
-/// The alerts as they are, but for how long they wait, how far they look back, ages of days, and a number of entries
-/// that takes a slow machine minutes.
+/// Returns the alert rules, adjusted to fire within a test: shorter `for` durations, ranges and ages, and a lower entry count, which would
+/// otherwise take a slow machine minutes to reach.
 pub fn hurried() -> String {
     let mut rules = text("grafana/alerts/duramen.yaml");
     for (patient, hurried) in [
@@ -170,12 +170,12 @@ pub fn hurried() -> String {
     rules
 }
 
-/// Where a stream's records of a node are.
+/// Returns the URL of a stream's records on a node.
 pub fn records(node: &NodeProcess, stream: &str) -> String {
     format!("{}/v1/tenants/default/streams/{stream}/records", node.client_url())
 }
 
-/// The status of an append.
+/// Appends a record and returns the HTTP status.
 pub fn append(to: &str, value: &str) -> Result<u16> {
     Ok(agent().post(to).content_type("text/plain").send(value)?.status().as_u16())
 }

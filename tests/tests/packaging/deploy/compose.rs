@@ -1,5 +1,5 @@
-//! `compose.yaml` and the files that add to it, checked as files and run as plain processes: the same environment, commands and
-//! configuration, on other ports.
+//! Checks `compose.yaml` and its override files statically, and runs their services as plain processes with the same environment, commands
+//! and configuration, on other ports.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::{check_command, check_variable, text, workspace};
 
-/// The file as JSON; `None` where there is no parser for it.
+/// Parses a YAML file into JSON. Returns `None` if no parser is available.
 fn yaml(path: &Path) -> Result<Option<Value>> {
     let Some(python) = python()? else { return Ok(None) };
     let script = "import json, sys, yaml; print(json.dumps(yaml.safe_load(open(sys.argv[1]))))";
@@ -49,7 +49,7 @@ fn every_path_port_and_variable_of_it_exists() -> Result<()> {
                         name.starts_with("DURAMEN_LISTEN__") && address == &format!("0.0.0.0:{inside}")
                     })
                 }
-                // Their own defaults.
+                // Their default ports.
                 "prometheus" => inside == "9090",
                 "grafana" => inside == "3000",
                 _ => false,
@@ -99,10 +99,10 @@ fn every_path_port_and_variable_of_it_exists() -> Result<()> {
     Ok(())
 }
 
-/// What a container is told of an address, and what a process on this machine is told in its place.
+/// Pairs of a container address and the local address that replaces it.
 type Addresses = [(String, String)];
 
-/// A free port of this machine for each of the containers' addresses.
+/// Maps each container address to a free local port.
 fn on_this_machine(addresses: impl IntoIterator<Item = String>) -> Result<Vec<(String, String)>> {
     addresses.into_iter().map(|from| Ok((from, free_addresses::<1>()?[0].to_string()))).collect()
 }
@@ -111,7 +111,8 @@ fn replaced(text: &str, addresses: &Addresses) -> String {
     addresses.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to))
 }
 
-/// The store: the same command line in a shell, with its data and port elsewhere. `None` where there is no MinIO, which was said.
+/// Starts MinIO with the file's command line, but a different data directory and port. Prints a notice and returns `None` if MinIO is
+/// unavailable.
 fn store(services: &Value, directory: &Path, address: &str) -> Result<Option<Process>> {
     let Some(minio) = tool("bash")?
         .and_then(|bash| run(Command::new(bash).arg(workspace().join("tests/minio/build"))).ok())
@@ -135,13 +136,13 @@ fn store(services: &Value, directory: &Path, address: &str) -> Result<Option<Pro
     }
     let mut minio = Process::start("minio", &mut command)?;
     minio.wait_until(Deadline::after_secs(60), || {
-        // What the file's health check asks. `health/ready` says yes before requests are taken.
+        // The same endpoint as the file's health check. `health/ready` succeeds before MinIO accepts requests.
         Ok(ureq::get(format!("http://{address}/minio/health/cluster")).call()?)
     })?;
     Ok(Some(minio))
 }
 
-/// A node: its environment, word for word but for addresses.
+/// Returns the settings for a node with the service's environment, in which only the addresses are replaced.
 fn node(environment: &Value, data: &Path, addresses: &Addresses) -> Result<NodeSettings> {
     let environment = environment.as_object().context("it has an environment")?;
     let settings = environment.iter().map(|(name, value)| {
@@ -151,7 +152,8 @@ fn node(environment: &Value, data: &Path, addresses: &Addresses) -> Result<NodeS
     Ok(settings.fold(NodeSettings::in_directory(data), |node, (name, value)| node.variable(name, &value)))
 }
 
-/// Prometheus: its file, beside the rules as they are mounted, with the nodes' addresses. It has to see as many nodes.
+/// Runs Prometheus with the configuration `file`, the rules as they are mounted and the local addresses, and waits until `nodes` nodes are
+/// up.
 fn prometheus_sees(
     nodes: usize,
     services: &Value,
@@ -240,7 +242,7 @@ fn the_secure_file_gives_the_node_a_certificate_and_prometheus_a_token() -> Resu
     Ok(())
 }
 
-/// What the second file changes and adds, as Compose puts the two together.
+/// Merges `compose.cluster.yaml` into `compose.yaml` as Compose does, and runs the result.
 #[test]
 fn three_nodes_of_the_second_file_are_one_log() -> Result<()> {
     let second = yaml(&workspace().join("deploy/docker/compose.cluster.yaml"))?;
@@ -288,7 +290,7 @@ fn three_nodes_of_the_second_file_are_one_log() -> Result<()> {
         }
         let own = ports.map(|port| (format!("0.0.0.0:{port}"), replaced(&format!("{name}:{port}"), &shared)));
         let addresses = [shared.as_slice(), &own].concat();
-        // Tests share their machine: an election must not be a matter of how busy it is.
+        // Tests share the machine, and its load must not trigger elections.
         let node = node(&environment, &directory.path().join(name), &addresses)?.set("cluster.lease", "1s");
         starting.push(std::thread::spawn(|| node.start()));
     }

@@ -1,4 +1,4 @@
-//! With `access_secret_arn`, nodes get certificates and their first token from Secrets Manager.
+//! With `access_secret_arn`, nodes get their certificates and bootstrap token from Secrets Manager.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,5 +1,5 @@
-//! The scripts that a new machine runs, with stand-ins for the programs that only a machine on AWS has: nothing else is on their path, and
-//! every file that they name is below a directory of the test.
+//! Runs the boot scripts of a new machine, with stubs for the programs that only exist on AWS. Their `PATH` holds only the tools listed
+//! here, and every path that they use is redirected into a test directory.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::user_data::user_data_files;
 use super::{Terraform, workspace};
 
-/// What a machine has that needs no stand-in.
+/// Tools that the scripts run without a stub.
 const REAL: [&str; 16] = [
     "bash",
     "cat",
@@ -46,23 +46,23 @@ const STAND_INS: [&str; 12] = [
     "systemctl",
     "systemd-sysusers",
 ];
-/// Where the scripts have their files.
+/// Path prefixes in the scripts that are redirected into the test directory.
 const PLACES: [&str; 7] =
     ["/dev/disk/", "/etc/", "/opt/aws/", "/run/", "/sys/class/net/", "/usr/bin", "/var/lib/duramen"];
 const PROGRAMS: [&str; 4] = ["duramen", "duramen-archiver", "duramen-restore", "duramenctl"];
 const VOLUME: &str = "nvme-Amazon_Elastic_Block_Store_vol0123456789abcdef0";
 
-/// Files of a node.
+/// Files that an earlier node left on the volume.
 const LEFT: [&str; 2] = ["/var/lib/duramen/LOCK", "/var/lib/duramen/wal/00000001"];
 
-/// A machine that was never started, and the volume that it gets.
+/// A simulated machine that has never booted, and its data volume.
 pub(crate) struct Machine {
     root: TempDir,
     script: String,
 }
 
 impl Machine {
-    /// `script` is what Terraform rendered; `volume` what is on the volume.
+    /// `script` is the boot script that Terraform rendered. `volume` describes the volume's contents, such as `blank` or `xfs`.
     pub(crate) fn new(script: &str, volume: &str) -> Result<Self> {
         let root = tempfile::Builder::new().prefix("duramen-boot-").tempdir()?;
         let at = |path: &str| root.path().join(path);
@@ -115,7 +115,7 @@ impl Machine {
         Ok(std::fs::write(self.at("state").join(name), value)?)
     }
 
-    /// Puts a package with programs of this version where it is fetched from; gives its sum.
+    /// Builds the package that the stubbed download returns, with binaries of this version. Returns its SHA-256 checksum.
     fn package(&self, version: &str) -> Result<String> {
         let folder = self.at("tmp/package");
         std::fs::create_dir_all(&folder)?;
@@ -128,7 +128,7 @@ impl Machine {
         Ok(sum.split(' ').next().unwrap_or_default().to_owned())
     }
 
-    /// Runs the script; gives whether it succeeded, what it said, and what it called, without pauses.
+    /// Runs the script. Returns whether it succeeded, its output, and its calls to stubs other than `sleep`.
     fn boot(&self) -> Result<(bool, String, Vec<String>)> {
         let calls = self.at("state/calls");
         std::fs::write(&calls, "")?;
@@ -154,7 +154,7 @@ impl Machine {
         Ok(calls)
     }
 
-    /// It must fail and say `parts`; gives what it called.
+    /// Runs the script, which must fail and print each of `parts`. Returns its calls to stubs.
     pub(crate) fn boot_badly(&self, parts: &[&str]) -> Result<Vec<String>> {
         let (succeeded, said, calls) = self.boot()?;
         ensure!(!succeeded, "it succeeds: {said}\n{calls:#?}");
@@ -164,7 +164,7 @@ impl Machine {
         Ok(calls)
     }
 
-    /// What a node had on its volume.
+    /// Creates the files that a node on an earlier machine left on the volume.
     fn leave_files_of_another_user(&self) -> Result<()> {
         std::fs::create_dir_all(self.at("/var/lib/duramen/wal"))?;
         for file in LEFT {
@@ -182,7 +182,7 @@ impl Machine {
         Ok(())
     }
 
-    /// The next call of this program, with this first argument, fails.
+    /// Makes the next matching stub call fail. `call` is a program name, optionally followed by `-` and its first argument.
     fn fail_once(&self, call: &str) -> Result<()> {
         self.set(&format!("fails-once-{call}"), "")
     }
@@ -192,12 +192,12 @@ impl Machine {
     }
 }
 
-/// How often one of `calls` begins with `start`.
+/// Counts the calls that begin with `start`.
 pub(crate) fn count(calls: &[String], start: &str) -> usize {
     calls.iter().filter(|call| call.starts_with(start)).count()
 }
 
-/// All of `starts` are called, in this order.
+/// Checks that `calls` contains a call with each prefix in `starts`, in this order.
 pub(crate) fn in_order(calls: &[String], starts: &[&str]) -> Result<()> {
     let mut rest = calls.iter();
     for start in starts {
@@ -206,7 +206,7 @@ pub(crate) fn in_order(calls: &[String], starts: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// What must not be done on a machine without its volume.
+/// Checks that nothing was formatted, mounted, started or given a new owner, as required on a machine without its volume.
 fn nothing_is_made(calls: &[String]) -> Result<()> {
     for start in ["mkfs", "mount ", "systemctl", "chown"] {
         ensure!(count(calls, start) == 0, "{start}: {calls:#?}");
@@ -214,7 +214,7 @@ fn nothing_is_made(calls: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// The boot script of the machines of a launch template.
+/// Returns the boot script in a launch template's user data.
 pub(crate) fn rendered_boot(resources: &[Value], name: &str) -> Result<String> {
     user_data_files(resources, name)?.remove("/usr/local/sbin/duramen-boot").context("there is a boot script")
 }
@@ -242,7 +242,7 @@ fn a_virtual_machine_makes_a_file_system_once_and_keeps_what_is_on_its_volume() 
             "amazon-cloudwatch-agent-ctl -a fetch-config -m ec2 -s -c file:/etc/duramen/cloudwatch-agent.json",
             "systemctl enable duramen.service duramen-verify.timer duramen-verify-all.timer",
             "systemctl start --no-block duramen.service duramen-verify.timer duramen-verify-all.timer",
-            // Nobody starts the node a second time, which a person may have stopped to rebuild its directory.
+            // A reboot must not start the node again: an operator may have stopped it to rebuild its data directory.
             "systemctl disable duramen-boot.service",
         ],
     )?;
@@ -254,7 +254,7 @@ fn a_virtual_machine_makes_a_file_system_once_and_keeps_what_is_on_its_volume() 
     }
     ensure!(std::fs::read_dir(first.at("tmp"))?.count() == 1, "the package's copy stays");
 
-    // Run again, with the programs and all the rest in their places.
+    // Run the script again, with everything already installed.
     let again = first.boot_well()?;
     for done in ["mkfs", "mount ", "aws ec2"] {
         ensure!(count(&again, done) == 0, "{done} again: {again:#?}");
@@ -262,8 +262,8 @@ fn a_virtual_machine_makes_a_file_system_once_and_keeps_what_is_on_its_volume() 
     in_order(&again, &["aws s3 cp", "systemctl start --no-block duramen.service"])?;
     ensure!(first.file("etc/fstab")? == table, "the table of file systems grows");
 
-    // The next machine: the volume comes free at the third attempt, and has a file system, whose files are of the user who had that name
-    // on the machine before.
+    // A replacement machine. The volume attaches at the third attempt and already has a file system, whose files belong to the previous
+    // machine's `duramen` user.
     let next = Machine::new(&script, "xfs")?;
     next.set("attached-after", "3")?;
     next.leave_files_of_another_user()?;
@@ -280,7 +280,7 @@ fn a_virtual_machine_without_its_volume_or_its_package_starts_nothing_and_says_w
     let without = Machine::new(&script, "blank")?;
     without.set("attached-after", "1000")?;
     let calls = without.boot_badly(&["there is no data volume vol-0123456789abcdef0", "VolumeInUse"])?;
-    // Ten minutes with its pauses.
+    // With the sleeps between attempts, this takes ten minutes.
     ensure!(count(&calls, "aws ec2 attach-volume") == 120, "{calls:#?}");
     nothing_is_made(&calls)?;
 
@@ -297,7 +297,7 @@ fn a_virtual_machine_without_its_volume_or_its_package_starts_nothing_and_says_w
     ensure!(count(&calls, "systemctl") == 0, "{calls:#?}");
     ensure!(!altered.at("usr/bin/duramen").exists(), "it is installed all the same");
 
-    // Whatever keeps the log on the machine: the node starts.
+    // The node starts even if its server log can't be shipped to CloudWatch.
     let silent = Machine::new(&script, "xfs")?;
     silent.set("install", "1")?;
     let (succeeded, said, calls) = silent.boot()?;
@@ -350,7 +350,7 @@ fn a_boot_that_failed_is_run_again_and_makes_nothing_twice() -> Result<()> {
         for call in failing.iter().filter(|call| script.contains("aws s3") || **call != "aws-s3") {
             machine.fail_once(call)?;
             if *call == "mountpoint--q" {
-                // This one asks: what fails is the mount after it.
+                // `mountpoint` is only a query, so fail the `mount` that follows it instead.
                 std::fs::remove_file(machine.at("state").join("fails-once-mountpoint--q"))?;
                 machine.fail_once("mount")?;
             }
@@ -378,7 +378,7 @@ fn a_machine_takes_its_task_only_with_its_volume() -> Result<()> {
     let script = rendered_boot(&terraform.apply("ecs", "acme-duramen")?, "machine")?;
     let device = format!("/dev/disk/by-id/{VOLUME}");
     let first = Machine::new(&script, "blank")?;
-    // The image of ECS comes without it.
+    // The ECS machine image doesn't include the AWS CLI.
     std::fs::remove_file(first.at("bin/aws"))?;
     let calls = first.boot_well()?;
     in_order(
@@ -393,7 +393,7 @@ fn a_machine_takes_its_task_only_with_its_volume() -> Result<()> {
         ],
     )?;
     ensure!(first.at("run/duramen-volume").exists(), "the agent waits for ever");
-    // Each start of the machine: all is there, and the agent is told so again.
+    // On each later boot everything is in place, and the script signals that to the ECS agent again.
     std::fs::remove_file(first.at("run/duramen-volume"))?;
     let again = first.boot_well()?;
     for done in ["mkfs", "mount ", "aws ec2", "dnf"] {
@@ -421,7 +421,7 @@ fn a_machine_takes_its_task_only_with_its_volume() -> Result<()> {
     Ok(())
 }
 
-/// The scripts go by what the real one ends with.
+/// The boot scripts rely on these exit codes of the real `blkid`.
 #[test]
 fn blkid_tells_a_blank_device_from_one_with_something_on_it() -> Result<()> {
     let (Some(blkid), Some(mkfs)) = (tool("blkid")?, tool("mkfs.ext4")?) else { return Ok(()) };
@@ -432,7 +432,7 @@ fn blkid_tells_a_blank_device_from_one_with_something_on_it() -> Result<()> {
     let device = directory.path().join("device");
     std::fs::File::create(&device)?.set_len(16 << 20)?;
     ensure!(code(&device)? == Some(2), "{:?}", code(&device)?);
-    // A table of partitions, of which the boot record's last two bytes tell.
+    // A partition table, recognised by the last two bytes of the boot record.
     let table = directory.path().join("table");
     let mut record = vec![0; 1 << 20];
     record[446..462].copy_from_slice(&[0, 0, 2, 0, 0x83, 0, 2, 0, 1, 0, 0, 0, 0xff, 7, 0, 0]);

@@ -1,5 +1,5 @@
-//! What CloudWatch watches is what a node says: alarms and dashboards name metrics that are documented, and so (as the test
-//! `observability::cloudwatch` has it) written, under the names that the node was given.
+//! Checks that CloudWatch alarms and dashboards use documented metrics, with the dimensions that the node is configured with. The tests in
+//! `observability::cloudwatch` check that a node emits the documented metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{Terraform, only, workspace};
 
-/// A metric of CloudWatch's, as an alarm or a widget names it, and how its values are put together.
+/// A CloudWatch metric and its statistic, as an alarm or a widget refers to them.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Watched {
     namespace: String,
@@ -29,7 +29,7 @@ fn list(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-/// What the alarms watch, each with its description.
+/// Returns the metrics that the alarms use, each with its alarm's description.
 fn of_alarms(resources: &[Value]) -> Vec<(Watched, String)> {
     let alarms = resources.iter().filter(|resource| resource["type"] == "aws_cloudwatch_metric_alarm");
     let mut watched = Vec::new();
@@ -51,7 +51,7 @@ fn of_alarms(resources: &[Value]) -> Vec<(Watched, String)> {
     watched
 }
 
-/// What the dashboard shows, and its queries of logs.
+/// Returns the dashboard's metrics and its log queries.
 fn of_dashboard(resources: &[Value]) -> Result<(Vec<Watched>, Vec<String>)> {
     let body = text(&only(resources, "aws_cloudwatch_dashboard", "this")?["dashboard_body"]);
     let body: Value = serde_json::from_str(&body).context("a dashboard is JSON")?;
@@ -80,7 +80,7 @@ fn of_dashboard(resources: &[Value]) -> Result<(Vec<Watched>, Vec<String>)> {
     Ok((watched, queries))
 }
 
-/// The metrics that a node without others writes for CloudWatch, with their units.
+/// Returns the CloudWatch metrics that a single node emits, with their units.
 fn documented() -> Result<BTreeMap<String, String>> {
     let page = std::fs::read_to_string(workspace().join("docs/METRICS.md"))?;
     let part = page.split("\n## CloudWatch\n").nth(1).context("the page has a part for CloudWatch")?;
@@ -100,7 +100,7 @@ fn anchors() -> Result<BTreeSet<String>> {
     Ok(headings.map(|heading| heading.to_lowercase().replace(' ', "-")).collect())
 }
 
-/// Every value of `DURAMEN_…` that the node of an example gets.
+/// Returns the environment of an example's node.
 fn environment(resources: &[Value], example: &str) -> Result<BTreeMap<String, String>> {
     if example == "ecs" {
         let task = only(resources, "aws_ecs_task_definition", "node")?;
@@ -142,7 +142,7 @@ fn alarms_and_dashboards_watch_what_the_node_writes() -> Result<()> {
             let unit = documented.get(&watched.metric);
             let unit = unit.with_context(|| format!("{example}: no node writes {}", watched.metric))?;
             ensure!(watched.dimensions == expected, "{example}: the node isn't {watched:?}");
-            // A count is of an interval, so several add up; everything else is a state or an extreme.
+            // Counts cover an interval, so they are summed. All other metrics are gauges or extremes.
             let of_an_interval = unit == "Count" || watched.metric.ends_with("_bytes");
             let adds_up = of_an_interval && !is_state(&watched.metric);
             ensure!((watched.statistic == "Sum") == adds_up, "{example}: {watched:?}, in {unit}");
@@ -154,7 +154,7 @@ fn alarms_and_dashboards_watch_what_the_node_writes() -> Result<()> {
     Ok(())
 }
 
-/// Whether a metric in a unit of counts says how things are now, and not what happened in an interval.
+/// Whether a metric with a count unit is a current value, and not a total over an interval.
 fn is_state(metric: &str) -> bool {
     metric.starts_with("archive_lag") || metric == "verification_findings"
 }

@@ -1,4 +1,4 @@
-//! Three nodes on virtual machines, which find each other by addresses that outlive their machines.
+//! Three nodes on virtual machines, which find each other by addresses that survive the replacement of a machine.
 
 use std::collections::BTreeSet;
 
@@ -12,13 +12,13 @@ use super::{Terraform, indexed, only};
 
 const NUMBERS: [&str; 3] = ["1", "2", "3"];
 
-/// What is made for one node, and for all of them.
+/// Returns the resources of one node, together with the shared ones.
 fn of_node(resources: &[Value], number: &str) -> Vec<Value> {
     let is_of_it = |resource: &&Value| resource["index"].as_str().is_none_or(|index| index == number);
     resources.iter().filter(is_of_it).cloned().collect()
 }
 
-/// The rules of the security group for the port of the nodes.
+/// Returns the security group rules that cover the peer port.
 fn of_peers<'a>(resources: &'a [Value], direction: &str) -> Vec<&'a Value> {
     let kind = format!("aws_vpc_security_group_{direction}_rule");
     let rules = resources.iter().filter(|rule| rule["type"] == kind.as_str()).map(|rule| &rule["values"]);
@@ -55,7 +55,7 @@ fn three_machines_are_alike_and_are_told_of_all_by_addresses_that_stay() -> Resu
             "node {number}"
         );
         machines.insert(environment);
-        // One archive, one verification.
+        // The nodes share one archive, so only one of them verifies it.
         let boot = files.remove("/usr/local/sbin/duramen-boot").context("it has a boot script")?;
         let verifies =
             boot.lines().any(|line| line.starts_with("systemctl ") && line.contains("-verify.timer"));
@@ -68,7 +68,7 @@ fn three_machines_are_alike_and_are_told_of_all_by_addresses_that_stay() -> Resu
     Ok(())
 }
 
-/// The nodes' port has no TLS and no tokens.
+/// The peer port has no TLS and no tokens.
 #[test]
 fn only_the_nodes_reach_the_port_of_the_nodes() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
@@ -88,7 +88,7 @@ fn only_the_nodes_reach_the_port_of_the_nodes() -> Result<()> {
     Ok(())
 }
 
-/// Nobody who has one node is made to have more, and a node that gets company keeps all that it has.
+/// A single node gets no cluster resources, and adding nodes later destroys none of its resources.
 #[test]
 fn a_lone_node_has_nothing_of_a_cluster_and_grows_into_one_without_losing_anything() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
@@ -122,7 +122,7 @@ fn a_machine_of_a_cluster_takes_the_address_of_the_one_before_it() -> Result<()>
     let calls = machine.boot_well()?;
     in_order(&calls, &["mount /var/lib/duramen", attach, "systemctl start --no-block duramen.service"])?;
     ensure!(count(&calls, attach) == 3, "{calls:#?}");
-    // A second run finds it in its place.
+    // A second run finds the interface already attached.
     ensure!(count(&machine.boot_well()?, attach) == 0, "it is attached twice");
 
     let without = Machine::new(&script, "xfs")?;

@@ -1,4 +1,4 @@
-//! What the READMEs of the examples say to do, done with a made-up AWS.
+//! Follows the instructions in the examples' READMEs against the fake AWS provider.
 
 use std::process::Command;
 
@@ -15,7 +15,7 @@ fn block(readme: &str, heading: &str) -> Result<String> {
     Ok(rest.split_once("\n```\n").with_context(|| format!("{heading} has no end"))?.0.to_owned())
 }
 
-/// Runs commands in the example's folder as a person would who says yes to everything.
+/// Runs commands in the example's directory, and approves every Terraform prompt.
 fn shell(terraform: &Terraform, example: &str, commands: &str) -> Result<String> {
     let bin = terraform.copy.path().join("bin");
     std::fs::create_dir_all(&bin)?;
@@ -42,7 +42,7 @@ fn an_example_is_built_and_removed_as_its_readme_says_and_the_log_is_kept() -> R
     for example in ["archive-only", "single-vm", "three-vms", "ecs"] {
         let readme =
             std::fs::read_to_string(workspace().join(format!("terraform/examples/{example}/README.md")))?;
-        // A sum that nobody has.
+        // A dummy checksum.
         let build = block(&readme, "Build")?.replace('…', &"a".repeat(64));
         let said = shell(&terraform, example, &build).with_context(|| example.to_owned())?;
         ensure!(said.contains("Apply complete!"), "{example}: {said}");
@@ -74,7 +74,7 @@ fn an_example_is_built_and_removed_as_its_readme_says_and_the_log_is_kept() -> R
     Ok(())
 }
 
-/// EC2 refuses a specification of tags that has none, when the autoscaling group starts a machine and not before.
+/// EC2 rejects a tag specification without tags, but only when the autoscaling group launches a machine. The examples set no user tags.
 #[test]
 fn a_launch_template_has_tags_for_all_that_it_tags_also_without_tags_of_the_users() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
@@ -90,7 +90,7 @@ fn a_launch_template_has_tags_for_all_that_it_tags_also_without_tags_of_the_user
             kinds.push(specification["resource_type"].as_str().unwrap_or_default());
         }
         ensure!(kinds == ["instance", "volume"], "{example}: {kinds:?}");
-        // The machine's role may attach what has this tag: the volume of its data, and no machine's first disk.
+        // The machine's role may attach any volume with this tag, so the data volume has it and root volumes must not.
         let disk = &specifications[1]["tags"];
         ensure!(disk["duramen:node"].is_null(), "{example}: {disk:#}");
     }

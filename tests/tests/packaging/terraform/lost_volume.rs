@@ -1,4 +1,4 @@
-//! What the READMEs say to do after the loss of a volume.
+//! Follows the READMEs' instructions for recovering from a lost volume.
 
 use std::process::Command;
 
@@ -28,7 +28,7 @@ fn a_volume_out_of_terraforms_hands_is_made_anew_and_one_in_them_is_never_replac
         ensure!(readme.contains(&forget), "{example}: the README says it otherwise than {forget}");
         terraform.run(example, &["state", "rm", VOLUME])?;
         let said = terraform.apply_with(example, bucket, &[])?;
-        // The made-up AWS answers some arguments otherwise than they were given, so there are changes too.
+        // The fake AWS returns some arguments with different values, so Terraform also reports changes.
         let end = said.lines().rfind(|line| line.starts_with("Apply complete!")).unwrap_or_default();
         ensure!(end.contains(" 1 added,") && end.ends_with(" 0 destroyed."), "{example}: {said}");
         ensure!(said.contains(&format!("# {VOLUME} will be created")), "{example}: {said}");
@@ -42,7 +42,7 @@ fn containers(task: &Value) -> Result<Value> {
     one(containers.as_array().context("containers are a list")?.iter().cloned(), "container")
 }
 
-/// The task that rebuilds a node's directory has the node's volume, role and machine, and words that the program takes.
+/// The hydrate task has the node's volume, role and placement, and arguments that `duramen-restore` accepts.
 #[test]
 fn a_task_hydrates_the_directory_that_the_node_then_finds() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
@@ -65,7 +65,7 @@ fn a_task_hydrates_the_directory_that_the_node_then_finds() -> Result<()> {
     ensure!(readme.contains(&format!("--service {service} ")), "the README doesn't stop {service}");
 
     ensure!(container["entryPoint"] == serde_json::json!(["/usr/bin/duramen-restore"]), "{container:#}");
-    // It gets as far as the archive, which isn't there.
+    // The command gets as far as opening the archive, which doesn't exist.
     let archive = tempfile::tempdir()?;
     let data = of_node["mountPoints"][0]["containerPath"].as_str().context("the volume is mounted")?;
     let to = archive.path().join("data");
@@ -84,7 +84,7 @@ fn a_task_hydrates_the_directory_that_the_node_then_finds() -> Result<()> {
     Ok(())
 }
 
-/// The command for a shell on a virtual machine, with the machine's environment: it rebuilds the directory of this node.
+/// In the machine's environment, the README's hydrate command rebuilds the directory of that machine's node.
 #[test]
 fn a_shell_on_the_machine_hydrates_the_directory_of_its_own_node() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
@@ -99,7 +99,7 @@ fn a_shell_on_the_machine_hydrates_the_directory_of_its_own_node() -> Result<()>
     let command = command.context("the README hydrates")?;
     let archive = tempfile::tempdir()?;
     let to = archive.path().join("data").display().to_string();
-    // It gets as far as the archive, which isn't there.
+    // The command gets as far as opening the archive, which doesn't exist.
     let program = programs()?.duramen_restore.display().to_string();
     let command = command.replace("duramen-restore", &program).replace("/var/lib/duramen", &to);
     let error = run(Command::new("sh")
@@ -112,7 +112,7 @@ fn a_shell_on_the_machine_hydrates_the_directory_of_its_own_node() -> Result<()>
     Ok(())
 }
 
-/// What verifies and restores is told of the branch of an earlier restore; the node, whose directory knows better, is not.
+/// The verify and restore tools are given the branch of an earlier restore. The node is not, because its data directory records its branch.
 #[test]
 fn the_branch_of_a_restore_is_for_what_restores_and_verifies_and_not_for_the_node() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
@@ -134,7 +134,7 @@ fn the_branch_of_a_restore_is_for_what_restores_and_verifies_and_not_for_the_nod
         ensure!(told.iter().all(|entry| entry["name"] == "DURAMEN_BRANCH"), "{task}: {container:#}");
     }
 
-    // A new node may be given a branch; one that was restored is not started with that of before.
+    // A new node may be configured with a branch, but a restored node must not start with the branch from before the restore.
     for (restore_branch, refusal) in
         [("back", None), (branch, Some("take it out of settings")), ("Back", Some("A branch's name"))]
     {

@@ -1,4 +1,4 @@
-//! Who reaches a node through the load balancer.
+//! Checks who can reach a node through the load balancer.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ fn let_in(resources: &[Value], port: u16) -> BTreeSet<&str> {
     rules.filter_map(|rule| rule["cidr_ipv4"].as_str()).collect()
 }
 
-/// Without the clients' own addresses the rules for clients would meet those of the load balancer.
+/// Without client IP preservation, the rules for clients would be matched against the load balancer's addresses.
 #[test]
 fn the_load_balancer_keeps_the_addresses_that_the_rules_are_about() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
@@ -23,7 +23,7 @@ fn the_load_balancer_keeps_the_addresses_that_the_rules_are_about() -> Result<()
     let group = only(&resources, "aws_lb_target_group", "clients")?;
     ensure!(group["target_type"] == "ip" && group["preserve_client_ip"] == "true", "{group:#}");
     ensure!(let_in(&resources, 7700) == BTreeSet::from(["10.0.0.0/8"]), "{:?}", let_in(&resources, 7700));
-    // Its health checks come from its own addresses, which are in the nodes' subnets.
+    // Health checks come from the load balancer's own addresses, which are in the nodes' subnets.
     ensure!(group["health_check"][0]["port"] == "7702", "{group:#}");
     let subnets = resources.iter().filter(|data| data["type"] == "aws_subnet");
     let subnets: BTreeSet<_> = subnets.filter_map(|subnet| subnet["values"]["cidr_block"].as_str()).collect();

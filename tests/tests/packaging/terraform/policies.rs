@@ -1,6 +1,6 @@
-//! The archive's policies, enforced by a MinIO: what each holder can do, and what not.
+//! Checks what each of the archive's IAM policies allows and denies, on a MinIO that enforces them.
 //!
-//! MinIO's policies know no `s3:if-none-match`. That condition is looked for in the text and then left out.
+//! MinIO doesn't support the `s3:if-none-match` condition, so the tests check that the policy has it and then remove it.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -15,11 +15,11 @@ use serde_json::Value;
 
 use super::{Terraform, only, workspace};
 
-/// Credentials that a policy limits.
+/// Temporary credentials that are limited by a policy.
 struct Session(Vec<(String, String)>);
 
 impl Session {
-    /// `None` where there is no Python to ask for them.
+    /// Returns `None` if there is no Python to request the credentials with.
     fn of(bucket: &Bucket, policy: &Value) -> Result<Option<Self>> {
         let Some(python) = python()? else { return Ok(None) };
         let mut child = Command::new(python)
@@ -35,7 +35,7 @@ impl Session {
         let text = String::from_utf8(output.stdout)?;
         let made =
             text.lines().filter_map(|line| line.split_once('=')).map(|(n, v)| (n.to_owned(), v.to_owned()));
-        // Those of the bucket first: the region stays, the keys are replaced.
+        // The bucket's variables come first, so that the region is kept and the keys are overridden.
         Ok(Some(Self(bucket.environment().into_iter().chain(made).collect())))
     }
 
@@ -64,7 +64,7 @@ impl Session {
     }
 }
 
-/// The policy as MinIO understands it.
+/// Returns the policy without the condition that MinIO doesn't support.
 fn for_minio(resources: &[Value], name: &str) -> Result<Value> {
     let text = only(resources, "aws_iam_policy", name)?["policy"].as_str().context("a policy is text")?;
     let mut policy: Value = serde_json::from_str(text)?;
@@ -94,7 +94,7 @@ fn refused<T>(what: &str, result: Result<T>) -> Result<()> {
     }
 }
 
-/// For each example, what its roles have by the name of the attachment: the role, and the policy of the archive.
+/// Each expected row is the name of an attachment, its role and its archive policy.
 #[test]
 fn each_role_has_the_policy_of_its_work_and_no_other() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
@@ -111,7 +111,7 @@ fn each_role_has_the_policy_of_its_work_and_no_other() -> Result<()> {
             );
             ensure!(attached["role"] == only(&resources, "aws_iam_role", role)?["name"], "{attached:#}");
         }
-        // Nobody may delete, but by an attachment that somebody makes on purpose.
+        // No role may delete unless someone deliberately attaches the expiry policy.
         let expiry = &only(&resources, "aws_iam_policy", "expiry")?["arn"];
         let given = resources.iter().filter(|resource| resource["type"] == "aws_iam_role_policy_attachment");
         let given = given.filter(|resource| &resource["values"]["policy_arn"] == expiry).count();
@@ -159,7 +159,7 @@ async fn a_machine_may_fetch_its_package_and_nothing_beside_it() -> Result<()> {
     let resources = terraform.resources("single-vm")?;
     let text = only(&resources, "aws_iam_role_policy", "boot")?["policy"].as_str().context("it is text")?;
     let mut policy: Value = serde_json::from_str(text)?;
-    // What MinIO knows of it.
+    // Keep only the statements that MinIO supports.
     let statements = policy["Statement"].as_array_mut().context("a policy has statements")?;
     statements
         .retain(|statement| statement["Action"].as_str().is_some_and(|action| action.starts_with("s3:")));
@@ -193,7 +193,7 @@ async fn a_node_can_append_and_archive_but_not_delete_and_a_reader_can_only_read
         return Ok(());
     };
 
-    // A node with nothing but its policy: it starts, archives, reads back, restarts, and says that it may not delete.
+    // With only its own policy, a node starts, archives, reads back and restarts, and reports that it may not delete.
     let directory = tempfile::tempdir()?;
     let mut settings = NodeSettings::in_directory(directory.path())
         .archive_in(&bucket, "duramen")
@@ -220,7 +220,7 @@ async fn a_node_can_append_and_archive_but_not_delete_and_a_reader_can_only_read
     let elsewhere = Path::from("elsewhere/object");
     refused("writing beside the archive", mine.put(&elsewhere, "x".into()).await.map_err(Into::into))?;
 
-    // Who only reads: everything that changes nothing works, a branch is refused.
+    // A reader can run every read-only command, but can't create a branch.
     for arguments in [
         &["list"] as &[_],
         &["plan", "--latest"],
@@ -233,7 +233,7 @@ async fn a_node_can_append_and_archive_but_not_delete_and_a_reader_can_only_read
     refused("a reader's branch", reader.restore(&bucket, &["branch", "mine", "--latest"]))?;
     refused("a reader's delete", reader.store(&bucket)?.delete(&identity).await.map_err(Into::into))?;
 
-    // Who verifies reads everything and records what it found, and goes on from there the next time.
+    // A verifier reads everything and stores its report. The next run resumes from that report.
     verifier.restore(&bucket, &["verify", "--full", "--since"])?;
     let of_verdicts = Path::from("duramen/verdicts");
     let verdicts: Vec<_> = bucket.store().list(Some(&of_verdicts)).try_collect().await?;
@@ -243,7 +243,7 @@ async fn a_node_can_append_and_archive_but_not_delete_and_a_reader_can_only_read
     let store = verifier.store(&bucket)?;
     refused("a verifier's delete", store.delete(&verdicts[0].location).await.map_err(Into::into))?;
 
-    // Once the archive expires, readers place holds.
+    // Once expiry is in use, readers place holds.
     let expire = duramen_tests::Tool::archiver(&bucket.archive_url("duramen"))?
         .bucket(&bucket)
         .line("expire --window 30d --delete --yes");
@@ -256,7 +256,7 @@ async fn a_node_can_append_and_archive_but_not_delete_and_a_reader_can_only_read
     let holds = bucket.store().list(Some(&Path::from("duramen/holds"))).try_collect::<Vec<_>>().await?;
     ensure!(holds.len() == 4, "two are of the branches that were refused: {holds:?}");
 
-    // Who expires deletes, inside the archive only.
+    // The expiry role can delete, but only inside the archive.
     let theirs = expiry.store(&bucket)?;
     let probe = Path::from("duramen/checks/00000000-0000-4000-8000-000000000000");
     mine.put(&probe, "x".into()).await?;

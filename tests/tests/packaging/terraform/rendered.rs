@@ -1,4 +1,4 @@
-//! What the modules render: cloud-init, scripts, units, a task definition.
+//! Checks the files that the modules render: cloud-init configuration, scripts, systemd units and task definitions.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,7 +20,7 @@ fn shellcheck(directory: &Path, name: &str, script: &str) -> Result<()> {
     Ok(())
 }
 
-/// A node takes these variables as its settings.
+/// Checks that a node accepts these variables, and that each of them sets a setting.
 pub(crate) fn settings_are_taken(environment: &BTreeMap<String, String>) -> Result<()> {
     let mut command = Command::new(&programs()?.duramen);
     command.args(["serve", "--validate", "--config"]).arg(workspace().join("deploy/duramen.toml"));
@@ -36,7 +36,7 @@ pub(crate) fn settings_are_taken(environment: &BTreeMap<String, String>) -> Resu
     Ok(())
 }
 
-/// The unit passes systemd's check with this program in place of the one that it names.
+/// Runs `systemd-analyze verify` on the unit, with the executable `program.0` replaced by `program.1`.
 fn unit_is_accepted(directory: &Path, name: &str, unit: &str, program: (&str, &str)) -> Result<()> {
     let Some(systemd) = tool("systemd-analyze")? else { return Ok(()) };
     let file = directory.join(name);
@@ -46,7 +46,7 @@ fn unit_is_accepted(directory: &Path, name: &str, unit: &str, program: (&str, &s
     Ok(())
 }
 
-/// It is accepted and hardened.
+/// Checks that systemd accepts the unit and rates it as hardened.
 fn unit_is_valid(directory: &Path, name: &str, unit: &str, program: (&str, &str)) -> Result<()> {
     unit_is_accepted(directory, name, unit, program)?;
     let Some(systemd) = tool("systemd-analyze")? else { return Ok(()) };
@@ -56,7 +56,7 @@ fn unit_is_valid(directory: &Path, name: &str, unit: &str, program: (&str, &str)
     Ok(())
 }
 
-/// What brings a virtual machine's log to CloudWatch: the copy of the journal, the agent's settings, and leave to write.
+/// Checks the three parts that ship a VM's server log to CloudWatch: the journal copy, the agent's settings and the write permission.
 #[test]
 fn a_virtual_machines_journal_goes_to_the_log_group() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
@@ -87,7 +87,7 @@ fn a_virtual_machines_journal_goes_to_the_log_group() -> Result<()> {
     ensure!(collected["log_group_name"] == group["name"], "{collected:#}");
     let boot = file("/usr/local/sbin/duramen-boot")?;
     ensure!(boot.contains("-c file:/etc/duramen/cloudwatch-agent.json"), "the agent reads nothing:\n{boot}");
-    // What keeps the node from starting is in the log group too; what keeps the agent from it doesn't stop the node.
+    // Shipping starts first, so that the node's startup errors reach the log group. A failing agent doesn't stop the node.
     let shipping = boot.find("\nship || ").context("a failing agent would end the script")?;
     let node = boot.find("start --no-block duramen.service").context("the node is started")?;
     ensure!(
@@ -106,13 +106,13 @@ fn a_virtual_machines_journal_goes_to_the_log_group() -> Result<()> {
     Ok(())
 }
 
-/// The copy of the journal with a journal of a few lines, of which each look gives those that are new.
+/// Runs the journal copy script against a stub that returns only the new lines on each call.
 #[test]
 fn the_copy_of_the_journal_has_every_line_once_and_is_moved_when_it_is_long() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let logs = directory.path().join("logs");
     std::fs::create_dir(&logs)?;
-    // In place of the journal: one more line for each look, and the number of lines given so far as the cursor.
+    // The `journalctl` stub prints one new line per call. Its cursor is the number of lines printed so far.
     let stub = r#"#!/bin/bash
 for word in "$@"; do case $word in --cursor-file=*) cursor=${word#*=};; esac; done
 count=$(($(cat "$cursor" 2>/dev/null || echo 0) + 1))
@@ -121,7 +121,7 @@ echo "$count" >"$cursor"
 [ "$count" -lt 5 ] || kill "$PPID"
 "#;
     let script = std::fs::read_to_string(workspace().join("terraform/modules/vm/templates/journal.sh"))?;
-    // The test waits for nothing, and a line is long.
+    // Remove the sleep, and rotate after a few lines.
     ensure!(script.contains("$((64 << 20))") && script.contains("sleep 5"), "{script}");
     let script = script.replace("$((64 << 20))", "20").replace("sleep 5", ":");
     for (name, text) in [("journalctl", stub), ("copy", script.as_str())] {
@@ -131,14 +131,14 @@ echo "$count" >"$cursor"
     }
     let path = format!("{}:{}", directory.path().display(), std::env::var("PATH").unwrap_or_default());
     let mut copy = Command::new(directory.path().join("copy"));
-    // It ends by the signal.
+    // The stub kills the script.
     let ended = copy.env("PATH", path).env("LOGS_DIRECTORY", &logs).status()?;
     ensure!(!ended.success(), "it goes on for ever");
     let read = |name: &str| std::fs::read_to_string(logs.join(name));
     let (moved, rest) = (read("node.log.1")?, read("node.log")?);
     ensure!(moved == "line 1\nline 2\nline 3\n" && rest == "line 4\nline 5\n", "{moved:?} and {rest:?}");
 
-    // The real one has these options.
+    // The real `journalctl` has the options that the script uses.
     let Some(journalctl) = tool("journalctl")? else { return Ok(()) };
     let help = run(Command::new(journalctl).arg("--help"))?;
     for option in ["--quiet", "--no-pager", "--output=", "--unit=", "--cursor-file="] {
@@ -147,7 +147,7 @@ echo "$count" >"$cursor"
     Ok(())
 }
 
-/// The archive is verified once a week by a task that the programs and policies know.
+/// A weekly task verifies the archive, with a command that the binary accepts and the matching policies.
 #[test]
 fn a_schedule_starts_a_verification_with_leave_to_read_and_to_record() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
@@ -165,7 +165,7 @@ fn a_schedule_starts_a_verification_with_leave_to_read_and_to_record() -> Result
         program == "/usr/bin/duramen-restore" && dockerfile.contains("target/release/duramen-restore"),
         "{program}"
     );
-    // The program takes these words and variables: it gets as far as the archive, which isn't there.
+    // The binary accepts these arguments and variables: it gets as far as opening the archive, which doesn't exist.
     let archive = tempfile::tempdir()?;
     let mut verify = Command::new(&programs()?.duramen_restore);
     verify.args(words(&container["command"]));
@@ -175,14 +175,14 @@ fn a_schedule_starts_a_verification_with_leave_to_read_and_to_record() -> Result
     let url = format!("file://{}", archive.path().display());
     let error = run(verify.env("DURAMEN_ARCHIVE", url)).expect_err("there is no archive");
     ensure!(format!("{error:#}").contains("archive.json"), "{error:#}");
-    // As the timer of a virtual machine does it.
+    // It is the same command that a VM's timer runs.
     let unit = std::fs::read_to_string(workspace().join("deploy/systemd/duramen-verify.service"))?;
     let line = format!("ExecStart={program} {}\n", words(&container["command"]).join(" "));
     ensure!(unit.contains(&line), "{unit}");
 
     let schedule = indexed(&resources, "aws_scheduler_schedule", "verify", "weekly")?;
     let target = &schedule["target"][0];
-    // Monthly the same task with the words of the other timer's service.
+    // The monthly schedule runs the same task with the arguments of `duramen-verify-all.service`.
     let monthly = indexed(&resources, "aws_scheduler_schedule", "verify", "monthly")?;
     ensure!(
         schedule["name"] != monthly["name"] && target["input"].as_str().is_none_or(str::is_empty),
@@ -209,7 +209,7 @@ fn a_schedule_starts_a_verification_with_leave_to_read_and_to_record() -> Result
     let attached = only(&resources, "aws_iam_role_policy_attachment", "verify")?;
     ensure!(attached["policy_arn"] == only(&resources, "aws_iam_policy", "verify")?["arn"], "{attached:#}");
     ensure!(attached["role"] == only(&resources, "aws_iam_role", "verify")?["name"], "{attached:#}");
-    // What the schedule may: start this task, and give it the two roles that it has.
+    // The scheduler may only start this task and pass it its two roles.
     let policy =
         only(&resources, "aws_iam_role_policy", "scheduler")?["policy"].as_str().context("it is text")?;
     let policy: Value = serde_json::from_str(policy)?;
@@ -244,12 +244,12 @@ fn machines_get_a_valid_cloud_config_and_virtual_ones_the_units_of_the_package()
         std::fs::write(&file, user_data(&resources, name)?)?;
         let said = run(Command::new(&cloud_init).args(["schema", "--config-file"]).arg(&file))?;
         ensure!(said.contains("Valid"), "{said}");
-        // For YAML, which cloud-init reads, it is the same as for JSON.
+        // cloud-init parses the file as YAML, which must give the same result as JSON.
         let script = "import json, sys, yaml; print(json.dumps(yaml.safe_load(open(sys.argv[1]))))";
         let config: Value =
             serde_json::from_str(&run(Command::new(&python).args(["-c", script]).arg(&file))?)?;
         ensure!(config == cloud_config(&resources, name)?, "{config:#}");
-        // What tries the boot until it succeeds, also after a restart in the middle of it.
+        // A unit retries the boot script until it succeeds, also after a reboot in the middle.
         let runs = serde_json::json!([
             ["systemctl", "daemon-reload"],
             ["systemctl", "enable", "--now", "--no-block", "duramen-boot.service"]
@@ -318,7 +318,7 @@ fn a_task_has_settings_that_a_node_takes_and_time_to_stop() -> Result<()> {
     settings_are_taken(
         &environment.iter().map(|entry| (text(&entry["name"]), text(&entry["value"]))).collect(),
     )?;
-    // Requests under way, and then the archiver, may take shutdown.timeout each: 30 s by default.
+    // In-flight requests and then the archiver may each take up to `shutdown.timeout`, which is 30 s by default.
     ensure!(container["stopTimeout"].as_u64().is_some_and(|seconds| seconds >= 75), "{container:#}");
     let dockerfile = std::fs::read_to_string(workspace().join("deploy/docker/Dockerfile"))?;
     let check: Vec<_> =
@@ -345,7 +345,7 @@ fn a_task_has_settings_that_a_node_takes_and_time_to_stop() -> Result<()> {
     ] {
         ensure!(agent.lines().any(|found| found == line), "no {line} in {agent}");
     }
-    // Not even after a restart does the agent take a task before the volume is there.
+    // Even after a reboot, the agent doesn't accept a task before the volume is mounted.
     let waits = file("/etc/systemd/system/ecs.service.d/duramen.conf")?;
     ensure!(waits.contains("ConditionPathExists=/run/duramen-volume\n"), "{waits}");
     ensure!(

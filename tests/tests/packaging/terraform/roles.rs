@@ -1,4 +1,4 @@
-//! What machines and tasks may beside the archive: exactly what they do.
+//! Checks that, outside the archive, machines and tasks have exactly the permissions that they need.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -14,12 +14,12 @@ fn statements(resources: &[Value], name: &str) -> Result<Vec<Value>> {
     Ok(policy["Statement"].as_array().context("it has statements")?.clone())
 }
 
-/// The one statement with this name.
+/// Returns the only statement with this `Sid`.
 fn statement(statements: &[Value], sid: &str) -> Result<Value> {
     one(statements.iter().filter(|statement| statement["Sid"] == sid).cloned(), sid)
 }
 
-/// `duramen-test` is another cluster than `duramen`, whose machines can't take its volumes.
+/// The match must be exact: machines of cluster `duramen` must not be able to attach the volumes of cluster `duramen-test`.
 #[test]
 fn a_machine_attaches_the_volumes_of_its_own_cluster_alone() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
@@ -34,7 +34,7 @@ fn a_machine_attaches_the_volumes_of_its_own_cluster_alone() -> Result<()> {
     Ok(())
 }
 
-/// Whoever attaches an encrypted volume needs its key, and what EC2 does with the key for it.
+/// Attaching an encrypted volume needs a grant on its key, and permission for the key operations that EC2 performs for the caller.
 #[test]
 fn a_machine_may_use_the_key_of_its_volume_through_ec2_and_no_other() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
@@ -69,7 +69,7 @@ fn container(resources: &[Value], task: &str) -> Result<Value> {
     one(containers.as_array().context("containers are a list")?.iter().cloned(), "container")
 }
 
-/// ECS reads the secrets for every task that works with the archive, by the secrets' own ARNs and with their keys.
+/// For every task that uses the archive, ECS may read the secrets, by their base ARNs, and decrypt them with their keys.
 #[test]
 fn every_task_has_the_secrets_and_ecs_may_read_them() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! What a new machine is given to start with, and what is read out of it there.
+//! Checks the user data of a new machine, and how the machine parses it.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -10,10 +10,11 @@ use serde_json::Value;
 use super::variables::unframed;
 use super::{Terraform, only};
 
-/// EC2 takes no more, before Base64.
+/// EC2's limit on user data, before Base64 encoding.
 const LONGEST: usize = 16 << 10;
 
-/// What a command makes of a text. base64(1) and gzip(1) are everywhere, and no test needs a library for two calls.
+/// Pipes `text` through a command and returns its output. base64(1) and gzip(1) are available everywhere, so the tests need no library for
+/// them.
 fn through(command: &[&str], text: &str) -> Result<String> {
     let mut child = Command::new(command[0])
         .args(&command[1..])
@@ -24,21 +25,21 @@ fn through(command: &[&str], text: &str) -> Result<String> {
     Ok(String::from_utf8(child.wait_with_output()?.stdout)?)
 }
 
-/// How long what is given to EC2 is, before Base64.
+/// Returns the size of the user data in bytes, before Base64 encoding.
 fn length(resources: &[Value], name: &str) -> Result<usize> {
     let given = only(resources, "aws_launch_template", name)?["user_data"].clone();
     let base64 = given.as_str().context("it is text")?;
     Ok(base64.trim_end_matches('=').len() * 3 / 4)
 }
 
-/// What a machine of the launch template with this name gets, as cloud-init reads it.
+/// Returns the decoded user data of the launch template with this name, as cloud-init reads it.
 pub(crate) fn user_data(resources: &[Value], name: &str) -> Result<String> {
     let given = only(resources, "aws_launch_template", name)?["user_data"].clone();
-    // cloud-init takes what is compressed as it does what isn't.
+    // cloud-init accepts both compressed and uncompressed data.
     through(&["sh", "-c", "base64 --decode | gzip -dcf"], given.as_str().context("it is text")?)
 }
 
-/// The cloud-config in it: JSON below a line that says what it is.
+/// Parses the user data, which is a `#cloud-config` line followed by JSON.
 pub(crate) fn cloud_config(resources: &[Value], name: &str) -> Result<Value> {
     let text = user_data(resources, name)?;
     let json = text.strip_prefix("#cloud-config\n").with_context(|| format!("no cloud-config: {text}"))?;
@@ -56,14 +57,14 @@ pub(crate) fn user_data_files(resources: &[Value], name: &str) -> Result<BTreeMa
     Ok(files)
 }
 
-/// What a shell has after it read the file, of what is in the file.
+/// Sources an environment file in a shell, and returns the resulting values of the variables that it names.
 pub(crate) fn sourced(environment: &str) -> Result<BTreeMap<String, String>> {
     let names: Vec<_> =
         environment.lines().filter_map(|line| line.split_once('=')).map(|(name, _)| name).collect();
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("duramen.env");
     std::fs::write(&file, environment)?;
-    // Where it would execute something, that has nothing to work on.
+    // Run with an empty environment in a temporary directory, in case the file executes a command.
     let said = run(Command::new("env")
         .args(["-i", "/bin/sh", "-euc", "set -a; . ./duramen.env; set +a; exec /usr/bin/env -0"])
         .current_dir(directory.path()))?;
@@ -74,7 +75,7 @@ pub(crate) fn sourced(environment: &str) -> Result<BTreeMap<String, String>> {
     Ok(all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
 }
 
-/// Values that mean something to a shell or to systemd.
+/// Values with characters that are special to a shell or to systemd.
 const STRANGE: [(&str, &str); 9] = [
     ("archive.snapshot_schedule", "0 0 * * * *"),
     ("strange.spaces", "between  and after  "),
@@ -87,8 +88,8 @@ const STRANGE: [(&str, &str); 9] = [
     ("strange.rest", "#no comment !! ~ é * ? [a] {b,c} <in >out ="),
 ];
 
-/// Whether systemd takes this value for the variable, in the file by which it tells what system this is: its files of environment variables
-/// have the same reader.
+/// Whether systemd reads `value` for the variable `name` in `file`. The file is passed as os-release, for which systemd uses the same
+/// parser as for environment files.
 fn systemd_reads(file: &std::path::Path, name: &str, value: &str) -> Result<Option<bool>> {
     let Some(systemd) = tool("systemd-analyze")? else { return Ok(None) };
     let quoted = value.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%");
@@ -104,7 +105,7 @@ fn systemd_reads(file: &std::path::Path, name: &str, value: &str) -> Result<Opti
 fn a_shell_and_systemd_read_each_setting_as_it_was_written() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let settings = STRANGE.map(|(key, value)| {
-        // As Terraform writes a text.
+        // Quote the value as a Terraform string.
         let text = Value::from(value).to_string().replace("${", "$${").replace("%{", "%%{");
         format!("\"{key}\" = {text}")
     });
@@ -136,7 +137,7 @@ fn a_shell_and_systemd_read_each_setting_as_it_was_written() -> Result<()> {
     Ok(())
 }
 
-/// A setting of which nothing can be left out: each is another sequence of digits.
+/// Returns `count` settings that compress badly, because each has a different sequence of digits.
 fn settings(count: u32) -> String {
     let settings: Vec<_> = (0..count)
         .map(|number| {
@@ -172,11 +173,11 @@ fn what_a_machine_is_given_fits_also_with_long_names_and_many_settings() -> Resu
         }
         terraform.apply_with(example, &bucket, &options)?;
         let length = length(&terraform.resources(example)?, name)?;
-        // Something is left for what is added to the units.
+        // Leave headroom for additions to the units.
         ensure!(length < LONGEST * 3 / 4, "{example}: {length} of {LONGEST} bytes");
         println!("{example}: {length} of {LONGEST} bytes");
     }
-    // Settings of which a machine can't be told are refused before it is made.
+    // Settings that don't fit in the user data are rejected before the machine is created.
     let terraform = Terraform::find()?.context("it was there")?;
     terraform.give_node("single-vm", &settings(400))?;
     let error = terraform.apply("single-vm", "acme-duramen").err().context("EC2 would refuse it")?;
@@ -185,7 +186,7 @@ fn what_a_machine_is_given_fits_also_with_long_names_and_many_settings() -> Resu
     Ok(())
 }
 
-/// What stops a node waits as long as the node may take: twice `shutdown.timeout`, and some.
+/// systemd and ECS wait as long as a node may take to stop: twice `shutdown.timeout`, plus a margin.
 #[test]
 fn a_longer_shutdown_gets_the_time_that_it_takes() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };

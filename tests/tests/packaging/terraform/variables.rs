@@ -1,10 +1,10 @@
-//! What variables refuse: a wrong value is told of before anything is made.
+//! Checks that variable validation rejects invalid values before any resource is created.
 
 use anyhow::{Context, Result, ensure};
 
 use super::{Terraform, workspace};
 
-/// Variables that can hold nothing wrong, or nothing that could be told here.
+/// Whether a variable has no invalid values, or none that a validation could detect.
 fn needs_no_validation(name: &str, body: &str) -> bool {
     name == "tags" || body.contains("\n  type        = bool\n")
 }
@@ -36,7 +36,7 @@ fn every_variable_says_what_it_takes() -> Result<()> {
     Ok(())
 }
 
-/// Terraform's messages without the frame around them.
+/// Removes the box drawing around Terraform's messages, and joins their lines.
 pub(crate) fn unframed(said: &str) -> String {
     let lines = said.lines().map(|line| line.trim_start_matches(['│', '╷', '╵']).trim());
     lines.collect::<Vec<_>>().join(" ")
@@ -48,7 +48,7 @@ fn examples_refuse_values_that_aws_would_refuse_later() -> Result<()> {
     terraform.run("ecs", &["init", "-input=false", "-no-color"])?;
     for (wrong, says) in [
         ("name=Acme_Duramen", "lower-case letters, digits and hyphens"),
-        // Load balancers may not be called so.
+        // AWS doesn't allow these names for load balancers.
         ("name=acme-", "not ending with a hyphen"),
         ("name=internal-acme", "may not begin with internal-"),
         ("bucket_name=acme.duramen", "no dots"),
@@ -70,7 +70,7 @@ fn examples_refuse_values_that_aws_would_refuse_later() -> Result<()> {
 const POLICY: &str = "arn:aws:iam::123456789012:policy/acme";
 const GROUP: &str = "arn:aws:logs:eu-central-1:123456789012:log-group:/duramen/duramen";
 
-/// Values that a module takes, in Terraform's syntax.
+/// Returns valid values for a module's variables, in Terraform's syntax.
 fn right(module: &str) -> Vec<(&'static str, String)> {
     let policies = format!("{{ archive = \"{POLICY}\" }}");
     let group = format!("{{ name = \"/duramen/duramen\", arn = \"{GROUP}\" }}");
@@ -103,7 +103,7 @@ fn right(module: &str) -> Vec<(&'static str, String)> {
     }
 }
 
-/// For a module: wrong values of its variables, and what is said of each.
+/// Returns invalid values for a module's variables, each with a part of the expected error message.
 fn wrong(module: &str) -> Vec<(&'static str, String, &'static str)> {
     let group = |name: &str, arn: &str| format!("{{ name = \"{name}\", arn = \"{arn}\" }}");
     let text = |name, value: &str, says| (name, value.to_owned(), says);
@@ -190,7 +190,8 @@ fn modules_refuse_what_is_no_arn_and_what_would_break_a_script() -> Result<()> {
         let right = right(module);
         let right: Vec<_> = right.iter().map(|(name, value)| (*name, value.as_str())).collect();
         plan(&right).with_context(|| format!("{module} takes what is right"))?;
-        // All mistakes are told of at once, but a variable has one value: as many rounds as the most wrong values of one.
+        // Terraform reports all errors at once, but a variable can only have one value. Each round therefore tests one invalid value per
+        // variable.
         let wrong = wrong(module);
         let mut rest: Vec<_> = wrong.iter().collect();
         while !rest.is_empty() {
@@ -202,7 +203,7 @@ fn modules_refuse_what_is_no_arn_and_what_would_break_a_script() -> Result<()> {
                 }
                 !is_next
             });
-            // The last of several values for a variable counts.
+            // The last value for a variable wins.
             let values: Vec<_> = right
                 .iter()
                 .copied()

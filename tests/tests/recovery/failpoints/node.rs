@@ -1,4 +1,4 @@
-//! A node that is killed, with its archive in a bucket.
+//! Kills a node that archives to a bucket.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use duramen_failpoint::Point;
@@ -6,7 +6,7 @@ use duramen_tests::{Bucket, Deadline, Load, NodeSettings, Tool, Written, agent};
 
 use super::{Scene, WITHOUT, cases, check_said, killed_at, play};
 
-/// One stream is appended to with each acknowledgement.
+/// One stream for each acknowledgement level that is tested.
 const STREAMS: [(&str, &str); 2] = [("quick", "local"), ("sure", "archived")];
 
 fn settings(data: &std::path::Path, bucket: &Bucket, prefix: &str) -> NodeSettings {
@@ -21,16 +21,16 @@ fn settings(data: &std::path::Path, bucket: &Bucket, prefix: &str) -> NodeSettin
         .set("wal.reserve", "1MiB")
 }
 
-/// Asks for snapshots until there is no answer.
+/// Requests snapshots until the node stops responding.
 fn snapshot_until_killed(admin: &str) {
     let agent = agent();
     while agent.post(format!("{admin}/admin/snapshot")).send_empty().is_ok() {
-        // Each is of a later end only after an append.
+        // Leave time for an append, without which the next snapshot would not cover a later position.
         let _ = agent.get(format!("{admin}/health")).call();
     }
 }
 
-/// Has the node killed at the point, and gives what was appended to it.
+/// Runs a node until it exits at the failpoint, and returns the records that were appended to it.
 fn killed(settings: &NodeSettings, point: Point, scene: Scene) -> Result<Vec<Written>> {
     let (before, large) = match scene {
         Scene::Load { before, large } => (before, large),
@@ -50,7 +50,7 @@ fn killed(settings: &NodeSettings, point: Point, scene: Scene) -> Result<Vec<Wri
             scope.spawn(|| snapshot_until_killed(&admin));
         }
         let ended = node.process().wait(Deadline::after_secs(60));
-        // What waits for answers goes on only once there are none.
+        // The threads that wait for responses only finish once the node is gone.
         node.kill_9()?;
         Ok(ended)
     })?;
@@ -70,7 +70,7 @@ fn play_one(bucket: &Bucket, point: Point, scene: Scene) -> Result<()> {
     for written in &killed {
         written.check_node(&node.client_url()).context("after the restart")?;
     }
-    // It goes on, on both streams and in its archive.
+    // The node still accepts appends and archives them.
     let more = format!("{}/v1/tenants/default/streams/more/records?ack=archived", node.client_url());
     let flush = format!("{}/admin/archive/flush", node.admin_url());
     for url in [&more, &flush] {
@@ -85,7 +85,7 @@ fn play_one(bucket: &Bucket, point: Point, scene: Scene) -> Result<()> {
     let url = bucket.archive_url(point.name());
     let verify = || Tool::restore(&url).map(|tool| tool.bucket(bucket).line("verify --full"));
     verify()?.succeed()?;
-    // What the killed one left behind is no harm, and can be tidied up.
+    // Objects that the killed node left behind are harmless and can be deleted.
     let orphans = Tool::archiver(&url)?.bucket(bucket).line("orphans --delete --json").succeed()?;
     let left = matches!(point, Point::UploadCreated | Point::UploadVerified);
     if left && orphans.lines().all(|line| line.contains("\"keys\":[]")) {

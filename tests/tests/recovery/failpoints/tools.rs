@@ -1,4 +1,4 @@
-//! Programs that run to their end, killed on the way and run again.
+//! Kills the command-line tools partway through, and runs them again.
 
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
@@ -11,10 +11,10 @@ use super::{Scene, WITHOUT, cases, check_said, killed_at, play};
 
 const RECORDS: usize = 60;
 
-/// A stopped node's directory and the archive that it has, some of whose log is not archived.
+/// A stopped node's data directory and its archive. The end of the log is not archived.
 struct Base {
     directory: tempfile::TempDir,
-    /// What the node's stream holds, all of it and what is archived.
+    /// All records of the node's stream. `archived` is the archived part.
     whole: String,
     archived: String,
 }
@@ -80,13 +80,13 @@ impl Copied {
         Tool::restore(&self.url())
     }
 
-    /// Verifies a branch, and exports what its stream holds.
+    /// Verifies a branch and returns the export of its stream.
     fn checked(&self, branch: &str) -> Result<String> {
         self.restore()?.line("verify --full --branch").args([branch]).succeed()?;
         self.restore()?.line("export orders --latest --branch").args([branch]).succeed()
     }
 
-    /// The node starts on a directory, has these records, and goes on.
+    /// Checks that a node starts on the directory, has exactly `records`, and appends and archives a new record.
     fn check_starts(&self, data: &str, branch: &str, records: &str) -> Result<()> {
         let mut node = settings(&self.at(data), &self.at("archive")).set("archive.branch", branch).start()?;
         let read = Tool::ctl(&node)?.line("read orders --json").succeed()?;
@@ -100,7 +100,7 @@ impl Copied {
     }
 }
 
-/// Runs a tool that is killed at the point where it comes there after `before` times.
+/// Runs a tool that exits at `point` after passing it `before` times.
 fn killed(tool: &Tool, point: Point, before: u32) -> Result<Ran> {
     let ran = tool.clone().variable("FAILPOINTS", &killed_at(point, before)).run()?;
     check_said(point, &ran.stderr)?;
@@ -139,7 +139,7 @@ fn orphans(base: &Base, point: Point) -> Result<()> {
     copied.check_starts("data", "main", &base.whole)
 }
 
-/// The segments of the one shard that has several.
+/// Returns the segments of the only shard that has more than one.
 fn orders_segments(archive: &Path) -> Result<Vec<PathBuf>> {
     let mut most = Vec::new();
     for shard in std::fs::read_dir(archive.join("main"))? {
@@ -160,7 +160,7 @@ fn branch(base: &Base, point: Point) -> Result<()> {
     let said = branch.succeed()?;
     let exported = copied.checked("other")?;
     ensure!(exported == base.archived, "{said}: {exported}");
-    // The killed one's hold is left, and lapses by itself.
+    // The killed run's hold remains until it expires.
     let holds = copied.restore()?.line("hold list --json").succeed()?;
     ensure!(holds.matches("\"deadline\"").count() == 1, "{holds}");
     copied.check_starts("data", "main", &base.whole)
@@ -180,7 +180,7 @@ fn hydrate(base: &Base, point: Point) -> Result<()> {
         }
         hydrate.succeed()?;
     }
-    // It is finished, and says so.
+    // The restore is finished, so a further run is rejected.
     hydrate.fail(1, &["restored"])?;
     copied.check_starts("restored", "other", &base.archived)
 }
@@ -194,7 +194,7 @@ fn verify(base: &Base, point: Point) -> Result<()> {
 
 fn repair(base: &Base, point: Point) -> Result<()> {
     let copied = base.copied()?;
-    // A record that the archive has, in a frame that is known to be synced.
+    // Corrupt an archived record, in a frame that is known to be synced.
     damage(&copied.at("data/wal"), "record 7")?;
     let repair = copied.restore()?.line("repair --data").args([copied.at("data")]);
     killed(&repair, point, 0)?;
@@ -204,7 +204,7 @@ fn repair(base: &Base, point: Point) -> Result<()> {
     copied.check_starts("data", "main", &base.whole)
 }
 
-/// Turns one bit of a text in the log.
+/// Flips one bit of `text` in the WAL.
 fn damage(wal: &Path, text: &str) -> Result<()> {
     for file in std::fs::read_dir(wal)? {
         let path = file?.path();
@@ -235,7 +235,7 @@ fn a_program_killed_at_any_step_completes_when_it_is_run_again() -> Result<()> {
     Ok(())
 }
 
-/// Everything below a directory with its bytes, but for the lock file, which says who looked last.
+/// Returns every path under a directory with its contents, except the lock file, which records the last process that opened the directory.
 fn contents(directory: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>> {
     let mut found = Vec::new();
     if !directory.exists() {
@@ -276,7 +276,7 @@ fn a_dry_run_of_a_restore_changes_nothing_and_is_refused_where_the_restore_is() 
         Ok((objects("fetched")?, objects("present")?, said["dry_run"].as_bool().context("dry_run")?))
     };
 
-    // Into a new directory: everything.
+    // A new directory needs every object.
     let planned = untouched(&hydrate("new", "--latest --dry-run --json")?)?;
     let (all, present, is_dry) = counted(&planned.stdout)?;
     ensure!(all > 3 && present == 0 && is_dry, "{planned:?}");
@@ -287,7 +287,7 @@ fn a_dry_run_of_a_restore_changes_nothing_and_is_refused_where_the_restore_is() 
     );
     ensure!(untouched(&hydrate("new", "")?)?.code == 5, "there is nothing to go on with");
 
-    // Into one that is half restored, before and after its branch was made: what is left of it.
+    // A half-restored directory needs only the remaining objects, both before and after its branch was created.
     for (name, point, stored) in [("noted", Point::HydrateNoted, 0), ("half", Point::HydrateStored, 1)] {
         killed(&hydrate(name, &format!("--latest --parallelism 1 --new-branch {name}"))?, point, stored)?;
         let stored = u64::from(stored) + u64::from(point == Point::HydrateStored);
@@ -297,7 +297,7 @@ fn a_dry_run_of_a_restore_changes_nothing_and_is_refused_where_the_restore_is() 
         let would = format!("would go on as branch {name}");
         ensure!(todo.stdout.contains("nothing was written") && todo.stdout.contains(&would), "{todo:?}");
         ensure!(!copied.at(name).join("activated.json").exists(), "it was restored: {todo:?}");
-        // The same target goes on, another one is another restore.
+        // The same target resumes the restore. A different target is a different restore, and is rejected.
         let same = untouched(&hydrate(name, "--latest --dry-run --json")?)?;
         ensure!(counted(&same.stdout)? == (all - stored, stored, true), "{name}: {same:?}");
         let other = untouched(&hydrate(name, "--latest-per-shard --dry-run")?)?;
@@ -308,7 +308,7 @@ fn a_dry_run_of_a_restore_changes_nothing_and_is_refused_where_the_restore_is() 
         );
     }
 
-    // One that is finished, one of a node, one of something else, and a name that is taken.
+    // Rejected cases: a finished restore, a node's directory, a directory with unrelated files, and a branch name that is taken.
     let done = counted(&hydrate("half", "--json")?.succeed()?)?;
     ensure!(done == (all - 2, 2, false), "{done:?}");
     std::fs::create_dir(copied.at("foreign"))?;

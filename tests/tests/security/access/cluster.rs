@@ -80,7 +80,7 @@ async fn a_token_is_revoked_without_a_majority_and_the_authority_changes_under_r
     ];
     for (at, step) in steps.into_iter().enumerate() {
         step.into_iter().try_for_each(|(file, bytes)| std::fs::write(file, bytes))?;
-        // Its new connections meet nodes that are a step behind.
+        // The restarted node connects to peers that are still one step behind.
         restart(&mut cluster, at)?;
         cluster.nodes.iter_mut().try_for_each(|node| reload(node, r#""act":"reload""#))?;
     }
@@ -103,7 +103,7 @@ async fn a_token_is_revoked_without_a_majority_and_the_authority_changes_under_r
     assert_eq!(next(&mut answers).await?, "ended");
     ask(first, &token, LIST, 401)?;
     Tool::ctl(first)?.line("tenant limit default --streams 9").fail(3, &["may lack the limit"])?;
-    // It may be one that this node has not heard of.
+    // An unknown token may be one that this node hasn't replicated yet.
     soon(|| ask(first, Secret::from_random([1; 32]).expose(), LIST, 503))?;
     second.start_again()?;
     soon(|| {

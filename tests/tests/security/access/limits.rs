@@ -1,4 +1,4 @@
-//! Limits of tenants and of the node. Only lower bounds of time are looked at.
+//! Limits of tenants and of the node. Rate limits are checked only by lower bounds on the elapsed time.
 
 use duramen_types::{Clock as _, SystemClock};
 
@@ -40,7 +40,7 @@ async fn sessions_and_reads_are_slowed_and_single_appends_are_told_how_long_to_w
         "{refusal:?}"
     );
 
-    // These would take ten minutes. They don't fill their connection meanwhile, and a new limit reaches them.
+    // These sessions would take ten minutes. They must not block their connection meanwhile, and a new limit must apply to them.
     let mut slowed = Vec::new();
     for _ in 0..16 {
         slowed.push(session(&mut log, &token, vec![append("acme", "s", 1_000_000)?; 8]).await?);

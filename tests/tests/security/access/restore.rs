@@ -1,4 +1,4 @@
-//! Tokens belong to the installation, not to its history.
+//! Tokens belong to the installation, so a restore doesn't roll them back.
 
 use super::*;
 
@@ -27,7 +27,7 @@ async fn after_a_restore_clients_wait_and_go_on_and_no_revoked_token_lives_again
         tool.clone().line(&format!("hydrate {from} --new-branch {name} --to")).args([&data]).succeed()?;
         anyhow::Ok(small(NodeSettings::in_directory(&data)).archive_in_directory(&archive))
     };
-    // Nobody accepts anything on the first one.
+    // The first restored node stops without `accept-restored`.
     restore("between", "--branch main --target-name before")?.start()?.terminate()?;
     let mut node = restore("restored", "--branch between --latest")?.start()?;
     assert!(ask(&node, &kept, LIST, 503)?.contains("accept-restored"));

@@ -1,4 +1,4 @@
-//! The tenant is the wall, and a prefix narrows it.
+//! A token can only access its tenant, and a stream prefix narrows its scope further.
 
 use super::*;
 

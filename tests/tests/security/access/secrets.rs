@@ -1,4 +1,4 @@
-//! What a node tells of itself has no secret in it.
+//! No output, server log or diagnostics file contains a secret.
 
 use duramen_tests::Authority;
 
@@ -38,7 +38,7 @@ fn planted_secrets_are_nowhere() -> Result<()> {
     }
     let away = format!("s3://b/p?endpoint=http://user:{}@{nobody}&region=x&attempts=1", &token[8..]);
     runs.push(Tool::restore(&away)?.bucket(&bucket).line("list"));
-    // Keys of AWS have slashes.
+    // AWS secret keys can contain slashes.
     let keyed = format!("s3://key:{}/x@b/p?endpoint=http://{nobody}&region=x", &token[8..]);
     let programs = duramen_tests::programs()?;
     for url in [&keyed, &keyed.replace("key:", "key:/")] {

@@ -1,4 +1,4 @@
-//! Certificates on all three ports, and what strangers can do there.
+//! TLS on all three ports, and its resistance to unauthenticated clients.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -17,7 +17,7 @@ pub(super) fn serving(settings: NodeSettings, section: &str, pair: &Pair) -> Nod
         .set(&format!("{section}.key"), &pair.key)
 }
 
-/// `duramenctl` over TLS.
+/// Returns a `duramenctl` that connects over TLS and trusts `ca`.
 pub(super) fn trusting(node: &NodeProcess, ca: &Path) -> Result<Tool> {
     let [clients, admin] = [node.client_url(), node.admin_url()].map(|url| url.replace("http", "https"));
     Ok(Tool::ctl(node)?
@@ -30,7 +30,7 @@ pub(super) fn trusting(node: &NodeProcess, ca: &Path) -> Result<Tool> {
 fn a_renewed_certificate_is_served_on_every_port_and_a_mistake_changes_nothing() -> Result<()> {
     let (old, new, mount) = (Authority::new()?, Authority::new()?, tempfile::tempdir()?);
     let at = |name: &str| mount.path().join(name).display().to_string();
-    // As Kubernetes swaps a secret.
+    // Swap the files in the way that Kubernetes updates a mounted secret.
     let publish = |certificate: &str, key: &str| {
         let version = tempfile::tempdir_in(&mount)?.keep();
         std::fs::write(version.join("tls.crt"), certificate)?;
@@ -57,7 +57,7 @@ fn a_renewed_certificate_is_served_on_every_port_and_a_mistake_changes_nothing()
         reload(&mut node, "the old certificate stays")?;
         serves(&node, &old)?;
     }
-    // From Windows, and without a signal.
+    // A file with a byte order mark and CRLF line endings is loaded, without a signal.
     publish(&format!("\u{feff}{}", second.replace('\n', "\r\n")), &second_key)?;
     node.process()
         .wait_for_line(Deadline::after(PATIENCE), |line| line.contains("a new certificate").then_some(()))?;
@@ -160,7 +160,7 @@ fn others_are_served_beside_silent_clients_and_floods() -> Result<()> {
         stream.sock.set_write_timeout(Some(Duration::from_secs(1)))?;
         stream.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(4, 0, 0, &[])[..]].concat())?;
         std::thread::scope(|scope| {
-            // The node may close it at any point.
+            // The node may close the connection at any point.
             scope.spawn(|| stream.write_all(&flood).ok());
             trusting(&node, &authority.file())?.line("append s").input("a record\n").succeed()
         })?;

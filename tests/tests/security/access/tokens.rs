@@ -1,4 +1,4 @@
-//! The life of tokens on one node, and the trail that acts leave.
+//! The token lifecycle on a single node, and the audit trail.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -33,7 +33,7 @@ async fn revoking_ends_a_follow_and_a_session_and_the_trail_says_who_did_what() 
     assert_eq!(ctl_json(&node, "audit --tenant other")?["outcome"], "permission_denied");
     assert_eq!(ctl_json(&node, "audit --act revoke_token --actor admin-1")?["token"], "shop");
 
-    // On a busy machine the first ones may be over before they are used.
+    // On a busy machine, the shorter tokens may expire before they are used.
     let brief = |seconds| {
         let token =
             ctl(&node, &format!("token create for-{seconds} --allow read --expires {seconds}s")).ok()?;
@@ -89,7 +89,7 @@ fn a_repeated_request_changes_no_token_and_a_loop_of_refusals_is_summed_up() -> 
     assert_eq!([first["secret_is_new"].take(), second["secret_is_new"].take()], [true, false]);
     assert_eq!(first, second);
     assert!(create("--expires 90d").is_err() && create("").is_err());
-    // The second is refused only once the node has looked whether the stream exists.
+    // The second request is only rejected after the node has checked whether the stream exists.
     for request in
         ["DELETE default/streams/s", r#"PUT default/streams/s {"retention_bytes":1000000}"#].repeat(50)
     {
@@ -163,7 +163,7 @@ async fn a_client_that_sends_all_before_it_reads_learns_why_it_is_refused() -> R
             "POST {PATH} HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {token}\r\ncontent-length: {}\r\n",
             body.len()
         );
-        // One that asks first is told at once.
+        // A client that sends `expect: 100-continue` is rejected before it sends the body.
         for rest in [[b"\r\n", &body[..]].concat(), b"expect: 100-continue\r\n\r\n".to_vec()] {
             let (mut stream, mut answer) = (connect(&url)?, [0; 12]);
             stream.write_all(&[head.as_bytes(), &rest].concat())?;
@@ -171,7 +171,7 @@ async fn a_client_that_sends_all_before_it_reads_learns_why_it_is_refused() -> R
             assert_eq!(String::from_utf8_lossy(&answer), format!("HTTP/1.1 {status}"));
         }
 
-        // Some clients take a reset for a failure, whatever answer came before it.
+        // Some clients treat a stream reset as a failure, even if a response came before it.
         let stream = tokio::net::TcpStream::connect(&url["http://".len()..]).await?;
         let (mut calls, connection) = h2::client::handshake(stream).await?;
         tokio::spawn(connection);

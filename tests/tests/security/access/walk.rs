@@ -1,11 +1,11 @@
-//! Every call of every interface, with each kind of token. A call that is not in the table fails the test.
+//! Makes every call of every interface with each kind of token. A call that is missing from `allowed` fails the test.
 
 use bytes::Bytes;
 use prost::Message as _;
 
 use super::*;
 
-/// By the call's name in lower case: which tokens of its tenant may make it.
+/// Returns the names of the tokens that may make a call in tenant `acme`. Case and underscores in `call` are ignored.
 fn allowed(call: &str) -> Result<&'static str> {
     Ok(match call.to_lowercase().replace('_', "").as_str() {
         "append" | "appendrecords" | "appendsession" | "setfencingtoken" => "append",
@@ -16,14 +16,14 @@ fn allowed(call: &str) -> Result<&'static str> {
         "listtenants" => "read admin stranger",
         "createstream" => "append admin",
         "configurestream" | "trimstream" | "deletestream" | "deletecursor" => "admin",
-        // It names the token's own tenant, and learns that this exists.
+        // The request names the token's own tenant, and only reveals that this tenant exists.
         "createtenant" => "append",
         "createrestorepoint" | "listrestorepoints" => "",
         _ => anyhow::bail!("{call} is new: give it a right in the guard, and name that here"),
     })
 }
 
-/// One for each right, and one with all rights in another tenant.
+/// Creates one token for each permission, and a `stranger` token with all permissions in another tenant.
 fn tokens(node: &NodeProcess) -> Result<Vec<(&'static str, String)>> {
     ctl(node, "tenant create acme")?;
     let create = |name| {
@@ -37,7 +37,7 @@ fn tokens(node: &NodeProcess) -> Result<Vec<(&'static str, String)>> {
     ["read", "append", "admin", "observe", "stranger"].into_iter().map(create).collect()
 }
 
-/// A message that is valid enough to be judged.
+/// Encodes a request message that is valid enough to reach authorization.
 fn message(file: &prost_types::FileDescriptorProto, name: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     let described = file.message_type.iter().find(|message| name.rsplit('.').next() == Some(message.name()));
@@ -53,7 +53,7 @@ fn message(file: &prost_types::FileDescriptorProto, name: &str) -> Vec<u8> {
     bytes
 }
 
-/// The error's code, or `ok`.
+/// Makes a gRPC call, and returns its error code or `ok`.
 async fn call(node: &NodeProcess, token: &str, path: &str, message: &[u8]) -> Result<String> {
     let url = node.client_url();
     let (mut calls, connection) =
@@ -150,7 +150,7 @@ fn every_http_path_takes_its_right() -> Result<()> {
     const ALL: &str = "read append admin observe stranger";
     walk("get", node.client_url() + "/v1/openapi.json", "", ALL)?;
     walk("get", node.client_url() + "/health", "", ALL)?;
-    // No document lists the operators' routes.
+    // No document lists the admin routes, so read them from the source.
     let source = duramen_tests::text("crates/server/src/admin.rs")
         + &duramen_tests::text("crates/server/src/admin/access.rs");
     let routes: Vec<_> =

@@ -1,4 +1,4 @@
-//! Requests that announce much and send little, or send much and never end.
+//! Requests that declare a large body and send little of it, or that send a lot and never finish.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -25,7 +25,7 @@ fn bodies_that_are_announced_and_never_come_take_nothing_from_others() -> Result
         slow.push(stream);
     }
     attacked.neighbour_goes_on()?;
-    // They are told, and give their place back.
+    // Each slow request gets a timeout response and releases its reservation.
     for stream in &mut slow {
         let answer = rest(stream)?;
         ensure!(answer.starts_with("HTTP/1.1 408 ") && answer.contains("\"code\""), "{answer}");
@@ -43,7 +43,7 @@ fn a_body_that_comes_byte_by_byte_is_refused() -> Result<()> {
     stream.set_read_timeout(Some(Duration::from_millis(50)))?;
     let mut answer = [0; 12];
     attacked.node.process().wait_until(Deadline::after(PATIENCE), || {
-        // Once it is refused, this fails.
+        // This write fails once the request has been rejected.
         drop(stream.write_all(b"x"));
         Ok(stream.read_exact(&mut answer)?)
     })?;
@@ -52,7 +52,7 @@ fn a_body_that_comes_byte_by_byte_is_refused() -> Result<()> {
     attacked.survives(200)
 }
 
-/// Opens calls on one connection and sends `bytes` of a message of 10 MiB on each, as far as the node takes them.
+/// Opens `calls` calls on one connection. Each sends the first `bytes` of a 10 MiB message, as far as the node accepts them.
 async fn unfinished_messages(stream: TcpStream, calls: usize, bytes: usize) -> Result<()> {
     stream.set_nonblocking(true)?;
     let stream = tokio::net::TcpStream::from_std(stream)?;
@@ -85,7 +85,7 @@ async fn unfinished_messages(stream: TcpStream, calls: usize, bytes: usize) -> R
                 sent = end;
                 body.reserve_capacity(bytes - sent);
             }
-            // It stays open until the node ends it.
+            // The call stays open until the node closes it.
             drop(answer.await);
             drop(body);
         });
@@ -107,16 +107,16 @@ fn messages_that_never_end_are_held_within_the_byte_budget() -> Result<()> {
         attacks.push(runtime.spawn(unfinished_messages(stream, 10, 9 << 20)));
     }
     attacked.neighbour_goes_on()?;
-    // All of them are ended by the node, a few at a time.
+    // The node closes all calls, a few at a time.
     attacked.node.process().wait_until(Deadline::after(5 * PATIENCE), || {
         ensure!(attacks.iter().all(tokio::task::JoinHandle::is_finished), "calls are open");
         Ok(())
     })?;
-    // The budget, what flow control lets come beyond it, and a frame for each call that waits for room.
+    // The byte budget, plus the excess that flow control permits, plus one frame for each call that waits for a reservation.
     attacked.survives(before + 32 + 96)
 }
 
-/// A record of a few bytes takes far more by itself.
+/// A decoded record takes far more memory than its few encoded bytes.
 #[test]
 fn bodies_of_tiny_records_take_no_more_than_others() -> Result<()> {
     const BODY: usize = 6 << 20;

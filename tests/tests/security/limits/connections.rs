@@ -1,4 +1,4 @@
-//! Connections that are only there: silent, half open, or never read.
+//! Connections that are silent, half open, or never read their responses.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -12,7 +12,7 @@ use tonic::transport::Endpoint;
 
 use super::{Attacked, PATIENCE};
 
-/// How many connections this process may have: as many as asked for, or fewer where the machine allows no more.
+/// Returns how many connections this process can open: `wanted`, or fewer if the machine's file limit is too low.
 fn allowed(wanted: u64) -> Result<u64> {
     let limit = getrlimit(Resource::Nofile);
     let most = limit.maximum.unwrap_or(u64::MAX);
@@ -38,7 +38,7 @@ fn ten_thousand_silent_connections_cost_little_and_harm_nobody() -> Result<()> {
 }
 
 impl Attacked {
-    /// Waits until as many connections of clients are open as is `wanted`, by the node's own count; gives their number.
+    /// Waits until the node's own count of open client connections satisfies `wanted`, and returns that count.
     fn wait_for_connections(&mut self, wanted: impl Fn(u64) -> bool) -> Result<u64> {
         let metrics = format!("{}/metrics", self.node.admin_url());
         self.node.process().wait_until(Deadline::after(PATIENCE), || {
@@ -52,7 +52,7 @@ impl Attacked {
     }
 }
 
-/// Of a peer that lost its power or its cable there is no word: no FIN, no RST, no answer.
+/// A host that loses its power or its cable sends nothing: no FIN, no RST and no response.
 #[test]
 fn connections_of_a_peer_that_vanished_are_given_up() -> Result<()> {
     let Some(other) = OtherHost::start()? else { return Ok(()) };
@@ -96,7 +96,7 @@ fn silent_connections_beyond_the_limit_give_way_in_time() -> Result<()> {
         settings.set("listen.connections", "20").set("listen.header_timeout", "1s")
     })?;
     let silent = (0..100).map(|_| attacked.connect()).collect::<Result<Vec<TcpStream>>>()?;
-    // One that comes after all of them.
+    // This client connects after all the silent ones.
     let late = Tool::ctl(&attacked.node)?.line("append late - --timeout 60s").input("a record\n");
     late.succeed()?;
     attacked.neighbour_goes_on()?;
@@ -151,7 +151,7 @@ fn pages_that_nobody_takes_hold_little() -> Result<()> {
     attacked.survives(before + 200)
 }
 
-/// Whoever reads what the others read gets it, though these have all places that there are.
+/// An active reader gets its records even if stalled readers of the same stream hold every permit.
 #[test]
 fn readers_that_never_read_give_way_to_those_that_do() -> Result<()> {
     let mut attacked =
@@ -173,7 +173,7 @@ fn readers_that_never_read_give_way_to_those_that_do() -> Result<()> {
         ensure!(records.lines().count() == 200, "{} of 200 records", records.lines().count());
     }
     attacked.neighbour_goes_on()?;
-    // The connection of calls that were ended goes on, once the client gives up what it has of them.
+    // A connection whose calls were closed is usable again once the client drops those calls.
     drop((streams, calls));
     runtime.block_on(log.describe_stream(v1::DescribeStreamRequest {
         stream: "large".to_owned(),
@@ -182,7 +182,7 @@ fn readers_that_never_read_give_way_to_those_that_do() -> Result<()> {
     attacked.survives(300)
 }
 
-/// Its window takes the beginning of a read, and then next to nothing.
+/// The client's flow-control window admits the start of a read, and almost nothing after that.
 #[test]
 fn a_client_without_a_window_holds_what_its_places_hold() -> Result<()> {
     let mut attacked = Attacked::start(|settings| settings.set("listen.readers", "3"))?;
@@ -194,7 +194,7 @@ fn a_client_without_a_window_holds_what_its_places_hold() -> Result<()> {
     let batch = batch.finish(Options::default())?.into_bytes();
     let narrow = Endpoint::from_shared(attacked.node.client_url())?.initial_stream_window_size(1000);
     let mut log = LogClient::new(runtime.block_on(narrow.connect())?);
-    // One batch, so that a read has done with it once the connection has taken it.
+    // With a single batch, a read finishes as soon as it has handed that batch to the connection.
     let append = v1::AppendRequest {
         stream: "large".to_owned(),
         payload: Some(v1::append_request::Payload::EncodedBatch(batch)),
@@ -213,7 +213,7 @@ fn a_client_without_a_window_holds_what_its_places_hold() -> Result<()> {
     attacked.survives(before + 250)
 }
 
-/// The connection could have all of such a message at once, and the read would be done with it.
+/// Each message is small enough for the connection to buffer it whole, after which the read no longer accounts for it.
 #[test]
 fn messages_that_no_window_lets_through_are_queued_to_a_limit() -> Result<()> {
     const CALLS: usize = 800;
@@ -243,7 +243,7 @@ fn readers_that_never_read_hold_no_batch_decompressed() -> Result<()> {
     const READERS: usize = 100;
     let mut attacked = Attacked::start(|settings| settings)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    // 60 MB in a few kilobytes.
+    // 60 MB that compress to a few kilobytes.
     let mut batch = BatchBuilder::new(Limits::default());
     for _ in 0..600 {
         batch.push(0, None, Some(&[b'x'; 100_000]), [])?;
@@ -272,14 +272,14 @@ fn readers_that_never_read_hold_no_batch_decompressed() -> Result<()> {
         streams.push(stream);
         calls.push(runtime.block_on(log.read(read()))?);
     }
-    // Each has begun to get something.
+    // Wait until each reader has received some data.
     for stream in &mut streams {
         stream.read_exact(&mut [0; 1000])?;
     }
     attacked.neighbour_goes_on()?;
     let after = attacked.peak_memory()?;
     ensure!(after < before + 400, "{READERS} readers of each kind took {before} to {after} MiB");
-    // Who reads gets everything, on a connection that the others don't fill.
+    // An active reader gets every record, on a connection that the stalled readers don't block.
     let records = runtime.block_on(async {
         let mut log = LogClient::connect(attacked.node.client_url()).await?;
         let (mut reader, mut records) = (log.read(read()).await?.into_inner(), 0);

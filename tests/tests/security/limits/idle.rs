@@ -1,4 +1,4 @@
-//! Calls that are only open: what passed over them once costs nothing while nothing does.
+//! Idle calls must not keep the memory of the data that they transferred earlier.
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
@@ -31,7 +31,7 @@ fn large() -> Result<v1::AppendRequest> {
 
 #[test]
 fn followers_at_the_tail_keep_nothing_of_what_they_were_sent() -> Result<()> {
-    // Few are served at once, so that what is under way is little beside what all could keep.
+    // Serve few readers at once, so that in-flight data is small compared with what all readers could retain.
     let mut attacked = Attacked::start(|settings| settings.set("listen.readers", "3"))?;
     let runtime = runtime()?;
     let mut log = runtime
@@ -64,7 +64,7 @@ fn sessions_between_appends_keep_nothing_of_them() -> Result<()> {
     let runtime = runtime()?;
     let mut log = runtime.block_on(LogClient::connect(attacked.node.client_url()))?;
     let append = large()?;
-    // The newest part of the log is in memory, whoever appended it.
+    // The newest part of the log is always cached in memory, so fill that cache before measuring.
     for _ in 0..CALLS {
         runtime.block_on(log.append(append.clone()))?;
     }

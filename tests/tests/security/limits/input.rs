@@ -1,4 +1,4 @@
-//! Bytes that no honest client sends.
+//! Input that no well-behaved client sends.
 
 use std::io::{ErrorKind, Write as _};
 
@@ -12,10 +12,10 @@ use futures::future::join_all;
 use super::{Attacked, rest};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// SETTINGS without any.
+/// An empty SETTINGS frame.
 const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
 
-/// A frame of HTTP/2 with a length that need not be that of what follows (RFC 9113, 4.1).
+/// Returns an HTTP/2 frame header (RFC 9113, 4.1). `length` need not match the payload that follows.
 fn frame(length: u32, kind: u8, flags: u8, stream: u32) -> Vec<u8> {
     let [_, length @ ..] = length.to_be_bytes();
     [&length[..], &[kind, flags], &stream.to_be_bytes()].concat()
@@ -34,11 +34,11 @@ fn headers_without_end_are_cut_off() -> Result<()> {
             sent += line.len();
         }
         ensure!(sent < MOST, "all of it was taken");
-        // It may be lost where the connection is reset.
+        // The response may be lost if the connection is reset.
         let answer = rest(&mut stream)?;
         ensure!(answer.is_empty() || answer.starts_with("HTTP/1.1 431 "), "{answer}");
     }
-    // HTTP/2: a header block that goes on in frame after frame.
+    // HTTP/2: a header block with endless CONTINUATION frames.
     let mut stream = attacked.connect()?;
     stream.write_all(&[PREFACE, SETTINGS, &frame(16_384, 1, 0, 1), &vec![0; 16_384]].concat())?;
     let mut sent = 0;
@@ -51,7 +51,7 @@ fn headers_without_end_are_cut_off() -> Result<()> {
     attacked.survives(200)
 }
 
-/// A request for an append whose body has `length` bytes, with another header.
+/// Returns the head of an append request that declares a body of `length` bytes, with an extra `header`.
 fn announced(length: u64, header: &str) -> String {
     format!(
         "POST /v1/tenants/default/streams/x/records HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\
@@ -66,13 +66,13 @@ fn a_body_that_is_announced_as_too_large_is_refused_before_it_comes() -> Result<
         let mut stream = attacked.connect()?;
         stream.write_all(announced(99_999_999_999, header).as_bytes())?;
         let answer = rest(&mut stream)?;
-        // Who asks whether to send it is not told to.
+        // A client that sends `expect: 100-continue` gets no `100 Continue` first.
         ensure!(answer.starts_with("HTTP/1.1 413 ") && answer.contains("batch_too_large"), "{answer}");
     }
     attacked.survives(200)
 }
 
-/// A connection that is closed on bytes nobody has read is reset, and what was answered on it may be lost.
+/// Closing a connection with unread bytes resets it, and the response may then be lost.
 #[test]
 fn clients_that_send_all_of_a_body_that_is_too_large_get_their_answers() -> Result<()> {
     const LENGTH: usize = 50 << 20;
@@ -118,7 +118,7 @@ fn what_is_neither_http_nor_grpc_is_closed() -> Result<()> {
         let mut stream = attacked.connect()?;
         stream.write_all(&bytes)?;
         match stream.shutdown(std::net::Shutdown::Write) {
-            // A node that has seen enough has closed the connection by now.
+            // The node may have closed the connection already.
             Err(error) if error.kind() != ErrorKind::NotConnected => return Err(error.into()),
             _ => {}
         }
@@ -171,6 +171,6 @@ fn decompression_bombs_are_refused_in_bounded_memory() -> Result<()> {
         }
         anyhow::Ok(())
     })?;
-    // Twice what the limit of 64 MiB may take while a batch is looked at (crates/types, `Limits`): one for each thread.
+    // Checking a batch may take three times the 64 MiB limit (`Limits` in crates/types). Allow that for each of two threads.
     attacked.survives(200 + 2 * 3 * 64)
 }
