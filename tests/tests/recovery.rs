@@ -3,9 +3,9 @@
 mod disasters;
 mod disk_full;
 mod failpoints;
-mod hydrate_killed;
-mod killed;
+mod hydrate_crash;
 mod lost_files;
+mod node_crash;
 mod point_in_time;
 mod producer_ids;
 mod repair;

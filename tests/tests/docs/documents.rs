@@ -26,11 +26,11 @@ fn commands(document: &str) -> Vec<String> {
 }
 
 /// The `--help` output of each command, fetched once.
-struct Help {
+struct HelpCache {
     known: BTreeMap<Vec<String>, String>,
 }
 
-impl Help {
+impl HelpCache {
     fn of(&mut self, path: &[String]) -> Result<&str> {
         if !self.known.contains_key(path) {
             let programs = programs()?;
@@ -59,7 +59,7 @@ fn subcommands(help: &str) -> Vec<&str> {
 }
 
 /// Checks a command line against the help texts. The error names the subcommand or option that doesn't exist.
-fn check(help: &mut Help, command: &str) -> Result<()> {
+fn check(help: &mut HelpCache, command: &str) -> Result<()> {
     let mut words = command.split_whitespace().peekable();
     let mut path = vec![words.next().context("a command has a word")?.to_owned()];
     while let Some(word) = words.next() {
@@ -92,7 +92,7 @@ fn check(help: &mut Help, command: &str) -> Result<()> {
 }
 
 #[test]
-fn every_command_that_a_document_shows_exists_with_its_options() -> Result<()> {
+fn documented_commands_and_options_exist() -> Result<()> {
     let root = workspace();
     let mut documents = Vec::new();
     for folder in ["", "deploy", "docs", "docs/adr", "docs/operations"] {
@@ -101,7 +101,7 @@ fn every_command_that_a_document_shows_exists_with_its_options() -> Result<()> {
         }
     }
     documents.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
-    let mut help = Help { known: BTreeMap::new() };
+    let mut help = HelpCache { known: BTreeMap::new() };
     let (mut wrong, mut checked) = (Vec::new(), 0);
     for document in documents {
         for command in commands(&std::fs::read_to_string(&document)?) {

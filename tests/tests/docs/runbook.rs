@@ -93,7 +93,7 @@ impl Machine {
         let packaged = std::fs::read_to_string(workspace().join("deploy/duramen.toml"))?;
         let config = format!(
             "{}\n[archive]\nurl = \"{}\"\nsegment_age = \"1s\"\n[listen]\nclients = \"127.0.0.1:{}\"\nadmin = \"127.0.0.1:{}\"\n",
-            machine.here(&packaged),
+            machine.localize(&packaged),
             machine.url(),
             ports[0],
             ports[1],
@@ -114,7 +114,7 @@ impl Machine {
     }
 
     /// Rewrites commands that were written for a real machine so that they run in the test directory.
-    fn here(&self, commands: &str) -> String {
+    fn localize(&self, commands: &str) -> String {
         commands
             .replace("/var/lib/duramen", &self.root.join("var/lib/duramen").display().to_string())
             .replace("/etc/duramen", &self.root.join("etc/duramen").display().to_string())
@@ -126,7 +126,7 @@ impl Machine {
 
     fn run(&self, what: &str, commands: &str) -> Result<String> {
         let [clients, admin] = self.ports;
-        let script = format!("set -eux -o pipefail\n{}", self.here(commands));
+        let script = format!("set -eux -o pipefail\n{}", self.localize(commands));
         let mut bash = Command::new("bash");
         for (name, _) in std::env::vars_os() {
             let name = name.to_string_lossy();
@@ -145,20 +145,20 @@ impl Machine {
             .env("LEAVING", &self.leaving)
             .stdin(Stdio::null());
         // Use a file, because a node started by the script would keep a pipe open.
-        let said = self.root.join("said");
-        let file = std::fs::File::create(&said)?;
+        let output = self.root.join("said");
+        let file = std::fs::File::create(&output)?;
         let status = bash.stdout(file.try_clone()?).stderr(file).status().context("bash does not start")?;
-        let said = std::fs::read_to_string(said)?;
+        let output = std::fs::read_to_string(output)?;
         if !status.success() {
             let journal = std::fs::read_to_string(self.root.join("journal")).unwrap_or_default();
-            bail!("{what}: {status}\n{said}\n---- the node's log ----\n{journal}");
+            bail!("{what}: {status}\n{output}\n---- the node's log ----\n{journal}");
         }
-        Ok(said)
+        Ok(output)
     }
 
     /// Creates the situation that a runbook section handles.
-    fn set_the_scene(&mut self, section: &str) -> Result<()> {
-        let scene = match section {
+    fn prepare_scenario(&mut self, section: &str) -> Result<()> {
+        let setup = match section {
             "Daily check" => "printf 'one\\ntwo\\nthree\\n' | duramenctl append orders --ack archived",
             "Node down" => "kill -9 $(cat duramen.pid)",
             "Corruption" => {
@@ -183,28 +183,28 @@ impl Machine {
                     "no TLS or tokens",
                     "sed -i '/secrets/d; s/=require/=off/' /etc/duramen/duramen.env",
                 )?;
-                return self.set_the_cluster_scene(section);
+                return self.prepare_cluster_scenario(section);
             }
             "TLS and tokens" | "Certificate renewal" => {
                 self.scheme = "https";
                 "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=duramen -out node.pem -keyout node.key"
             }
             "Wrong delete" => {
-                self.note_the_time()?;
+                self.record_restore_time()?;
                 "duramenctl stream delete orders"
             }
-            _ => return self.set_the_cluster_scene(section),
+            _ => return self.prepare_cluster_scenario(section),
         };
-        self.run(&format!("the scene of {section}"), scene)?;
+        self.run(&format!("the setup of {section}"), setup)?;
         Ok(())
     }
 
     /// Performs the steps of a section that run on the other machines. Nodes with empty data directories wait until this machine's node
     /// runs.
-    fn set_the_cluster_scene(&mut self, section: &str) -> Result<()> {
+    fn prepare_cluster_scenario(&mut self, section: &str) -> Result<()> {
         let (own, others, more) =
             (self.peers[0].clone(), self.peers[1..3].join(" "), self.peers[3..].join(" "));
-        let scene = match section {
+        let setup = match section {
             "Single node to three" => format!(
                 "printf 'DURAMEN_CLUSTER__LEASE=1s\\nDURAMEN_LISTEN__PEERS={own}\\n' >> /etc/duramen/duramen.env
                  set_join {own} {others}
@@ -233,7 +233,7 @@ impl Machine {
                  start_others {others}"
             ),
             "Cluster point-in-time restore" => {
-                self.note_the_time()?;
+                self.record_restore_time()?;
                 format!(
                     "echo mistake | duramenctl append unarchived
                      timeout 120 sh -c 'until duramenctl archive flush; do sleep 0.2; done'
@@ -244,7 +244,7 @@ impl Machine {
             }
             _ => return Ok(()),
         };
-        self.run(&format!("the scene of {section}"), &format!("{OTHER_NODES}{scene}")).map(drop)
+        self.run(&format!("the setup of {section}"), &format!("{OTHER_NODES}{setup}")).map(drop)
     }
 
     /// The steps of "Cluster shrink" that follow its commands.
@@ -261,28 +261,28 @@ impl Machine {
     }
 
     /// Sets `BEFORE` to the current time.
-    fn note_the_time(&mut self) -> Result<()> {
-        let said = self.run("the time", "set +x\ndate -u +%Y-%m-%dT%H:%M:%S.%6NZ")?;
-        said.lines().last().context("date prints a time")?.clone_into(&mut self.before);
+    fn record_restore_time(&mut self) -> Result<()> {
+        let output = self.run("the time", "set +x\ndate -u +%Y-%m-%dT%H:%M:%S.%6NZ")?;
+        output.lines().last().context("date prints a time")?.clone_into(&mut self.before);
         Ok(())
     }
 
     fn count(&self, stream: &str) -> Result<usize> {
-        let said =
+        let output =
             self.run("counting records", &format!("set +x\nduramenctl read {stream} --json | wc -l"))?;
-        Ok(said.lines().last().context("wc prints a number")?.trim().parse()?)
+        Ok(output.lines().last().context("wc prints a number")?.trim().parse()?)
     }
 
     /// Loses an already recovered node again, this time with its whole machine, and checks that the same commands restore the records
     /// written in between.
-    fn is_lost_again(&self, commands: &str) -> Result<()> {
+    fn check_second_node_loss(&self, commands: &str) -> Result<()> {
         self.run("between the losses", "printf 'since\\n' | duramenctl append since --ack archived")?;
         // The new machine has /etc/duramen and the package, but no file that a node has created.
         let gone = "systemctl stop duramen\numount /var/lib/duramen || true\nrm -r /var/lib/duramen";
         self.run("the machine is gone", gone)?;
         self.run("Node lost, again", commands)?;
-        let said = self.run("what was written since", "duramenctl read since --json | wc -l")?;
-        ensure!(said.ends_with("\n1\n"), "what was written since the first loss is lost:\n{said}");
+        let output = self.run("what was written since", "duramenctl read since --json | wc -l")?;
+        ensure!(output.ends_with("\n1\n"), "what was written since the first loss is lost:\n{output}");
         Ok(())
     }
 }
@@ -300,74 +300,81 @@ impl Drop for Machine {
 }
 
 /// Checks the last table of `duramenctl cluster status` in a section's output.
-fn expect_voters(said: &str, expected: usize) -> Result<()> {
-    let last = said.rsplit("ADDRESS").next().unwrap_or_default();
+fn expect_voters(output: &str, expected: usize) -> Result<()> {
+    let last = output.rsplit("ADDRESS").next().unwrap_or_default();
     let voters = last.lines().filter(|line| line.contains(" up ") && line.contains(" voter ")).count();
-    ensure!(voters == expected, "{voters} voters are up, and not {expected}:\n{said}");
+    ensure!(voters == expected, "{voters} voters are up, and not {expected}:\n{output}");
     Ok(())
 }
 
 #[test]
-fn every_command_of_the_runbook_works() -> Result<()> {
+fn runbook_commands_succeed() -> Result<()> {
     let page = std::fs::read_to_string(workspace().join("docs/operations/RUNBOOK.md"))?;
     let directory = tempfile::tempdir()?;
     let mut machine = Machine::set_up(directory.path(), Bucket::create()?)?;
     let mut run = BTreeSet::new();
     for (section, commands) in sections(&page) {
-        machine.set_the_scene(&section)?;
+        machine.prepare_scenario(&section)?;
         if commands.is_empty() {
             continue;
         }
-        let said = machine.run(&section, &commands)?;
+        let output = machine.run(&section, &commands)?;
         match section.as_str() {
             "Corruption" => {
-                ensure!(said.contains("\ndoctor: exit code 3\n"), "nothing was damaged:\n{said}");
+                ensure!(output.contains("\ndoctor: exit code 3\n"), "nothing was damaged:\n{output}");
             }
-            "Wrong delete" => ensure!(said.contains("3 orders.jsonl"), "not all records are back:\n{said}"),
+            "Wrong delete" => {
+                ensure!(output.contains("3 orders.jsonl"), "not all records are back:\n{output}")
+            }
             "Emergency export" => {
-                ensure!(!said.contains("\n0 all.jsonl"), "nothing was exported:\n{said}");
-                ensure!(said.contains("3 orders-of-the-node.jsonl"), "the node has other records:\n{said}");
+                ensure!(!output.contains("\n0 all.jsonl"), "nothing was exported:\n{output}");
+                ensure!(
+                    output.contains("3 orders-of-the-node.jsonl"),
+                    "the node has other records:\n{output}"
+                );
             }
-            "Single node to three" | "Cluster upgrade" | "Cluster node replaced" => expect_voters(&said, 3)?,
-            "Cluster growth" => expect_voters(&said, 5)?,
+            "Single node to three" | "Cluster upgrade" | "Cluster node replaced" => {
+                expect_voters(&output, 3)?
+            }
+            "Cluster growth" => expect_voters(&output, 5)?,
             "Cluster shrink" => {
-                expect_voters(&said, 3)?;
+                expect_voters(&output, 3)?;
                 machine.finish_shrinking()?;
             }
             "Cluster majority lost" => {
-                expect_voters(&said, 3)?;
-                ensure!(machine.count("unarchived")? == 2, "the survivor's records are lost:\n{said}");
+                expect_voters(&output, 3)?;
+                ensure!(machine.count("unarchived")? == 2, "the survivor's records are lost:\n{output}");
             }
             "Cluster point-in-time restore" => {
-                expect_voters(&said, 3)?;
+                expect_voters(&output, 3)?;
                 ensure!(
                     machine.count("unarchived")? == 2,
-                    "the cluster is not as it was before the mistake:\n{said}"
+                    "the cluster is not as it was before the mistake:\n{output}"
                 );
             }
             _ => {}
         }
         if section == "Bucket lost, node stopped" {
             // Bring the archive back for the following sections.
-            ensure!(said.contains("3 orders-of-the-lost.jsonl"), "the node has other records:\n{said}");
+            ensure!(output.contains("3 orders-of-the-lost.jsonl"), "the node has other records:\n{output}");
             machine.run("the bucket", "rm -r etc/duramen\nmv kept etc/duramen\nsystemctl start duramen")?;
         }
         if section == "Node lost" {
-            machine.is_lost_again(&commands)?;
+            machine.check_second_node_loss(&commands)?;
         }
         run.insert(section);
     }
     let without: Vec<_> =
         sections(&page).into_iter().map(|(title, _)| title).filter(|title| !run.contains(title)).collect();
     ensure!(without == ["WAL slow"], "no commands are in {without:?}");
-    let said = machine.run("the end", "duramenctl read orders --json | wc -l\nsystemctl stop duramen")?;
-    ensure!(said.contains("\n3\n"), "the log outlived its nodes, but not with all records:\n{said}");
+    let output = machine.run("the end", "duramenctl read orders --json | wc -l\nsystemctl stop duramen")?;
+    ensure!(output.contains("\n3\n"), "the log outlived its nodes, but not with all records:\n{output}");
     Ok(())
 }
 
 /// Each section about an alert or a loss states its symptom, and each section explains how to confirm that the procedure worked.
 #[test]
-fn every_section_says_what_it_looks_like_and_when_it_worked() -> Result<()> {
+fn sections_state_their_symptom_and_success_check() -> Result<()> {
     let page = std::fs::read_to_string(workspace().join("docs/operations/RUNBOOK.md"))?;
     // Planned procedures have no symptom.
     let planned = [
@@ -402,7 +409,7 @@ fn every_section_says_what_it_looks_like_and_when_it_worked() -> Result<()> {
 }
 
 #[test]
-fn commands_are_found_under_their_sections() {
+fn sections_parser_groups_commands_by_heading() {
     let page = "# Page\n```sh\na\n```\n## One\ntext\n```sh\nb\nc\n```\n```\nnot run\n```\n## Two\n";
     let expected = [("", "a\n"), ("One", "b\nc\n"), ("Two", "")];
     assert_eq!(sections(page), expected.map(|(title, lines)| (title.to_owned(), lines.to_owned())));

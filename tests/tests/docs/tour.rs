@@ -7,7 +7,7 @@ use duramen_tests::{Deadline, Shell, minio_program, programs, shell_blocks, work
 
 /// Adapts the page's commands to the test: temporary paths, free ports and the binaries of this build. Fails if a substituted text is
 /// missing, because the page has then changed without this test.
-fn as_in_a_test(commands: &str, files: &Path, ports: &Ports) -> Result<String> {
+fn localize(commands: &str, files: &Path, ports: &Ports) -> Result<String> {
     let built = programs()?.duramen.parent().context("a program is in a directory")?;
     let substitutions = [
         ("cargo build --workspace", ":".to_owned()),
@@ -44,7 +44,7 @@ impl Ports {
 }
 
 #[test]
-fn the_tour_works_command_by_command() -> Result<()> {
+fn tour_commands_succeed() -> Result<()> {
     let Some(minio) = minio_program()? else { return Ok(()) };
     let root = workspace();
     let page = std::fs::read_to_string(root.join("docs/TOUR.md"))?;
@@ -56,7 +56,7 @@ fn the_tour_works_command_by_command() -> Result<()> {
     let ports = Ports::free()?;
     let separator = "\u{1}";
     let all = blocks.iter().map(|block| block.commands.as_str()).collect::<Vec<_>>().join(separator);
-    let all = as_in_a_test(&all, &files.path().join("tour"), &ports)?;
+    let all = localize(&all, &files.path().join("tour"), &ports)?;
     for (block, commands) in blocks.iter_mut().zip(all.split(separator)) {
         commands.clone_into(&mut block.commands);
     }
@@ -73,9 +73,9 @@ fn the_tour_works_command_by_command() -> Result<()> {
     for block in &blocks {
         shell.block(block);
     }
-    let said = shell.run(Deadline::after_secs(600))?;
+    let output = shell.run(Deadline::after_secs(600))?;
     for expected in ["1707 records", "created branch before-the-mishap", "no damage"] {
-        ensure!(said.contains(expected), "the tour does not say {expected:?}:\n{said}");
+        ensure!(output.contains(expected), "the tour does not say {expected:?}:\n{output}");
     }
     ensure!(!files.path().join("tour").exists(), "the tour cleans up");
     Ok(())

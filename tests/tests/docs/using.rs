@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
 mod grpc;
-mod network;
+mod proxy;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -18,12 +18,12 @@ use duramen_tests::{
 use serde_json::Value;
 use tempfile::TempDir;
 
-use self::network::Network;
+use self::proxy::FaultProxy;
 
 /// The node's address on the page.
-const NODE: &str = "127.0.0.1:7700";
+const DOCUMENTED_ADDRESS: &str = "127.0.0.1:7700";
 /// The number of records appended before the programs run. They fill more than two pages.
-const BEFORE: usize = 250;
+const INITIAL_RECORDS: usize = 250;
 
 fn page() -> Result<String> {
     Ok(std::fs::read_to_string(workspace().join("docs/USING.md"))?)
@@ -62,36 +62,36 @@ impl Language {
     }
 
     /// Whether this machine has the language's toolchain.
-    fn is_here(self) -> Result<bool> {
+    fn is_installed(self) -> Result<bool> {
         let (program, version) = match self {
             Self::Python => ("python3", "--version"),
             Self::Go => ("go", "version"),
             Self::Java => ("java", "--version"),
             Self::Rust => return Ok(true),
         };
-        let is_here = Command::new(program).arg(version).output().is_ok_and(|ran| ran.status.success());
-        if !is_here {
+        let is_installed = Command::new(program).arg(version).output().is_ok_and(|ran| ran.status.success());
+        if !is_installed {
             pass_over(format_args!("there is no {program}"))?;
         }
-        Ok(is_here)
+        Ok(is_installed)
     }
 }
 
 /// A node, a proxy between the node and the programs of one language, and the programs' working directory.
-struct Scene {
+struct Fixture {
     language: Language,
     directory: TempDir,
-    network: Network,
+    proxy: FaultProxy,
     node: NodeProcess,
 }
 
-impl Scene {
+impl Fixture {
     fn of(language: Language) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let node = NodeSettings::in_directory(&directory.path().join("node"))
             .archive_in_directory(&directory.path().join("archive"))
             .start()?;
-        Ok(Self { language, network: Network::to(&node.client_url())?, directory, node })
+        Ok(Self { language, proxy: FaultProxy::to(&node.client_url())?, directory, node })
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -103,11 +103,11 @@ impl Scene {
         let file = self.language.file(name);
         let programs = programs_of(&page()?);
         let text = programs.get(&file).with_context(|| format!("docs/USING.md has no {file}"))?;
-        let address = self.network.address().to_string();
+        let address = self.proxy.address().to_string();
         let path = self.file(&file);
         if !matches!(self.language, Language::Rust) {
-            ensure!(text.contains(NODE), "{file} does not go to {NODE}");
-            std::fs::write(&path, text.replace(NODE, &address))?;
+            ensure!(text.contains(DOCUMENTED_ADDRESS), "{file} does not go to {DOCUMENTED_ADDRESS}");
+            std::fs::write(&path, text.replace(DOCUMENTED_ADDRESS, &address))?;
         }
         let mut command = match self.language {
             Language::Python => Command::new("python3"),
@@ -143,8 +143,8 @@ impl Scene {
     }
 
     fn get(&self, path: &str) -> Result<Value> {
-        let mut answer = agent().get(&self.url(path)).call()?;
-        Ok(serde_json::from_str(&answer.body_mut().read_to_string()?)?)
+        let mut response = agent().get(&self.url(path)).call()?;
+        Ok(serde_json::from_str(&response.body_mut().read_to_string()?)?)
     }
 
     /// Appends a record for each of the numbers.
@@ -153,26 +153,27 @@ impl Scene {
             let _ = writeln!(lines, r#"{{"key":"k","value":"order {number}."}}"#);
             lines
         });
-        let answer = agent().post(&self.url("/records")).content_type("application/x-ndjson").send(&lines)?;
-        ensure!(answer.status() == 200, "{}", answer.status());
+        let response =
+            agent().post(&self.url("/records")).content_type("application/x-ndjson").send(&lines)?;
+        ensure!(response.status() == 200, "{}", response.status());
         Ok(())
     }
 
     /// Checks the page's first task: a paginated read returns every record.
-    fn appends_and_reads(&self) -> Result<()> {
-        self.append(0..BEFORE)?;
-        let said = run(&mut self.program("orders")?)?;
-        ensure!(said.contains(&format!("appended from offset {BEFORE}\n")), "{said}");
-        for value in (0..BEFORE).map(|number| format!("order {number}.")) {
-            ensure!(said.matches(&value).count() == 1, "{value} is not there once: {said}");
+    fn check_append_and_read(&self) -> Result<()> {
+        self.append(0..INITIAL_RECORDS)?;
+        let output = run(&mut self.program("orders")?)?;
+        ensure!(output.contains(&format!("appended from offset {INITIAL_RECORDS}\n")), "{output}");
+        for value in (0..INITIAL_RECORDS).map(|number| format!("order {number}.")) {
+            ensure!(output.matches(&value).count() == 1, "{value} is not there once: {output}");
         }
-        ensure!(said.find("2 books") < said.find("1 pen") && said.contains("2 books"), "{said}");
+        ensure!(output.find("2 books") < output.find("1 pen") && output.contains("2 books"), "{output}");
         Ok(())
     }
 
     /// Checks the second task: the reader resumes after a broken connection, and resumes from its committed cursor after it is killed.
-    fn follows(&self) -> Result<()> {
-        let tail = BEFORE + 2;
+    fn check_tailing_reader(&self) -> Result<()> {
+        let tail = INITIAL_RECORDS + 2;
         let billed = |process: &mut Process, value: &str| {
             process.wait_for_line(Deadline::after_secs(120), |line| {
                 (line.starts_with("billed") && line.contains(value)).then_some(())
@@ -180,7 +181,7 @@ impl Scene {
         };
         let mut process = self.start("bill")?;
         billed(&mut process, "1 pen")?;
-        self.network.cut();
+        self.proxy.disconnect_all();
         self.append(tail..tail + 1)?;
         billed(&mut process, &format!("order {tail}."))?;
         process.wait_until(Deadline::after_secs(120), || {
@@ -189,20 +190,20 @@ impl Scene {
             Ok(())
         })?;
         process.kill_9()?;
-        let said = process.output();
-        ensure!(said.lines().filter(|line| line.starts_with("billed")).count() == tail + 1, "{said}");
+        let output = process.output();
+        ensure!(output.lines().filter(|line| line.starts_with("billed")).count() == tail + 1, "{output}");
 
         self.append(tail + 1..tail + 2)?;
         let mut process = self.start("bill")?;
         billed(&mut process, &format!("order {}.", tail + 1))?;
         process.kill_9()?;
-        let said = process.output();
-        ensure!(said.lines().filter(|line| line.starts_with("billed")).count() == 1, "{said}");
+        let output = process.output();
+        ensure!(output.lines().filter(|line| line.starts_with("billed")).count() == 1, "{output}");
         Ok(())
     }
 
     /// Checks the third task: each line is appended exactly once, even if a response is lost or the program's saved count is stale.
-    fn produces(&self) -> Result<()> {
+    fn check_idempotent_producer(&self) -> Result<()> {
         let before = self.get("")?["tail"].as_u64().context("a stream has a tail")?;
         let line = |number: usize| format!("line {number}, with an é and a \"quotation\" of some length");
         let write = |count: usize| {
@@ -210,9 +211,9 @@ impl Scene {
             std::fs::write(self.file("orders.txt"), lines)
         };
         write(250)?;
-        self.network.lose_an_answer();
-        let said = run(&mut self.program("produce")?)?;
-        ensure!(said.contains("the stream has 250 lines") && !self.network.is_to_lose(), "{said}");
+        self.proxy.drop_next_append_response();
+        let output = run(&mut self.program("produce")?)?;
+        ensure!(output.contains("the stream has 250 lines") && !self.proxy.has_pending_drop(), "{output}");
 
         // Simulate a kill before the program saved its count: first with the same batch boundaries, then with different ones.
         let saved = std::fs::read_to_string(self.file("producer"))?;
@@ -220,8 +221,8 @@ impl Scene {
         for (count, lines) in [(100, 250), (170, 280)] {
             std::fs::write(self.file("producer"), format!("{id} {count}"))?;
             write(lines)?;
-            let said = run(&mut self.program("produce")?)?;
-            ensure!(said.contains(&format!("the stream has {lines} lines")), "{said}");
+            let output = run(&mut self.program("produce")?)?;
+            ensure!(output.contains(&format!("the stream has {lines} lines")), "{output}");
         }
         let page = self.get(&format!("/records?from={before}&limit=1000"))?;
         let values: Vec<_> =
@@ -232,38 +233,38 @@ impl Scene {
     }
 }
 
-fn all_programs_work_in(language: Language) -> Result<()> {
-    if !language.is_here()? {
+fn check_examples_in(language: Language) -> Result<()> {
+    if !language.is_installed()? {
         return Ok(());
     }
-    let scene = Scene::of(language)?;
-    scene.appends_and_reads()?;
-    scene.follows()?;
-    scene.produces()
+    let fixture = Fixture::of(language)?;
+    fixture.check_append_and_read()?;
+    fixture.check_tailing_reader()?;
+    fixture.check_idempotent_producer()
 }
 
 #[test]
-fn the_programs_in_python_do_what_the_page_says() -> Result<()> {
-    all_programs_work_in(Language::Python)
+fn python_examples_behave_as_documented() -> Result<()> {
+    check_examples_in(Language::Python)
 }
 
 #[test]
-fn the_programs_in_go_do_what_the_page_says() -> Result<()> {
-    all_programs_work_in(Language::Go)
+fn go_examples_behave_as_documented() -> Result<()> {
+    check_examples_in(Language::Go)
 }
 
 #[test]
-fn the_programs_in_java_do_what_the_page_says() -> Result<()> {
-    all_programs_work_in(Language::Java)
+fn java_examples_behave_as_documented() -> Result<()> {
+    check_examples_in(Language::Java)
 }
 
 #[test]
-fn the_programs_in_rust_do_what_the_page_says() -> Result<()> {
-    all_programs_work_in(Language::Rust)
+fn rust_examples_behave_as_documented() -> Result<()> {
+    check_examples_in(Language::Rust)
 }
 
 #[test]
-fn the_commands_with_curl_and_each_start_of_a_read_work() -> Result<()> {
+fn curl_examples_and_read_start_positions_work() -> Result<()> {
     let (page, directory) = (page()?, tempfile::tempdir()?);
     let node = NodeSettings::in_directory(&directory.path().join("node")).start()?;
     for (section, expected) in [
@@ -285,13 +286,14 @@ fn the_commands_with_curl_and_each_start_of_a_read_work() -> Result<()> {
         let blocks = shell_blocks(&page, section);
         ensure!(!blocks.is_empty(), "docs/USING.md has no commands under {section:?}");
         for mut block in blocks {
-            ensure!(block.commands.contains(NODE), "{section}: {}", block.commands);
-            block.commands = block.commands.replace(&format!("http://{NODE}"), &node.client_url());
+            ensure!(block.commands.contains(DOCUMENTED_ADDRESS), "{section}: {}", block.commands);
+            block.commands =
+                block.commands.replace(&format!("http://{DOCUMENTED_ADDRESS}"), &node.client_url());
             shell.block(&block);
         }
-        let said = shell.run(Deadline::after_secs(120))?;
+        let output = shell.run(Deadline::after_secs(120))?;
         for part in expected {
-            ensure!(said.contains(part), "{section} does not say {part}:\n{said}");
+            ensure!(output.contains(part), "{section} does not say {part}:\n{output}");
         }
     }
 
@@ -306,9 +308,9 @@ fn the_commands_with_curl_and_each_start_of_a_read_work() -> Result<()> {
     ensure!(spans.len() > 8, "{spans:?}");
     for start in spans {
         let url = format!("{}/v1/tenants/default/streams/orders/records?from={start}", node.client_url());
-        let mut answer = agent().get(&url).call()?;
-        let said = answer.body_mut().read_to_string()?;
-        ensure!(answer.status() == 200, "from={start}: {said}");
+        let mut response = agent().get(&url).call()?;
+        let output = response.body_mut().read_to_string()?;
+        ensure!(response.status() == 200, "from={start}: {output}");
     }
     Ok(())
 }

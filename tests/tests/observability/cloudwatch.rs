@@ -21,13 +21,13 @@ use serde_json::Value;
 /// CloudWatch's units, without the rates and other multiples, which no metric uses.
 const UNITS: [&str; 5] = ["Seconds", "Bytes", "Percent", "Count", "None"];
 /// CloudWatch's limits on metrics per line, dimensions per set and characters per name.
-const METRICS: usize = 100;
-const DIMENSIONS: usize = 30;
-const NAME: usize = 255;
+const MAX_METRICS: usize = 100;
+const MAX_DIMENSIONS: usize = 30;
+const MAX_NAME_LEN: usize = 255;
 /// How far a timestamp may be from the current time. CloudWatch drops metrics that are older than two weeks or more than two hours ahead.
-const FRESH: Duration = Duration::from_secs(600);
+const MAX_TIMESTAMP_SKEW: Duration = Duration::from_secs(600);
 
-/// The metrics that `docs/METRICS.md` promises, with their units.
+/// The metrics that `docs/MAX_METRICS.md` promises, with their units.
 fn documented() -> BTreeMap<String, String> {
     let workspace = workspace();
     let page = std::fs::read_to_string(workspace.join("docs/METRICS.md"))
@@ -43,11 +43,11 @@ fn documented() -> BTreeMap<String, String> {
 
 fn name(value: &Value) -> Result<&str> {
     let name = value.as_str().with_context(|| format!("{value} is no string"))?;
-    ensure!(!name.is_empty() && name.len() <= NAME, "{name:?} has {} characters", name.len());
+    ensure!(!name.is_empty() && name.len() <= MAX_NAME_LEN, "{name:?} has {} characters", name.len());
     Ok(name)
 }
 
-fn members(value: &Value, expected: &[&str]) -> Result<()> {
+fn ensure_members(value: &Value, expected: &[&str]) -> Result<()> {
     let object = value.as_object().with_context(|| format!("{value} is no object"))?;
     let there: BTreeSet<_> = object.keys().map(String::as_str).collect();
     ensure!(there == expected.iter().copied().collect(), "{value} has other members than {expected:?}");
@@ -57,27 +57,27 @@ fn members(value: &Value, expected: &[&str]) -> Result<()> {
 /// Validates a line against the Embedded Metric Format and returns its metrics with their units.
 fn metrics_of(line: &Value) -> Result<BTreeMap<String, String>> {
     let metadata = &line["_aws"];
-    members(metadata, &["Timestamp", "CloudWatchMetrics"])?;
+    ensure_members(metadata, &["Timestamp", "CloudWatchMetrics"])?;
     ensure!(metadata["Timestamp"].is_u64(), "the timestamp is {}", metadata["Timestamp"]);
     let directives = metadata["CloudWatchMetrics"].as_array().context("directives are a list")?;
     let mut found = BTreeMap::new();
     for directive in directives {
-        members(directive, &["Namespace", "Dimensions", "Metrics"])?;
+        ensure_members(directive, &["Namespace", "Dimensions", "Metrics"])?;
         name(&directive["Namespace"])?;
         let sets = directive["Dimensions"].as_array().context("dimensions are a list of lists")?;
         ensure!(!sets.is_empty(), "there is no set of dimensions");
         for set in sets {
             let set = set.as_array().context("a set of dimensions is a list")?;
-            ensure!(set.len() <= DIMENSIONS, "a set has {} dimensions", set.len());
+            ensure!(set.len() <= MAX_DIMENSIONS, "a set has {} dimensions", set.len());
             for dimension in set {
                 // A dimension must name a top-level member whose value is a string.
                 name(&line[name(dimension)?]).with_context(|| format!("dimension {dimension}"))?;
             }
         }
         let metrics = directive["Metrics"].as_array().context("metrics are a list")?;
-        ensure!(metrics.len() <= METRICS, "there are {} metrics", metrics.len());
+        ensure!(metrics.len() <= MAX_METRICS, "there are {} metrics", metrics.len());
         for metric in metrics {
-            members(metric, &["Name", "Unit"])?;
+            ensure_members(metric, &["Name", "Unit"])?;
             let unit = metric["Unit"].as_str().unwrap_or_default();
             ensure!(UNITS.contains(&unit), "{metric} has an unknown unit");
             let name = name(&metric["Name"])?;
@@ -89,14 +89,14 @@ fn metrics_of(line: &Value) -> Result<BTreeMap<String, String>> {
 }
 
 #[test]
-fn the_rules_find_what_breaks_them() -> Result<()> {
-    let sound = serde_json::json!({
+fn emf_validator_rejects_malformed_lines() -> Result<()> {
+    let valid = serde_json::json!({
         "_aws": { "Timestamp": 1, "CloudWatchMetrics": [{
             "Namespace": "Duramen", "Dimensions": [["node"]], "Metrics": [{ "Name": "appends", "Unit": "Count" }],
         }]},
         "node": "1", "appends": 2,
     });
-    ensure!(metrics_of(&sound)? == [("appends".to_owned(), "Count".to_owned())].into(), "{sound:#}");
+    ensure!(metrics_of(&valid)? == [("appends".to_owned(), "Count".to_owned())].into(), "{valid:#}");
     let broken: [(&str, Value); 8] = [
         ("/node", 1.into()),
         ("/appends", "2".into()),
@@ -108,7 +108,7 @@ fn the_rules_find_what_breaks_them() -> Result<()> {
         ("/_aws/CloudWatchMetrics/0/Metrics/0/Unit", "Records".into()),
     ];
     for (pointer, value) in broken {
-        let mut line = sound.clone();
+        let mut line = valid.clone();
         *line.pointer_mut(pointer).context("it is there")? = value;
         ensure!(metrics_of(&line).is_err(), "passes: {line:#}");
     }
@@ -149,9 +149,9 @@ fn start(command: &mut Command) -> Result<(Process, String)> {
 }
 
 /// A child process that is killed when dropped.
-struct Killed(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Killed {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.0.kill();
@@ -162,7 +162,7 @@ impl Drop for Killed {
 /// The server log and the metrics can only share a pipe if each line is one write. A datagram socket preserves write boundaries, so each
 /// received datagram is one write by the node.
 #[test]
-fn every_line_is_written_at_once_so_that_log_and_metrics_can_share_a_pipe() -> Result<()> {
+fn each_log_and_metric_line_is_a_single_write() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (reader, output) = UnixDatagram::pair()?;
     let errors = output.try_clone()?;
@@ -170,24 +170,24 @@ fn every_line_is_written_at_once_so_that_log_and_metrics_can_share_a_pipe() -> R
     let settings = [("cloudwatch.emf", "true"), ("telemetry.log_level", "debug")];
     let mut command = command(directory.path(), &settings)?;
     command.stdin(Stdio::null()).stdout(OwnedFd::from(output)).stderr(OwnedFd::from(errors));
-    let _node = Killed(command.spawn()?);
+    let _node = KillOnDrop(command.spawn()?);
     let mut buffer = vec![0; 1 << 20];
-    let (mut of_the_log, mut of_metrics) = (0, 0);
-    while of_the_log == 0 || of_metrics < 3 {
+    let (mut log_lines, mut metric_lines) = (0, 0);
+    while log_lines == 0 || metric_lines < 3 {
         let length = reader.recv(&mut buffer).context("the node says nothing any more")?;
         let written = std::str::from_utf8(&buffer[..length])?;
         let line = written.strip_suffix('\n').with_context(|| format!("no whole line: {written:?}"))?;
         let line: Value = serde_json::from_str(line).with_context(|| format!("no whole line: {line}"))?;
         match line.get("_aws") {
-            Some(_) => of_metrics += 1,
-            None => of_the_log += 1,
+            Some(_) => metric_lines += 1,
+            None => log_lines += 1,
         }
     }
     Ok(())
 }
 
 #[test]
-fn every_metric_is_in_lines_that_cloudwatch_takes() -> Result<()> {
+fn every_documented_metric_is_emitted_as_valid_emf() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let archive = format!("file://{}", directory.path().join("archive").display());
     let settings = [
@@ -231,7 +231,7 @@ fn every_metric_is_in_lines_that_cloudwatch_takes() -> Result<()> {
             ensure!(line["_aws"]["CloudWatchMetrics"][0]["Namespace"] == "Duramen", "{line:#}");
             let at = Duration::from_millis(line["_aws"]["Timestamp"].as_u64().unwrap_or_default());
             let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
-            ensure!(now.abs_diff(at) < FRESH, "{at:?} is not now, which is {now:?}");
+            ensure!(now.abs_diff(at) < MAX_TIMESTAMP_SKEW, "{at:?} is not now, which is {now:?}");
             ensure!(line["health"].as_f64().is_some_and(|health| health <= 1.0), "{line:#}");
             counted += line["appends"].as_f64().context("appends are counted")?;
         }
@@ -239,29 +239,29 @@ fn every_metric_is_in_lines_that_cloudwatch_takes() -> Result<()> {
     }
     ensure!(counted > 0.0 && counted <= f64::from(appends), "{counted} of {appends} appends were counted");
     node.signal(Signal::Terminate)?;
-    ensure!(node.wait(Deadline::after_secs(60))?.success(), "the node stops badly");
+    ensure!(node.wait(Deadline::after_secs(60))?.success(), "the node did not stop cleanly");
     Ok(())
 }
 
 #[test]
-fn without_the_setting_nothing_is_written_on_standard_output() -> Result<()> {
+fn emf_is_off_by_default() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (mut node, url) = start(&mut command(&directory.path().join("data"), &[])?)?;
     ureq::post(format!("{url}/v1/tenants/default/streams/s/records")).send("a record")?;
     node.signal(Signal::Terminate)?;
-    ensure!(node.wait(Deadline::after_secs(60))?.success(), "the node stops badly");
+    ensure!(node.wait(Deadline::after_secs(60))?.success(), "the node did not stop cleanly");
     ensure!(!node.output().contains("_aws"), "{}", node.output());
     Ok(())
 }
 
 #[test]
-fn names_that_cloudwatch_would_not_take_are_refused_at_the_start() -> Result<()> {
+fn invalid_cloudwatch_names_fail_validation() -> Result<()> {
     let mut command = Command::new(&programs()?.duramen);
     command.args(["serve", "--validate", "--set", "cloudwatch.namespace=AWS/Duramen"]);
-    let said = run(command.args(["--set", "cloudwatch.cluster="]));
-    let said = format!("{:#}", said.err().context("both are taken")?);
+    let output = run(command.args(["--set", "cloudwatch.cluster="]));
+    let output = format!("{:#}", output.err().context("both are taken")?);
     for key in ["cloudwatch.namespace", "cloudwatch.cluster"] {
-        ensure!(said.contains(key), "{key} is not in {said}");
+        ensure!(output.contains(key), "{key} is not in {output}");
     }
     Ok(())
 }

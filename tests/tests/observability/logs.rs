@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use duramen_tests::{Deadline, NodeSettings, text};
+use duramen_tests::{Deadline, NodeProcess, NodeSettings, text};
 use serde_json::Value;
 
 /// Returns the fields that Logs Insights or Loki queries use, except CloudWatch's own fields (`@timestamp`).
-fn asked_for(text: &str) -> BTreeSet<String> {
+fn queried_fields(text: &str) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     let parts = text.split(['|', '\n']).map(str::trim);
     for part in parts {
@@ -27,7 +27,7 @@ fn asked_for(text: &str) -> BTreeSet<String> {
 }
 
 /// Returns the (field, value) pairs that Logs Insights or Loki filters match, with one pair for each alternative value.
-fn compared_with(text: &str) -> BTreeSet<(String, String)> {
+fn filter_comparisons(text: &str) -> BTreeSet<(String, String)> {
     let mut pairs = BTreeSet::new();
     // A `|` between spaces starts a filter. Without spaces, it separates alternatives within a string.
     for part in text.lines().flat_map(|line| line.split(" | ")) {
@@ -46,12 +46,23 @@ fn compared_with(text: &str) -> BTreeSet<(String, String)> {
 }
 
 /// Returns the contents of the page's fenced code blocks.
-fn fenced(page: &str) -> String {
+fn fenced_blocks(page: &str) -> String {
     page.split("\n```").skip(1).step_by(2).collect()
 }
 
+/// Waits for a server log line whose fields satisfy `wanted`, and returns it.
+fn wait_for_log(node: &mut NodeProcess, wanted: impl Fn(&Value) -> bool) -> Result<Value> {
+    node.process()
+        .wait_for_line(Deadline::after_secs(60), |line| serde_json::from_str(line).ok().filter(&wanted))
+}
+
+/// Whether a line reports that a part of archiving has failed.
+fn is_archiving_error(line: &Value) -> bool {
+    line["level"] == "ERROR" && line["part"].is_string() && line["error"].is_string()
+}
+
 #[test]
-fn a_line_has_the_request_and_what_it_was_about_where_queries_look_for_it() -> Result<()> {
+fn log_lines_have_the_fields_that_documented_queries_use() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let archive = directory.path().join("archive");
     let mut node = NodeSettings::in_directory(&directory.path().join("data"))
@@ -65,13 +76,10 @@ fn a_line_has_the_request_and_what_it_was_about_where_queries_look_for_it() -> R
     let url = format!("{streams}/nothing/records");
     let request = ureq::get(url).header("x-request-id", "of-this-test").config().http_status_as_error(false);
     ensure!(request.build().call()?.status() == 404, "a stream that was never written to is there");
-    let refused = node.process().wait_for_line(Deadline::after_secs(60), |line| {
-        line.contains("a request was refused").then(|| line.to_owned())
-    })?;
-    let refused: Value = serde_json::from_str(&refused)?;
-    ensure!(refused["request_id"] == "of-this-test" && refused["method"] == "GET", "{refused:#}");
-    ensure!(refused["tenant"] == "default" && refused["stream"] == "nothing", "{refused:#}");
-    ensure!(refused["code"] == "unknown_stream" && refused["node"] == 1, "{refused:#}");
+    let rejected = wait_for_log(&mut node, |line| line["status"] == 404)?;
+    ensure!(rejected["request_id"] == "of-this-test" && rejected["method"] == "GET", "{rejected:#}");
+    ensure!(rejected["tenant"] == "default" && rejected["stream"] == "nothing", "{rejected:#}");
+    ensure!(rejected["code"] == "unknown_stream" && rejected["node"] == 1, "{rejected:#}");
     // Administrative actions.
     ureq::put(format!("{streams}/made")).send("")?;
     ureq::post(format!("{streams}/made/trim")).send("{\"to\":0}")?;
@@ -80,27 +88,29 @@ fn a_line_has_the_request_and_what_it_was_about_where_queries_look_for_it() -> R
     ureq::post(format!("{streams}/s/records?ack=archived")).send("a record")?;
     std::fs::remove_dir_all(&archive)?;
     ureq::post(format!("{streams}/s/records")).send("another record")?;
-    let failing = "archiving failed; it is tried again";
-    node.process().wait_for_line(Deadline::after_secs(60), |line| line.contains(failing).then_some(()))?;
+    wait_for_log(&mut node, is_archiving_error)?;
     let url = format!("{streams}/s/records?ack=archived");
     let failed = ureq::post(url).config().http_status_as_error(false).build().send("not archived")?;
     ensure!(failed.status().is_server_error(), "it was archived nowhere: {}", failed.status());
-    node.process()
-        .wait_for_line(Deadline::after_secs(60), |line| line.contains("a request failed").then_some(()))?;
+    wait_for_log(&mut node, |line| line["level"] == "WARN" && line["status"] == failed.status().as_u16())?;
     ensure!(node.terminate()?.success(), "{}", node.process().output());
+    let unarchived = wait_for_log(&mut node, |line| {
+        line["message"].as_str().is_some_and(|message| message.contains("duramen-archiver run --data"))
+    })?;
+    ensure!(unarchived["level"] == "WARN" && unarchived["entries"].as_u64() > Some(0), "{unarchived:#}");
     let output = node.process().output();
-    ensure!(output.contains("on this disk only"), "a stop does not say what is not archived: {output}");
 
     let (mut there, mut values) = (BTreeSet::new(), BTreeSet::new());
     let mut failing_parts = BTreeSet::new();
     for line in output.lines() {
         let line: Value = serde_json::from_str(line).with_context(|| format!("no JSON: {line}"))?;
+        let is_archiving_error = is_archiving_error(&line);
         let line = line.as_object().with_context(|| format!("no object: {line}"))?;
         ensure!(line.values().all(|value| !value.is_object() && !value.is_array()), "nested: {line:?}");
         ensure!(line.get("node") == Some(&1.into()), "of no node: {line:?}");
-        if line.get("message").is_some_and(|message| message == failing) {
+        if is_archiving_error {
             let part = line.get("part").map(ToString::to_string);
-            ensure!(failing_parts.insert(part), "a lasting trouble is said twice: {line:?}");
+            ensure!(failing_parts.insert(part), "a persistent error is logged twice: {line:?}");
         }
         there.extend(line.keys().cloned());
         let texts =
@@ -110,12 +120,15 @@ fn a_line_has_the_request_and_what_it_was_about_where_queries_look_for_it() -> R
     let page = text("docs/operations/LOGS.md");
     let monitoring = text("terraform/modules/monitoring/main.tf");
     let query = monitoring.lines().find(|line| line.trim().starts_with("query ")).context("no query")?;
-    for (file, asked) in [("LOGS.md", asked_for(&fenced(&page))), ("monitoring", asked_for(query))] {
+    for (file, asked) in
+        [("LOGS.md", queried_fields(&fenced_blocks(&page))), ("monitoring", queried_fields(query))]
+    {
         ensure!(asked.len() >= 6, "{file} asks for {asked:?}");
         let missing: Vec<_> = asked.difference(&there).collect();
         ensure!(missing.is_empty(), "{file} asks for {missing:?}, and lines have {there:?}");
     }
-    for (file, compared) in [("LOGS.md", compared_with(&fenced(&page))), ("monitoring", compared_with(query))]
+    for (file, compared) in
+        [("LOGS.md", filter_comparisons(&fenced_blocks(&page))), ("monitoring", filter_comparisons(query))]
     {
         ensure!(compared.len() >= 2, "{file} compares {compared:?}");
         // The request id in a query is only a placeholder.
@@ -127,7 +140,7 @@ fn a_line_has_the_request_and_what_it_was_about_where_queries_look_for_it() -> R
 }
 
 #[test]
-fn messages_that_are_counted_are_written_somewhere() {
+fn metric_filter_messages_exist_in_the_source() {
     let source = text("service/src/cli.rs") + &text("crates/node/src/failure.rs");
     let monitoring = text("terraform/modules/monitoring/main.tf");
     let patterns: Vec<_> = monitoring.lines().filter_map(|line| line.split("pattern = \"").nth(1)).collect();
@@ -140,20 +153,20 @@ fn messages_that_are_counted_are_written_somewhere() {
 }
 
 #[test]
-fn fields_of_both_query_languages_are_found() {
+fn queried_fields_parses_insights_and_loki() {
     let insights = "fields @timestamp, level, spans.1.tenant\n| filter code = \"no\"\n| stats count(*) by tenant, bin(5m)";
     let loki = "sum by (tenant, status) (count_over_time({job=\"x\"} | json message, a=\"spans[0].shard\" | shard = \"1\" [5m]))";
-    let found = asked_for(&format!("{insights}\n{loki}"));
+    let found = queried_fields(&format!("{insights}\n{loki}"));
     let expected = ["code", "level", "message", "spans.1.tenant", "spans[0].shard", "status", "tenant"];
     assert_eq!(found, expected.map(str::to_owned).into());
 }
 
 #[test]
-fn texts_that_fields_are_compared_with_are_found() {
+fn filter_comparisons_parses_insights_and_loki() {
     let insights =
         "SOURCE 'g' | fields level | filter level in ['WARN', 'ERROR'] | sort x\n| filter code = \"no\"";
     let loki = "sum (count_over_time({job=\"x\"} | json a | level =~ \"A|B\" [5m]))";
-    let found = compared_with(&format!("{insights}\n{loki}"));
+    let found = filter_comparisons(&format!("{insights}\n{loki}"));
     let expected = [("code", "no"), ("level", "A"), ("level", "B"), ("level", "ERROR"), ("level", "WARN")];
     assert_eq!(found, expected.map(|(field, text)| (field.to_owned(), text.to_owned())).into());
 }

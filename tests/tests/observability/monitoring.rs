@@ -5,11 +5,11 @@
 
 mod cluster;
 mod faults;
-mod live;
+mod fixture;
 mod load;
-mod optional;
+mod optional_features;
 mod prometheus;
-mod scene;
+mod queries;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -42,7 +42,7 @@ fn panels(dashboard: &Value) -> Vec<&Value> {
 const RATE_INTERVAL: &str = "15s";
 
 /// Substitutes the dashboard variables as Grafana would.
-fn filled_in(query: &str) -> String {
+fn expand_variables(query: &str) -> String {
     let variables =
         [("$__rate_interval", RATE_INTERVAL), ("$cluster", ".*"), ("$node", ".*"), ("$tenant", ".*")];
     let query = variables.iter().fold(query.to_owned(), |query, (name, value)| query.replace(name, value));
@@ -51,7 +51,7 @@ fn filled_in(query: &str) -> String {
 }
 
 /// Whether the query only has data on a multi-node cluster.
-fn is_of_a_cluster(query: &str) -> bool {
+fn is_cluster_query(query: &str) -> bool {
     query.contains("duramen_cluster_")
 }
 
@@ -100,14 +100,14 @@ fn anchors() -> BTreeSet<String> {
 }
 
 #[test]
-fn dashboards_are_what_their_source_writes() -> Result<()> {
+fn dashboards_match_their_generator() -> Result<()> {
     let Some(python) = tool("python3")? else { return Ok(()) };
     run(Command::new(python).arg(workspace().join("grafana/generate")).arg("--check"))?;
     Ok(())
 }
 
 #[test]
-fn every_panel_says_what_it_shows_in_which_unit_and_where_to_read_on() {
+fn panels_have_a_description_unit_and_runbook_link() {
     let anchors = anchors();
     let mut ids = BTreeSet::new();
     for (path, dashboard) in dashboards() {
@@ -144,7 +144,7 @@ fn every_panel_says_what_it_shows_in_which_unit_and_where_to_read_on() {
 }
 
 #[test]
-fn queries_name_documented_metrics_only() {
+fn queries_use_only_documented_metrics() {
     let documented = documented();
     let mut used = BTreeSet::new();
     let mut check = |place: &str, query: &str| {
@@ -168,7 +168,7 @@ fn queries_name_documented_metrics_only() {
 }
 
 #[test]
-fn dashboards_keep_grafanas_published_schema() -> Result<()> {
+fn dashboards_conform_to_the_grafana_schema() -> Result<()> {
     let Some(python) = python()? else { return Ok(()) };
     let files = dashboards().into_iter().map(|(path, _)| path);
     run(Command::new(python).arg(workspace().join("tests/grafana/schema")).args(files))?;
@@ -176,7 +176,7 @@ fn dashboards_keep_grafanas_published_schema() -> Result<()> {
 }
 
 #[test]
-fn alerts_are_right_and_each_was_seen_to_fire_and_to_be_silent() -> Result<()> {
+fn alert_rules_are_valid_tested_and_linked_to_the_runbook() -> Result<()> {
     let rules = text("grafana/alerts/duramen.yaml");
     let names: Vec<_> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     assert!(names.len() >= 11, "{names:?}");

@@ -21,17 +21,17 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
-const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
-const CLIENT: &str = "00f067aa0ba902b7";
-const OTHER: &str = "11111111111111111111111111111111";
-const UNSAMPLED: &str = "22222222222222222222222222222222";
+const HTTP_TRACE_ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+const CLIENT_SPAN_ID: &str = "00f067aa0ba902b7";
+const GRPC_TRACE_ID: &str = "11111111111111111111111111111111";
+const UNSAMPLED_TRACE_ID: &str = "22222222222222222222222222222222";
 
 /// An OTLP collector that stores the requests it receives.
 #[derive(Debug, Clone, Default)]
-struct Received(Arc<Mutex<Vec<ExportTraceServiceRequest>>>);
+struct Collector(Arc<Mutex<Vec<ExportTraceServiceRequest>>>);
 
 #[tonic::async_trait]
-impl TraceService for Received {
+impl TraceService for Collector {
     async fn export(
         &self,
         request: Request<ExportTraceServiceRequest>,
@@ -41,14 +41,14 @@ impl TraceService for Received {
     }
 }
 
-impl Received {
+impl Collector {
     async fn collect() -> Result<(Self, SocketAddr)> {
-        let received = Self::default();
+        let collector = Self::default();
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
-        let server = Server::builder().add_service(TraceServiceServer::new(received.clone()));
+        let server = Server::builder().add_service(TraceServiceServer::new(collector.clone()));
         tokio::spawn(server.serve_with_incoming(TcpIncoming::from(listener)));
-        Ok((received, address))
+        Ok((collector, address))
     }
 
     fn spans(&self) -> Vec<Span> {
@@ -77,7 +77,7 @@ fn text(value: &str) -> Option<Value> {
 }
 
 /// Returns the span with this name in the trace. Fails unless there is exactly one.
-fn only<'a>(spans: &'a [Span], trace: &str, name: &str) -> Result<&'a Span> {
+fn single_span<'a>(spans: &'a [Span], trace: &str, name: &str) -> Result<&'a Span> {
     let mut found = spans.iter().filter(|s| s.name == name && hexadecimal(&s.trace_id) == trace);
     let first = found.next().with_context(|| {
         let all: Vec<_> = spans.iter().map(|s| (hexadecimal(&s.trace_id), &s.name)).collect();
@@ -88,16 +88,16 @@ fn only<'a>(spans: &'a [Span], trace: &str, name: &str) -> Result<&'a Span> {
 }
 
 /// Checks that the client's trace contains a request span, with an append span and a commit span nested in it.
-fn is_append(spans: &[Span], trace: &str, request_id: &str) -> Result<()> {
-    let request = only(spans, trace, "request")?;
-    ensure!(hexadecimal(&request.parent_span_id) == CLIENT, "{request:#?}");
+fn check_append_spans(spans: &[Span], trace: &str, request_id: &str) -> Result<()> {
+    let request = single_span(spans, trace, "request")?;
+    ensure!(hexadecimal(&request.parent_span_id) == CLIENT_SPAN_ID, "{request:#?}");
     ensure!(attribute(request, "request_id") == text(request_id), "{request:#?}");
-    let append = only(spans, trace, "append")?;
+    let append = single_span(spans, trace, "append")?;
     ensure!(append.parent_span_id == request.span_id, "{append:#?}");
     ensure!(attribute(append, "stream") == text("s") && attribute(append, "tenant") == text("default"));
     ensure!(attribute(append, "records") == Some(Value::IntValue(1)), "{append:#?}");
     ensure!(attribute(append, "offset").is_some() && attribute(append, "index").is_some(), "{append:#?}");
-    let commit = only(spans, trace, "commit")?;
+    let commit = single_span(spans, trace, "commit")?;
     ensure!(commit.parent_span_id == append.span_id, "{commit:#?}");
     let within = append.start_time_unix_nano <= commit.start_time_unix_nano
         && commit.end_time_unix_nano <= append.end_time_unix_nano;
@@ -106,25 +106,25 @@ fn is_append(spans: &[Span], trace: &str, request_id: &str) -> Result<()> {
 }
 
 fn post(url: &str, parent: &str, id: &str, body: &str) -> Result<()> {
-    let answer =
+    let response =
         ureq::post(url).header("traceparent", parent).header("x-request-id", id).send(body.as_bytes())?;
-    ensure!(answer.status() == 200, "{answer:?}");
+    ensure!(response.status() == 200, "{response:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn appends_and_archiving_are_traced_and_a_clients_trace_goes_on() -> Result<()> {
-    let (received, collector) = Received::collect().await?;
+async fn appends_continue_client_traces_and_archiving_is_traced() -> Result<()> {
+    let (collector, address) = Collector::collect().await?;
     let directory = tempfile::tempdir()?;
     let settings = NodeSettings::in_directory(&directory.path().join("data"))
         .archive_in_directory(&directory.path().join("archive"))
         .set("archive.segment_age", "1s")
-        .set("telemetry.otlp_endpoint", &format!("http://{collector}"));
+        .set("telemetry.otlp_endpoint", &format!("http://{address}"));
     let (node, url) = tokio::task::spawn_blocking(move || {
         let node = settings.start()?;
         let url = format!("{}/v1/tenants/default/streams/s/records?ack=archived", node.client_url());
-        post(&url, &format!("00-{TRACE}-{CLIENT}-01"), "by-http", "one")?;
-        post(&url, &format!("00-{UNSAMPLED}-{CLIENT}-00"), "unsampled", "two")?;
+        post(&url, &format!("00-{HTTP_TRACE_ID}-{CLIENT_SPAN_ID}-01"), "by-http", "one")?;
+        post(&url, &format!("00-{UNSAMPLED_TRACE_ID}-{CLIENT_SPAN_ID}-00"), "unsampled", "two")?;
         anyhow::Ok((node, url))
     })
     .await??;
@@ -140,7 +140,7 @@ async fn appends_and_archiving_are_traced_and_a_clients_trace_goes_on() -> Resul
         ..Default::default()
     });
     let metadata = request.metadata_mut();
-    metadata.insert("traceparent", format!("00-{OTHER}-{CLIENT}-01").parse()?);
+    metadata.insert("traceparent", format!("00-{GRPC_TRACE_ID}-{CLIENT_SPAN_ID}-01").parse()?);
     metadata.insert("x-request-id", "by-grpc".parse()?);
     log.append(request).await?;
 
@@ -148,14 +148,18 @@ async fn appends_and_archiving_are_traced_and_a_clients_trace_goes_on() -> Resul
     let mut node = node;
     let stopped = tokio::task::spawn_blocking(move || node.terminate()).await??;
     ensure!(stopped.success(), "{stopped}");
-    let spans = received.spans();
-    is_append(&spans, TRACE, "by-http")?;
-    let (append, archived) = (only(&spans, TRACE, "append")?, only(&spans, TRACE, "archived")?);
+    let spans = collector.spans();
+    check_append_spans(&spans, HTTP_TRACE_ID, "by-http")?;
+    let (append, archived) =
+        (single_span(&spans, HTTP_TRACE_ID, "append")?, single_span(&spans, HTTP_TRACE_ID, "archived")?);
     ensure!(archived.parent_span_id == append.span_id, "it waited for the archive: {archived:#?}");
-    is_append(&spans, OTHER, "by-grpc")?;
-    ensure!(!spans.iter().any(|span| hexadecimal(&span.trace_id) == UNSAMPLED), "the client said not to");
-    ensure!(received.resource("service.name") == text("duramen"));
-    ensure!(received.resource("duramen.node") == Some(Value::IntValue(1)));
+    check_append_spans(&spans, GRPC_TRACE_ID, "by-grpc")?;
+    ensure!(
+        !spans.iter().any(|span| hexadecimal(&span.trace_id) == UNSAMPLED_TRACE_ID),
+        "the client said not to"
+    );
+    ensure!(collector.resource("service.name") == text("duramen"));
+    ensure!(collector.resource("duramen.node") == Some(Value::IntValue(1)));
 
     let upload = spans.iter().find(|span| span.name == "upload").context("an upload is traced")?;
     let parents = |span: &Span| spans.iter().find(|other| other.span_id == span.parent_span_id);
@@ -171,30 +175,30 @@ async fn appends_and_archiving_are_traced_and_a_clients_trace_goes_on() -> Resul
 }
 
 #[test]
-fn a_collector_that_is_away_costs_its_traces_only() -> Result<()> {
+fn unreachable_collector_does_not_affect_appends() -> Result<()> {
     let directory = tempfile::tempdir()?;
     // A port that nobody listens on.
-    let away = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    let unreachable = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
     let mut node = NodeSettings::in_directory(directory.path())
-        .set("telemetry.otlp_endpoint", &format!("http://{away}"))
+        .set("telemetry.otlp_endpoint", &format!("http://{unreachable}"))
         .start()?;
     let url = format!("{}/v1/tenants/default/streams/s/records", node.client_url());
     for _ in 0..10 {
-        post(&url, &format!("00-{TRACE}-{CLIENT}-01"), "lost", "one")?;
+        post(&url, &format!("00-{HTTP_TRACE_ID}-{CLIENT_SPAN_ID}-01"), "lost", "one")?;
     }
-    ensure!(node.terminate()?.success(), "the node stops badly");
+    ensure!(node.terminate()?.success(), "the node did not stop cleanly");
     node.process().wait_for_line(Deadline::after_secs(10), |line| line.contains("OTLP").then_some(()))?;
     Ok(())
 }
 
 #[test]
-fn without_a_collector_a_trace_context_is_passed_over() -> Result<()> {
+fn trace_context_is_ignored_without_a_collector() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let mut node = NodeSettings::in_directory(directory.path()).start()?;
     let url = format!("{}/v1/tenants/default/streams/s/records", node.client_url());
-    for parent in [format!("00-{TRACE}-{CLIENT}-01"), "nonsense".to_owned()] {
+    for parent in [format!("00-{HTTP_TRACE_ID}-{CLIENT_SPAN_ID}-01"), "nonsense".to_owned()] {
         post(&url, &parent, "untraced", "one")?;
     }
-    ensure!(node.terminate()?.success(), "the node stops badly");
+    ensure!(node.terminate()?.success(), "the node did not stop cleanly");
     Ok(())
 }

@@ -27,7 +27,7 @@ struct Package {
 struct Rules {
     licenses: Vec<Licensee>,
     banned: Vec<(String, String)>,
-    once: Vec<String>,
+    single_version: Vec<String>,
 }
 
 fn rules() -> (Rules, Vec<String>) {
@@ -40,14 +40,14 @@ fn rules() -> (Rules, Vec<String>) {
             .map(|license| Licensee::parse(license.as_str().unwrap()).unwrap())
             .collect(),
         banned: Vec::new(),
-        once: Vec::new(),
+        single_version: Vec::new(),
     };
     for entry in file["bans"]["deny"].as_array().unwrap() {
         let entry = entry.as_table().unwrap();
         match entry.get("deny-multiple-versions") {
             Some(only) => {
                 assert_eq!(only.as_bool(), Some(true));
-                rules.once.push(text(&entry["crate"]));
+                rules.single_version.push(text(&entry["crate"]));
             }
             None => rules.banned.push((text(&entry["crate"]), text(&entry["reason"]))),
         }
@@ -103,7 +103,7 @@ fn violations(rules: &Rules, packages: &[Package]) -> Vec<String> {
             found.push(format!("{name} {version} is banned: {reason}"));
         }
     }
-    for name in &rules.once {
+    for name in &rules.single_version {
         if let Some(versions) = versions.get(name.as_str()).filter(|versions| versions.len() > 1) {
             found.push(format!("{name} is there in several versions: {versions:?}"));
         }
@@ -112,7 +112,7 @@ fn violations(rules: &Rules, packages: &[Package]) -> Vec<String> {
 }
 
 #[test]
-fn every_dependency_keeps_the_rules_of_deny_toml() {
+fn dependencies_comply_with_deny_toml() {
     let (rules, targets) = rules();
     let packages = packages(&targets);
     assert!(packages.len() > 100, "cargo metadata gives all dependencies, not {}", packages.len());
@@ -133,10 +133,10 @@ fn locked(file: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn what_is_fuzzed_is_built_of_the_same_packages() {
-    const FUZZ_ALONE: [&str; 3] = ["arbitrary ", "duramen-fuzz ", "libfuzzer-sys "];
+fn fuzz_lock_file_matches_the_workspace() {
+    const FUZZ_ONLY: [&str; 3] = ["arbitrary ", "duramen-fuzz ", "libfuzzer-sys "];
     let (here, mut there) = (locked("Cargo.lock"), locked("fuzz/Cargo.lock"));
-    there.retain(|package| !FUZZ_ALONE.iter().any(|alone| package.starts_with(alone)));
+    there.retain(|package| !FUZZ_ONLY.iter().any(|alone| package.starts_with(alone)));
     let other: Vec<_> = there.difference(&here).collect();
     assert!(
         other.is_empty(),
@@ -145,7 +145,7 @@ fn what_is_fuzzed_is_built_of_the_same_packages() {
 }
 
 #[test]
-fn each_rule_can_be_broken() {
+fn each_kind_of_violation_is_detected() {
     let (rules, _) = rules();
     let good = Package {
         name: "good".to_owned(),
@@ -190,7 +190,7 @@ fn built(kinds: &str) -> BTreeSet<String> {
 
 /// `crates/failpoint` does nothing unless it depends on `fail`.
 #[test]
-fn programs_have_failpoints_only_where_tests_are_built() {
+fn failpoints_are_enabled_only_in_test_builds() {
     let (shipped, tested) = (built("normal,build"), built("normal,build,dev"));
     assert!(shipped.contains("duramen-failpoint") && !shipped.contains("fail"));
     assert!(tested.contains("fail"));

@@ -91,7 +91,7 @@ fn assets() -> Vec<(String, String)> {
 }
 
 #[test]
-fn everything_that_the_package_installs_is_there() {
+fn package_assets_exist() {
     for (source, _) in assets() {
         let built = source.strip_prefix("target/release/");
         let there = match built {
@@ -121,7 +121,7 @@ fn unit_names() -> Result<Vec<String>> {
 }
 
 #[test]
-fn every_unit_is_installed_and_every_timer_is_told_of() -> Result<()> {
+fn units_are_packaged_and_timers_are_documented() -> Result<()> {
     let installed: BTreeSet<String> = assets().into_iter().map(|(_, to)| to).collect();
     for name in unit_names()? {
         ensure!(
@@ -149,19 +149,19 @@ fn every_unit_is_installed_and_every_timer_is_told_of() -> Result<()> {
     let all = directives(&all, "ExecStart").join("\n");
     ensure!(!all.is_empty() && !all.contains("--since"), "{all}");
     // Otherwise the two units are identical.
-    let differs = |name: &str| {
+    let common_lines = |name: &str| {
         let text = text(&format!("deploy/systemd/{name}.service"));
         let same = |line: &&str| {
             !["#", "Description", "ExecStart", "After"].iter().any(|start| line.starts_with(start))
         };
         text.lines().filter(same).map(str::to_owned).collect::<Vec<_>>()
     };
-    ensure!(differs("duramen-verify") == differs("duramen-verify-all"), "they are hardened alike");
+    ensure!(common_lines("duramen-verify") == common_lines("duramen-verify-all"), "they are hardened alike");
     Ok(())
 }
 
 #[test]
-fn units_are_accepted_hardened_and_name_what_the_package_installs() -> Result<()> {
+fn units_are_valid_hardened_and_use_packaged_paths() -> Result<()> {
     let installed: BTreeSet<String> = assets().into_iter().map(|(_, to)| to).collect();
     let systemd = tool("systemd-analyze")?;
     let directory = tempfile::tempdir()?;
@@ -189,8 +189,8 @@ fn units_are_accepted_hardened_and_name_what_the_package_installs() -> Result<()
     }
     let Some(systemd) = systemd else { return Ok(()) };
     let units: Vec<_> = names.iter().map(|name| directory.path().join(name)).collect();
-    let said = run(Command::new(&systemd).args(["verify", "--man=no"]).args(&units))?;
-    ensure!(said.trim().is_empty(), "{said}");
+    let output = run(Command::new(&systemd).args(["verify", "--man=no"]).args(&units))?;
+    ensure!(output.trim().is_empty(), "{output}");
     for unit in units.iter().filter(|unit| unit.extension().is_some_and(|kind| kind == "service")) {
         // The threshold is in tenths. systemd rates an exposure of 2.0 as OK.
         run(Command::new(&systemd)
@@ -201,7 +201,7 @@ fn units_are_accepted_hardened_and_name_what_the_package_installs() -> Result<()
 }
 
 #[test]
-fn a_stop_has_the_time_that_a_node_takes_and_a_report_comes_before_its_deadline() -> Result<()> {
+fn unit_sets_stop_timeout_notification_and_watchdog() -> Result<()> {
     let unit = text("deploy/systemd/duramen.service");
     // In-flight requests and then the archiver may each take up to `shutdown.timeout`.
     let page = text("docs/CONFIGURATION.md");
@@ -224,7 +224,7 @@ fn a_stop_has_the_time_that_a_node_takes_and_a_report_comes_before_its_deadline(
 }
 
 #[test]
-fn the_packaged_configuration_is_valid_also_with_everything_in_it_switched_on() -> Result<()> {
+fn packaged_config_is_valid_as_is_and_uncommented() -> Result<()> {
     let packaged = text("deploy/duramen.toml");
     let directory = tempfile::tempdir()?;
     let switched_on: Vec<_> = packaged
@@ -262,7 +262,7 @@ fn the_packaged_configuration_is_valid_also_with_everything_in_it_switched_on() 
 }
 
 #[test]
-fn the_image_is_linted_and_names_what_exists() -> Result<()> {
+fn dockerfile_passes_lint_and_its_references_exist() -> Result<()> {
     let file = text("deploy/docker/Dockerfile");
     for program in ["duramen", "duramen-archiver", "duramen-restore", "duramenctl"] {
         ensure!(file.contains(&format!("target/release/{program}")), "{program} is not in the image");
@@ -314,7 +314,7 @@ fn the_image_is_linted_and_names_what_exists() -> Result<()> {
         let directory = member.as_str().unwrap_or_default().split('/').next().unwrap_or_default();
         ensure!(!ignored.lines().any(|line| line == directory), ".dockerignore leaves {directory} out");
     }
-    image_has_the_programs_and_a_directory(&joined)?;
+    check_image_contents(&joined)?;
     // The commit is passed in the variable that the build script reads.
     let told = joined.find("\nARG DURAMEN_COMMIT=\n").context("nobody can say which commit it is")?;
     let build = joined.find("\nRUN cargo build ").context("it builds")?;
@@ -335,7 +335,7 @@ fn the_image_is_linted_and_names_what_exists() -> Result<()> {
 }
 
 /// Runs the Dockerfile's install step into a directory, with the binaries built for the tests, and checks the result.
-fn image_has_the_programs_and_a_directory(dockerfile: &str) -> Result<()> {
+fn check_image_contents(dockerfile: &str) -> Result<()> {
     let step = dockerfile.lines().find_map(|line| line.strip_prefix("RUN ")).context("it builds")?;
     let (_, install) = step.split_once(" --bins").context("it builds the programs")?;
     let image = tempfile::tempdir()?;
@@ -354,14 +354,14 @@ fn image_has_the_programs_and_a_directory(dockerfile: &str) -> Result<()> {
     }
     for program in ["duramen", "duramen-archiver", "duramen-restore", "duramenctl"] {
         let file = image.path().join("usr/bin").join(program);
-        let said = run(Command::new(&file).arg("--version"))?;
-        ensure!(said.starts_with(program), "{program} in the image says {said}");
+        let output = run(Command::new(&file).arg("--version"))?;
+        ensure!(output.starts_with(program), "{program} in the image says {output}");
     }
     Ok(())
 }
 
 #[test]
-fn logrotate_keeps_what_it_moves_and_the_node_goes_on_with_its_file() -> Result<()> {
+fn logrotate_keeps_old_logs_and_the_open_file() -> Result<()> {
     let Some(logrotate) = tool("logrotate")? else { return Ok(()) };
     let directory = tempfile::tempdir()?;
     let logs = directory.path().join("logs");
@@ -382,9 +382,9 @@ fn logrotate_keeps_what_it_moves_and_the_node_goes_on_with_its_file() -> Result<
     let read = |name: &str| std::fs::read_to_string(logs.join(name)).with_context(|| name.to_owned());
     for line in ["one", "two", "three"] {
         writeln!(log, "{line}")?;
-        let said = rotate()?;
-        ensure!(!said.contains("error"), "{said}");
-        ensure!(read("node.log.1")? == format!("{line}\n") && read("node.log")?.is_empty(), "{said}");
+        let output = rotate()?;
+        ensure!(!output.contains("error"), "{output}");
+        ensure!(read("node.log.1")? == format!("{line}\n") && read("node.log")?.is_empty(), "{output}");
     }
     let oldest = run(Command::new("gzip").arg("-dc").arg(logs.join("node.log.3.gz")))?;
     ensure!(oldest == "one\n" && logs.join("node.log.2.gz").exists(), "{oldest}");
@@ -397,7 +397,7 @@ fn logrotate_keeps_what_it_moves_and_the_node_goes_on_with_its_file() -> Result<
 }
 
 #[test]
-fn scripts_have_nothing_that_shellcheck_minds() -> Result<()> {
+fn scripts_pass_shellcheck() -> Result<()> {
     let Some(shellcheck) = tool("shellcheck")? else { return Ok(()) };
     let scripts = [
         ".ci/run",

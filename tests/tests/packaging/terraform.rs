@@ -11,8 +11,8 @@ mod examples;
 mod lost_volume;
 mod network;
 mod policies;
-mod rendered;
 mod roles;
+mod templates;
 mod user_data;
 mod variables;
 
@@ -55,7 +55,7 @@ fn variables(example: &str, bucket: &str) -> Vec<(&'static str, String)> {
 struct Terraform {
     program: PathBuf,
     /// The output directory of `tests/terraform/build`.
-    made: PathBuf,
+    build_dir: PathBuf,
     copy: TempDir,
 }
 
@@ -68,19 +68,19 @@ impl Terraform {
                 return Ok(None);
             }
         }
-        let made = run(&mut Command::new(workspace().join("tests/terraform/build")))?;
-        let made = PathBuf::from(made.trim());
+        let build_dir = run(&mut Command::new(workspace().join("tests/terraform/build")))?;
+        let build_dir = PathBuf::from(build_dir.trim());
         let copy = tempfile::Builder::new().prefix("duramen-terraform-").tempdir()?;
         for part in ["terraform", "deploy"] {
             run(Command::new("cp").arg("-r").arg(workspace().join(part)).arg(copy.path()))?;
         }
-        let mirror = made.join("mirror");
+        let mirror = build_dir.join("mirror");
         let config = format!(
             "provider_installation {{\n  filesystem_mirror {{\n    path = \"{}\"\n  }}\n}}\n",
             mirror.display()
         );
         std::fs::write(copy.path().join("terraform.rc"), config)?;
-        Ok(Some(Self { program, made, copy }))
+        Ok(Some(Self { program, build_dir, copy }))
     }
 
     fn example(&self, name: &str) -> PathBuf {
@@ -88,7 +88,7 @@ impl Terraform {
     }
 
     /// Adds `arguments` to the example's `node` module, and removes its `settings`.
-    fn give_node(&self, example: &str, arguments: &str) -> Result<()> {
+    fn set_node_arguments(&self, example: &str, arguments: &str) -> Result<()> {
         let file = self.example(example).join("main.tf");
         let text = std::fs::read_to_string(&file)?;
         let lines: Vec<_> = text.lines().filter(|line| !line.starts_with("  settings ")).collect();
@@ -115,7 +115,7 @@ impl Terraform {
             .env("TF_CLI_CONFIG_FILE", self.copy.path().join("terraform.rc"))
             .env("TF_IN_AUTOMATION", "1")
             .env("CHECKPOINT_DISABLE", "1")
-            .env("DURAMEN_PROVIDER_SCHEMA", self.made.join("schema.json"))
+            .env("DURAMEN_PROVIDER_SCHEMA", self.build_dir.join("schema.json"))
     }
 
     /// Runs `terraform apply` with the dummy variables and `options`, and returns its output.
@@ -178,12 +178,12 @@ fn files_are_formatted() -> Result<()> {
 }
 
 #[test]
-fn examples_are_valid_by_the_providers_schema_and_can_be_applied() -> Result<()> {
+fn examples_validate_and_apply() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     for example in ["archive-only", "single-vm", "three-vms", "ecs"] {
         terraform.apply(example, "acme-duramen").with_context(|| example.to_owned())?;
-        let said = terraform.run(example, &["validate", "-no-color"])?;
-        ensure!(said.contains("Success!") && !said.contains("Warning"), "{said}");
+        let output = terraform.run(example, &["validate", "-no-color"])?;
+        ensure!(output.contains("Success!") && !output.contains("Warning"), "{output}");
     }
 
     // Make sure that the check can fail: with an unknown bucket argument, and with two nodes, which tolerate no failure and which the ECS
@@ -200,22 +200,22 @@ fn examples_are_valid_by_the_providers_schema_and_can_be_applied() -> Result<()>
         let two = "\"1\" = { subnet_id = var.subnet_id }, \"2\" = { subnet_id = var.subnet_id }";
         std::fs::write(&file, text.replace("\"1\" = { subnet_id = var.subnet_id }", two))?;
         let error = terraform.apply(example, "acme-duramen").expect_err("two are worse than one");
-        ensure!(variables::unframed(&format!("{error:#}")).contains(says), "{example}: {error:#}");
+        ensure!(variables::strip_frame(&format!("{error:#}")).contains(says), "{example}: {error:#}");
     }
     Ok(())
 }
 
 #[test]
-fn no_security_check_fails_without_a_reason_beside_the_resource() -> Result<()> {
+fn checkov_passes_and_every_skip_has_a_reason() -> Result<()> {
     let Some(python) = python()? else { return Ok(()) };
     let directory = workspace().join("terraform");
     let mut command = Command::new(python.with_file_name("checkov"));
     command.arg("-d").arg(&directory);
     let output =
         command.args(["--framework", "terraform", "--output", "json", "--skip-download"]).output()?;
-    let said: Value = serde_json::from_slice(&output.stdout)
+    let report: Value = serde_json::from_slice(&output.stdout)
         .with_context(|| format!("checkov: {}", String::from_utf8_lossy(&output.stderr)))?;
-    let results = |kind: &str| said["results"][kind].as_array().map(Vec::as_slice).unwrap_or_default();
+    let results = |kind: &str| report["results"][kind].as_array().map(Vec::as_slice).unwrap_or_default();
     let failed: Vec<_> = results("failed_checks")
         .iter()
         .map(|check| format!("{} of {} in {}", check["check_id"], check["resource"], check["file_path"]))
@@ -223,7 +223,7 @@ fn no_security_check_fails_without_a_reason_beside_the_resource() -> Result<()> 
     ensure!(failed.is_empty() && output.status.success(), "{failed:#?}");
     // checkov skips any file that it can't parse.
     let unread = results("parsing_errors");
-    ensure!(unread.is_empty() && said["summary"]["parsing_errors"] == 0, "checkov can't read {unread:?}");
+    ensure!(unread.is_empty() && report["summary"]["parsing_errors"] == 0, "checkov can't read {unread:?}");
     let read = results("passed_checks").iter().chain(results("skipped_checks"));
     let read: Vec<_> = read.filter_map(|check| check["file_path"].as_str()).collect();
     for file in terraform_files(&directory)? {
@@ -271,7 +271,7 @@ fn skips_without_reason(text: &str) -> Vec<&str> {
 }
 
 #[test]
-fn a_check_that_is_left_out_without_a_reason_is_told_of() {
+fn skips_without_a_reason_are_detected() {
     let with = "  #checkov:skip=CKV_AWS_144:Replication is a choice\n  count = 1\n";
     assert!(skips_without_reason(with).is_empty());
     for without in [
@@ -285,7 +285,7 @@ fn a_check_that_is_left_out_without_a_reason_is_told_of() {
 }
 
 #[test]
-fn tflint_has_nothing_to_say() -> Result<()> {
+fn tflint_passes() -> Result<()> {
     let Some(tflint) = tool("tflint")? else { return Ok(()) };
     let terraform = workspace().join("terraform");
     let config = format!("--config={}", terraform.join(".tflint.hcl").display());
@@ -294,7 +294,7 @@ fn tflint_has_nothing_to_say() -> Result<()> {
 }
 
 #[test]
-fn readmes_list_the_variables_and_outputs_that_there_are() -> Result<()> {
+fn readmes_list_current_variables_and_outputs() -> Result<()> {
     let Some(python) = tool("python3")? else { return Ok(()) };
     run(Command::new(python).arg(workspace().join("terraform/readmes")).arg("--check"))?;
     Ok(())

@@ -9,9 +9,9 @@ use duramen_tests::{NodeProcess, NodeSettings, Ran, Tool, programs, shell_blocks
 use tempfile::TempDir;
 
 /// The target time in the page's examples.
-const INSTANT: &str = "2026-11-21T14:29:59Z";
+const DOCUMENTED_TIME: &str = "2026-11-21T14:29:59Z";
 /// The parent of the data directories on the page.
-const PLACE: &str = "/var/lib/";
+const DOCUMENTED_DATA_ROOT: &str = "/var/lib/";
 /// The URL of the second node on the page.
 const OTHER_NODE: &str = "http://127.0.0.1:7800";
 
@@ -25,15 +25,15 @@ fn commands(section: &str) -> Result<Vec<String>> {
 }
 
 /// A simulated machine that runs the page's commands.
-struct Scene {
+struct Machine {
     directory: TempDir,
-    instant: String,
+    target_time: String,
     other: Option<NodeProcess>,
 }
 
-impl Scene {
+impl Machine {
     fn new() -> Result<Self> {
-        Ok(Self { directory: tempfile::tempdir()?, instant: INSTANT.to_owned(), other: None })
+        Ok(Self { directory: tempfile::tempdir()?, target_time: DOCUMENTED_TIME.to_owned(), other: None })
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -61,16 +61,16 @@ impl Scene {
     }
 
     /// Replaces the page's time, paths and addresses with those of this test.
-    fn here(&self, command: &str) -> String {
+    fn localize(&self, command: &str) -> String {
         let other = self.other.as_ref().map_or_else(|| OTHER_NODE.to_owned(), NodeProcess::client_url);
         command
-            .replace(INSTANT, &self.instant)
-            .replace(PLACE, &format!("{}/", self.directory.path().display()))
+            .replace(DOCUMENTED_TIME, &self.target_time)
+            .replace(DOCUMENTED_DATA_ROOT, &format!("{}/", self.directory.path().display()))
             .replace(OTHER_NODE, &other)
     }
 
     /// Runs a command that exits by itself. `node` takes the place of the default addresses.
-    fn types(&self, command: &str, node: Option<&NodeProcess>) -> Result<Ran> {
+    fn run_command(&self, command: &str, node: Option<&NodeProcess>) -> Result<Ran> {
         let mut bash = Command::new("bash");
         let built = programs()?.duramen.parent().context("a program is in a directory")?;
         let path = std::env::var_os("PATH").unwrap_or_default();
@@ -80,7 +80,7 @@ impl Scene {
                 bash.env_remove(name);
             }
         }
-        bash.args(["-euc", &self.here(command)]).current_dir(self.directory.path());
+        bash.args(["-euc", &self.localize(command)]).current_dir(self.directory.path());
         bash.env("PATH", std::env::join_paths(path)?).env("DURAMEN_ARCHIVE", self.archive());
         if let Some(node) = node {
             bash.env("DURAMEN_ENDPOINT", node.client_url()).env("DURAMEN_ADMIN", node.admin_url());
@@ -92,15 +92,15 @@ impl Scene {
     }
 
     /// Runs a command that must succeed, and returns its standard output.
-    fn succeeds(&self, command: &str, node: Option<&NodeProcess>) -> Result<String> {
-        let ran = self.types(command, node)?;
+    fn run_ok(&self, command: &str, node: Option<&NodeProcess>) -> Result<String> {
+        let ran = self.run_command(command, node)?;
         ensure!(ran.code == 0, "{command}: exit code {}\n{}{}", ran.code, ran.stdout, ran.stderr);
         Ok(ran.stdout)
     }
 
     /// Runs a `duramen serve` command, and waits until the node is ready.
-    fn serves(&self, command: &str) -> Result<NodeProcess> {
-        let command = self.here(command).replace("\"$DURAMEN_ARCHIVE\"", &self.archive());
+    fn serve(&self, command: &str) -> Result<NodeProcess> {
+        let command = self.localize(command).replace("\"$DURAMEN_ARCHIVE\"", &self.archive());
         let arguments =
             command.strip_prefix("duramen serve ").with_context(|| format!("{command} serves"))?;
         let settings = arguments.split_whitespace().fold(self.settings("unused"), NodeSettings::argument);
@@ -123,30 +123,30 @@ fn records(lines: &str) -> Result<Vec<serde_json::Value>> {
 }
 
 /// Returns the time of the stream's last append, in RFC 3339 format.
-fn now(node: &NodeProcess, stream: &str) -> Result<String> {
+fn last_append_time(node: &NodeProcess, stream: &str) -> Result<String> {
     let described = Tool::ctl(node)?.args(["stream", "describe", stream, "--json"]).succeed()?;
     let described: serde_json::Value = serde_json::from_str(&described)?;
     Ok(described["last_append"].as_str().context("the time of the last append")?.to_owned())
 }
 
 #[test]
-fn wrong_records_were_written() -> Result<()> {
+fn branch_recovers_from_wrong_records() -> Result<()> {
     let commands = commands("Wrong records were written")?;
     let [look, branch, serve] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
-    let mut scene = Scene::new()?;
-    let node = scene.node()?;
+    let mut machine = Machine::new()?;
+    let node = machine.node()?;
     let before = read(&node, "orders")?;
     // The cursor commit was the last write.
     let cursor = Tool::ctl(&node)?.line("cursor get orders billing --json").succeed()?;
     let cursor: serde_json::Value = serde_json::from_str(&cursor)?;
-    cursor["committed"].as_str().context("when it was committed")?.clone_into(&mut scene.instant);
+    cursor["committed"].as_str().context("when it was committed")?.clone_into(&mut machine.target_time);
     Tool::ctl(&node)?.line("append orders").input("nonsense\n").succeed()?;
     Tool::ctl(&node)?.line("archive flush").succeed()?;
 
-    let past = scene.succeeds(look, Some(&node))?;
+    let past = machine.run_ok(look, Some(&node))?;
     ensure!(past.lines().count() == 100 && !past.contains("nonsense"), "{past}");
-    scene.succeeds(branch, Some(&node))?;
-    let second = scene.serves(serve)?;
+    machine.run_ok(branch, Some(&node))?;
+    let second = machine.serve(serve)?;
     ensure!(read(&second, "orders")? == before, "the branch holds something else");
     let cursors = Tool::ctl(&second)?.line("cursor list orders").succeed()?;
     ensure!(cursors.contains("billing  40"), "the consumer is where it was: {cursors}");
@@ -155,36 +155,36 @@ fn wrong_records_were_written() -> Result<()> {
 }
 
 #[test]
-fn a_stream_was_deleted() -> Result<()> {
+fn deleted_stream_is_recovered_by_an_as_of_read() -> Result<()> {
     let commands = commands("A stream was deleted or trimmed")?;
     let [read_past, append] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
-    let mut scene = Scene::new()?;
-    let node = scene.node()?;
+    let mut machine = Machine::new()?;
+    let node = machine.node()?;
     let before = read(&node, "orders")?;
-    scene.instant = now(&node, "orders")?;
+    machine.target_time = last_append_time(&node, "orders")?;
     Tool::ctl(&node)?.line("stream delete orders").succeed()?;
 
-    scene.succeeds(read_past, Some(&node))?;
-    scene.succeeds(append, Some(&node))?;
+    machine.run_ok(read_past, Some(&node))?;
+    machine.run_ok(append, Some(&node))?;
     ensure!(records(&read(&node, "orders")?)? == records(&before)?, "the stream is another one");
     Ok(())
 }
 
 #[test]
-fn many_streams_were_deleted() -> Result<()> {
+fn deleted_streams_are_recovered_by_an_export() -> Result<()> {
     let commands = commands("Many streams were deleted or trimmed")?;
     let [export, append] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
-    let mut scene = Scene::new()?;
-    let node = scene.node()?;
+    let mut machine = Machine::new()?;
+    let node = machine.node()?;
     Tool::ctl(&node)?.line("append payments").input("1\n2\n").succeed()?;
     let before = [read(&node, "orders")?, read(&node, "payments")?];
-    scene.instant = now(&node, "payments")?;
+    machine.target_time = last_append_time(&node, "payments")?;
     Tool::ctl(&node)?.line("stream delete orders").succeed()?;
     Tool::ctl(&node)?.line("stream delete payments").succeed()?;
     Tool::ctl(&node)?.line("archive flush").succeed()?;
 
-    scene.succeeds(export, None)?;
-    scene.succeeds(append, Some(&node))?;
+    machine.run_ok(export, None)?;
+    machine.run_ok(append, Some(&node))?;
     for (stream, before) in ["orders", "payments"].into_iter().zip(before) {
         ensure!(records(&read(&node, stream)?)? == records(&before)?, "{stream} is another one");
     }
@@ -192,11 +192,11 @@ fn many_streams_were_deleted() -> Result<()> {
 }
 
 #[test]
-fn the_node_s_disk_is_lost_again_and_again() -> Result<()> {
+fn hydrate_recovers_from_repeated_disk_loss() -> Result<()> {
     let commands = commands("The node's disk is lost")?;
     let [hydrate, serve] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
-    let scene = Scene::new()?;
-    let mut node = scene.node()?;
+    let machine = Machine::new()?;
+    let mut node = machine.node()?;
     let mut first = None;
     // `DURAMEN_BRANCH` is unset, still has its original value, or names the branch that the first restore printed.
     for loss in 1..=3 {
@@ -204,89 +204,95 @@ fn the_node_s_disk_is_lost_again_and_again() -> Result<()> {
         let before = read(&node, "orders")?;
         Tool::ctl(&node)?.line("archive flush").succeed()?;
         node.kill_9()?;
-        std::fs::remove_dir_all(scene.path("duramen"))?;
+        std::fs::remove_dir_all(machine.path("duramen"))?;
 
-        let surroundings = match (loss, &first) {
+        let environment = match (loss, &first) {
             (3, Some(first)) => format!("DURAMEN_BRANCH={first} "),
             (2, _) => "DURAMEN_BRANCH=main ".to_owned(),
             _ => String::new(),
         };
-        let said = scene.succeeds(&format!("{surroundings}{hydrate}"), None)?;
-        let (_, made) = said.split_once("is ready as branch ").context("it says which")?;
-        let made = made.split(':').next().context("a name")?.to_owned();
+        let output = machine.run_ok(&format!("{environment}{hydrate}"), None)?;
+        let restore: serde_json::Value =
+            serde_json::from_slice(&std::fs::read(machine.path("duramen/restore.json"))?)?;
+        let made = restore["details"]["branch"].as_str().context("a restore has a branch")?.to_owned();
+        ensure!(output.contains(&made), "the output doesn't name branch {made}: {output}");
         ensure!(made.starts_with("main-20") && made.matches('t').count() == 1, "{made}");
         first.get_or_insert(made);
-        node = scene.serves(serve)?;
-        ensure!(read(&node, "orders")? == before, "after loss {loss} the node holds something else: {said}");
+        node = machine.serve(serve)?;
+        ensure!(
+            read(&node, "orders")? == before,
+            "after loss {loss} the node holds something else: {output}"
+        );
     }
     Ok(())
 }
 
 #[test]
-fn the_data_directory_is_damaged() -> Result<()> {
+fn repair_recovers_a_corrupt_data_directory() -> Result<()> {
     let commands = commands("The data directory is damaged")?;
     let [doctor, dry_run, repair] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
-    let scene = Scene::new()?;
-    let mut node = scene.node()?;
+    let machine = Machine::new()?;
+    let mut node = machine.node()?;
     let before = read(&node, "orders")?;
     Tool::ctl(&node)?.line("archive flush").succeed()?;
     node.kill_9()?;
-    damage(&scene.path("duramen/wal"), b"order 50")?;
+    corrupt_record(&machine.path("duramen/wal"), b"order 50")?;
 
-    let said = scene.types(doctor, None)?;
-    ensure!(said.code == 3 && said.stdout.contains("duramen-restore repair"), "{said:?}");
-    let said = scene.types(dry_run, None)?;
-    ensure!(said.stdout.contains("nothing was changed (dry run)"), "{said:?}");
+    let output = machine.run_command(doctor, None)?;
+    ensure!(output.code == 3 && output.stdout.contains("duramen-restore repair"), "{output:?}");
+    let output = machine.run_command(&dry_run.replace("--dry-run", "--dry-run --json"), None)?;
+    let report: serde_json::Value = serde_json::from_str(&output.stdout)?;
+    ensure!(report["dry_run"] == true && report["sound"] == false, "{output:?}");
     // Entries that were neither archived nor in a valid frame are lost, which gives exit code 3. That may be only a tick without records.
-    let said = scene.types(repair, None)?;
-    ensure!(matches!(said.code, 0 | 3) && said.stdout.contains("repaired"), "{said:?}");
+    let output = machine.run_command(repair, None)?;
+    ensure!(matches!(output.code, 0 | 3) && output.stdout.contains("repaired"), "{output:?}");
     node.start_again()?;
     ensure!(read(&node, "orders")? == before, "the repaired node holds something else");
     Ok(())
 }
 
 #[test]
-fn an_object_of_the_archive_is_damaged() -> Result<()> {
+fn verify_names_a_corrupt_archive_object() -> Result<()> {
     let commands = commands("An object of the archive is damaged or missing")?;
     let [full, since] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
-    let scene = Scene::new()?;
-    let mut node = scene.node()?;
+    let machine = Machine::new()?;
+    let mut node = machine.node()?;
     Tool::ctl(&node)?.line("archive flush").succeed()?;
     node.terminate()?;
-    scene.succeeds(full, None)?;
-    scene.succeeds(since, None)?;
+    machine.run_ok(full, None)?;
+    machine.run_ok(since, None)?;
 
-    let (segment, object) = largest_segment(&scene.path("archive"))?;
+    let (segment, object) = largest_segment(&machine.path("archive"))?;
     let whole = std::fs::read(&segment)?;
     let mut file = std::fs::File::options().write(true).open(&segment)?;
     file.seek(SeekFrom::Start(u64::try_from(whole.len() / 2)?))?;
     file.write_all(&[whole[whole.len() / 2] ^ 1])?;
     drop(file);
-    let said = scene.types(full, None)?;
-    ensure!(said.code == 3 && said.stdout.contains(&object), "it names {object}: {said:?}");
+    let output = machine.run_command(full, None)?;
+    ensure!(output.code == 3 && output.stdout.contains(&object), "it names {object}: {output:?}");
     // Restore the object from a copy.
     std::fs::remove_file(&segment)?;
     #[expect(clippy::disallowed_methods, reason = "an object is put back")]
     std::fs::write(&segment, &whole)?;
-    scene.succeeds(full, None)?;
+    machine.run_ok(full, None)?;
     Ok(())
 }
 
 #[test]
-fn the_bucket_is_lost() -> Result<()> {
+fn streams_are_copied_to_a_new_node_after_bucket_loss() -> Result<()> {
     let commands = commands("The bucket is lost")?;
     let [list, read_all, append] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
-    let mut scene = Scene::new()?;
-    let node = scene.node()?;
+    let mut machine = Machine::new()?;
+    let node = machine.node()?;
     Tool::ctl(&node)?.line("archive flush").succeed()?;
-    std::fs::remove_dir_all(scene.path("archive"))?;
+    std::fs::remove_dir_all(machine.path("archive"))?;
 
-    let new_archive = format!("file://{}", scene.path("new-archive").display());
-    scene.other = Some(scene.settings("new-node").set("archive.url", &new_archive).start()?);
-    ensure!(scene.succeeds(list, Some(&node))?.contains("\"orders\""), "the streams are listed");
-    scene.succeeds(read_all, Some(&node))?;
-    scene.succeeds(append, Some(&node))?;
-    let other = scene.other.as_ref().context("it was started")?;
+    let new_archive = format!("file://{}", machine.path("new-archive").display());
+    machine.other = Some(machine.settings("new-node").set("archive.url", &new_archive).start()?);
+    ensure!(machine.run_ok(list, Some(&node))?.contains("\"orders\""), "the streams are listed");
+    machine.run_ok(read_all, Some(&node))?;
+    machine.run_ok(append, Some(&node))?;
+    let other = machine.other.as_ref().context("it was started")?;
     ensure!(
         records(&read(other, "orders")?)? == records(&read(&node, "orders")?)?,
         "other records came over"
@@ -295,9 +301,9 @@ fn the_bucket_is_lost() -> Result<()> {
 }
 
 #[test]
-fn what_can_be_restored_is_listed_and_planned() -> Result<()> {
-    let scene = Scene::new()?;
-    let mut node = scene.node()?;
+fn list_and_plan_report_what_can_be_restored() -> Result<()> {
+    let machine = Machine::new()?;
+    let mut node = machine.node()?;
     node.terminate()?;
     let root = workspace();
     let page = std::fs::read_to_string(root.join("docs/RECOVERY.md"))?;
@@ -305,15 +311,15 @@ fn what_can_be_restored_is_listed_and_planned() -> Result<()> {
     let (first, _) = first.split_once("```").context("the block ends")?;
     let commands: Vec<&str> = first.lines().collect();
     let [_, list, plan] = commands[..] else { anyhow::bail!("other commands: {commands:?}") };
-    ensure!(scene.succeeds(list, None)?.contains("branch main"), "the branch is listed");
+    ensure!(machine.run_ok(list, None)?.contains("branch main"), "the branch is listed");
     // The log is newer than the example's target time, so the plan is rejected.
-    let said = scene.types(plan, None)?;
-    ensure!(said.code == 4 && said.stderr.contains("its recovery window begins at"), "{said:?}");
+    let output = machine.run_command(plan, None)?;
+    ensure!(output.code == 4 && output.stderr.contains("recovery window"), "{output:?}");
     Ok(())
 }
 
 /// Flips one bit of an appended record, whose frame is known to be synced.
-fn damage(wal: &Path, needle: &[u8]) -> Result<()> {
+fn corrupt_record(wal: &Path, needle: &[u8]) -> Result<()> {
     for file in std::fs::read_dir(wal)? {
         let path = file?.path();
         let bytes = std::fs::read(&path)?;
@@ -349,13 +355,13 @@ fn largest_segment(archive: &Path) -> Result<(PathBuf, String)> {
 
 #[test]
 fn target_time_inside_a_clock_jump_gives_the_position_before_it() -> Result<()> {
-    let scene = Scene::new()?;
-    let node = scene.node()?;
+    let machine = Machine::new()?;
+    let node = machine.node()?;
     let shard = duramen_types::shard_of(&"default".parse()?, &"orders".parse()?, 2).get();
     let segments = || -> Result<Vec<PathBuf>> {
         Tool::ctl(&node)?.line("archive flush").succeed()?;
         let folder =
-            std::fs::read_dir(scene.path("archive").join(format!("main/shard-{shard:04}/segments")))?;
+            std::fs::read_dir(machine.path("archive").join(format!("main/shard-{shard:04}/segments")))?;
         folder.map(|file| Ok(file?.path())).collect()
     };
     let before = segments()?;
@@ -367,13 +373,16 @@ fn target_time_inside_a_clock_jump_gives_the_position_before_it() -> Result<()> 
         file.set_modified(file.metadata()?.modified()? - std::time::Duration::from_secs(3600))?;
     }
 
-    let restore = Tool::restore(&scene.archive())?;
-    let hydrate = format!("hydrate --to {}", scene.path("restored").display());
+    let restore = Tool::restore(&machine.archive())?;
+    let hydrate = format!("hydrate --to {}", machine.path("restored").display());
     for command in ["plan", "branch", "export orders", &hydrate] {
-        let said = restore.clone().line(command).args(["--json", "--target-time", &target]).fail(4, &[])?;
-        let said: serde_json::Value = serde_json::from_str(&said)?;
-        ensure!(said["error"]["code"] == "not_covered" && said["error"]["retryable"] == false, "{said}");
-        let position = said["error"]["position"].as_str().context("the error has a position")?;
+        let output = restore.clone().line(command).args(["--json", "--target-time", &target]).fail(4, &[])?;
+        let output: serde_json::Value = serde_json::from_str(&output)?;
+        ensure!(
+            output["error"]["code"] == "not_covered" && output["error"]["retryable"] == false,
+            "{output}"
+        );
+        let position = output["error"]["position"].as_str().context("the error has a position")?;
         let exported = restore.clone().args(["export", "orders", "--target-position", position]).succeed()?;
         ensure!(exported.lines().count() == 100);
     }

@@ -17,7 +17,7 @@ use duramen_wal::sim::SimDisk;
 use crate::embedded::{self, all_of};
 
 const STREAMS: usize = 16;
-const RECORD: usize = 1_000_000;
+const RECORD_BYTES: usize = 1_000_000;
 
 fn stream(n: usize) -> StreamRef {
     stream_ref(&format!("stream-{n}"))
@@ -39,7 +39,7 @@ async fn start(disk: &SimDisk, config: &Config) -> Result<Node, StartError> {
 }
 
 async fn append(node: &Node, n: usize) -> Result<Appended, duramen::api::Error> {
-    embedded::append(node, &format!("stream-{n}"), vec![b'x'; RECORD]).await
+    embedded::append(node, &format!("stream-{n}"), vec![b'x'; RECORD_BYTES]).await
 }
 
 async fn records(node: &Node, n: usize) -> Result<u64> {
@@ -54,7 +54,7 @@ async fn fill(node: &Node) -> Result<Vec<u64>> {
             match append(node, n).await {
                 Ok(_) => acknowledged += 1,
                 Err(error) if error.code == Code::DiskFull => return Ok(acknowledged),
-                Err(error) => return Err(error).context("only a full disk may refuse"),
+                Err(error) => return Err(error).context("only `DiskFull` is expected"),
             }
             ensure!(acknowledged < 1000, "the disk never gets full");
         }
@@ -62,13 +62,12 @@ async fn fill(node: &Node) -> Result<Vec<u64>> {
     futures::future::try_join_all(writers).await
 }
 
-async fn ends(node: &Node) -> bool {
+async fn has_failed(node: &Node) -> bool {
     tokio::time::timeout(Duration::from_millis(300), node.failed()).await.is_ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn busy_shards_that_fill_a_disk_together_are_refused_read_on_and_go_on_when_there_is_space()
--> Result<()> {
+async fn full_disk_rejects_appends_serves_reads_and_recovers() -> Result<()> {
     let disk = SimDisk::new(1);
     let node = start(&disk, &config()).await?;
     for n in 0..STREAMS {
@@ -80,7 +79,7 @@ async fn busy_shards_that_fill_a_disk_together_are_refused_read_on_and_go_on_whe
         for (expected, more) in expected.iter_mut().zip(fill(&node).await?) {
             *expected += more;
         }
-        ensure!(!ends(&node).await, "round {round}: a full disk ended the node");
+        ensure!(!has_failed(&node).await, "round {round}: the node failed on a full disk");
         // An append that was rejected while others were in flight may fit now, and an abandoned preallocated file may free more space. Keep
         // appending until nothing fits.
         let degraded = async {
@@ -106,10 +105,14 @@ async fn busy_shards_that_fill_a_disk_together_are_refused_read_on_and_go_on_whe
     Ok(())
 }
 
-async fn refused_start(disk: &SimDisk, config: &Config) -> Result<()> {
-    let error = start(disk, config).await.err().context("there is no space to start")?.to_string();
-    ensure!(error.contains("the disk with /data is full, 0 bytes are free"), "{error}");
-    ensure!(error.contains("free some space and start again"), "{error}");
+async fn expect_disk_full_at_start(disk: &SimDisk, config: &Config) -> Result<()> {
+    let error = start(disk, config).await.err().context("there is no space to start")?;
+    ensure!(
+        matches!(&error, StartError::DiskFull { dir, available: 0, .. } if dir == Path::new("/data")),
+        "{error:?}"
+    );
+    let message = error.to_string();
+    ensure!(message.contains("/data") && message.contains("free some space"), "{message}");
     Ok(())
 }
 
@@ -124,7 +127,7 @@ fn fill_up(disk: &SimDisk) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_is_full_at_start_is_named_with_what_to_do() -> Result<()> {
+async fn start_on_a_full_disk_fails_with_advice_and_keeps_data() -> Result<()> {
     let disk = SimDisk::new(2);
     let node = start(&disk, &config()).await?;
     append(&node, 0).await?;
@@ -140,7 +143,7 @@ async fn a_disk_that_is_full_at_start_is_named_with_what_to_do() -> Result<()> {
 
     // Without that file, no leader can be elected.
     fill_up(&disk)?;
-    refused_start(&disk, &config()).await?;
+    expect_disk_full_at_start(&disk, &config()).await?;
 
     disk.kill();
     disk.set_capacity(u64::MAX);
@@ -150,7 +153,7 @@ async fn a_disk_that_is_full_at_start_is_named_with_what_to_do() -> Result<()> {
     disk.kill();
     drop(node);
     fill_up(&disk)?;
-    refused_start(&disk, &config()).await?;
+    expect_disk_full_at_start(&disk, &config()).await?;
 
     disk.kill();
     disk.set_capacity(u64::MAX);
@@ -192,12 +195,12 @@ async fn archiving_frees_a_full_disk_by_itself() -> Result<()> {
 }
 
 /// Returns the number of shards whose oldest entries have been purged locally and exist only in the archive.
-async fn purged(node: &Node) -> usize {
+async fn purged_shards(node: &Node) -> usize {
     node.status().await.shards.iter().filter(|shard| shard.local_first > 0).count()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn archived_segments_go_before_an_append_is_refused_whatever_local_retention_says() -> Result<()> {
+async fn full_disk_purges_archived_segments_despite_local_retention() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let disk = SimDisk::new(4);
     let mut config = config();
@@ -228,7 +231,7 @@ async fn archived_segments_go_before_an_append_is_refused_whatever_local_retenti
         Ok(())
     };
     tokio::time::timeout(Duration::from_secs(120), appends).await.context("nothing goes")??;
-    ensure!(purged(&node).await > 0, "nothing had to go");
+    ensure!(purged_shards(&node).await > 0, "nothing had to go");
     // Both the existing reader and new readers get the purged records from the archive.
     let mut followed = 0;
     while followed < 30 {
@@ -241,7 +244,7 @@ async fn archived_segments_go_before_an_append_is_refused_whatever_local_retenti
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_takes_what_is_small_one_kind_for_longer_than_the_other() -> Result<()> {
+async fn cursor_commits_leave_reserve_for_trims_and_deletes() -> Result<()> {
     let disk = SimDisk::new(5);
     let node = start(&disk, &config()).await?;
     append(&node, 0).await?;
@@ -252,28 +255,28 @@ async fn a_full_disk_takes_what_is_small_one_kind_for_longer_than_the_other() ->
     node.commit_cursor(&stream(0), &cursor, Offset::new(1)).await.context("a commit")?;
     node.trim_stream(&stream(1), Offset::new(1)).await.context("a trim")?;
     node.create_restore_point(RestorePointName::parse("full").unwrap()).await.context("a restore point")?;
-    ensure!(past(&node).await? > 0, "the past has no records");
+    ensure!(count_as_of_now(&node).await? > 0, "the past has no records");
 
     // Endless cursor commits must leave part of the reserve for other operations.
     let mut commits = 0;
-    let refused = loop {
+    let rejected = loop {
         match node.commit_cursor(&stream(0), &cursor, Offset::new(1)).await {
             Ok(_) => commits += 1,
             Err(error) => break error,
         }
         ensure!(commits < 2000, "commits take all of the reserve");
     };
-    ensure!(refused.code == Code::DiskFull && commits > 50, "after {commits} commits: {refused}");
+    ensure!(rejected.code == Code::DiskFull && commits > 50, "after {commits} commits: {rejected}");
     node.trim_stream(&stream(1), Offset::new(1)).await.context("a trim after the commits")?;
-    ensure!(past(&node).await? > 0);
+    ensure!(count_as_of_now(&node).await? > 0);
     node.delete_stream(&stream(1)).await.context("a deletion after the commits")?;
-    ensure!(!ends(&node).await, "a full disk ended the node");
+    ensure!(!has_failed(&node).await, "the node failed on a full disk");
     node.shutdown(Duration::from_secs(20)).await?;
     Ok(())
 }
 
 /// Reads stream 0 as of now.
-async fn past(node: &Node) -> Result<u64> {
+async fn count_as_of_now(node: &Node) -> Result<u64> {
     let request = ReadRequest {
         stream: stream(0),
         from: ReadFrom::Earliest,
@@ -292,7 +295,7 @@ async fn past(node: &Node) -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_archive_is_closed_while_others_fill_the_disk() -> Result<()> {
+async fn closed_timestamp_advances_on_an_externally_filled_disk() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let disk = SimDisk::new(6);
     let mut config = config();

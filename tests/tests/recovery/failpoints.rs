@@ -1,7 +1,7 @@
 //! Kills each binary at every step that it performs on an archive. A second run must complete, no acknowledged record may be lost,
 //! duplicated or reordered, and the archive must verify.
 //!
-//! The failpoints are defined in `crates/failpoint`. Each appears in [`scenes`] and has a row in docs/TESTING.md.
+//! The failpoints are defined in `crates/failpoint`. Each appears in [`scenarios`] and has a row in docs/TESTING.md.
 
 mod node;
 mod tools;
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 /// The process that is killed, and its situation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Scene {
+enum Scenario {
     /// A node at its first start.
     FirstStart,
     /// A node under load, which passes the failpoint `before` times first. With `large`, the records are big enough that local segments are
@@ -36,50 +36,51 @@ enum Scene {
 }
 
 /// Returns the scenarios that reach a failpoint.
-fn scenes(point: Point) -> Vec<Scene> {
-    let load = |before| Scene::Load { before, large: false };
-    let large = |before| Scene::Load { before, large: true };
+fn scenarios(point: Point) -> Vec<Scenario> {
+    let load = |before| Scenario::Load { before, large: false };
+    let large = |before| Scenario::Load { before, large: true };
     match point {
-        Point::ClaimCreated | Point::ClaimKept | Point::ClaimOwned => vec![Scene::FirstStart],
+        Point::ClaimCreated | Point::ClaimKept | Point::ClaimOwned => vec![Scenario::FirstStart],
         Point::CutBuilt | Point::UploadCreated | Point::UploadVerified | Point::ManifestCreated => {
-            vec![load(2), Scene::Run]
+            vec![load(2), Scenario::Run]
         }
         Point::CheckpointPage | Point::CheckpointCreated => vec![load(1)],
-        Point::SnapshotCreated | Point::SnapshotCommitted => vec![load(1), Scene::Run],
-        Point::CloseDue | Point::CloseCreated => vec![load(1), Scene::Run],
+        Point::SnapshotCreated | Point::SnapshotCommitted => vec![load(1), Scenario::Run],
+        Point::CloseDue | Point::CloseCreated => vec![load(1), Scenario::Run],
         Point::PurgeConfirmed | Point::PurgeNoted | Point::ReclaimDue | Point::ReclaimDone => vec![large(0)],
-        Point::OrphanDeleted => vec![Scene::Orphans],
+        Point::OrphanDeleted => vec![Scenario::Orphans],
         Point::BranchHeld | Point::BranchPlanned | Point::BranchCreated => {
-            vec![Scene::Branch, Scene::Hydrate]
+            vec![Scenario::Branch, Scenario::Hydrate]
         }
         Point::HydrateNoted
         | Point::HydrateVerified
         | Point::HydrateStored
         | Point::HydrateBound
-        | Point::HydrateActivated => vec![Scene::Hydrate],
-        Point::VerifyShard | Point::VerifyDue | Point::VerifyCreated => vec![Scene::Verify],
+        | Point::HydrateActivated => vec![Scenario::Hydrate],
+        Point::VerifyShard | Point::VerifyDue | Point::VerifyCreated => vec![Scenario::Verify],
         Point::RepairNoted | Point::RepairAside | Point::RepairReplaced | Point::RepairCleared => {
-            vec![Scene::Repair]
+            vec![Scenario::Repair]
         }
     }
 }
 
 /// Returns every pair of a failpoint and a `wanted` scenario that reaches it.
-fn cases(wanted: impl Fn(Scene) -> bool) -> Vec<(Point, Scene)> {
-    let all = Point::ALL.iter().flat_map(|point| scenes(*point).into_iter().map(|scene| (*point, scene)));
-    all.filter(|(_, scene)| wanted(*scene)).collect()
+fn cases(wanted: impl Fn(Scenario) -> bool) -> Vec<(Point, Scenario)> {
+    let all =
+        Point::ALL.iter().flat_map(|point| scenarios(*point).into_iter().map(|scenario| (*point, scenario)));
+    all.filter(|(_, scenario)| wanted(*scenario)).collect()
 }
 
 /// Runs all cases, several at a time because they mostly wait.
-fn play(cases: &[(Point, Scene)], case: impl Fn(Point, Scene) -> Result<()> + Sync) {
-    const AT_ONCE: usize = 4;
+fn run_cases(cases: &[(Point, Scenario)], case: impl Fn(Point, Scenario) -> Result<()> + Sync) {
+    const CONCURRENCY: usize = 4;
     let (next, failed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
-        for _ in 0..AT_ONCE.min(cases.len()) {
+        for _ in 0..CONCURRENCY.min(cases.len()) {
             scope.spawn(|| {
-                while let Some((point, scene)) = cases.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    if let Err(error) = case(*point, *scene) {
-                        failed.lock().push(format!("killed at {} in {scene:?}: {error:?}", point.name()));
+                while let Some((point, scenario)) = cases.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    if let Err(error) = case(*point, *scenario) {
+                        failed.lock().push(format!("killed at {} in {scenario:?}: {error:?}", point.name()));
                     }
                 }
             });
@@ -91,20 +92,20 @@ fn play(cases: &[(Point, Scene)], case: impl Fn(Point, Scene) -> Result<()> + Sy
 
 /// Returns the value of `FAILPOINTS` that makes a process exit at `point` after passing it `before` times.
 fn killed_at(point: Point, before: u32) -> String {
-    format!("{};{}={before}*off->return", WITHOUT, point.name())
+    format!("{};{}={before}*off->return", BASE_FAILPOINTS, point.name())
 }
 
 /// The value of `FAILPOINTS` for a process that isn't killed. It writes manifest checkpoints as early as the killed process did.
-const WITHOUT: &str = "checkpoint.small=return";
+const BASE_FAILPOINTS: &str = "checkpoint.small=return";
 
 /// Checks the output of a process for the notice that it exited at `point`.
-fn check_said(point: Point, said: &str) -> Result<()> {
-    ensure!(said.contains(&format!("failpoint {}: this process ends here", point.name())), "it said: {said}");
+fn check_exited_at(point: Point, output: &str) -> Result<()> {
+    ensure!(output.contains(&format!("failpoint {}:", point.name())), "it said: {output}");
     Ok(())
 }
 
 #[test]
-fn every_point_has_a_line_in_the_documentation() {
+fn every_failpoint_is_documented() {
     let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/TESTING.md");
     let document = std::fs::read_to_string(document).unwrap_or_else(|error| panic!("{error}"));
     for point in Point::ALL {

@@ -2,10 +2,12 @@
 
 #![expect(clippy::disallowed_methods, reason = "a test damages files as nothing of the project would")]
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use duramen_tests::{NodeSettings, Tool};
+use serde_json::Value;
 use tempfile::TempDir;
 
 /// Returns the files in `folder` whose names end with `ending`, sorted.
@@ -25,13 +27,13 @@ fn content(node: &duramen_tests::NodeProcess) -> Result<String> {
     Ok(all)
 }
 
-struct Ending {
+struct Setup {
     archived: bool,
     killed: bool,
 }
 
 /// Runs a node until it has several segments, then kills it or stops it gracefully. Returns its directory, its settings and its records.
-fn ended(Ending { archived, killed }: Ending) -> Result<(TempDir, NodeSettings, String)> {
+fn stopped_node(Setup { archived, killed }: Setup) -> Result<(TempDir, NodeSettings, String)> {
     let directory = tempfile::tempdir()?;
     let mut settings = NodeSettings::in_directory(&directory.path().join("data"))
         .set("cluster.shards", "2")
@@ -50,51 +52,68 @@ fn ended(Ending { archived, killed }: Ending) -> Result<(TempDir, NodeSettings, 
         let input = format!("{line}\n").repeat(900);
         Tool::ctl(&node)?.line(&format!("append --batch-records 50 {stream}")).input(input).succeed()?;
     }
-    let held = content(&node)?;
+    let records = content(&node)?;
     if killed {
         node.kill_9()?;
     } else {
         node.terminate()?;
     }
-    Ok((directory, settings, held))
+    Ok((directory, settings, records))
 }
 
 fn doctor(directory: &TempDir) -> Result<Tool> {
     Ok(Tool::node()?.args(["doctor", "--data"]).args([directory.path().join("data")]))
 }
 
-/// Checks that `doctor` finds a problem and prints each of `parts`.
-fn diagnosed(directory: &TempDir, parts: &[&str]) -> Result<()> {
+/// Checks that `doctor` finds a problem and recommends `command`. Returns its JSON diagnosis.
+fn expect_doctor_finding(directory: &TempDir, command: &str) -> Result<Value> {
     let ran = doctor(directory)?.run()?;
-    ensure!(ran.code == 3, "{ran:?}");
-    for part in parts {
-        ensure!(ran.stdout.contains(part), "the doctor does not say {part:?}:\n{}", ran.stdout);
+    ensure!(ran.code == 3 && ran.stdout.contains(command), "{ran:?}");
+    let diagnosis = serde_json::from_str(&doctor(directory)?.line("--json").run()?.stdout)?;
+    for file in reported_files(&diagnosis) {
+        let name = file.file_name().context("a file has a name")?.to_string_lossy();
+        ensure!(ran.stdout.contains(&*name), "the text output doesn't name {name}: {ran:?}");
     }
-    Ok(())
+    Ok(diagnosis)
 }
 
-fn refused(settings: &NodeSettings, parts: &[&str]) -> Result<()> {
-    let (_, said) = settings.clone().start_expecting_refusal()?;
+/// Returns the files that a diagnosis reports as corrupt or missing.
+fn reported_files(diagnosis: &Value) -> BTreeSet<PathBuf> {
+    let findings = diagnosis["damage"].as_array().into_iter().flatten();
+    findings.filter_map(|finding| finding["file"].as_str()).map(PathBuf::from).collect()
+}
+
+/// Returns the shards of a diagnosis. Fails if there are none.
+fn shards(diagnosis: &Value) -> Result<&Vec<Value>> {
+    diagnosis["shards"]
+        .as_array()
+        .filter(|shards| !shards.is_empty())
+        .with_context(|| format!("no shards: {diagnosis:#}"))
+}
+
+fn expect_start_failure(settings: &NodeSettings, parts: &[&str]) -> Result<()> {
+    let (_, output) = settings.clone().start_expecting_refusal()?;
     for part in parts {
-        ensure!(said.contains(part), "the node does not say {part:?}:\n{said}");
+        ensure!(output.contains(part), "the node does not say {part:?}:\n{output}");
     }
     Ok(())
 }
 
 #[test]
-fn the_newest_segment() -> Result<()> {
+fn missing_newest_segment_is_reported_and_repaired() -> Result<()> {
     for archived in [false, true] {
-        let (directory, settings, _) = ended(Ending { archived, killed: true })?;
+        let (directory, settings, _) = stopped_node(Setup { archived, killed: true })?;
         let data = directory.path().join("data");
         let newest = files(&data.join("wal"), ".wal")?.pop().context("there are segments")?;
         std::fs::remove_file(&newest)?;
-        diagnosed(&directory, &["is missing, which was the newest", "duramen-restore repair"])?;
-        refused(&settings, &["is missing, which was the newest", "duramen-restore repair"])?;
+        let diagnosis = expect_doctor_finding(&directory, "duramen-restore repair")?;
+        ensure!(reported_files(&diagnosis) == [newest].into(), "{diagnosis:#}");
+        expect_start_failure(&settings, &["is missing, which was the newest", "duramen-restore repair"])?;
         if archived {
             let url = format!("file://{}", directory.path().join("archive").display());
             let repair = Tool::restore(&url)?.args(["repair", "--data"]).args([&data]);
-            let said = repair.run()?;
-            ensure!(said.stdout.contains("is missing, which was the newest"), "{said:?}");
+            let output = repair.run()?;
+            ensure!(output.stdout.contains("is missing, which was the newest"), "{output:?}");
             let node = settings.start()?;
             ensure!(!content(&node)?.is_empty());
         }
@@ -103,15 +122,24 @@ fn the_newest_segment() -> Result<()> {
 }
 
 #[test]
-fn the_end_or_all_of_the_log() -> Result<()> {
+fn missing_wal_is_reported_and_requires_hydrate() -> Result<()> {
     for (archived, killed) in [(false, false), (true, false), (false, true)] {
-        let (directory, settings, _) = ended(Ending { archived, killed })?;
+        let (directory, settings, _) = stopped_node(Setup { archived, killed })?;
         std::fs::remove_dir_all(directory.path().join("data/wal"))?;
-        diagnosed(&directory, &["its checkpoint ends at index", "lost entries", "duramen-restore hydrate"])?;
+        let diagnosis = expect_doctor_finding(&directory, "duramen-restore hydrate")?;
+        // The checkpoints are intact, and are reported because they are ahead of the WAL.
+        let checkpoints = files(&directory.path().join("data/checkpoint"), ".checkpoint")?;
+        ensure!(checkpoints.iter().any(|file| reported_files(&diagnosis).contains(file)), "{diagnosis:#}");
+        let shards = shards(&diagnosis)?;
+        ensure!(shards.iter().all(|shard| shard["checkpoint_problem"].is_null()), "{diagnosis:#}");
+        ensure!(
+            shards.iter().any(|shard| shard["checkpoint_end"].as_u64() > shard["end"].as_u64()),
+            "{diagnosis:#}"
+        );
         ensure!(!directory.path().join("data/wal").exists(), "the doctor changes nothing");
-        let said = doctor(&directory)?.run()?.stdout;
-        ensure!(!said.contains("duramen-restore repair"), "there is nothing to repair: {said}");
-        refused(&settings, &["duramen-restore hydrate"])?;
+        let output = doctor(&directory)?.run()?.stdout;
+        ensure!(!output.contains("duramen-restore repair"), "there is nothing to repair: {output}");
+        expect_start_failure(&settings, &["duramen-restore hydrate"])?;
         if archived {
             let url = format!("file://{}", directory.path().join("archive").display());
             let repair =
@@ -120,17 +148,18 @@ fn the_end_or_all_of_the_log() -> Result<()> {
         }
     }
     // Without a checkpoint, the stored archive position reveals the loss.
-    let (directory, ..) = ended(Ending { archived: true, killed: false })?;
+    let (directory, ..) = stopped_node(Setup { archived: true, killed: false })?;
     for folder in ["wal", "checkpoint"] {
         std::fs::remove_dir_all(directory.path().join("data").join(folder))?;
     }
-    diagnosed(&directory, &["it was archived to index", "lost entries"])?;
+    let diagnosis = expect_doctor_finding(&directory, "duramen-restore hydrate")?;
+    ensure!(reported_files(&diagnosis) == [directory.path().join("data/wal")].into(), "{diagnosis:#}");
     Ok(())
 }
 
 #[test]
-fn index_files_of_a_log_that_is_all_here() -> Result<()> {
-    let (directory, settings, held) = ended(Ending { archived: false, killed: false })?;
+fn missing_index_files_are_rebuilt_from_a_complete_wal() -> Result<()> {
+    let (directory, settings, records) = stopped_node(Setup { archived: false, killed: false })?;
     let index = files(&directory.path().join("data/index"), ".index")?;
     ensure!(!index.is_empty());
     for file in index {
@@ -138,23 +167,29 @@ fn index_files_of_a_log_that_is_all_here() -> Result<()> {
     }
     doctor(&directory)?.succeed()?;
     let mut node = settings.start()?;
-    ensure!(content(&node)? == held, "{}", node.process().output());
+    ensure!(content(&node)? == records, "{}", node.process().output());
     ensure!(node.process().output().contains("the whole log is here and is replayed"));
     Ok(())
 }
 
 #[test]
-fn a_damaged_checkpoint_is_made_anew() -> Result<()> {
-    let (directory, settings, held) = ended(Ending { archived: false, killed: false })?;
-    for file in files(&directory.path().join("data/checkpoint"), ".checkpoint")? {
-        let mut bytes = std::fs::read(&file)?;
+fn corrupt_checkpoint_is_rebuilt_at_startup() -> Result<()> {
+    let (directory, settings, records) = stopped_node(Setup { archived: false, killed: false })?;
+    let checkpoints = files(&directory.path().join("data/checkpoint"), ".checkpoint")?;
+    for file in &checkpoints {
+        let mut bytes = std::fs::read(file)?;
         let middle = bytes.len() / 2;
         *bytes.get_mut(middle).context("it has a middle")? ^= 1;
-        std::fs::write(&file, bytes)?;
+        std::fs::write(file, bytes)?;
     }
-    let said = doctor(&directory)?.succeed()?;
-    ensure!(said.contains("is damaged") && said.contains("rebuilt at the next start"), "{said}");
+    let diagnosis: Value = serde_json::from_str(&doctor(&directory)?.line("--json").succeed()?)?;
+    ensure!(reported_files(&diagnosis) == checkpoints.into_iter().collect(), "{diagnosis:#}");
+    ensure!(shards(&diagnosis)?.iter().all(|shard| shard["checkpoint_problem"].is_string()), "{diagnosis:#}");
+    ensure!(
+        !diagnosis["advice"].to_string().contains("duramen-restore"),
+        "no command is needed: {diagnosis:#}"
+    );
     let node = settings.start()?;
-    ensure!(content(&node)? == held);
+    ensure!(content(&node)? == records);
     Ok(())
 }

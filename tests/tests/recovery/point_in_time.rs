@@ -15,8 +15,8 @@ use rand::rngs::StdRng;
 
 const STREAMS: [&str; 6] = ["orders", "payments", "ci", "us", "a.b_c-d", "events"];
 const OPERATIONS: usize = 600;
-const INSTANTS: usize = 200;
-const STOP: std::time::Duration = std::time::Duration::from_secs(20);
+const TARGET_TIMES: usize = 200;
+const SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 
 /// Configures a node that preallocates little space, so that hundreds can be started.
 fn config(data: &std::path::Path, archive: &str) -> Config {
@@ -31,7 +31,7 @@ fn config(data: &std::path::Path, archive: &str) -> Config {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_state_at_200_random_instants_is_what_a_model_says() -> Result<()> {
+async fn state_at_200_random_timestamps_matches_the_model() -> Result<()> {
     let seed: u64 =
         std::env::var("DURAMEN_TEST_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(20_180_207);
     println!("DURAMEN_TEST_SEED={seed}");
@@ -43,7 +43,7 @@ async fn the_state_at_200_random_instants_is_what_a_model_says() -> Result<()> {
     for operation in 0..OPERATIONS {
         let played = player.play(&node, &mut random).await;
         let what = || format!("seed {seed}, operation {operation}");
-        ensure!(played.with_context(what)?, "{}: no answer", what());
+        ensure!(played.with_context(what)?, "{}: no response", what());
         // Uploads happen at arbitrary points. Force some more, so that the history has many segments.
         if operation % 40 == 39 {
             node.archive_flush().await?;
@@ -53,17 +53,18 @@ async fn the_state_at_200_random_instants_is_what_a_model_says() -> Result<()> {
         }
     }
     node.archive_flush().await?;
-    let instants = (0..INSTANTS).map(|_| player.some_instant(&mut random).context("nothing was done"));
-    let instants = instants.collect::<Result<Vec<_>>>()?;
+    let target_times =
+        (0..TARGET_TIMES).map(|_| player.some_instant(&mut random).context("nothing was done"));
+    let target_times = target_times.collect::<Result<Vec<_>>>()?;
 
-    for time in &instants {
+    for time in &target_times {
         player.check_as_of(&node, *time).await.with_context(|| format!("seed {seed}"))?;
     }
 
     let clock = Arc::new(SystemClock::new());
     let store = Store::open(&url, &StoreOptions::default(), clock, Random::from_seed(seed)).await?;
     let main = BranchName::parse("main")?;
-    let ways = instants.iter().flat_map(|time| [(*time, false), (*time, true)]);
+    let ways = target_times.iter().flat_map(|time| [(*time, false), (*time, true)]);
     for (number, (time, hydrated)) in ways.enumerate() {
         let name = BranchName::parse(&format!("instant-{number}"))?;
         let data = directory.path().join(name.as_str());
@@ -81,9 +82,9 @@ async fn the_state_at_200_random_instants_is_what_a_model_says() -> Result<()> {
         let found = observe::now(&restored).await?;
         let how = if hydrated { "hydrate" } else { "branch" };
         player.check_restored(&found, time).with_context(|| format!("seed {seed}: {how}"))?;
-        restored.shutdown(STOP).await?;
+        restored.shutdown(SHUTDOWN_TIMEOUT).await?;
         std::fs::remove_dir_all(&data)?;
     }
-    node.shutdown(STOP).await?;
+    node.shutdown(SHUTDOWN_TIMEOUT).await?;
     Ok(())
 }

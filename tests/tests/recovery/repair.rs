@@ -7,7 +7,8 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use duramen_tests::{NodeSettings, Tool, programs};
+use duramen_tests::{NodeProcess, NodeSettings, Tool, programs};
+use serde_json::Value;
 
 fn ctl(endpoint: &str, admin: &str, arguments: &[&str], input: &str) -> Result<String> {
     let mut child = Command::new(&programs()?.duramenctl)
@@ -20,32 +21,32 @@ fn ctl(endpoint: &str, admin: &str, arguments: &[&str], input: &str) -> Result<S
         .spawn()?;
     child.stdin.take().context("it has an input")?.write_all(input.as_bytes())?;
     let output = child.wait_with_output()?;
-    ensure!(output.status.success(), "duramenctl {arguments:?}: {}", said(&output));
+    ensure!(output.status.success(), "duramenctl {arguments:?}: {}", output_text(&output));
     Ok(String::from_utf8(output.stdout)?)
 }
 
-fn said(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
 }
 
-/// Flips one bit of an appended record, whose frame is known to be synced.
-fn damage(wal: &Path) -> Result<()> {
+/// Flips one bit of an appended record, whose frame is known to be synced. Returns the path of its segment.
+fn corrupt_record(wal: &Path) -> Result<String> {
     for file in std::fs::read_dir(wal)? {
         let path = file?.path();
         let bytes = std::fs::read(&path)?;
         let needle = b"record 100";
         if let Some(at) = bytes.windows(needle.len()).position(|window| window == needle) {
-            let mut file = std::fs::File::options().write(true).open(path)?;
+            let mut file = std::fs::File::options().write(true).open(&path)?;
             file.seek(SeekFrom::Start(u64::try_from(at)?))?;
             file.write_all(&[needle[0] ^ 1])?;
-            return Ok(());
+            return Ok(path.display().to_string());
         }
     }
     anyhow::bail!("no segment holds the record")
 }
 
 #[test]
-fn a_damaged_log_is_refused_and_repaired_from_the_archive() -> Result<()> {
+fn corrupt_wal_blocks_startup_until_repaired_from_the_archive() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (data, archive) = (directory.path().join("node"), directory.path().join("archive"));
     let settings =
@@ -57,21 +58,23 @@ fn a_damaged_log_is_refused_and_repaired_from_the_archive() -> Result<()> {
     ctl(&node.client_url(), &node.admin_url(), &["archive", "flush"], "")?;
     node.kill_9()?;
     drop(node);
-    damage(&data.join("wal"))?;
+    let segment = corrupt_record(&data.join("wal"))?;
 
     let (status, output) = settings.clone().start_expecting_refusal()?;
     ensure!(status.code() == Some(1), "{output}");
-    ensure!(output.contains("is damaged at byte") && output.contains("duramen-restore repair"), "{output}");
+    ensure!(output.contains(&segment) && output.contains("duramen-restore repair"), "{output}");
 
-    let doctor = Command::new(&programs()?.duramen).args(["doctor", "--data"]).arg(&data).output()?;
-    ensure!(doctor.status.code() == Some(3) && said(&doctor).contains("damage"), "{}", said(&doctor));
+    let doctor =
+        Command::new(&programs()?.duramen).args(["doctor", "--json", "--data"]).arg(&data).output()?;
+    let diagnosis: Value = serde_json::from_slice(&doctor.stdout)?;
+    ensure!(doctor.status.code() == Some(3) && diagnosis["damage"][0]["file"] == *segment, "{diagnosis:#}");
 
     let url = format!("file://{}", archive.display());
     let repair = Command::new(&programs()?.duramen_restore)
         .args(["repair", "--archive", &url, "--data"])
         .arg(&data)
         .output()?;
-    ensure!(matches!(repair.status.code(), Some(0 | 3)), "{}", said(&repair));
+    ensure!(matches!(repair.status.code(), Some(0 | 3)), "{}", output_text(&repair));
 
     let mut node = settings.start()?;
     let after = ctl(&node.client_url(), &node.admin_url(), &["read", "orders", "--json"], "")?;
@@ -81,8 +84,17 @@ fn a_damaged_log_is_refused_and_repaired_from_the_archive() -> Result<()> {
     Ok(())
 }
 
+/// Returns the node's health check `local_files`.
+fn local_files_check(node: &NodeProcess) -> Result<Value> {
+    let health: Value =
+        serde_json::from_str(&Tool::ctl(node)?.line("health --degraded-ok --json").succeed()?)?;
+    let check =
+        health["checks"].as_array().into_iter().flatten().find(|check| check["name"] == "local_files");
+    check.cloned().with_context(|| format!("no check local_files: {health:#}"))
+}
+
 #[test]
-fn damage_met_by_a_running_node_is_told_and_the_archive_stands_in() -> Result<()> {
+fn read_reports_corruption_and_falls_back_to_the_archive() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (data, archive) = (directory.path().join("node"), directory.path().join("archive"));
     let settings =
@@ -95,21 +107,26 @@ fn damage_met_by_a_running_node_is_told_and_the_archive_stands_in() -> Result<()
     ensure!(node.terminate()?.success(), "{}", node.process().output());
 
     // A sealed segment is not read in full at startup.
-    damage(&data.join("wal"))?;
+    let segment = corrupt_record(&data.join("wal"))?;
     let mut node = settings.clone().start()?;
     let (endpoint, admin) = (node.client_url(), node.admin_url());
-    let health = || ctl(&endpoint, &admin, &["health", "--degraded-ok"], "");
-    ensure!(health()?.contains("no read has met damage"), "{}", health()?);
+    let check = local_files_check(&node)?;
+    ensure!(check["condition"] == "ok", "{check}");
     for _ in 0..2 {
         let read = ctl(&endpoint, &admin, &["read", "orders", "--json"], "")?;
         ensure!(read == before, "the archive has it as it was");
     }
-    let told = health()?;
-    for expected in ["local_files", "degraded", "is damaged at byte", "duramen-restore repair"] {
-        ensure!(told.contains(expected), "{told}");
-    }
+    let names_segment_and_command = |message: &Value| {
+        message
+            .as_str()
+            .is_some_and(|message| message.contains(&segment) && message.contains("duramen-restore repair"))
+    };
+    let check = local_files_check(&node)?;
+    ensure!(check["condition"] == "degraded" && names_segment_and_command(&check["detail"]), "{check}");
     let log = node.process().output();
-    ensure!(log.matches("a local file is damaged").count() == 1, "it is logged once:\n{log}");
+    let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let reports = lines.filter(|line| line["level"] == "ERROR" && names_segment_and_command(&line["error"]));
+    ensure!(reports.count() == 1, "it is logged once:\n{log}");
     let metrics = ctl(&endpoint, &admin, &["metrics"], "")?;
     ensure!(!metrics.contains("duramen_local_damage_total 0"), "{metrics}");
     ctl(&endpoint, &admin, &["append", "orders", "-"], "it goes on\n")?;
@@ -121,10 +138,9 @@ fn damage_met_by_a_running_node_is_told_and_the_archive_stands_in() -> Result<()
     std::fs::rename(&away, &archive)?;
     let mut node = settings.clone().start()?;
     std::fs::rename(&archive, &away)?;
-    let error = ctl(&node.client_url(), &node.admin_url(), &["read", "orders"], "").unwrap_err().to_string();
-    for expected in ["is damaged at byte", "duramen-restore repair"] {
-        ensure!(error.contains(expected), "{error}");
-    }
+    let failure: Value = serde_json::from_str(&Tool::ctl(&node)?.line("read orders --json").fail(1, &[])?)?;
+    let error = &failure["error"];
+    ensure!(error["code"] == "corruption" && names_segment_and_command(&error["message"]), "{error}");
     std::fs::rename(&away, &archive)?;
     ensure!(node.terminate()?.success(), "{}", node.process().output());
 
@@ -134,7 +150,8 @@ fn damage_met_by_a_running_node_is_told_and_the_archive_stands_in() -> Result<()
     let (endpoint, admin) = (node.client_url(), node.admin_url());
     let after = ctl(&endpoint, &admin, &["read", "orders", "--json"], "")?;
     ensure!(after.starts_with(&before) && after.contains("it goes on"), "{after}");
-    ensure!(ctl(&endpoint, &admin, &["health"], "")?.contains("no read has met damage"), "it is mended");
+    ctl(&endpoint, &admin, &["health"], "")?;
+    ensure!(local_files_check(&node)?["condition"] == "ok", "the repair left corruption behind");
     Ok(())
 }
 
@@ -155,7 +172,7 @@ fn hydrated_segments(folder: &Path) -> Result<Vec<std::path::PathBuf>> {
 }
 
 #[test]
-fn a_damaged_copy_of_what_was_restored_is_found_and_gives_way_to_the_archive() -> Result<()> {
+fn repair_removes_corrupt_hydrated_files_that_the_archive_has() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (archive, restored) = (directory.path().join("archive"), directory.path().join("restored"));
     let url = format!("file://{}", archive.display());
@@ -167,7 +184,7 @@ fn a_damaged_copy_of_what_was_restored_is_found_and_gives_way_to_the_archive() -
     ctl(&node.client_url(), &node.admin_url(), &["append", "orders", "-"], &lines)?;
     let before = ctl(&node.client_url(), &node.admin_url(), &["read", "orders", "--json"], "")?;
     ctl(&node.client_url(), &node.admin_url(), &["archive", "flush"], "")?;
-    ensure!(node.terminate()?.success(), "the node stops badly");
+    ensure!(node.terminate()?.success(), "the node did not stop cleanly");
     let data = restored.display().to_string();
     Tool::restore(&url)?.args(["hydrate", "--to", &data, "--latest"]).succeed()?;
     let doctor = || {
@@ -176,19 +193,19 @@ fn a_damaged_copy_of_what_was_restored_is_found_and_gives_way_to_the_archive() -
             .output()
             .map_err(anyhow::Error::from)
     };
-    ensure!(doctor()?.status.success(), "{}", said(&doctor()?));
+    ensure!(doctor()?.status.success(), "{}", output_text(&doctor()?));
     let repair = |more: &[&str]| {
         let repair = Tool::restore(&url)?.args(["repair", "--data", &data]).args(more);
         repair.run().map(|done| (done.code, done.stdout + &done.stderr))
     };
     let json = |more: &[&str]| {
-        let (code, said) = repair(&[&["--json"], more].concat())?;
-        serde_json::from_str::<serde_json::Value>(&said).map(|said| (code, said)).context(said)
+        let (code, output) = repair(&[&["--json"], more].concat())?;
+        serde_json::from_str::<Value>(&output).map(|output| (code, output)).context(output)
     };
     // A directory on which no node has started yet can still be intact.
     for more in [&[][..], &["--dry-run"]] {
-        let (code, said) = repair(more)?;
-        ensure!(code == 0 && said == "nothing is damaged, nothing was changed\n", "{code} {said}");
+        let (code, output) = repair(more)?;
+        ensure!(code == 0 && output == "nothing is damaged, nothing was changed\n", "{code} {output}");
     }
     let (code, sound) = json(&[])?;
     ensure!(code == 0 && sound["sound"] == true && sound["dry_run"] == false, "{code} {sound}");
@@ -203,11 +220,11 @@ fn a_damaged_copy_of_what_was_restored_is_found_and_gives_way_to_the_archive() -
         file.write_all(&[bytes[middle] ^ 1])?;
     }
     let found = doctor()?;
-    ensure!(found.status.code() == Some(3), "{}", said(&found));
+    ensure!(found.status.code() == Some(3), "{}", output_text(&found));
     ensure!(
-        said(&found).contains("hydrated/") && said(&found).contains("duramen-restore repair"),
+        output_text(&found).contains("hydrated/") && output_text(&found).contains("duramen-restore repair"),
         "{}",
-        said(&found)
+        output_text(&found)
     );
 
     let files = serde_json::json!(damaged);
@@ -232,9 +249,9 @@ fn a_damaged_copy_of_what_was_restored_is_found_and_gives_way_to_the_archive() -
     // Repair once with JSON output and once with text output.
     let kept = directory.path().join("kept");
     std::fs::copy(&damaged[0], &kept)?;
-    let (code, mended) = json(&[])?;
-    ensure!(code == 0 && mended["dry_run"] == false && mended["sound"] == false, "{code} {mended}");
-    ensure!(mended["removed"] == files && damaged.iter().all(|path| !path.exists()), "{mended}");
+    let (code, repaired) = json(&[])?;
+    ensure!(code == 0 && repaired["dry_run"] == false && repaired["sound"] == false, "{code} {repaired}");
+    ensure!(repaired["removed"] == files && damaged.iter().all(|path| !path.exists()), "{repaired}");
     std::fs::copy(&kept, &damaged[0])?;
     let (code, done) = repair(&[])?;
     ensure!(code == 0 && done.contains("is read from the archive"), "{code} {done}");
@@ -244,7 +261,7 @@ fn a_damaged_copy_of_what_was_restored_is_found_and_gives_way_to_the_archive() -
     ensure!(!done.contains("dry run"), "{done}");
     let (code, again) = repair(&[])?;
     ensure!(code == 0 && again == "nothing is damaged, nothing was changed\n", "{code} {again}");
-    ensure!(doctor()?.status.success(), "{}", said(&doctor()?));
+    ensure!(doctor()?.status.success(), "{}", output_text(&doctor()?));
     let node = NodeSettings::in_directory(&restored)
         .archive_in_directory(&archive)
         .set("cluster.shards", "1")

@@ -4,12 +4,12 @@
 
 mod cluster;
 mod limits;
+mod permissions;
 mod restore;
 mod scope;
 mod secrets;
 mod tls;
 mod tokens;
-mod walk;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -25,17 +25,17 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a node that requires tokens, with its archive in a directory.
-fn guarded(change: impl FnOnce(NodeSettings) -> NodeSettings) -> Result<(TempDir, NodeProcess)> {
+fn start_with_tokens(change: impl FnOnce(NodeSettings) -> NodeSettings) -> Result<(TempDir, NodeProcess)> {
     let directory = tempfile::tempdir()?;
     let settings = NodeSettings::in_directory(&directory.path().join("data"))
         .archive_in_directory(&directory.path().join("archive"));
-    Ok((directory, change(small(settings)).start()?))
+    Ok((directory, change(base_settings(settings)).start()?))
 }
 
-fn small(settings: NodeSettings) -> NodeSettings {
+fn base_settings(settings: NodeSettings) -> NodeSettings {
     let all = [
         ("access.tokens", "require"),
         ("cluster.shards", "2"),
@@ -54,6 +54,13 @@ fn ctl_json(node: &NodeProcess, line: &str) -> Result<Value> {
     Ok(serde_json::from_str(&ctl(node, &format!("{line} --json"))?)?)
 }
 
+/// Runs `duramenctl` with `--json`, checks its exit code, and returns the error code that it prints.
+fn error_code(ctl: Tool, exit_code: i32) -> Result<String> {
+    let stderr = ctl.line("--json").fail(exit_code, &[])?;
+    let failure: Value = serde_json::from_str(&stderr)?;
+    Ok(failure["error"]["code"].as_str().with_context(|| format!("no error code: {stderr}"))?.to_owned())
+}
+
 fn send(token: &str, method: &str, url: &str, body: &str) -> Result<ureq::http::Response<String>> {
     // A forwarding header must never make a client count as local.
     let mut request =
@@ -61,31 +68,31 @@ fn send(token: &str, method: &str, url: &str, body: &str) -> Result<ureq::http::
     if !token.is_empty() {
         request = request.header("authorization", format!("Bearer {token}"));
     }
-    let answer = if matches!(method, "GET" | "DELETE") {
+    let response = if matches!(method, "GET" | "DELETE") {
         agent().run(request.body(())?)
     } else {
         agent().run(request.body(body)?)
     };
-    let (head, mut body) = answer?.into_parts();
+    let (head, mut body) = response?.into_parts();
     Ok(ureq::http::Response::from_parts(head, body.read_to_string()?))
 }
 
 /// Sends a request like `POST acme/streams/s/records BODY`, checks that the response has `status`, and returns its body.
-fn ask(node: &NodeProcess, token: &str, request: &str, status: u16) -> Result<String> {
+fn expect_status(node: &NodeProcess, token: &str, request: &str, status: u16) -> Result<String> {
     let mut words = request.splitn(3, ' ');
     let [method, path, body] = [(); 3].map(|()| words.next().unwrap_or_default());
-    let answer = send(token, method, &format!("{}/v1/tenants/{path}", node.client_url()), body)?;
-    ensure!(answer.status() == status, "{method} {path}: not {status}: {answer:?}");
-    Ok(answer.into_body())
+    let response = send(token, method, &format!("{}/v1/tenants/{path}", node.client_url()), body)?;
+    ensure!(response.status() == status, "{method} {path}: not {status}: {response:?}");
+    Ok(response.into_body())
 }
 
-fn soon<T>(look: impl Fn() -> Result<T>) -> Result<T> {
-    Deadline::after(PATIENCE).wait(look)
+fn eventually<T>(condition: impl Fn() -> Result<T>) -> Result<T> {
+    Deadline::after(WAIT_TIMEOUT).wait(condition)
 }
 
 /// Waits until a metric series is above 0, and returns its value.
-fn counted(node: &NodeProcess, series: &str) -> Result<f64> {
-    soon(|| {
+fn wait_for_metric(node: &NodeProcess, series: &str) -> Result<f64> {
+    eventually(|| {
         node.admin_page("/stats")?[series]
             .as_f64()
             .filter(|value| *value > 0.0)
@@ -98,12 +105,14 @@ fn reload(node: &mut NodeProcess, text: &str) -> Result<()> {
     let process = node.process();
     let before = process.output().matches(text).count();
     process.signal(Signal::HangUp)?;
-    soon(|| process.output().matches(text).nth(before).map(drop).with_context(|| format!("no {text:?}")))
+    eventually(|| {
+        process.output().matches(text).nth(before).map(drop).with_context(|| format!("no {text:?}"))
+    })
 }
 
 fn connect(url: &str) -> Result<TcpStream> {
     let stream = TcpStream::connect(url.trim_start_matches("http://"))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     Ok(stream)
 }
 
@@ -119,10 +128,10 @@ fn follow(node: &NodeProcess, token: &str, stream: &str) -> Result<TcpStream> {
     Ok(connection)
 }
 
-fn ends(mut connection: TcpStream) -> Result<()> {
-    let deadline = Deadline::after(PATIENCE);
+fn wait_for_close(mut connection: TcpStream) -> Result<()> {
+    let deadline = Deadline::after(WAIT_TIMEOUT);
     while connection.read(&mut [0; 1 << 16])? > 0 {
-        ensure!(!deadline.has_passed(), "it goes on");
+        ensure!(!deadline.has_passed(), "the connection is still open");
     }
     Ok(())
 }
@@ -162,16 +171,16 @@ async fn session(
 ) -> Result<impl Stream<Item = String> + use<>> {
     let requests =
         appends.into_iter().map(|append| v1::AppendSessionRequest { request: 0, append: Some(append) });
-    let answers = log
+    let responses = log
         .append_session(with_token(token, futures::stream::iter(requests).chain(futures::stream::pending()))?)
         .await?;
-    Ok(answers.into_inner().map(|answer| match answer.map(|answer| answer.outcome) {
+    Ok(responses.into_inner().map(|response| match response.map(|response| response.outcome) {
         Ok(Some(v1::append_session_response::Outcome::Error(error))) => error.code,
         Ok(_) => "ok".to_owned(),
         Err(_) => "ended".to_owned(),
     }))
 }
 
-async fn next(answers: &mut (impl Stream<Item = String> + Unpin)) -> Result<String> {
-    tokio::time::timeout(PATIENCE, answers.next()).await?.context("no answer is left")
+async fn next(responses: &mut (impl Stream<Item = String> + Unpin)) -> Result<String> {
+    tokio::time::timeout(WAIT_TIMEOUT, responses.next()).await?.context("the session has no more responses")
 }

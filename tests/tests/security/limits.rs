@@ -2,7 +2,7 @@
 
 mod bodies;
 mod connections;
-mod idle;
+mod idle_calls;
 mod input;
 
 use std::io::Read as _;
@@ -17,40 +17,40 @@ use duramen_tests::{Deadline, NodeProcess, NodeSettings, Tool};
 use tempfile::TempDir;
 
 /// The timeout for anything that is expected to happen.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node under attack, with a well-behaved neighbour that appends continuously.
-struct Attacked {
+struct Target {
     node: NodeProcess,
     address: SocketAddr,
     neighbour: Neighbour,
     directory: TempDir,
 }
 
-impl Attacked {
+impl Target {
     fn start(change: impl FnOnce(NodeSettings) -> NodeSettings) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let settings = NodeSettings::in_directory(directory.path()).set("cluster.shards", "2");
         let node = change(settings).start()?;
         let address = node.client_url().trim_start_matches("http://").parse()?;
         let neighbour = Neighbour::start(&node.client_url());
-        let mut attacked = Self { node, address, neighbour, directory };
-        attacked.neighbour_goes_on()?;
-        Ok(attacked)
+        let mut target = Self { node, address, neighbour, directory };
+        target.check_neighbour_progress()?;
+        Ok(target)
     }
 
     fn connect(&self) -> Result<TcpStream> {
         let stream = TcpStream::connect(self.address)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
+        stream.set_write_timeout(Some(WAIT_TIMEOUT))?;
         Ok(stream)
     }
 
     /// Waits until 20 more of the neighbour's appends are acknowledged.
-    fn neighbour_goes_on(&mut self) -> Result<()> {
+    fn check_neighbour_progress(&mut self) -> Result<()> {
         let neighbour = &self.neighbour;
         let wanted = neighbour.acknowledged.load(Ordering::Relaxed) + 20;
-        self.node.process().wait_until(Deadline::after(PATIENCE), || {
+        self.node.process().wait_until(Deadline::after(WAIT_TIMEOUT), || {
             let reached = neighbour.acknowledged.load(Ordering::Relaxed);
             ensure!(reached >= wanted || neighbour.thread.is_finished(), "{reached} of {wanted} appends");
             Ok(())
@@ -65,8 +65,8 @@ impl Attacked {
 
     /// Checks that the node still serves requests, used at most `memory` MiB, stored each of the neighbour's records once, and stops
     /// cleanly.
-    fn survives(mut self, memory: u64) -> Result<()> {
-        self.neighbour_goes_on()?;
+    fn check_survival(mut self, memory: u64) -> Result<()> {
+        self.check_neighbour_progress()?;
         let Self { mut node, neighbour, directory, .. } = self;
         let acknowledged = neighbour.stop()?;
         let peak = peak_memory(&mut node)?;
@@ -108,12 +108,12 @@ impl Neighbour {
         let url = format!("{url}/v1/tenants/default/streams/neighbour/records");
         let (count, stop) = (Arc::clone(&acknowledged), Arc::clone(&stopping));
         let thread = std::thread::spawn(move || {
-            let agent = ureq::Agent::config_builder().timeout_global(Some(PATIENCE)).build().new_agent();
+            let agent = ureq::Agent::config_builder().timeout_global(Some(WAIT_TIMEOUT)).build().new_agent();
             while !stop.load(Ordering::Relaxed) {
                 let number = count.load(Ordering::Relaxed);
                 let request = agent.post(&url).header("content-type", "application/octet-stream");
-                let answer = request.send(format!("record {number}"));
-                answer.with_context(|| format!("record {number}"))?;
+                let response = request.send(format!("record {number}"));
+                response.with_context(|| format!("record {number}"))?;
                 count.fetch_add(1, Ordering::Relaxed);
             }
             Ok(())
@@ -132,13 +132,13 @@ impl Neighbour {
 }
 
 /// Reads the node's response until the connection is closed or reset.
-fn rest(stream: &mut TcpStream) -> Result<String> {
+fn read_until_closed(stream: &mut TcpStream) -> Result<String> {
     let mut bytes = Vec::new();
     match stream.read_to_end(&mut bytes) {
         Err(error)
             if matches!(error.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut) =>
         {
-            bail!("the node neither answers nor closes")
+            bail!("the node neither responds nor closes the connection")
         }
         _ => Ok(String::from_utf8_lossy(&bytes).into_owned()),
     }

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use duramen_tests::{NodeSettings, python, run, tool, workspace};
 
-use super::{NODE, page, programs_of};
+use super::{DOCUMENTED_ADDRESS, page, programs_of};
 
 /// Generates a client into `directory`.
 fn generate(python: &Path, directory: &Path, options: &[String]) -> Result<()> {
@@ -20,32 +20,32 @@ fn generate(python: &Path, directory: &Path, options: &[String]) -> Result<()> {
 }
 
 /// Runs the page's `file` twice and checks that the second append is rejected.
-fn appends_once(directory: &Path, file: &str, command: &mut Command) -> Result<()> {
+fn check_conditional_append(directory: &Path, file: &str, command: &mut Command) -> Result<()> {
     let node = NodeSettings::in_directory(&directory.join(".node")).start()?;
     let text = programs_of(&page()?).remove(file).with_context(|| format!("docs/USING.md has no {file}"))?;
-    ensure!(text.contains(NODE), "{file} does not go to {NODE}");
+    ensure!(text.contains(DOCUMENTED_ADDRESS), "{file} does not go to {DOCUMENTED_ADDRESS}");
     std::fs::write(
         directory.join(file),
-        text.replace(NODE, node.client_url().trim_start_matches("http://")),
+        text.replace(DOCUMENTED_ADDRESS, node.client_url().trim_start_matches("http://")),
     )?;
     command.current_dir(directory).arg(file);
     for expected in ["0 2 books\n", "offset_mismatch 1\n0 2 books\n"] {
-        let said = run(command)?;
-        ensure!(said.starts_with(expected), "{file} says {said:?}, and not {expected:?}");
+        let output = run(command)?;
+        ensure!(output.starts_with(expected), "{file} says {output:?}, and not {expected:?}");
     }
     Ok(())
 }
 
 #[test]
-fn the_program_in_python_does_what_the_page_says() -> Result<()> {
+fn python_example_behaves_as_documented() -> Result<()> {
     let Some(python) = python()? else { return Ok(()) };
     let directory = tempfile::tempdir()?;
     generate(&python, directory.path(), &["--python_out=.", "--grpc_python_out=."].map(str::to_owned))?;
-    appends_once(directory.path(), "first.py", &mut Command::new(python))
+    check_conditional_append(directory.path(), "first.py", &mut Command::new(python))
 }
 
 #[test]
-fn the_program_in_go_does_what_the_page_says() -> Result<()> {
+fn go_example_behaves_as_documented() -> Result<()> {
     let (Some(python), Some(go)) = (python()?, tool("go")?) else { return Ok(()) };
     let directory = tempfile::tempdir()?;
     for name in ["go", "go-grpc"] {
@@ -61,7 +61,7 @@ fn the_program_in_go_does_what_the_page_says() -> Result<()> {
         std::fs::copy(workspace().join("tests/terraform/provider").join(file), directory.path().join(file))?;
     }
     run(Command::new(&go).current_dir(directory.path()).args(["mod", "edit", "-module=example.com/orders"]))?;
-    appends_once(
+    check_conditional_append(
         directory.path(),
         "first.go",
         Command::new(go).env("CGO_ENABLED", "0").args(["run", "-trimpath"]),

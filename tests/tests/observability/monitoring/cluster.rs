@@ -3,48 +3,48 @@
 use anyhow::{Context, Result, bail, ensure};
 use duramen_tests::{Deadline, tool};
 
+use super::fixture::accelerated_rules;
 use super::load::{Load, agent};
 use super::prometheus::Prometheus;
-use super::scene::hurried;
-use super::{dashboards, filled_in, is_of_a_cluster, panels};
+use super::{dashboards, expand_variables, is_cluster_query, panels};
 use crate::cluster::Cluster;
 
 /// Waits until the query returns data.
-fn shows(prometheus: &mut Prometheus, query: &str) -> Result<()> {
+fn wait_for_data(prometheus: &mut Prometheus, query: &str) -> Result<()> {
     let client = prometheus.client();
     prometheus.wait_until(Deadline::after_secs(180), || {
-        if client.query(query)?.is_empty() { bail!("not so: {query}") } else { Ok(()) }
+        if client.query(query)?.is_empty() { bail!("no data: {query}") } else { Ok(()) }
     })
 }
 
-fn fires(prometheus: &mut Prometheus, alert: &str) -> Result<()> {
-    shows(prometheus, &format!("ALERTS{{alertname=\"{alert}\",alertstate=\"firing\"}}"))
+fn wait_for_alert(prometheus: &mut Prometheus, alert: &str) -> Result<()> {
+    wait_for_data(prometheus, &format!("ALERTS{{alertname=\"{alert}\",alertstate=\"firing\"}}"))
 }
 
 #[test]
-fn a_cluster_that_loses_its_nodes_sets_off_its_alerts_and_no_other_one_does() -> Result<()> {
+fn cluster_alerts_fire_only_after_nodes_are_lost() -> Result<()> {
     let Some(program) = tool("prometheus")? else { return Ok(()) };
     let mut cluster = Cluster::of_three()?;
     let directory = tempfile::tempdir()?;
     let rules = directory.path().join("hurried.yaml");
-    std::fs::write(&rules, hurried())?;
+    std::fs::write(&rules, accelerated_rules())?;
     let targets: Vec<_> = cluster.nodes.iter().map(|node| ("three", node.admin_url())).collect();
     let mut prometheus = Prometheus::start(&program, &targets, &rules)?;
     let client = prometheus.client();
     let alerts: Vec<String> = client
         .alerts()?
         .iter()
-        .filter(|rule| rule["query"].as_str().is_some_and(is_of_a_cluster))
+        .filter(|rule| rule["query"].as_str().is_some_and(is_cluster_query))
         .filter_map(|rule| rule["name"].as_str().map(str::to_owned))
         .collect();
     ensure!(alerts.len() == 5, "{alerts:?}");
 
     // Once all three nodes report a healthy cluster, no alert fires.
-    shows(&mut prometheus, "count(duramen_cluster_voters == 3) == 3")?;
-    shows(&mut prometheus, "count(duramen_cluster_peer_silent_seconds < 5) == 6")?;
-    shows(&mut prometheus, "sum(duramen_cluster_shard_leaderless) == 0")?;
+    wait_for_data(&mut prometheus, "count(duramen_cluster_voters == 3) == 3")?;
+    wait_for_data(&mut prometheus, "count(duramen_cluster_peer_silent_seconds < 5) == 6")?;
+    wait_for_data(&mut prometheus, "sum(duramen_cluster_shard_leaderless) == 0")?;
     let firing = format!("ALERTS{{alertname=~\"{}\"}}", alerts.join("|"));
-    shows(&mut prometheus, &format!("absent({firing})"))?;
+    wait_for_data(&mut prometheus, &format!("absent({firing})"))?;
 
     let first = cluster.leader()?;
     let number = cluster.nodes[first].admin_page("/status")?["node"].as_u64().context("it has a number")?;
@@ -55,10 +55,10 @@ fn a_cluster_that_loses_its_nodes_sets_off_its_alerts_and_no_other_one_does() ->
     cluster.nodes[first].kill_9()?;
     let (second, third) = ((first + 1) % 3, (first + 2) % 3);
     let load = Load::of_small_appends(&cluster.nodes[third]);
-    fires(&mut prometheus, "DuramenNodeAway")?;
-    fires(&mut prometheus, "DuramenFollowerBehind")?;
-    fires(&mut prometheus, "DuramenRecordsPossiblyLost")?;
-    load.end()?;
+    wait_for_alert(&mut prometheus, "DuramenNodeAway")?;
+    wait_for_alert(&mut prometheus, "DuramenFollowerBehind")?;
+    wait_for_alert(&mut prometheus, "DuramenRecordsPossiblyLost")?;
+    load.stop()?;
     for act in ["give-up", "leave"] {
         let url = format!("{}/admin/nodes/{number}/{act}", cluster.nodes[third].admin_url());
         prometheus.wait_until(Deadline::after_secs(60), || {
@@ -67,19 +67,19 @@ fn a_cluster_that_loses_its_nodes_sets_off_its_alerts_and_no_other_one_does() ->
             Ok(())
         })?;
     }
-    fires(&mut prometheus, "DuramenVotersMissing")?;
+    wait_for_alert(&mut prometheus, "DuramenVotersMissing")?;
     let seen =
         format!("{firing} and ALERTS{{alertname=\"DuramenShardWithoutLeader\",alertstate=\"firing\"}}");
     ensure!(client.query(&seen)?.is_empty(), "two of three have a majority");
     cluster.nodes[second].kill_9()?;
-    fires(&mut prometheus, "DuramenShardWithoutLeader")?;
+    wait_for_alert(&mut prometheus, "DuramenShardWithoutLeader")?;
 
     for (path, dashboard) in dashboards() {
         for panel in panels(&dashboard) {
             for target in panel["targets"].as_array().context("a panel has queries")? {
-                let query = filled_in(target["expr"].as_str().context("a query is text")?);
+                let query = expand_variables(target["expr"].as_str().context("a query is text")?);
                 let ever = format!("max_over_time(abs({query})[10m:1s]) > 0");
-                if is_of_a_cluster(&query) && client.query(&ever)?.is_empty() {
+                if is_cluster_query(&query) && client.query(&ever)?.is_empty() {
                     bail!("{}: {} was always zero: {query}", path.display(), panel["title"]);
                 }
             }

@@ -10,45 +10,45 @@ use duramen_tests::{Bucket, NodeProcess, S3Server, Signal, Tool, setting, tool};
 use futures::TryStreamExt as _;
 use object_store::{ObjectStore as _, ObjectStoreExt as _, path::Path};
 
+use super::fixture::{Fixture, append, records};
 use super::load::{Load, agent};
-use super::scene::{Scene, append, records};
-use super::{dashboards, filled_in, is_of_a_cluster, panels, workspace};
+use super::{dashboards, expand_variables, is_cluster_query, panels, workspace};
 
 /// How long a node is paused each time. It exceeds the alert thresholds for append and fsync latency.
-const STANDSTILL: Duration = Duration::from_millis(110);
+const STALL_DURATION: Duration = Duration::from_millis(110);
 
 /// Environment variable that names a directory. If it is set, the final state of the dashboards is plotted there (for docs/images).
-const PICTURES: &str = "DURAMEN_TEST_PICTURES";
+const PICTURES_VARIABLE: &str = "DURAMEN_TEST_PICTURES";
 
 #[test]
-fn every_fault_is_seen_by_its_alert_and_no_panel_stays_at_zero() -> Result<()> {
+fn faults_fire_their_alerts_and_show_on_every_panel() -> Result<()> {
     let Some(program) = tool("prometheus")? else { return Ok(()) };
     let Some(server) = S3Server::minio()? else {
         eprintln!("SKIPPED: a MinIO that can be stopped is needed");
         return Ok(());
     };
-    let mut scene = Scene::set(&program, server)?;
+    let mut fixture = Fixture::start(&program, server)?;
     // The upload histogram only exists after the first upload.
-    ensure!(append(&archived(&scene.slow, "orders"), "before")? == 200);
-    damage_the_archive(&scene)?;
-    let load = Load::on(&scene.faulty);
-    let follow = format!("{}?follow=true&from=tail", records(&scene.faulty, "orders"));
-    misuse(&mut scene, &load)?;
+    ensure!(append(&archived(&fixture.slow, "orders"), "before")? == 200);
+    corrupt_archive(&fixture)?;
+    let load = Load::on(&fixture.faulty);
+    let follow = format!("{}?follow=true&from=tail", records(&fixture.faulty, "orders"));
+    cause_client_and_disk_faults(&mut fixture, &load)?;
     let follower = ureq::get(&follow).call()?;
-    fail_checkpoints(&mut scene)?;
-    load.end()?;
-    leave_a_consumer_behind(&scene.faulty)?;
-    let small = Load::of_small_appends(&scene.faulty);
-    take_the_store_away(&mut scene)?;
-    small.end()?;
-    lose_a_node(&mut scene)?;
-    ensure!(scene.unseen.is_empty(), "never seen firing: {:?}", scene.unseen);
-    no_panel_stayed_at_zero(&mut scene)?;
+    fail_checkpoints(&mut fixture)?;
+    load.stop()?;
+    create_lagging_cursor(&fixture.faulty)?;
+    let small = Load::of_small_appends(&fixture.faulty);
+    stall_object_store(&mut fixture)?;
+    small.stop()?;
+    lose_a_node(&mut fixture)?;
+    ensure!(fixture.unfired.is_empty(), "never seen firing: {:?}", fixture.unfired);
+    check_every_panel_was_nonzero(&mut fixture)?;
     drop(follower);
-    if let Some(directory) = setting::<String>(PICTURES)? {
-        draw(&scene, &directory)?;
+    if let Some(directory) = setting::<String>(PICTURES_VARIABLE)? {
+        draw(&fixture, &directory)?;
     }
-    ensure!(scene.faulty.process().is_running(), "none of this ends a node");
+    ensure!(fixture.faulty.process().is_running(), "none of this ends a node");
     Ok(())
 }
 
@@ -58,34 +58,36 @@ fn archived(node: &NodeProcess, stream: &str) -> String {
 }
 
 /// Corrupts the segments archived so far and checks that verification detects it.
-fn damage_the_archive(scene: &Scene) -> Result<()> {
+fn corrupt_archive(fixture: &Fixture) -> Result<()> {
     // With a large random value, only the checksums can reveal the change.
     let value: String = (0..1500).map(|_| uuid::Uuid::new_v4().to_string()).collect();
-    ensure!(append(&archived(&scene.faulty, "damaged"), &value)? == 200);
-    damage_segments(&scene.bucket, "faulty")?;
-    let verify = Tool::restore(&scene.bucket.archive_url("faulty"))?.bucket(&scene.bucket);
+    ensure!(append(&archived(&fixture.faulty, "damaged"), &value)? == 200);
+    corrupt_segments(&fixture.bucket, "faulty")?;
+    let verify = Tool::restore(&fixture.bucket.archive_url("faulty"))?.bucket(&fixture.bucket);
     verify.line("verify --full").fail(3, &[]).map(drop)
 }
 
 /// Causes reads of corrupt data, a full disk, a client clock that is ahead and requests in the wrong protocol.
-fn misuse(scene: &mut Scene, load: &Load) -> Result<()> {
+fn cause_client_and_disk_faults(fixture: &mut Fixture, load: &Load) -> Result<()> {
     let mut alerts = vec!["DuramenClockRefused", "DuramenCorruption", "DuramenErrors"];
     alerts.extend(["DuramenVerificationFailed", "DuramenVerificationOld"]);
     alerts.extend(["DuramenDiskFilling", "DuramenDiskFull"]);
-    scene.fires(120, &alerts, |scene| {
-        load.goes_on()?;
-        annoy(&scene.faulty)?;
-        if let Some(full) = &scene.full {
+    fixture.wait_for_alerts(120, &alerts, |fixture| {
+        load.ensure_running()?;
+        send_faulty_requests(&fixture.faulty)?;
+        if let Some(full) = &fixture.full {
             while append(&records(full, "filling"), &"x".repeat(900_000))? == 200 {}
         }
         Ok(())
     })?;
     // The node's clock is ahead for less than half a second each time, and is only sampled every five seconds.
-    scene.shows(120, "duramen_hybrid_time_skew_seconds > 0", |scene| annoy(&scene.faulty))
+    fixture.wait_for_data(120, "duramen_hybrid_time_skew_seconds > 0", |fixture| {
+        send_faulty_requests(&fixture.faulty)
+    })
 }
 
 /// Flips a bit in the middle of each segment archived under `prefix` so far.
-fn damage_segments(bucket: &Bucket, prefix: &str) -> Result<()> {
+fn corrupt_segments(bucket: &Bucket, prefix: &str) -> Result<()> {
     let store = bucket.store();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -104,7 +106,7 @@ fn damage_segments(bucket: &Bucket, prefix: &str) -> Result<()> {
 }
 
 /// Sends a request that isn't HTTP, a request with a slightly future timestamp, and a read of the corrupt stream.
-fn annoy(node: &NodeProcess) -> Result<()> {
+fn send_faulty_requests(node: &NodeProcess) -> Result<()> {
     let mut connection = TcpStream::connect(node.client_url().trim_start_matches("http://"))?;
     connection.write_all(b"\x00 this is no HTTP\r\n\r\n")?;
     connection.read_to_end(&mut Vec::new()).ok();
@@ -113,25 +115,25 @@ fn annoy(node: &NodeProcess) -> Result<()> {
     agent().get(streams).header("duramen-seen", ahead.as_micros().to_string()).call()?;
     // This succeeds while the record is still stored locally. A truncated response body is ignored.
     let damaged = agent().get(format!("{}?from=earliest", records(node, "damaged"))).call();
-    damaged.map(|mut answer| answer.body_mut().read_to_string().ok()).ok();
+    damaged.map(|mut response| response.body_mut().read_to_string().ok()).ok();
     Ok(())
 }
 
 /// Makes checkpoints fail by replacing their directory with a file.
-fn fail_checkpoints(scene: &mut Scene) -> Result<()> {
-    let checkpoints = scene.faulty.data().join("checkpoint");
-    let away = scene.directory.path().join("away");
+fn fail_checkpoints(fixture: &mut Fixture) -> Result<()> {
+    let checkpoints = fixture.faulty.data().join("checkpoint");
+    let away = fixture.directory.path().join("away");
     std::fs::rename(&checkpoints, &away)?;
     std::fs::write(&checkpoints, "in the way")?;
-    scene.shows(120, "duramen_checkpoint_failures_total > 0", |scene| {
-        append(&records(&scene.faulty, "orders"), &"x".repeat(60_000)).map(drop)
+    fixture.wait_for_data(120, "duramen_checkpoint_failures_total > 0", |fixture| {
+        append(&records(&fixture.faulty, "orders"), &"x".repeat(60_000)).map(drop)
     })?;
     std::fs::remove_file(&checkpoints)?;
     Ok(std::fs::rename(&away, &checkpoints)?)
 }
 
 /// Leaves a cursor at the start of the stream that receives the small appends.
-fn leave_a_consumer_behind(node: &NodeProcess) -> Result<()> {
+fn create_lagging_cursor(node: &NodeProcess) -> Result<()> {
     ensure!(append(&records(node, "small"), "the first")? == 200);
     let cursor = format!("{}/v1/tenants/default/streams/small/cursors/behind", node.client_url());
     ensure!(agent().put(cursor).content_type("application/json").send("{\"offset\":0}")?.status() == 200);
@@ -139,20 +141,20 @@ fn leave_a_consumer_behind(node: &NodeProcess) -> Result<()> {
 }
 
 /// Pauses the object store, and repeatedly pauses one node.
-fn take_the_store_away(scene: &mut Scene) -> Result<()> {
+fn stall_object_store(fixture: &mut Fixture) -> Result<()> {
     // Only the next upload should block on the store. The request counter is updated every five seconds.
     let idle = "sum(rate(duramen_archive_requests_total{cluster=\"slow\"}[11s])) == 0";
-    scene.shows(120, idle, |_| Ok(()))?;
-    scene.bucket.server().signal(Signal::Stop)?;
+    fixture.wait_for_data(120, idle, |_| Ok(()))?;
+    fixture.bucket.server().signal(Signal::Stop)?;
     // An archive cycle starts with a read, but an `ack=archived` append starts an upload immediately.
-    let waiting = [archived(&scene.faulty, "orders"), archived(&scene.slow, "orders")]
+    let waiting = [archived(&fixture.faulty, "orders"), archived(&fixture.slow, "orders")]
         .map(|records| std::thread::spawn(move || append(&records, "waits for the store")));
-    let small = Load::of_small_appends(&scene.slow);
-    scene.fires(120, &["DuramenAppendSlow", "DuramenWalSlow"], |scene| {
-        scene.slow.process().signal(Signal::Stop)?;
+    let small = Load::of_small_appends(&fixture.slow);
+    fixture.wait_for_alerts(120, &["DuramenAppendSlow", "DuramenWalSlow"], |fixture| {
+        fixture.slow.process().signal(Signal::Stop)?;
         // The sleep is the injected fault.
-        std::thread::sleep(STANDSTILL);
-        scene.slow.process().signal(Signal::Continue)
+        std::thread::sleep(STALL_DURATION);
+        fixture.slow.process().signal(Signal::Continue)
     })?;
     let alerts = [
         "DuramenArchiveFailing",
@@ -161,37 +163,37 @@ fn take_the_store_away(scene: &mut Scene) -> Result<()> {
         "DuramenConsumerBehind",
         "DuramenSnapshotOld",
     ];
-    scene.fires(300, &alerts, |_| Ok(()))?;
-    scene.shows(60, "duramen_archive_lag_seconds{cluster=\"slow\"} > 36", |_| Ok(()))?;
-    scene.bucket.server().signal(Signal::Continue)?;
-    scene.fires(120, &["DuramenUploadSlow"], |_| Ok(()))?;
+    fixture.wait_for_alerts(300, &alerts, |_| Ok(()))?;
+    fixture.wait_for_data(60, "duramen_archive_lag_seconds{cluster=\"slow\"} > 36", |_| Ok(()))?;
+    fixture.bucket.server().signal(Signal::Continue)?;
+    fixture.wait_for_alerts(120, &["DuramenUploadSlow"], |_| Ok(()))?;
     for append in waiting {
         let status = append.join().expect("an append does not panic")?;
         ensure!(status == 200, "an append that waited for the store is answered with {status}");
     }
-    small.end()
+    small.stop()
 }
 
 /// Kills a node, and then removes it from Prometheus's targets.
-fn lose_a_node(scene: &mut Scene) -> Result<()> {
+fn lose_a_node(fixture: &mut Fixture) -> Result<()> {
     // Select this node's alerts: a paused node may also look down, and all nodes are missing before the first scrape.
     let fires = |alert| format!("ALERTS{{alertname=\"{alert}\",alertstate=\"firing\",cluster=\"slow\"}}");
-    scene.slow.kill_9()?;
-    scene.shows(60, &fires("DuramenNodeDown"), |_| Ok(()))?;
-    scene.fires(60, &["DuramenNodeDown"], |_| Ok(()))?;
-    scene.prometheus.discover(&[("faulty", scene.faulty.admin_url())])?;
-    scene.shows(60, &fires("DuramenNodesMissing"), |_| Ok(()))?;
-    scene.fires(60, &["DuramenNodesMissing"], |_| Ok(()))
+    fixture.slow.kill_9()?;
+    fixture.wait_for_data(60, &fires("DuramenNodeDown"), |_| Ok(()))?;
+    fixture.wait_for_alerts(60, &["DuramenNodeDown"], |_| Ok(()))?;
+    fixture.prometheus.discover(&[("faulty", fixture.faulty.admin_url())])?;
+    fixture.wait_for_data(60, &fires("DuramenNodesMissing"), |_| Ok(()))?;
+    fixture.wait_for_alerts(60, &["DuramenNodesMissing"], |_| Ok(()))
 }
 
 /// Checks that each query of each panel had a non-zero value at some point.
-fn no_panel_stayed_at_zero(scene: &mut Scene) -> Result<()> {
-    let client = scene.prometheus.client();
+fn check_every_panel_was_nonzero(fixture: &mut Fixture) -> Result<()> {
+    let client = fixture.prometheus.client();
     for (path, dashboard) in dashboards() {
         for panel in panels(&dashboard) {
             for target in panel["targets"].as_array().context("a panel has queries")? {
-                let query = filled_in(target["expr"].as_str().context("a query is text")?);
-                if is_of_a_cluster(&query) || scene.full.is_none() && query.contains("duramen_disk_full") {
+                let query = expand_variables(target["expr"].as_str().context("a query is text")?);
+                if is_cluster_query(&query) || fixture.full.is_none() && query.contains("duramen_disk_full") {
                     continue;
                 }
                 let ever = client.query(&format!("max_over_time(abs({query})[10m:1s]) > 0"))?;
@@ -202,14 +204,14 @@ fn no_panel_stayed_at_zero(scene: &mut Scene) -> Result<()> {
         }
     }
     let failed = client.query("max_over_time(duramen_archive_uploads_total{result=\"failed\"}[10m]) > 0")?;
-    ensure!(!failed.is_empty(), "no upload failed while the store was away");
+    ensure!(!failed.is_empty(), "no upload failed while the store was paused");
     Ok(())
 }
 
-fn draw(scene: &Scene, directory: &str) -> Result<()> {
+fn draw(fixture: &Fixture, directory: &str) -> Result<()> {
     for name in ["overview", "archive", "log"] {
         let mut plot = std::process::Command::new("python3");
-        plot.arg(workspace().join("tests/grafana/plot")).arg(scene.prometheus.url());
+        plot.arg(workspace().join("tests/grafana/plot")).arg(fixture.prometheus.url());
         plot.arg(workspace().join(format!("grafana/dashboards/{name}.json")));
         plot.arg(std::path::Path::new(directory).join(format!("dashboard-{name}.png"))).arg("5");
         duramen_tests::run(&mut plot)?;

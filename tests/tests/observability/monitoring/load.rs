@@ -19,7 +19,7 @@ impl Load {
     /// Starts a mixed workload that gives data to every panel of a healthy node.
     pub fn on(node: &NodeProcess) -> Self {
         let url = node.client_url();
-        Self::start(move |stop| use_node(&url, stop))
+        Self::start(move |stop| run_mixed_workload(&url, stop))
     }
 
     /// Starts sequential small appends with `ack=local`. They stop without an error when the node is gone.
@@ -42,14 +42,14 @@ impl Load {
     }
 
     /// Fails if the load has stopped by itself, which means that the node rejected a request it should have accepted.
-    pub fn goes_on(&self) -> Result<()> {
+    pub fn ensure_running(&self) -> Result<()> {
         match &self.thread {
             Some(thread) if thread.is_finished() => bail!("the load has ended"),
             _ => Ok(()),
         }
     }
 
-    pub fn end(mut self) -> Result<()> {
+    pub fn stop(mut self) -> Result<()> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.take().context("it runs")?.join().expect("the load does not panic")
     }
@@ -68,18 +68,18 @@ pub fn agent() -> ureq::Agent {
 }
 
 /// Repeatedly appends at every acknowledgement level, reads hot and cold data, sets a cursor and sends requests that must fail.
-fn use_node(url: &str, stop: &AtomicBool) -> Result<()> {
+fn run_mixed_workload(url: &str, stop: &AtomicBool) -> Result<()> {
     let agent = agent();
     let streams = format!("{url}/v1/tenants/default/streams");
     let value = "0123456789abcdef".repeat(2048);
     let mut past = 0;
     while !stop.load(Ordering::Relaxed) {
         for level in ["local", "quorum", "archived"] {
-            let mut answer = agent
+            let mut response = agent
                 .post(format!("{streams}/orders/records?ack={level}"))
                 .content_type("text/plain")
                 .send(&value)?;
-            ensure!(answer.status() == 200, "append: {}", answer.body_mut().read_to_string()?);
+            ensure!(response.status() == 200, "append: {}", response.body_mut().read_to_string()?);
         }
         for from in ["earliest", "tail"] {
             agent

@@ -82,15 +82,16 @@ pub struct Client {
 impl Client {
     /// Runs an instant query and returns its samples. NaN means no data, and is left out.
     pub fn query(&self, query: &str) -> Result<Vec<Value>> {
-        let answer = self.get("/api/v1/query", &[("query", query)])?;
-        let samples = answer["data"]["result"].as_array().with_context(|| format!("{query}: {answer}"))?;
+        let response = self.get("/api/v1/query", &[("query", query)])?;
+        let samples =
+            response["data"]["result"].as_array().with_context(|| format!("{query}: {response}"))?;
         Ok(samples.iter().filter(|sample| sample["value"][1] != "NaN").cloned().collect())
     }
 
     /// Returns the alerting rules as Prometheus parsed them.
     pub fn alerts(&self) -> Result<Vec<Value>> {
-        let answer = self.get("/api/v1/rules", &[("type", "alert")])?;
-        let groups = answer["data"]["groups"].as_array().context("there are no groups of rules")?;
+        let response = self.get("/api/v1/rules", &[("type", "alert")])?;
+        let groups = response["data"]["groups"].as_array().context("there are no groups of rules")?;
         Ok(groups.iter().filter_map(|group| group["rules"].as_array()).flatten().cloned().collect())
     }
 
@@ -104,7 +105,7 @@ impl Client {
         let mut response = config.build().call()?;
         let body = response.body_mut().read_to_string()?;
         if response.status() != 200 {
-            bail!("Prometheus answers {} to {parameters:?}: {body}", response.status());
+            bail!("Prometheus returned {} for {parameters:?}: {body}", response.status());
         }
         Ok(serde_json::from_str(&body)?)
     }

@@ -27,7 +27,7 @@ fn words(value: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn every_path_port_and_variable_of_it_exists() -> Result<()> {
+fn referenced_paths_ports_and_variables_exist() -> Result<()> {
     let Some(compose) = compose()? else { return Ok(()) };
     let here = workspace().join("deploy/docker");
     let services = compose["services"].as_object().context("it has services")?;
@@ -100,20 +100,20 @@ fn every_path_port_and_variable_of_it_exists() -> Result<()> {
 }
 
 /// Pairs of a container address and the local address that replaces it.
-type Addresses = [(String, String)];
+type AddressMap = [(String, String)];
 
 /// Maps each container address to a free local port.
-fn on_this_machine(addresses: impl IntoIterator<Item = String>) -> Result<Vec<(String, String)>> {
+fn map_to_local_ports(addresses: impl IntoIterator<Item = String>) -> Result<Vec<(String, String)>> {
     addresses.into_iter().map(|from| Ok((from, free_addresses::<1>()?[0].to_string()))).collect()
 }
 
-fn replaced(text: &str, addresses: &Addresses) -> String {
+fn replaced(text: &str, addresses: &AddressMap) -> String {
     addresses.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to))
 }
 
 /// Starts MinIO with the file's command line, but a different data directory and port. Prints a notice and returns `None` if MinIO is
 /// unavailable.
-fn store(services: &Value, directory: &Path, address: &str) -> Result<Option<Process>> {
+fn start_minio(services: &Value, directory: &Path, address: &str) -> Result<Option<Process>> {
     let Some(minio) = tool("bash")?
         .and_then(|bash| run(Command::new(bash).arg(workspace().join("tests/minio/build"))).ok())
     else {
@@ -143,7 +143,7 @@ fn store(services: &Value, directory: &Path, address: &str) -> Result<Option<Pro
 }
 
 /// Returns the settings for a node with the service's environment, in which only the addresses are replaced.
-fn node(environment: &Value, data: &Path, addresses: &Addresses) -> Result<NodeSettings> {
+fn node(environment: &Value, data: &Path, addresses: &AddressMap) -> Result<NodeSettings> {
     let environment = environment.as_object().context("it has an environment")?;
     let settings = environment.iter().map(|(name, value)| {
         let value = value.as_str().unwrap_or_default();
@@ -154,15 +154,15 @@ fn node(environment: &Value, data: &Path, addresses: &Addresses) -> Result<NodeS
 
 /// Runs Prometheus with the configuration `file`, the rules as they are mounted and the local addresses, and waits until `nodes` nodes are
 /// up.
-fn prometheus_sees(
+fn check_prometheus_scrapes(
     nodes: usize,
     services: &Value,
     file: &str,
     directory: &Path,
-    addresses: &Addresses,
+    addresses: &AddressMap,
 ) -> Result<()> {
     let (Some(prometheus), Some(promtool)) = (tool("prometheus")?, tool("promtool")?) else { return Ok(()) };
-    let watcher = &on_this_machine(["prometheus:9090".to_owned()])?[0].1;
+    let watcher = &map_to_local_ports(["prometheus:9090".to_owned()])?[0].1;
     let config = directory.join("prometheus.yml");
     std::fs::write(&config, replaced(&text(file), addresses))?;
     let rules = directory.join("rules");
@@ -189,12 +189,13 @@ fn prometheus_sees(
 }
 
 #[test]
-fn the_arrangement_works_as_plain_processes() -> Result<()> {
+fn services_run_as_plain_processes() -> Result<()> {
     let Some(compose) = compose()? else { return Ok(()) };
     let directory = tempfile::tempdir()?;
     let services = &compose["services"];
-    let mut addresses = on_this_machine(["minio:9000", "0.0.0.0:7700", "0.0.0.0:7702"].map(str::to_owned))?;
-    let Some(_store) = store(services, directory.path(), &addresses[0].1)? else { return Ok(()) };
+    let mut addresses =
+        map_to_local_ports(["minio:9000", "0.0.0.0:7700", "0.0.0.0:7702"].map(str::to_owned))?;
+    let Some(_store) = start_minio(services, directory.path(), &addresses[0].1)? else { return Ok(()) };
 
     let environment = &services["duramen"]["environment"];
     let mut node = node(environment, &directory.path().join("node"), &addresses)?.start()?;
@@ -204,18 +205,18 @@ fn the_arrangement_works_as_plain_processes() -> Result<()> {
     run(Command::new(&programs()?.duramenctl).args(health).arg(node.admin_url()))?;
 
     addresses.push(("duramen:7702".to_owned(), addresses[2].1.clone()));
-    prometheus_sees(1, services, "deploy/docker/prometheus.yml", directory.path(), &addresses)?;
-    ensure!(node.terminate()?.success(), "the node stops badly");
+    check_prometheus_scrapes(1, services, "deploy/docker/prometheus.yml", directory.path(), &addresses)?;
+    ensure!(node.terminate()?.success(), "the node did not stop cleanly");
     Ok(())
 }
 
 #[test]
-fn the_secure_file_gives_the_node_a_certificate_and_prometheus_a_token() -> Result<()> {
+fn secure_override_sets_up_tls_and_a_scrape_token() -> Result<()> {
     let secure = yaml(&workspace().join("deploy/docker/compose.secure.yaml"))?;
     let (Some(first), Some(secure)) = (compose()?, secure) else { return Ok(()) };
     let (services, directory) = (&secure["services"], tempfile::tempdir()?);
     let here = directory.path().display();
-    let mut places = on_this_machine(["duramen:7702".to_owned()])?;
+    let mut places = map_to_local_ports(["duramen:7702".to_owned()])?;
     places.extend(["/public", "/private"].map(|volume| (volume.to_owned(), here.to_string())));
     places.extend(
         [("/var/lib/duramen", format!("{here}/data")), ("$$", "$".into()), ("chown", ":".into())]
@@ -230,7 +231,7 @@ fn the_secure_file_gives_the_node_a_certificate_and_prometheus_a_token() -> Resu
         let _node = settings.clone().set("listen.admin", &places[0].1).start()?;
         run(Command::new(&programs()?.duramenctl).args(command("token")))?;
         if is_second {
-            prometheus_sees(
+            check_prometheus_scrapes(
                 1,
                 &first["services"],
                 "deploy/docker/prometheus.secure.yml",
@@ -244,7 +245,7 @@ fn the_secure_file_gives_the_node_a_certificate_and_prometheus_a_token() -> Resu
 
 /// Merges `compose.cluster.yaml` into `compose.yaml` as Compose does, and runs the result.
 #[test]
-fn three_nodes_of_the_second_file_are_one_log() -> Result<()> {
+fn cluster_override_forms_a_three_node_cluster() -> Result<()> {
     let second = yaml(&workspace().join("deploy/docker/compose.cluster.yaml"))?;
     let (Some(first), Some(second)) = (compose()?, second) else { return Ok(()) };
     let (alone, services) = (&first["services"], &second["services"]);
@@ -274,8 +275,8 @@ fn three_nodes_of_the_second_file_are_one_log() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let ports = [7700, 7701, 7702];
     let of_nodes = names.iter().flat_map(|name| ports.map(|port| format!("{name}:{port}")));
-    let shared = on_this_machine(std::iter::once("minio:9000".to_owned()).chain(of_nodes))?;
-    let Some(_store) = store(alone, directory.path(), &shared[0].1)? else { return Ok(()) };
+    let shared = map_to_local_ports(std::iter::once("minio:9000".to_owned()).chain(of_nodes))?;
+    let Some(_store) = start_minio(alone, directory.path(), &shared[0].1)? else { return Ok(()) };
     let mut starting = Vec::new();
     for name in names {
         let mut environment = alone["duramen"]["environment"].clone();
@@ -301,5 +302,5 @@ fn three_nodes_of_the_second_file_are_one_log() -> Result<()> {
     let status = nodes[0].admin_page("/cluster")?;
     ensure!(status["nodes"].as_array().is_some_and(|nodes| nodes.len() == 3), "{status}");
     let file = format!("deploy/docker/{}", file.trim_start_matches("./"));
-    prometheus_sees(3, alone, &file, directory.path(), &shared)
+    check_prometheus_scrapes(3, alone, &file, directory.path(), &shared)
 }

@@ -7,14 +7,14 @@ use anyhow::{Context, Result, ensure};
 use duramen_tests::{Tool, text};
 use serde_json::{Value, json};
 
-use super::rendered::settings_are_taken;
-use super::user_data::{sourced, user_data_files};
+use super::templates::validate_settings;
+use super::user_data::{source_env_file, user_data_files};
 use super::{Terraform, indexed};
 
 const ARN: &str = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:duramen-access-AbCdEf";
 
 #[test]
-fn nodes_with_a_secret_need_no_leave_to_be_insecure() -> Result<()> {
+fn nodes_with_a_secret_do_not_set_allow_insecure() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     for (example, machine) in [("three-vms", "node"), ("ecs", "machine")] {
         std::fs::write(
@@ -45,16 +45,16 @@ fn nodes_with_a_secret_need_no_leave_to_be_insecure() -> Result<()> {
             all.filter_map(|one| Some((one["name"].as_str()?.to_owned(), one["value"].as_str()?.to_owned())))
                 .collect()
         } else {
-            sourced(&files["/etc/duramen/duramen.env"])?
+            source_env_file(&files["/etc/duramen/duramen.env"])?
         };
         ensure!(!environment.contains_key("DURAMEN_LISTEN__ALLOW_INSECURE"), "{environment:#?}");
-        settings_are_taken(&environment)?;
+        validate_settings(&environment)?;
     }
     Ok(())
 }
 
 #[test]
-fn the_secret_becomes_private_files_and_a_change_reloads_the_node() -> Result<()> {
+fn secret_is_stored_privately_and_reloads_on_change() -> Result<()> {
     let root = tempfile::tempdir()?;
     for (name, does) in [("aws", "cat"), ("chown", ":"), ("pkill", "echo reloaded")] {
         std::fs::write(root.path().join(name), format!("#!/bin/sh\n{does}\n"))?;
@@ -65,9 +65,9 @@ fn the_secret_becomes_private_files_and_a_change_reloads_the_node() -> Result<()
     let fetch = Tool::at("bash".as_ref())
         .args(["-c", &script, "", ARN, "duramen"])
         .variable("PATH", &format!("{here}:{}", std::env::var("PATH")?));
-    for (content, said) in [("old\r\n", "reloaded\n"), ("old\r\n", ""), ("new", "reloaded\n")] {
+    for (content, output) in [("old\r\n", "reloaded\n"), ("old\r\n", ""), ("new", "reloaded\n")] {
         let secret = json!({ "node.pem": "c", "node.key": content, "admin.token": "t" });
-        assert_eq!(fetch.clone().input(secret.to_string()).succeed()?, said);
+        assert_eq!(fetch.clone().input(secret.to_string()).succeed()?, output);
     }
     fetch.input(r#"{"node.key":"half"}"#).fail(1, &["must have node.pem"])?;
     assert_eq!(

@@ -14,7 +14,7 @@ use super::user_data::user_data_files;
 use super::{Terraform, workspace};
 
 /// Tools that the scripts run without a stub.
-const REAL: [&str; 16] = [
+const REAL_TOOLS: [&str; 16] = [
     "bash",
     "cat",
     "find",
@@ -32,7 +32,7 @@ const REAL: [&str; 16] = [
     "timeout",
     "touch",
 ];
-const STAND_INS: [&str; 12] = [
+const STUBBED_TOOLS: [&str; 12] = [
     "aws",
     "blkid",
     "chmod",
@@ -47,13 +47,13 @@ const STAND_INS: [&str; 12] = [
     "systemd-sysusers",
 ];
 /// Path prefixes in the scripts that are redirected into the test directory.
-const PLACES: [&str; 7] =
+const REDIRECTED_PATHS: [&str; 7] =
     ["/dev/disk/", "/etc/", "/opt/aws/", "/run/", "/sys/class/net/", "/usr/bin", "/var/lib/duramen"];
 const PROGRAMS: [&str; 4] = ["duramen", "duramen-archiver", "duramen-restore", "duramenctl"];
 const VOLUME: &str = "nvme-Amazon_Elastic_Block_Store_vol0123456789abcdef0";
 
 /// Files that an earlier node left on the volume.
-const LEFT: [&str; 2] = ["/var/lib/duramen/LOCK", "/var/lib/duramen/wal/00000001"];
+const PREVIOUS_NODE_FILES: [&str; 2] = ["/var/lib/duramen/LOCK", "/var/lib/duramen/wal/00000001"];
 
 /// A simulated machine that has never booted, and its data volume.
 pub(crate) struct Machine {
@@ -79,11 +79,11 @@ impl Machine {
         ] {
             std::fs::create_dir_all(at(folder))?;
         }
-        for name in REAL {
+        for name in REAL_TOOLS {
             symlink(tool(name)?.with_context(|| format!("there is no {name}"))?, at("bin").join(name))?;
         }
         symlink(workspace().join("tests/tests/packaging/terraform/stub"), at("bin/stub"))?;
-        for name in STAND_INS {
+        for name in STUBBED_TOOLS {
             symlink("stub", at("bin").join(name))?;
         }
         let agent = at("opt/aws/amazon-cloudwatch-agent/bin");
@@ -101,7 +101,7 @@ impl Machine {
         let sum = machine.package("1")?;
 
         let mut script = script.replace(&"a".repeat(64), &sum);
-        for place in PLACES {
+        for place in REDIRECTED_PATHS {
             script = script.replace(place, &format!("{}{place}", machine.root.path().display()));
         }
         Ok(Self { script, ..machine })
@@ -139,27 +139,27 @@ impl Machine {
             .env("TMPDIR", self.at("tmp"))
             .env("STUB_STATE", self.at("state"))
             .output()?;
-        let mut said = String::from_utf8_lossy(&output.stdout).into_owned();
-        said.push_str(&String::from_utf8_lossy(&output.stderr));
-        ensure!(!said.contains("command not found"), "{said}");
+        let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
+        text.push_str(&String::from_utf8_lossy(&output.stderr));
+        ensure!(!text.contains("command not found"), "{text}");
         let root = self.root.path().display().to_string();
         let calls = std::fs::read_to_string(calls)?.replace(&root, "");
         let calls = calls.lines().filter(|call| !call.starts_with("sleep ")).map(str::to_owned).collect();
-        Ok((output.status.success(), said.replace(&root, ""), calls))
+        Ok((output.status.success(), text.replace(&root, ""), calls))
     }
 
-    pub(crate) fn boot_well(&self) -> Result<Vec<String>> {
-        let (succeeded, said, calls) = self.boot()?;
-        ensure!(succeeded, "{said}\n{calls:#?}");
+    pub(crate) fn boot_ok(&self) -> Result<Vec<String>> {
+        let (succeeded, output, calls) = self.boot()?;
+        ensure!(succeeded, "{output}\n{calls:#?}");
         Ok(calls)
     }
 
     /// Runs the script, which must fail and print each of `parts`. Returns its calls to stubs.
-    pub(crate) fn boot_badly(&self, parts: &[&str]) -> Result<Vec<String>> {
-        let (succeeded, said, calls) = self.boot()?;
-        ensure!(!succeeded, "it succeeds: {said}\n{calls:#?}");
+    pub(crate) fn boot_failing(&self, parts: &[&str]) -> Result<Vec<String>> {
+        let (succeeded, output, calls) = self.boot()?;
+        ensure!(!succeeded, "it succeeds: {output}\n{calls:#?}");
         for part in parts {
-            ensure!(said.contains(part), "it doesn't say {part:?}: {said}");
+            ensure!(output.contains(part), "it doesn't say {part:?}: {output}");
         }
         Ok(calls)
     }
@@ -167,7 +167,7 @@ impl Machine {
     /// Creates the files that a node on an earlier machine left on the volume.
     fn leave_files_of_another_user(&self) -> Result<()> {
         std::fs::create_dir_all(self.at("/var/lib/duramen/wal"))?;
-        for file in LEFT {
+        for file in PREVIOUS_NODE_FILES {
             std::fs::write(self.at(file), "left")?;
         }
         Ok(())
@@ -175,7 +175,7 @@ impl Machine {
 
     fn files_belong_to(&self, owner: &str) -> Result<()> {
         let owned = self.file("state/owned")?;
-        for file in ["/var/lib/duramen", "/var/lib/duramen/wal"].iter().chain(&LEFT) {
+        for file in ["/var/lib/duramen", "/var/lib/duramen/wal"].iter().chain(&PREVIOUS_NODE_FILES) {
             let line = format!("{} {owner}", self.at(file).display());
             ensure!(owned.lines().any(|found| found == line), "{file} is not {owner}'s:\n{owned}");
         }
@@ -207,7 +207,7 @@ pub(crate) fn in_order(calls: &[String], starts: &[&str]) -> Result<()> {
 }
 
 /// Checks that nothing was formatted, mounted, started or given a new owner, as required on a machine without its volume.
-fn nothing_is_made(calls: &[String]) -> Result<()> {
+fn ensure_no_changes(calls: &[String]) -> Result<()> {
     for start in ["mkfs", "mount ", "systemctl", "chown"] {
         ensure!(count(calls, start) == 0, "{start}: {calls:#?}");
     }
@@ -220,12 +220,12 @@ pub(crate) fn rendered_boot(resources: &[Value], name: &str) -> Result<String> {
 }
 
 #[test]
-fn a_virtual_machine_makes_a_file_system_once_and_keeps_what_is_on_its_volume() -> Result<()> {
+fn vm_formats_a_blank_volume_once_and_keeps_existing_data() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let script = rendered_boot(&terraform.apply("single-vm", "acme-duramen")?, "node")?;
     let device = format!("/dev/disk/by-id/{VOLUME}");
     let first = Machine::new(&script, "blank")?;
-    let calls = first.boot_well()?;
+    let calls = first.boot_ok()?;
     in_order(
         &calls,
         &[
@@ -255,7 +255,7 @@ fn a_virtual_machine_makes_a_file_system_once_and_keeps_what_is_on_its_volume() 
     ensure!(std::fs::read_dir(first.at("tmp"))?.count() == 1, "the package's copy stays");
 
     // Run the script again, with everything already installed.
-    let again = first.boot_well()?;
+    let again = first.boot_ok()?;
     for done in ["mkfs", "mount ", "aws ec2"] {
         ensure!(count(&again, done) == 0, "{done} again: {again:#?}");
     }
@@ -267,41 +267,41 @@ fn a_virtual_machine_makes_a_file_system_once_and_keeps_what_is_on_its_volume() 
     let next = Machine::new(&script, "xfs")?;
     next.set("attached-after", "3")?;
     next.leave_files_of_another_user()?;
-    let calls = next.boot_well()?;
+    let calls = next.boot_ok()?;
     next.files_belong_to("duramen:duramen")?;
     ensure!(count(&calls, "aws ec2 attach-volume") == 3 && count(&calls, "mkfs") == 0, "{calls:#?}");
     in_order(&calls, &["blkid", "mount /var/lib/duramen", "systemctl start --no-block duramen.service"])
 }
 
 #[test]
-fn a_virtual_machine_without_its_volume_or_its_package_starts_nothing_and_says_why() -> Result<()> {
+fn vm_boot_fails_without_a_usable_volume_or_package() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let script = rendered_boot(&terraform.apply("single-vm", "acme-duramen")?, "node")?;
     let without = Machine::new(&script, "blank")?;
     without.set("attached-after", "1000")?;
-    let calls = without.boot_badly(&["there is no data volume vol-0123456789abcdef0", "VolumeInUse"])?;
+    let calls = without.boot_failing(&["there is no data volume vol-0123456789abcdef0", "VolumeInUse"])?;
     // With the sleeps between attempts, this takes ten minutes.
     ensure!(count(&calls, "aws ec2 attach-volume") == 120, "{calls:#?}");
-    nothing_is_made(&calls)?;
+    ensure_no_changes(&calls)?;
 
     for (volume, code) in [("several", "8"), ("unreadable", "4")] {
         let strange = Machine::new(&script, volume)?;
-        let calls = strange.boot_badly(&["can't be told", &format!("blkid ends with {code}"), VOLUME])?;
-        nothing_is_made(&calls)?;
+        let calls = strange.boot_failing(&["can't be told", &format!("blkid ends with {code}"), VOLUME])?;
+        ensure_no_changes(&calls)?;
         ensure!(strange.file("state/volume")? == volume, "the volume is altered");
     }
 
     let altered = Machine::new(&script, "xfs")?;
     altered.package("2")?;
-    let calls = altered.boot_badly(&["FAILED"])?;
+    let calls = altered.boot_failing(&["FAILED"])?;
     ensure!(count(&calls, "systemctl") == 0, "{calls:#?}");
     ensure!(!altered.at("usr/bin/duramen").exists(), "it is installed all the same");
 
     // The node starts even if its server log can't be shipped to CloudWatch.
     let silent = Machine::new(&script, "xfs")?;
     silent.set("install", "1")?;
-    let (succeeded, said, calls) = silent.boot()?;
-    ensure!(succeeded && said.contains("the log does not go to CloudWatch"), "{said}");
+    let (succeeded, output, calls) = silent.boot()?;
+    ensure!(succeeded && output.contains("the log does not go to CloudWatch"), "{output}");
     in_order(
         &calls,
         &["dnf -q -y install amazon-cloudwatch-agent", "systemctl start --no-block duramen.service"],
@@ -309,7 +309,7 @@ fn a_virtual_machine_without_its_volume_or_its_package_starts_nothing_and_says_w
 }
 
 #[test]
-fn a_virtual_machine_with_an_instance_store_uses_the_whole_device() -> Result<()> {
+fn vm_with_an_instance_store_uses_the_whole_device() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let file = terraform.example("single-vm").join("main.tf");
     let text = std::fs::read_to_string(&file)?;
@@ -323,12 +323,12 @@ fn a_virtual_machine_with_an_instance_store_uses_the_whole_device() -> Result<()
     let script = rendered_boot(&terraform.apply("single-vm", "acme-duramen")?, "node")?;
     let store = "nvme-Amazon_EC2_NVMe_Instance_Storage_AWS1";
     let machine = Machine::new(&script, "blank")?;
-    let without = machine.boot_badly(&["there is no data volume"])?;
-    nothing_is_made(&without)?;
+    let without = machine.boot_failing(&["there is no data volume"])?;
+    ensure_no_changes(&without)?;
     for name in [store, &format!("{store}-ns-1"), &format!("{store}-part1")] {
         symlink(machine.at("state/volume"), machine.at("dev/disk/by-id").join(name))?;
     }
-    let calls = machine.boot_well()?;
+    let calls = machine.boot_ok()?;
     in_order(&calls, &["mkfs", "mount /var/lib/duramen"])?;
     let made = format!("mkfs.xfs -L duramen /dev/disk/by-id/{store}");
     ensure!(calls.contains(&made), "it uses a part of the device, or one of its other names: {calls:#?}");
@@ -337,7 +337,7 @@ fn a_virtual_machine_with_an_instance_store_uses_the_whole_device() -> Result<()
 }
 
 #[test]
-fn a_boot_that_failed_is_run_again_and_makes_nothing_twice() -> Result<()> {
+fn failed_boot_can_be_retried_idempotently() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     for (example, name, last) in [
         ("single-vm", "node", "systemctl disable duramen-boot.service"),
@@ -354,12 +354,12 @@ fn a_boot_that_failed_is_run_again_and_makes_nothing_twice() -> Result<()> {
                 std::fs::remove_file(machine.at("state").join("fails-once-mountpoint--q"))?;
                 machine.fail_once("mount")?;
             }
-            let (succeeded, said, calls) = machine.boot()?;
-            ensure!(!succeeded, "{example}: {call} fails and nobody notices: {said}\n{calls:#?}");
+            let (succeeded, output, calls) = machine.boot()?;
+            ensure!(!succeeded, "{example}: {call} fails and nobody notices: {output}\n{calls:#?}");
             made += count(&calls, "mkfs");
             ensure!(count(&calls, "systemctl start") == 0, "{example}: after {call}: {calls:#?}");
         }
-        let calls = machine.boot_well()?;
+        let calls = machine.boot_ok()?;
         ensure!(made + count(&calls, "mkfs") == 1, "{example}: {made} file systems, then {calls:#?}");
         ensure!(calls.last().is_some_and(|call| call == last), "{example}: {calls:#?}");
         ensure!(
@@ -373,14 +373,14 @@ fn a_boot_that_failed_is_run_again_and_makes_nothing_twice() -> Result<()> {
 }
 
 #[test]
-fn a_machine_takes_its_task_only_with_its_volume() -> Result<()> {
+fn ecs_agent_starts_only_after_the_volume_is_mounted() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let script = rendered_boot(&terraform.apply("ecs", "acme-duramen")?, "machine")?;
     let device = format!("/dev/disk/by-id/{VOLUME}");
     let first = Machine::new(&script, "blank")?;
     // The ECS machine image doesn't include the AWS CLI.
     std::fs::remove_file(first.at("bin/aws"))?;
-    let calls = first.boot_well()?;
+    let calls = first.boot_ok()?;
     in_order(
         &calls,
         &[
@@ -395,7 +395,7 @@ fn a_machine_takes_its_task_only_with_its_volume() -> Result<()> {
     ensure!(first.at("run/duramen-volume").exists(), "the agent waits for ever");
     // On each later boot everything is in place, and the script signals that to the ECS agent again.
     std::fs::remove_file(first.at("run/duramen-volume"))?;
-    let again = first.boot_well()?;
+    let again = first.boot_ok()?;
     for done in ["mkfs", "mount ", "aws ec2", "dnf"] {
         ensure!(count(&again, done) == 0, "{done} again: {again:#?}");
     }
@@ -404,7 +404,7 @@ fn a_machine_takes_its_task_only_with_its_volume() -> Result<()> {
     let next = Machine::new(&script, "xfs")?;
     next.set("attached-after", "3")?;
     next.leave_files_of_another_user()?;
-    let calls = next.boot_well()?;
+    let calls = next.boot_ok()?;
     next.files_belong_to("65532:65532")?;
     ensure!(count(&calls, "mkfs") == 0 && count(&calls, "dnf") == 0, "{calls:#?}");
     in_order(&calls, &["mount /var/lib/duramen"])?;
@@ -415,7 +415,7 @@ fn a_machine_takes_its_task_only_with_its_volume() -> Result<()> {
     ] {
         let without = Machine::new(&script, volume)?;
         without.set("attached-after", after)?;
-        nothing_is_made(&without.boot_badly(&[says])?)?;
+        ensure_no_changes(&without.boot_failing(&[says])?)?;
         ensure!(!without.at("run/duramen-volume").exists(), "the agent starts without the volume");
     }
     Ok(())
@@ -423,7 +423,7 @@ fn a_machine_takes_its_task_only_with_its_volume() -> Result<()> {
 
 /// The boot scripts rely on these exit codes of the real `blkid`.
 #[test]
-fn blkid_tells_a_blank_device_from_one_with_something_on_it() -> Result<()> {
+fn blkid_exit_code_distinguishes_blank_devices() -> Result<()> {
     let (Some(blkid), Some(mkfs)) = (tool("blkid")?, tool("mkfs.ext4")?) else { return Ok(()) };
     let directory = tempfile::tempdir()?;
     let code = |file: &Path| {

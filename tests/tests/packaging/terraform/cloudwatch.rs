@@ -10,7 +10,7 @@ use super::{Terraform, only, workspace};
 
 /// A CloudWatch metric and its statistic, as an alarm or a widget refers to them.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Watched {
+struct MetricReference {
     namespace: String,
     metric: String,
     dimensions: BTreeMap<String, String>,
@@ -30,11 +30,11 @@ fn list(value: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Returns the metrics that the alarms use, each with its alarm's description.
-fn of_alarms(resources: &[Value]) -> Vec<(Watched, String)> {
+fn alarm_metrics(resources: &[Value]) -> Vec<(MetricReference, String)> {
     let alarms = resources.iter().filter(|resource| resource["type"] == "aws_cloudwatch_metric_alarm");
     let mut watched = Vec::new();
     for alarm in alarms.map(|alarm| &alarm["values"]) {
-        let of = |of: &Value, statistic: &str| Watched {
+        let of = |of: &Value, statistic: &str| MetricReference {
             namespace: text(&of["namespace"]),
             metric: text(&of["metric_name"]),
             dimensions: map(&of["dimensions"]),
@@ -52,7 +52,7 @@ fn of_alarms(resources: &[Value]) -> Vec<(Watched, String)> {
 }
 
 /// Returns the dashboard's metrics and its log queries.
-fn of_dashboard(resources: &[Value]) -> Result<(Vec<Watched>, Vec<String>)> {
+fn dashboard_metrics(resources: &[Value]) -> Result<(Vec<MetricReference>, Vec<String>)> {
     let body = text(&only(resources, "aws_cloudwatch_dashboard", "this")?["dashboard_body"]);
     let body: Value = serde_json::from_str(&body).context("a dashboard is JSON")?;
     let (mut watched, mut queries, mut places) = (Vec::new(), Vec::new(), BTreeSet::new());
@@ -69,7 +69,7 @@ fn of_dashboard(resources: &[Value]) -> Result<(Vec<Watched>, Vec<String>)> {
             };
             let pairs =
                 dimensions.chunks(2).filter_map(|pair| Some((pair.first()?.clone(), pair.get(1)?.clone())));
-            watched.push(Watched {
+            watched.push(MetricReference {
                 namespace: namespace.clone(),
                 metric: name.clone(),
                 dimensions: pairs.collect(),
@@ -110,11 +110,11 @@ fn environment(resources: &[Value], example: &str) -> Result<BTreeMap<String, St
             .collect());
     }
     let files = super::user_data::user_data_files(resources, "node")?;
-    super::user_data::sourced(files.get("/etc/duramen/duramen.env").context("it has an environment")?)
+    super::user_data::source_env_file(files.get("/etc/duramen/duramen.env").context("it has an environment")?)
 }
 
 #[test]
-fn alarms_and_dashboards_watch_what_the_node_writes() -> Result<()> {
+fn alarms_and_dashboards_match_the_emitted_metrics() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let documented = documented()?;
     let anchors = anchors()?;
@@ -129,12 +129,12 @@ fn alarms_and_dashboards_watch_what_the_node_writes() -> Result<()> {
         let expected: BTreeMap<_, _> =
             [("cluster".to_owned(), cluster.to_owned()), ("node".to_owned(), node.to_owned())].into();
 
-        let alarms = of_alarms(&resources);
+        let alarms = alarm_metrics(&resources);
         for (_, about) in alarms.iter().filter(|(_, about)| about.contains("RUNBOOK.md")) {
             let anchor = about.split("RUNBOOK.md#").nth(1).context("a link has an anchor")?;
             ensure!(anchors.contains(anchor), "{example}: the runbook has no #{anchor}: {about}");
         }
-        let (shown, queries) = of_dashboard(&resources)?;
+        let (shown, queries) = dashboard_metrics(&resources)?;
         ensure!(queries.len() == 1, "{queries:?}");
         let watched: Vec<_> = alarms.into_iter().map(|(watched, _)| watched).chain(shown).collect();
         let mut used = BTreeSet::new();
@@ -144,7 +144,7 @@ fn alarms_and_dashboards_watch_what_the_node_writes() -> Result<()> {
             ensure!(watched.dimensions == expected, "{example}: the node isn't {watched:?}");
             // Counts cover an interval, so they are summed. All other metrics are gauges or extremes.
             let of_an_interval = unit == "Count" || watched.metric.ends_with("_bytes");
-            let adds_up = of_an_interval && !is_state(&watched.metric);
+            let adds_up = of_an_interval && !is_gauge(&watched.metric);
             ensure!((watched.statistic == "Sum") == adds_up, "{example}: {watched:?}, in {unit}");
             used.insert(watched.metric.clone());
         }
@@ -155,6 +155,6 @@ fn alarms_and_dashboards_watch_what_the_node_writes() -> Result<()> {
 }
 
 /// Whether a metric with a count unit is a current value, and not a total over an interval.
-fn is_state(metric: &str) -> bool {
+fn is_gauge(metric: &str) -> bool {
     metric.starts_with("archive_lag") || metric == "verification_findings"
 }

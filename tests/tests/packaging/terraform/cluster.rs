@@ -6,20 +6,20 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::boot::{Machine, count, in_order, rendered_boot};
-use super::rendered::settings_are_taken;
-use super::user_data::{sourced, user_data_files};
+use super::templates::validate_settings;
+use super::user_data::{source_env_file, user_data_files};
 use super::{Terraform, indexed, only};
 
-const NUMBERS: [&str; 3] = ["1", "2", "3"];
+const NODE_IDS: [&str; 3] = ["1", "2", "3"];
 
 /// Returns the resources of one node, together with the shared ones.
-fn of_node(resources: &[Value], number: &str) -> Vec<Value> {
+fn node_resources(resources: &[Value], number: &str) -> Vec<Value> {
     let is_of_it = |resource: &&Value| resource["index"].as_str().is_none_or(|index| index == number);
     resources.iter().filter(is_of_it).cloned().collect()
 }
 
 /// Returns the security group rules that cover the peer port.
-fn of_peers<'a>(resources: &'a [Value], direction: &str) -> Vec<&'a Value> {
+fn peer_port_rules<'a>(resources: &'a [Value], direction: &str) -> Vec<&'a Value> {
     let kind = format!("aws_vpc_security_group_{direction}_rule");
     let rules = resources.iter().filter(|rule| rule["type"] == kind.as_str()).map(|rule| &rule["values"]);
     rules
@@ -31,21 +31,21 @@ fn of_peers<'a>(resources: &'a [Value], direction: &str) -> Vec<&'a Value> {
 }
 
 #[test]
-fn three_machines_are_alike_and_are_told_of_all_by_addresses_that_stay() -> Result<()> {
+fn three_vms_share_settings_and_join_by_stable_addresses() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let resources = terraform.apply("three-vms", "acme-duramen")?;
     let mut machines = BTreeSet::new();
-    for number in NUMBERS {
+    for number in NODE_IDS {
         let interface = indexed(&resources, "aws_network_interface", "node", number)?;
         let volume = indexed(&resources, "aws_ebs_volume", "data", number)?;
         for kept in [interface, volume] {
             ensure!(kept["tags"]["duramen:node"] == format!("duramen-{number}").as_str(), "{kept:#}");
         }
         let address = interface["private_ip"].as_str().context("it has an address")?;
-        let mut files = user_data_files(&of_node(&resources, number), "node")?;
+        let mut files = user_data_files(&node_resources(&resources, number), "node")?;
         let mut environment =
-            sourced(&files.remove("/etc/duramen/duramen.env").context("it has an environment")?)?;
-        settings_are_taken(&environment)?;
+            source_env_file(&files.remove("/etc/duramen/duramen.env").context("it has an environment")?)?;
+        validate_settings(&environment)?;
         let mut setting = |name: &str| environment.remove(name).with_context(|| format!("no {name}"));
         ensure!(setting("DURAMEN_LISTEN__ADVERTISE_PEERS")? == format!("{address}:7701"), "node {number}");
         ensure!(setting("DURAMEN_NODE__ID")? == number, "node {number}");
@@ -63,23 +63,23 @@ fn three_machines_are_alike_and_are_told_of_all_by_addresses_that_stay() -> Resu
     }
     ensure!(machines.len() == 1, "their other settings differ: {machines:#?}");
 
-    let said = terraform.run("three-vms", &["output", "-raw", "endpoints"])?;
-    ensure!(said == "10.0.0.1:7700,10.0.0.2:7700,10.0.0.3:7700", "{said}");
+    let output = terraform.run("three-vms", &["output", "-raw", "endpoints"])?;
+    ensure!(output == "10.0.0.1:7700,10.0.0.2:7700,10.0.0.3:7700", "{output}");
     Ok(())
 }
 
 /// The peer port has no TLS and no tokens.
 #[test]
-fn only_the_nodes_reach_the_port_of_the_nodes() -> Result<()> {
+fn only_nodes_can_reach_the_peer_port() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let resources = terraform.apply("three-vms", "acme-duramen")?;
     let group = &only(&resources, "aws_security_group", "node")?["id"];
     for direction in ["ingress", "egress"] {
-        let rules = of_peers(&resources, direction);
+        let rules = peer_port_rules(&resources, direction);
         ensure!(rules.len() == 1 && rules[0]["referenced_security_group_id"] == *group, "{rules:#?}");
         ensure!(rules[0]["cidr_ipv4"].as_str().is_none_or(|cidr| !cidr.contains('/')), "{rules:#?}");
     }
-    for number in NUMBERS {
+    for number in NODE_IDS {
         let interface = indexed(&resources, "aws_network_interface", "node", number)?;
         ensure!(interface["security_groups"] == json!([group]), "{interface:#}");
         let template = indexed(&resources, "aws_launch_template", "node", number)?;
@@ -90,10 +90,10 @@ fn only_the_nodes_reach_the_port_of_the_nodes() -> Result<()> {
 
 /// A single node gets no cluster resources, and adding nodes later destroys none of its resources.
 #[test]
-fn a_lone_node_has_nothing_of_a_cluster_and_grows_into_one_without_losing_anything() -> Result<()> {
+fn single_vm_grows_into_a_cluster_without_destroying_resources() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let resources = terraform.apply("single-vm", "acme-duramen")?;
-    ensure!(of_peers(&resources, "ingress").is_empty(), "somebody reaches its port for other nodes");
+    ensure!(peer_port_rules(&resources, "ingress").is_empty(), "somebody reaches its port for other nodes");
     ensure!(!resources.iter().any(|resource| resource["type"] == "aws_network_interface"), "{resources:#?}");
     let files = user_data_files(&resources, "node")?;
     let environment = files.get("/etc/duramen/duramen.env").context("it has an environment")?;
@@ -104,30 +104,30 @@ fn a_lone_node_has_nothing_of_a_cluster_and_grows_into_one_without_losing_anythi
     let one = "\"1\" = { subnet_id = var.subnet_id }";
     let more = ["2", "3"].map(|number| format!("\"{number}\" = {{ subnet_id = \"subnet-{number}\" }}"));
     std::fs::write(&file, text.replace(one, &format!("{one}, {}", more.join(", "))))?;
-    let said = terraform.apply_with("single-vm", "acme-duramen", &[])?;
-    let end = said.lines().rfind(|line| line.starts_with("Apply complete!")).unwrap_or_default();
-    ensure!(end.ends_with(" 0 destroyed."), "{said}");
+    let output = terraform.apply_with("single-vm", "acme-duramen", &[])?;
+    let end = output.lines().rfind(|line| line.starts_with("Apply complete!")).unwrap_or_default();
+    ensure!(end.ends_with(" 0 destroyed."), "{output}");
     Ok(())
 }
 
 #[test]
-fn a_machine_of_a_cluster_takes_the_address_of_the_one_before_it() -> Result<()> {
+fn replacement_vm_attaches_the_nodes_network_interface() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let resources = terraform.apply("three-vms", "acme-duramen")?;
-    let script = rendered_boot(&of_node(&resources, "2"), "node")?;
+    let script = rendered_boot(&node_resources(&resources, "2"), "node")?;
     let attach = "aws ec2 attach-network-interface --network-interface-id eni-0123456789abcdef0 \
                   --instance-id i-0123456789abcdef0 --device-index 1";
     let machine = Machine::new(&script, "xfs")?;
     machine.set("interface-after", "3")?;
-    let calls = machine.boot_well()?;
+    let calls = machine.boot_ok()?;
     in_order(&calls, &["mount /var/lib/duramen", attach, "systemctl start --no-block duramen.service"])?;
     ensure!(count(&calls, attach) == 3, "{calls:#?}");
     // A second run finds the interface already attached.
-    ensure!(count(&machine.boot_well()?, attach) == 0, "it is attached twice");
+    ensure!(count(&machine.boot_ok()?, attach) == 0, "it is attached twice");
 
     let without = Machine::new(&script, "xfs")?;
     without.set("interface-after", "1000")?;
-    let calls = without.boot_badly(&["there is no network interface eni-0123456789abcdef0"])?;
+    let calls = without.boot_failing(&["there is no network interface eni-0123456789abcdef0"])?;
     ensure!(count(&calls, attach) == 120 && count(&calls, "systemctl") == 0, "{calls:#?}");
     Ok(())
 }

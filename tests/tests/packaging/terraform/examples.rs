@@ -37,15 +37,15 @@ fn shell(terraform: &Terraform, example: &str, commands: &str) -> Result<String>
 }
 
 #[test]
-fn an_example_is_built_and_removed_as_its_readme_says_and_the_log_is_kept() -> Result<()> {
+fn readme_build_and_remove_steps_work_and_keep_the_data() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     for example in ["archive-only", "single-vm", "three-vms", "ecs"] {
         let readme =
             std::fs::read_to_string(workspace().join(format!("terraform/examples/{example}/README.md")))?;
         // A dummy checksum.
         let build = block(&readme, "Build")?.replace('…', &"a".repeat(64));
-        let said = shell(&terraform, example, &build).with_context(|| example.to_owned())?;
-        ensure!(said.contains("Apply complete!"), "{example}: {said}");
+        let output = shell(&terraform, example, &build).with_context(|| example.to_owned())?;
+        ensure!(output.contains("Apply complete!"), "{example}: {output}");
 
         let volume = "module.node.aws_ebs_volume.data";
         let made = terraform.run(example, &["state", "list"])?;
@@ -56,27 +56,33 @@ fn an_example_is_built_and_removed_as_its_readme_says_and_the_log_is_kept() -> R
                 shell(&terraform, example, "terraform destroy").expect_err("it holds what isn't archived");
             ensure!(format!("{error:#}").contains("prevent_destroy"), "{example}: {error:#}");
         }
-        let said =
+        let output =
             shell(&terraform, example, &block(&readme, "Remove")?).with_context(|| example.to_owned())?;
         for kept in [
             volume,
             "module.archive.aws_s3_bucket.archive",
             "module.archive.aws_s3_bucket_versioning.archive",
         ] {
-            ensure!(!said.contains(&format!("{kept}: Destroy")), "{example} destroys {kept}: {said}");
-            ensure!(!said.contains(&format!("{kept}[\"1\"]: Destroy")), "{example} destroys {kept}: {said}");
+            ensure!(!output.contains(&format!("{kept}: Destroy")), "{example} destroys {kept}: {output}");
+            ensure!(
+                !output.contains(&format!("{kept}[\"1\"]: Destroy")),
+                "{example} destroys {kept}: {output}"
+            );
         }
         let left = terraform.run(example, &["state", "list"])?;
         ensure!(left.trim().is_empty(), "{example}: {left} is left");
         let protected = made.contains("aws_lb.clients");
-        ensure!(said.contains("deletion_protection.enabled,Value=false") == protected, "{example}: {said}");
+        ensure!(
+            output.contains("deletion_protection.enabled,Value=false") == protected,
+            "{example}: {output}"
+        );
     }
     Ok(())
 }
 
 /// EC2 rejects a tag specification without tags, but only when the autoscaling group launches a machine. The examples set no user tags.
 #[test]
-fn a_launch_template_has_tags_for_all_that_it_tags_also_without_tags_of_the_users() -> Result<()> {
+fn launch_template_tag_specifications_are_never_empty() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     for example in ["single-vm", "ecs"] {
         let resources = terraform.apply(example, "acme-duramen")?;

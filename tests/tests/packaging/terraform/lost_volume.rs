@@ -6,14 +6,14 @@ use anyhow::{Context, Result, ensure};
 use duramen_tests::{programs, run};
 use serde_json::Value;
 
-use super::user_data::{sourced, user_data_files};
-use super::variables::unframed;
+use super::user_data::{source_env_file, user_data_files};
+use super::variables::strip_frame;
 use super::{Terraform, one, only, workspace};
 
 const VOLUME: &str = "module.node.aws_ebs_volume.data[\"1\"]";
 
 #[test]
-fn a_volume_out_of_terraforms_hands_is_made_anew_and_one_in_them_is_never_replaced() -> Result<()> {
+fn volume_is_recreated_only_after_removal_from_state() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     for (example, module) in [("single-vm", "vm"), ("ecs", "ecs")] {
         let bucket = "acme-duramen";
@@ -27,13 +27,18 @@ fn a_volume_out_of_terraforms_hands_is_made_anew_and_one_in_them_is_never_replac
         let forget = format!("terraform state rm '{VOLUME}' ");
         ensure!(readme.contains(&forget), "{example}: the README says it otherwise than {forget}");
         terraform.run(example, &["state", "rm", VOLUME])?;
-        let said = terraform.apply_with(example, bucket, &[])?;
+        let output = terraform.apply_with(example, bucket, &[])?;
         // The fake AWS returns some arguments with different values, so Terraform also reports changes.
-        let end = said.lines().rfind(|line| line.starts_with("Apply complete!")).unwrap_or_default();
-        ensure!(end.contains(" 1 added,") && end.ends_with(" 0 destroyed."), "{example}: {said}");
-        ensure!(said.contains(&format!("# {VOLUME} will be created")), "{example}: {said}");
+        let end = output.lines().rfind(|line| line.starts_with("Apply complete!")).unwrap_or_default();
+        ensure!(end.contains(" 1 added,") && end.ends_with(" 0 destroyed."), "{example}: {output}");
+        ensure!(output.contains(&format!("# {VOLUME} will be created")), "{example}: {output}");
     }
     Ok(())
+}
+
+/// Whether an error from `run` has the exit code for "not found" and names the archive's identity file.
+fn is_missing_archive(error: &str) -> bool {
+    error.contains("exit status: 5\n") && error.contains("archive.json")
 }
 
 fn containers(task: &Value) -> Result<Value> {
@@ -44,7 +49,7 @@ fn containers(task: &Value) -> Result<Value> {
 
 /// The hydrate task has the node's volume, role and placement, and arguments that `duramen-restore` accepts.
 #[test]
-fn a_task_hydrates_the_directory_that_the_node_then_finds() -> Result<()> {
+fn ecs_hydrate_task_targets_the_nodes_data_directory() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let resources = terraform.apply("ecs", "acme-duramen")?;
     let (node, hydrate) = (
@@ -80,20 +85,21 @@ fn a_task_hydrates_the_directory_that_the_node_then_finds() -> Result<()> {
     }
     let url = format!("file://{}", archive.path().display());
     let error = run(command.env("DURAMEN_ARCHIVE", url)).expect_err("there is no archive");
-    ensure!(format!("{error:#}").contains("there is no archive at"), "{error:#}");
+    ensure!(is_missing_archive(&format!("{error:#}")), "{error:#}");
     Ok(())
 }
 
 /// In the machine's environment, the README's hydrate command rebuilds the directory of that machine's node.
 #[test]
-fn a_shell_on_the_machine_hydrates_the_directory_of_its_own_node() -> Result<()> {
+fn vm_hydrate_command_uses_the_machines_node_id() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let file = terraform.example("single-vm").join("main.tf");
     let text = std::fs::read_to_string(&file)?;
     ensure!(text.contains("{ \"1\" = { subnet_id"), "{text}");
     std::fs::write(&file, text.replace("{ \"1\" = { subnet_id", "{ \"7\" = { subnet_id"))?;
     let files = user_data_files(&terraform.apply("single-vm", "acme-duramen")?, "node")?;
-    let environment = sourced(files.get("/etc/duramen/duramen.env").context("it has an environment")?)?;
+    let environment =
+        source_env_file(files.get("/etc/duramen/duramen.env").context("it has an environment")?)?;
     let readme = std::fs::read_to_string(workspace().join("terraform/modules/vm/README.md"))?;
     let command = readme.lines().find(|line| line.starts_with("duramen-restore hydrate "));
     let command = command.context("the README hydrates")?;
@@ -108,23 +114,24 @@ fn a_shell_on_the_machine_hydrates_the_directory_of_its_own_node() -> Result<()>
         .env("DURAMEN_ARCHIVE", format!("file://{}", archive.path().display())))
     .expect_err("there is no archive");
     let error = format!("{error:#}");
-    ensure!(error.contains("there is no archive at") && error.contains("--node-id 7\n"), "{error}");
+    ensure!(is_missing_archive(&error) && error.contains("--node-id 7\n"), "{error}");
     Ok(())
 }
 
 /// The verify and restore tools are given the branch of an earlier restore. The node is not, because its data directory records its branch.
 #[test]
-fn the_branch_of_a_restore_is_for_what_restores_and_verifies_and_not_for_the_node() -> Result<()> {
+fn restore_branch_is_passed_to_tools_but_not_the_node() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let branch = "main-20261126t194124-602446";
     let told = format!("  restore_branch = \"{branch}\"");
-    terraform.give_node("single-vm", &told)?;
+    terraform.set_node_arguments("single-vm", &told)?;
     let files = user_data_files(&terraform.apply("single-vm", "acme-duramen")?, "node")?;
-    let environment = sourced(files.get("/etc/duramen/duramen.env").context("it has an environment")?)?;
+    let environment =
+        source_env_file(files.get("/etc/duramen/duramen.env").context("it has an environment")?)?;
     ensure!(environment.get("DURAMEN_BRANCH").is_some_and(|name| name == branch), "{environment:?}");
     ensure!(!environment.contains_key("DURAMEN_ARCHIVE__BRANCH"), "{environment:?}");
 
-    terraform.give_node("ecs", &told)?;
+    terraform.set_node_arguments("ecs", &told)?;
     let resources = terraform.apply("ecs", "acme-duramen")?;
     for (task, is_told) in [("node", false), ("hydrate", true), ("verify", true)] {
         let container = containers(only(&resources, "aws_ecs_task_definition", task)?)?;
@@ -143,11 +150,11 @@ fn the_branch_of_a_restore_is_for_what_restores_and_verifies_and_not_for_the_nod
             let arguments = format!(
                 "  settings = {{ \"archive.branch\" = \"back\" }}\n  restore_branch = \"{restore_branch}\""
             );
-            terraform.give_node(example, &arguments)?;
+            terraform.set_node_arguments(example, &arguments)?;
             match (terraform.apply(example, "acme-duramen"), refusal) {
                 (Ok(_), None) => {}
                 (Err(error), Some(refusal)) => {
-                    let error = unframed(&format!("{error:#}"));
+                    let error = strip_frame(&format!("{error:#}"));
                     ensure!(error.contains(refusal), "{example}: {error}");
                 }
                 (applied, _) => anyhow::bail!("{example} with {restore_branch}: {applied:?}"),

@@ -80,7 +80,7 @@ fn for_minio(resources: &[Value], name: &str) -> Result<Value> {
     Ok(policy)
 }
 
-fn refused<T>(what: &str, result: Result<T>) -> Result<()> {
+fn expect_denied<T>(what: &str, result: Result<T>) -> Result<()> {
     match result {
         Ok(_) => bail!("{what} is allowed"),
         Err(error) => {
@@ -96,7 +96,7 @@ fn refused<T>(what: &str, result: Result<T>) -> Result<()> {
 
 /// Each expected row is the name of an attachment, its role and its archive policy.
 #[test]
-fn each_role_has_the_policy_of_its_work_and_no_other() -> Result<()> {
+fn each_role_has_its_own_policy_and_none_may_delete() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     for (example, expected) in [
         ("single-vm", &[("archive", "node", "node")] as &[_]),
@@ -115,13 +115,13 @@ fn each_role_has_the_policy_of_its_work_and_no_other() -> Result<()> {
         let expiry = &only(&resources, "aws_iam_policy", "expiry")?["arn"];
         let given = resources.iter().filter(|resource| resource["type"] == "aws_iam_role_policy_attachment");
         let given = given.filter(|resource| &resource["values"]["policy_arn"] == expiry).count();
-        ensure!(given == 0, "{example} gives the leave to delete");
+        ensure!(given == 0, "{example} grants the permission to delete");
     }
     Ok(())
 }
 
 #[test]
-fn with_a_window_one_daily_task_may_delete() -> Result<()> {
+fn window_days_adds_a_scheduled_expiry_task() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     std::fs::write(terraform.example("ecs").join("terraform.tfvars"), "window_days = 45")?;
     let resources = terraform.apply("ecs", "acme-duramen")?;
@@ -142,7 +142,7 @@ fn with_a_window_one_daily_task_may_delete() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_may_fetch_its_package_and_nothing_beside_it() -> Result<()> {
+async fn boot_policy_allows_reading_only_the_package() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let bucket = Bucket::create()?;
     if bucket.server().kind() == ServerKind::InProcess {
@@ -171,14 +171,14 @@ async fn a_machine_may_fetch_its_package_and_nothing_beside_it() -> Result<()> {
     }
     let store = machine.store(&bucket)?;
     store.get(&mine).await?;
-    refused("another object", store.get(&theirs).await.map_err(Into::into))?;
-    refused("replacing the package", store.put(&mine, "y".into()).await.map_err(Into::into))?;
+    expect_denied("another object", store.get(&theirs).await.map_err(Into::into))?;
+    expect_denied("replacing the package", store.put(&mine, "y".into()).await.map_err(Into::into))?;
     let listed: Result<Vec<_>, _> = store.list(None).try_collect().await;
-    refused("a list of packages", listed.map_err(Into::into))
+    expect_denied("a list of packages", listed.map_err(Into::into))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_can_append_and_archive_but_not_delete_and_a_reader_can_only_read() -> Result<()> {
+async fn archive_policies_allow_only_each_roles_operations() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let bucket = Bucket::create()?;
     if bucket.server().kind() == ServerKind::InProcess {
@@ -211,14 +211,14 @@ async fn a_node_can_append_and_archive_but_not_delete_and_a_reader_can_only_read
     let check = check.into_body().read_to_string()?;
     ensure!(!check.contains("failed") && check.contains("noted"), "{check}");
     agent.post(format!("{}/admin/archive/flush", running.admin_url())).send_empty()?;
-    ensure!(running.terminate()?.success(), "the node stops badly");
+    ensure!(running.terminate()?.success(), "the node did not stop cleanly");
     running.start_again()?;
-    ensure!(running.terminate()?.success(), "the node stops badly");
+    ensure!(running.terminate()?.success(), "the node did not stop cleanly");
     let identity = Path::from("duramen/archive.json");
     let mine = node.store(&bucket)?;
-    refused("the node's delete", mine.delete(&identity).await.map_err(Into::into))?;
+    expect_denied("the node's delete", mine.delete(&identity).await.map_err(Into::into))?;
     let elsewhere = Path::from("elsewhere/object");
-    refused("writing beside the archive", mine.put(&elsewhere, "x".into()).await.map_err(Into::into))?;
+    expect_denied("writing beside the archive", mine.put(&elsewhere, "x".into()).await.map_err(Into::into))?;
 
     // A reader can run every read-only command, but can't create a branch.
     for arguments in [
@@ -230,8 +230,8 @@ async fn a_node_can_append_and_archive_but_not_delete_and_a_reader_can_only_read
     ] {
         reader.restore(&bucket, arguments)?;
     }
-    refused("a reader's branch", reader.restore(&bucket, &["branch", "mine", "--latest"]))?;
-    refused("a reader's delete", reader.store(&bucket)?.delete(&identity).await.map_err(Into::into))?;
+    expect_denied("a reader's branch", reader.restore(&bucket, &["branch", "mine", "--latest"]))?;
+    expect_denied("a reader's delete", reader.store(&bucket)?.delete(&identity).await.map_err(Into::into))?;
 
     // A verifier reads everything and stores its report. The next run resumes from that report.
     verifier.restore(&bucket, &["verify", "--full", "--since"])?;
@@ -239,9 +239,9 @@ async fn a_node_can_append_and_archive_but_not_delete_and_a_reader_can_only_read
     let verdicts: Vec<_> = bucket.store().list(Some(&of_verdicts)).try_collect().await?;
     ensure!(verdicts.len() == 1, "{verdicts:?}");
     verifier.restore(&bucket, &["verify", "--full", "--since"])?;
-    refused("a verifier's branch", verifier.restore(&bucket, &["branch", "mine", "--latest"]))?;
+    expect_denied("a verifier's branch", verifier.restore(&bucket, &["branch", "mine", "--latest"]))?;
     let store = verifier.store(&bucket)?;
-    refused("a verifier's delete", store.delete(&verdicts[0].location).await.map_err(Into::into))?;
+    expect_denied("a verifier's delete", store.delete(&verdicts[0].location).await.map_err(Into::into))?;
 
     // Once expiry is in use, readers place holds.
     let expire = duramen_tests::Tool::archiver(&bucket.archive_url("duramen"))?
@@ -254,7 +254,7 @@ async fn a_node_can_append_and_archive_but_not_delete_and_a_reader_can_only_read
     reader.restore(&bucket, &["export", "--all", "--latest"])?;
     verifier.restore(&bucket, &["verify"])?;
     let holds = bucket.store().list(Some(&Path::from("duramen/holds"))).try_collect::<Vec<_>>().await?;
-    ensure!(holds.len() == 4, "two are of the branches that were refused: {holds:?}");
+    ensure!(holds.len() == 4, "two belong to the denied branches: {holds:?}");
 
     // The expiry role can delete, but only inside the archive.
     let theirs = expiry.store(&bucket)?;
@@ -262,7 +262,7 @@ async fn a_node_can_append_and_archive_but_not_delete_and_a_reader_can_only_read
     mine.put(&probe, "x".into()).await?;
     theirs.delete(&probe).await?;
     bucket.store().put(&elsewhere, "x".into()).await?;
-    refused("a delete beside the archive", theirs.delete(&elsewhere).await.map_err(Into::into))?;
+    expect_denied("a delete beside the archive", theirs.delete(&elsewhere).await.map_err(Into::into))?;
     let listed: Result<Vec<_>, _> = theirs.list(Some(&Path::from("elsewhere"))).try_collect().await;
-    refused("a list beside the archive", listed.map_err(Into::into))
+    expect_denied("a list beside the archive", listed.map_err(Into::into))
 }

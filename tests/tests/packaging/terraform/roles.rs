@@ -21,7 +21,7 @@ fn statement(statements: &[Value], sid: &str) -> Result<Value> {
 
 /// The match must be exact: machines of cluster `duramen` must not be able to attach the volumes of cluster `duramen-test`.
 #[test]
-fn a_machine_attaches_the_volumes_of_its_own_cluster_alone() -> Result<()> {
+fn machine_may_attach_only_its_own_clusters_volumes() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     for (example, policy) in [("single-vm", "boot"), ("ecs", "attach")] {
         let resources = terraform.apply(example, "acme-duramen")?;
@@ -36,14 +36,14 @@ fn a_machine_attaches_the_volumes_of_its_own_cluster_alone() -> Result<()> {
 
 /// Attaching an encrypted volume needs a grant on its key, and permission for the key operations that EC2 performs for the caller.
 #[test]
-fn a_machine_may_use_the_key_of_its_volume_through_ec2_and_no_other() -> Result<()> {
+fn machine_may_use_only_its_volume_key_via_ec2() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     for (example, policy) in [("single-vm", "boot"), ("ecs", "attach")] {
         let resources = terraform.apply(example, "acme-duramen")?;
         let of_the_account = statements(&resources, policy)?;
         ensure!(!json!(of_the_account).to_string().contains("kms:"), "{of_the_account:#?}");
 
-        terraform.give_node(example, &format!("  kms_key_arn = \"{KEY}\""))?;
+        terraform.set_node_arguments(example, &format!("  kms_key_arn = \"{KEY}\""))?;
         let resources = terraform.apply(example, "acme-duramen")?;
         let statements = statements(&resources, policy)?;
         let grant = statement(&statements, "GrantTheKeyToTheVolume")?;
@@ -71,14 +71,14 @@ fn container(resources: &[Value], task: &str) -> Result<Value> {
 
 /// For every task that uses the archive, ECS may read the secrets, by their base ARNs, and decrypt them with their keys.
 #[test]
-fn every_task_has_the_secrets_and_ecs_may_read_them() -> Result<()> {
+fn every_task_gets_the_secrets_and_ecs_may_read_them() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let secret = "arn:aws:secretsmanager:eu-central-1:123456789012:secret:store-AbCdEf";
     let parameter = "arn:aws:ssm:eu-central-1:123456789012:parameter/store/id";
     let arguments = format!(
         "  secrets = {{ AWS_SECRET_ACCESS_KEY = \"{secret}:key::\", AWS_ACCESS_KEY_ID = \"{parameter}\" }}\n  secrets_kms_key_arns = [\"{KEY}\"]"
     );
-    terraform.give_node("ecs", &arguments)?;
+    terraform.set_node_arguments("ecs", &arguments)?;
     let resources = terraform.apply("ecs", "acme-duramen")?;
     let statements = statements(&resources, "secrets")?;
     let read = statement(&statements, "ReadSecrets")?;

@@ -7,15 +7,15 @@ use anyhow::{Context, Result, ensure};
 use duramen_tests::{run, tool};
 use serde_json::Value;
 
-use super::variables::unframed;
+use super::variables::strip_frame;
 use super::{Terraform, only};
 
 /// EC2's limit on user data, before Base64 encoding.
-const LONGEST: usize = 16 << 10;
+const MAX_USER_DATA_BYTES: usize = 16 << 10;
 
 /// Pipes `text` through a command and returns its output. base64(1) and gzip(1) are available everywhere, so the tests need no library for
 /// them.
-fn through(command: &[&str], text: &str) -> Result<String> {
+fn pipe_through(command: &[&str], text: &str) -> Result<String> {
     let mut child = Command::new(command[0])
         .args(&command[1..])
         .stdin(std::process::Stdio::piped())
@@ -36,7 +36,7 @@ fn length(resources: &[Value], name: &str) -> Result<usize> {
 pub(crate) fn user_data(resources: &[Value], name: &str) -> Result<String> {
     let given = only(resources, "aws_launch_template", name)?["user_data"].clone();
     // cloud-init accepts both compressed and uncompressed data.
-    through(&["sh", "-c", "base64 --decode | gzip -dcf"], given.as_str().context("it is text")?)
+    pipe_through(&["sh", "-c", "base64 --decode | gzip -dcf"], given.as_str().context("it is text")?)
 }
 
 /// Parses the user data, which is a `#cloud-config` line followed by JSON.
@@ -58,25 +58,25 @@ pub(crate) fn user_data_files(resources: &[Value], name: &str) -> Result<BTreeMa
 }
 
 /// Sources an environment file in a shell, and returns the resulting values of the variables that it names.
-pub(crate) fn sourced(environment: &str) -> Result<BTreeMap<String, String>> {
+pub(crate) fn source_env_file(environment: &str) -> Result<BTreeMap<String, String>> {
     let names: Vec<_> =
         environment.lines().filter_map(|line| line.split_once('=')).map(|(name, _)| name).collect();
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("duramen.env");
     std::fs::write(&file, environment)?;
     // Run with an empty environment in a temporary directory, in case the file executes a command.
-    let said = run(Command::new("env")
+    let output = run(Command::new("env")
         .args(["-i", "/bin/sh", "-euc", "set -a; . ./duramen.env; set +a; exec /usr/bin/env -0"])
         .current_dir(directory.path()))?;
     let beside: Vec<_> = std::fs::read_dir(directory.path())?.collect::<Result<Vec<_>, _>>()?;
     ensure!(beside.len() == 1, "reading it makes files: {beside:?}");
-    let all = said.split('\0').filter_map(|entry| entry.split_once('='));
+    let all = output.split('\0').filter_map(|entry| entry.split_once('='));
     let all = all.filter(|(name, _)| names.contains(name));
     Ok(all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
 }
 
 /// Values with characters that are special to a shell or to systemd.
-const STRANGE: [(&str, &str); 9] = [
+const SPECIAL_VALUES: [(&str, &str); 9] = [
     ("archive.snapshot_schedule", "0 0 * * * *"),
     ("strange.spaces", "between  and after  "),
     ("strange.command", "a;touch X & touch Y | touch Z"),
@@ -96,28 +96,28 @@ fn systemd_reads(file: &std::path::Path, name: &str, value: &str) -> Result<Opti
     let condition = format!("ConditionOSRelease=\"{name}={quoted}\"");
     let output =
         Command::new(systemd).env("SYSTEMD_OS_RELEASE", file).args(["condition", &condition]).output()?;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(said.contains("onditions "), "{condition}: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(stderr.contains("onditions "), "{condition}: {stderr}");
     Ok(Some(output.status.success()))
 }
 
 #[test]
-fn a_shell_and_systemd_read_each_setting_as_it_was_written() -> Result<()> {
+fn shell_and_systemd_read_special_characters_unchanged() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
-    let settings = STRANGE.map(|(key, value)| {
+    let settings = SPECIAL_VALUES.map(|(key, value)| {
         // Quote the value as a Terraform string.
         let text = Value::from(value).to_string().replace("${", "$${").replace("%{", "%%{");
         format!("\"{key}\" = {text}")
     });
-    terraform.give_node("single-vm", &format!("  settings = {{ {} }}", settings.join(", ")))?;
+    terraform.set_node_arguments("single-vm", &format!("  settings = {{ {} }}", settings.join(", ")))?;
     let files = user_data_files(&terraform.apply("single-vm", "acme-duramen")?, "node")?;
     let environment = files.get("/etc/duramen/duramen.env").context("it has an environment")?;
-    let shell = sourced(environment)?;
+    let shell = source_env_file(environment)?;
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("duramen.env");
     std::fs::write(&file, environment)?;
     let of_node = [("node.id", "1"), ("archive.url", "s3://acme-duramen/duramen")];
-    for (key, value) in STRANGE.into_iter().chain(of_node) {
+    for (key, value) in SPECIAL_VALUES.into_iter().chain(of_node) {
         let name = format!("DURAMEN_{}", key.replace('.', "__").to_uppercase());
         ensure!(
             shell.get(&name).is_some_and(|read| read == value),
@@ -155,10 +155,10 @@ fn settings(count: u32) -> String {
 }
 
 #[test]
-fn what_a_machine_is_given_fits_also_with_long_names_and_many_settings() -> Result<()> {
+fn user_data_fits_with_long_names_and_many_settings() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     for (example, name) in [("single-vm", "node"), ("ecs", "machine")] {
-        terraform.give_node(example, &settings(50))?;
+        terraform.set_node_arguments(example, &settings(50))?;
         terraform.run(example, &["init", "-input=false", "-no-color"])?;
         let bucket = "a".repeat(63);
         let package = format!(
@@ -174,30 +174,30 @@ fn what_a_machine_is_given_fits_also_with_long_names_and_many_settings() -> Resu
         terraform.apply_with(example, &bucket, &options)?;
         let length = length(&terraform.resources(example)?, name)?;
         // Leave headroom for additions to the units.
-        ensure!(length < LONGEST * 3 / 4, "{example}: {length} of {LONGEST} bytes");
-        println!("{example}: {length} of {LONGEST} bytes");
+        ensure!(length < MAX_USER_DATA_BYTES * 3 / 4, "{example}: {length} of {MAX_USER_DATA_BYTES} bytes");
+        println!("{example}: {length} of {MAX_USER_DATA_BYTES} bytes");
     }
     // Settings that don't fit in the user data are rejected before the machine is created.
     let terraform = Terraform::find()?.context("it was there")?;
-    terraform.give_node("single-vm", &settings(400))?;
-    let error = terraform.apply("single-vm", "acme-duramen").err().context("EC2 would refuse it")?;
-    let error = unframed(&format!("{error:#}"));
+    terraform.set_node_arguments("single-vm", &settings(400))?;
+    let error = terraform.apply("single-vm", "acme-duramen").err().context("EC2 would reject it")?;
+    let error = strip_frame(&format!("{error:#}"));
     ensure!(error.contains("Resource precondition failed") && error.contains("16,384 bytes"), "{error}");
     Ok(())
 }
 
 /// systemd and ECS wait as long as a node may take to stop: twice `shutdown.timeout`, plus a margin.
 #[test]
-fn a_longer_shutdown_gets_the_time_that_it_takes() -> Result<()> {
+fn stop_timeouts_follow_shutdown_timeout() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     for (timeout, seconds) in [("10m", 1230), ("1500ms", 90)] {
         let settings = format!("  settings = {{ \"shutdown.timeout\" = \"{timeout}\" }}");
-        terraform.give_node("single-vm", &settings)?;
+        terraform.set_node_arguments("single-vm", &settings)?;
         let files = user_data_files(&terraform.apply("single-vm", "acme-duramen")?, "node")?;
         let unit = files.get("/etc/systemd/system/duramen.service.d/stop.conf").context("systemd knows")?;
         ensure!(*unit == format!("[Service]\nTimeoutStopSec={seconds}s\n"), "{timeout}: {unit}");
 
-        terraform.give_node("ecs", &settings)?;
+        terraform.set_node_arguments("ecs", &settings)?;
         let resources = terraform.apply("ecs", "acme-duramen")?;
         let containers =
             only(&resources, "aws_ecs_task_definition", "node")?["container_definitions"].as_str();

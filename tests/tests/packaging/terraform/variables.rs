@@ -10,7 +10,7 @@ fn needs_no_validation(name: &str, body: &str) -> bool {
 }
 
 #[test]
-fn every_variable_says_what_it_takes() -> Result<()> {
+fn variables_have_a_description_type_and_validation() -> Result<()> {
     let mut seen = 0;
     for kind in ["modules", "examples"] {
         for folder in std::fs::read_dir(workspace().join("terraform").join(kind))? {
@@ -37,16 +37,16 @@ fn every_variable_says_what_it_takes() -> Result<()> {
 }
 
 /// Removes the box drawing around Terraform's messages, and joins their lines.
-pub(crate) fn unframed(said: &str) -> String {
-    let lines = said.lines().map(|line| line.trim_start_matches(['│', '╷', '╵']).trim());
+pub(crate) fn strip_frame(output: &str) -> String {
+    let lines = output.lines().map(|line| line.trim_start_matches(['│', '╷', '╵']).trim());
     lines.collect::<Vec<_>>().join(" ")
 }
 
 #[test]
-fn examples_refuse_values_that_aws_would_refuse_later() -> Result<()> {
+fn examples_reject_invalid_values_before_aws_does() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     terraform.run("ecs", &["init", "-input=false", "-no-color"])?;
-    for (wrong, says) in [
+    for (invalid_values, message) in [
         ("name=Acme_Duramen", "lower-case letters, digits and hyphens"),
         // AWS doesn't allow these names for load balancers.
         ("name=acme-", "not ending with a hyphen"),
@@ -59,10 +59,10 @@ fn examples_refuse_values_that_aws_would_refuse_later() -> Result<()> {
         ("alarm_actions=[\"me@acme.example\"]", "such as of an SNS topic"),
         ("image=registry.example/duramen:latest", "a tag other than latest"),
     ] {
-        let error = terraform.apply_with("ecs", "acme-duramen", &[&format!("-var={wrong}")]);
-        let error = format!("{:#}", error.err().with_context(|| format!("{wrong} is taken"))?);
-        ensure!(error.contains("Invalid value for variable"), "{wrong}: {error}");
-        ensure!(unframed(&error).contains(says), "{wrong}: {error}");
+        let error = terraform.apply_with("ecs", "acme-duramen", &[&format!("-var={invalid_values}")]);
+        let error = format!("{:#}", error.err().with_context(|| format!("{invalid_values} is taken"))?);
+        ensure!(error.contains("Invalid value for variable"), "{invalid_values}: {error}");
+        ensure!(strip_frame(&error).contains(message), "{invalid_values}: {error}");
     }
     Ok(())
 }
@@ -71,7 +71,7 @@ const POLICY: &str = "arn:aws:iam::123456789012:policy/acme";
 const GROUP: &str = "arn:aws:logs:eu-central-1:123456789012:log-group:/duramen/duramen";
 
 /// Returns valid values for a module's variables, in Terraform's syntax.
-fn right(module: &str) -> Vec<(&'static str, String)> {
+fn valid_values(module: &str) -> Vec<(&'static str, String)> {
     let policies = format!("{{ archive = \"{POLICY}\" }}");
     let group = format!("{{ name = \"/duramen/duramen\", arn = \"{GROUP}\" }}");
     let of_a_node = vec![
@@ -104,9 +104,9 @@ fn right(module: &str) -> Vec<(&'static str, String)> {
 }
 
 /// Returns invalid values for a module's variables, each with a part of the expected error message.
-fn wrong(module: &str) -> Vec<(&'static str, String, &'static str)> {
+fn invalid_values(module: &str) -> Vec<(&'static str, String, &'static str)> {
     let group = |name: &str, arn: &str| format!("{{ name = \"{name}\", arn = \"{arn}\" }}");
-    let text = |name, value: &str, says| (name, value.to_owned(), says);
+    let text = |name, value: &str, message| (name, value.to_owned(), message);
     let of_a_node = vec![
         text("policy_arns", "{ archive = \"acme-duramen-node\" }", "ARNs of IAM policies"),
         text("policy_arns", "{ archive = \"arn:aws:s3:::acme-duramen\" }", "ARNs of IAM policies"),
@@ -175,7 +175,7 @@ fn wrong(module: &str) -> Vec<(&'static str, String, &'static str)> {
 }
 
 #[test]
-fn modules_refuse_what_is_no_arn_and_what_would_break_a_script() -> Result<()> {
+fn modules_reject_invalid_arns_and_script_breaking_values() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     for module in ["archive", "vm", "ecs", "monitoring"] {
         let folder = format!("modules/{module}");
@@ -187,13 +187,13 @@ fn modules_refuse_what_is_no_arn_and_what_would_break_a_script() -> Result<()> {
             arguments.extend(values.iter().map(String::as_str));
             terraform.run_in(&folder, &arguments)
         };
-        let right = right(module);
-        let right: Vec<_> = right.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        plan(&right).with_context(|| format!("{module} takes what is right"))?;
+        let valid_values = valid_values(module);
+        let valid_values: Vec<_> = valid_values.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        plan(&valid_values).with_context(|| format!("{module} takes what is right"))?;
         // Terraform reports all errors at once, but a variable can only have one value. Each round therefore tests one invalid value per
         // variable.
-        let wrong = wrong(module);
-        let mut rest: Vec<_> = wrong.iter().collect();
+        let invalid_values = invalid_values(module);
+        let mut rest: Vec<_> = invalid_values.iter().collect();
         while !rest.is_empty() {
             let mut round: Vec<&(&str, String, &str)> = Vec::new();
             rest.retain(|next| {
@@ -204,21 +204,21 @@ fn modules_refuse_what_is_no_arn_and_what_would_break_a_script() -> Result<()> {
                 !is_next
             });
             // The last value for a variable wins.
-            let values: Vec<_> = right
+            let values: Vec<_> = valid_values
                 .iter()
                 .copied()
                 .chain(round.iter().map(|(name, value, _)| (*name, value.as_str())))
                 .collect();
             let error = plan(&values).err().with_context(|| format!("{module} takes {round:?}"))?;
-            let error = unframed(&format!("{error:#}"));
+            let error = strip_frame(&format!("{error:#}"));
             let told = error.matches("Error: Invalid value for variable").count();
             ensure!(
                 told == round.len(),
-                "{module}: {told} of {} are told of: {round:?}: {error}",
+                "{module}: {told} of {} were reported: {round:?}: {error}",
                 round.len()
             );
-            for (name, value, says) in round {
-                ensure!(error.contains(says), "{module}: nothing is said of {name} = {value}: {error}");
+            for (name, value, message) in round {
+                ensure!(error.contains(message), "{module}: nothing is said of {name} = {value}: {error}");
             }
         }
     }

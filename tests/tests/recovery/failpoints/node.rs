@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use duramen_failpoint::Point;
 use duramen_tests::{Bucket, Deadline, Load, NodeSettings, Tool, Written, agent};
 
-use super::{Scene, WITHOUT, cases, check_said, killed_at, play};
+use super::{BASE_FAILPOINTS, Scenario, cases, check_exited_at, killed_at, run_cases};
 
 /// One stream for each acknowledgement level that is tested.
 const STREAMS: [(&str, &str); 2] = [("quick", "local"), ("sure", "archived")];
@@ -31,15 +31,15 @@ fn snapshot_until_killed(admin: &str) {
 }
 
 /// Runs a node until it exits at the failpoint, and returns the records that were appended to it.
-fn killed(settings: &NodeSettings, point: Point, scene: Scene) -> Result<Vec<Written>> {
-    let (before, large) = match scene {
-        Scene::Load { before, large } => (before, large),
+fn run_until_failpoint(settings: &NodeSettings, point: Point, scenario: Scenario) -> Result<Vec<Written>> {
+    let (before, large) = match scenario {
+        Scenario::Load { before, large } => (before, large),
         _ => (0, false),
     };
     let settings = settings.clone().variable("FAILPOINTS", &killed_at(point, before));
-    if scene == Scene::FirstStart {
-        let (_, said) = settings.start_expecting_refusal()?;
-        check_said(point, &said)?;
+    if scenario == Scenario::FirstStart {
+        let (_, output) = settings.start_expecting_refusal()?;
+        check_exited_at(point, &output)?;
         return Ok(Vec::new());
     }
     let mut node = settings.start()?;
@@ -57,28 +57,28 @@ fn killed(settings: &NodeSettings, point: Point, scene: Scene) -> Result<Vec<Wri
     let acknowledged = load.acknowledged();
     let written = load.stop()?;
     ended.with_context(|| format!("{acknowledged:?} records were acknowledged"))?;
-    check_said(point, &node.process().output())?;
+    check_exited_at(point, &node.process().output())?;
     Ok(written)
 }
 
-fn play_one(bucket: &Bucket, point: Point, scene: Scene) -> Result<()> {
+fn run_case(bucket: &Bucket, point: Point, scenario: Scenario) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let settings = settings(directory.path(), bucket, point.name());
-    let killed = killed(&settings, point, scene)?;
+    let run_until_failpoint = run_until_failpoint(&settings, point, scenario)?;
 
-    let mut node = settings.variable("FAILPOINTS", WITHOUT).start()?;
-    for written in &killed {
+    let mut node = settings.variable("FAILPOINTS", BASE_FAILPOINTS).start()?;
+    for written in &run_until_failpoint {
         written.check_node(&node.client_url()).context("after the restart")?;
     }
     // The node still accepts appends and archives them.
     let more = format!("{}/v1/tenants/default/streams/more/records?ack=archived", node.client_url());
     let flush = format!("{}/admin/archive/flush", node.admin_url());
     for url in [&more, &flush] {
-        let answer = agent().post(url).send("more")?;
-        ensure!(answer.status() == 200, "{url}: {answer:?}");
+        let response = agent().post(url).send("more")?;
+        ensure!(response.status() == 200, "{url}: {response:?}");
     }
-    for written in &killed {
-        written.check_node(&node.client_url()).context("after it went on")?;
+    for written in &run_until_failpoint {
+        written.check_node(&node.client_url()).context("after further appends")?;
     }
     ensure!(node.terminate()?.success(), "{}", node.process().output());
 
@@ -96,9 +96,9 @@ fn play_one(bucket: &Bucket, point: Point, scene: Scene) -> Result<()> {
 }
 
 #[test]
-fn a_node_killed_at_any_step_of_archiving_goes_on_and_has_lost_nothing() -> Result<()> {
+fn node_killed_at_any_archiving_step_loses_no_data() -> Result<()> {
     let bucket = Bucket::create()?;
-    let cases = cases(|scene| matches!(scene, Scene::FirstStart | Scene::Load { .. }));
-    play(&cases, |point, scene| play_one(&bucket, point, scene));
+    let cases = cases(|scenario| matches!(scenario, Scenario::FirstStart | Scenario::Load { .. }));
+    run_cases(&cases, |point, scenario| run_case(&bucket, point, scenario));
     Ok(())
 }

@@ -7,20 +7,20 @@ use anyhow::{Context as _, Result, ensure};
 use duramen_failpoint::Point;
 use duramen_tests::{NodeSettings, Ran, Tool, copy_directory};
 
-use super::{Scene, WITHOUT, cases, check_said, killed_at, play};
+use super::{BASE_FAILPOINTS, Scenario, cases, check_exited_at, killed_at, run_cases};
 
 const RECORDS: usize = 60;
 
 /// A stopped node's data directory and its archive. The end of the log is not archived.
-struct Base {
+struct Template {
     directory: tempfile::TempDir,
     /// All records of the node's stream. `archived` is the archived part.
     whole: String,
     archived: String,
 }
 
-/// A copy of a [`Base`], for one case.
-struct Copied {
+/// A copy of a [`Template`], for one case.
+struct Sandbox {
     directory: tempfile::TempDir,
 }
 
@@ -33,10 +33,10 @@ fn settings(data: &Path, archive: &Path) -> NodeSettings {
         .set("wal.reserve", "1MiB")
         .set("log.record_limit", "64KiB")
         .set("log.batch_limit", "128KiB")
-        .variable("FAILPOINTS", WITHOUT)
+        .variable("FAILPOINTS", BASE_FAILPOINTS)
 }
 
-impl Base {
+impl Template {
     fn new() -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let (data, archive) = (directory.path().join("data"), directory.path().join("archive"));
@@ -58,16 +58,16 @@ impl Base {
         Ok(Self { directory, whole, archived })
     }
 
-    fn copied(&self) -> Result<Copied> {
+    fn sandbox(&self) -> Result<Sandbox> {
         let directory = tempfile::tempdir()?;
         for part in ["data", "archive"] {
             copy_directory(&self.directory.path().join(part), &directory.path().join(part))?;
         }
-        Ok(Copied { directory })
+        Ok(Sandbox { directory })
     }
 }
 
-impl Copied {
+impl Sandbox {
     fn at(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
@@ -81,7 +81,7 @@ impl Copied {
     }
 
     /// Verifies a branch and returns the export of its stream.
-    fn checked(&self, branch: &str) -> Result<String> {
+    fn verify_and_export(&self, branch: &str) -> Result<String> {
         self.restore()?.line("verify --full --branch").args([branch]).succeed()?;
         self.restore()?.line("export orders --latest --branch").args([branch]).succeed()
     }
@@ -94,36 +94,36 @@ impl Copied {
         Tool::ctl(&node)?.line("append orders").input("it goes on\n").succeed()?;
         Tool::ctl(&node)?.line("archive flush").succeed()?;
         ensure!(node.terminate()?.success(), "{}", node.process().output());
-        let exported = self.checked(branch)?;
+        let exported = self.verify_and_export(branch)?;
         ensure!(exported.lines().count() == records.lines().count() + 1, "{exported}");
         Ok(())
     }
 }
 
 /// Runs a tool that exits at `point` after passing it `before` times.
-fn killed(tool: &Tool, point: Point, before: u32) -> Result<Ran> {
+fn run_until_failpoint(tool: &Tool, point: Point, before: u32) -> Result<Ran> {
     let ran = tool.clone().variable("FAILPOINTS", &killed_at(point, before)).run()?;
-    check_said(point, &ran.stderr)?;
+    check_exited_at(point, &ran.stderr)?;
     Ok(ran)
 }
 
-fn run(base: &Base, point: Point) -> Result<()> {
-    let copied = base.copied()?;
-    let run = Tool::archiver(&copied.url())?.line("run --snapshot --data").args([copied.at("data")]);
-    killed(&run, point, 0)?;
+fn run(template: &Template, point: Point) -> Result<()> {
+    let sandbox = template.sandbox()?;
+    let run = Tool::archiver(&sandbox.url())?.line("run --snapshot --data").args([sandbox.at("data")]);
+    run_until_failpoint(&run, point, 0)?;
     run.succeed()?;
-    let exported = copied.checked("main")?;
-    ensure!(exported == base.whole, "{} records are archived", exported.lines().count());
-    let orphans = Tool::archiver(&copied.url())?.line("orphans --delete");
+    let exported = sandbox.verify_and_export("main")?;
+    ensure!(exported == template.whole, "{} records are archived", exported.lines().count());
+    let orphans = Tool::archiver(&sandbox.url())?.line("orphans --delete");
     let left = orphans.succeed()?;
     let uploaded = matches!(point, Point::UploadCreated | Point::UploadVerified);
     ensure!(!uploaded || left.contains("main/shard-"), "the killed upload is not found: {left}");
-    copied.check_starts("data", "main", &base.whole)
+    sandbox.check_starts("data", "main", &template.whole)
 }
 
-fn orphans(base: &Base, point: Point) -> Result<()> {
-    let copied = base.copied()?;
-    let segments = orders_segments(&copied.at("archive"))?;
+fn orphans(template: &Template, point: Point) -> Result<()> {
+    let sandbox = template.sandbox()?;
+    let segments = orders_segments(&sandbox.at("archive"))?;
     let first = segments.first().context("something is archived")?;
     let name = first.file_name().and_then(|name| name.to_str()).context("it has a name")?;
     let range = name.get(..41).context("a segment is named after its range")?;
@@ -131,12 +131,12 @@ fn orphans(base: &Base, point: Point) -> Result<()> {
         let left = first.with_file_name(format!("{range}-0c0c0c0c-0c0c-4c0c-8c0c-0c0c0c0c0c0{orphan}"));
         std::fs::copy(first, left)?;
     }
-    let tool = Tool::archiver(&copied.url())?.line("orphans --delete");
-    killed(&tool, point, 0)?;
-    ensure!(orders_segments(&copied.at("archive"))?.len() == segments.len() + 2, "one orphan went");
+    let tool = Tool::archiver(&sandbox.url())?.line("orphans --delete");
+    run_until_failpoint(&tool, point, 0)?;
+    ensure!(orders_segments(&sandbox.at("archive"))?.len() == segments.len() + 2, "one orphan went");
     tool.succeed()?;
-    ensure!(orders_segments(&copied.at("archive"))? == segments, "the orphans went, and nothing else");
-    copied.check_starts("data", "main", &base.whole)
+    ensure!(orders_segments(&sandbox.at("archive"))? == segments, "the orphans went, and nothing else");
+    sandbox.check_starts("data", "main", &template.whole)
 }
 
 /// Returns the segments of the only shard that has more than one.
@@ -153,59 +153,61 @@ fn orders_segments(archive: &Path) -> Result<Vec<PathBuf>> {
     Ok(most)
 }
 
-fn branch(base: &Base, point: Point) -> Result<()> {
-    let copied = base.copied()?;
-    let branch = copied.restore()?.line("branch other --latest");
-    killed(&branch, point, 0)?;
-    let said = branch.succeed()?;
-    let exported = copied.checked("other")?;
-    ensure!(exported == base.archived, "{said}: {exported}");
+fn branch(template: &Template, point: Point) -> Result<()> {
+    let sandbox = template.sandbox()?;
+    let branch = sandbox.restore()?.line("branch other --latest");
+    run_until_failpoint(&branch, point, 0)?;
+    let output = branch.succeed()?;
+    let exported = sandbox.verify_and_export("other")?;
+    ensure!(exported == template.archived, "{output}: {exported}");
     // The killed run's hold remains until it expires.
-    let holds = copied.restore()?.line("hold list --json").succeed()?;
+    let holds = sandbox.restore()?.line("hold list --json").succeed()?;
     ensure!(holds.matches("\"deadline\"").count() == 1, "{holds}");
-    copied.check_starts("data", "main", &base.whole)
+    sandbox.check_starts("data", "main", &template.whole)
 }
 
-fn hydrate(base: &Base, point: Point) -> Result<()> {
-    let copied = base.copied()?;
+fn hydrate(template: &Template, point: Point) -> Result<()> {
+    let sandbox = template.sandbox()?;
     let hydrate =
-        copied.restore()?.line("hydrate --latest --new-branch other --to").args([copied.at("restored")]);
-    killed(&hydrate, point, 0)?;
-    let begun = copied.at("restored/restore.json").exists();
+        sandbox.restore()?.line("hydrate --latest --new-branch other --to").args([sandbox.at("restored")]);
+    run_until_failpoint(&hydrate, point, 0)?;
+    let begun = sandbox.at("restored/restore.json").exists();
     if point != Point::HydrateActivated {
         if begun {
-            let node = settings(&copied.at("restored"), &copied.at("archive")).set("archive.branch", "other");
-            let (status, said) = node.start_expecting_refusal()?;
-            ensure!(status.code() == Some(1) && said.contains("is half restored"), "{said}");
+            let node =
+                settings(&sandbox.at("restored"), &sandbox.at("archive")).set("archive.branch", "other");
+            let (status, output) = node.start_expecting_refusal()?;
+            let resume = format!("duramen-restore hydrate --to {}", sandbox.at("restored").display());
+            ensure!(status.code() == Some(1) && output.contains(&resume), "{output}");
         }
         hydrate.succeed()?;
     }
     // The restore is finished, so a further run is rejected.
-    hydrate.fail(1, &["restored"])?;
-    copied.check_starts("restored", "other", &base.archived)
+    hydrate.fail(1, &["branch other"])?;
+    sandbox.check_starts("restored", "other", &template.archived)
 }
 
-fn verify(base: &Base, point: Point) -> Result<()> {
-    let copied = base.copied()?;
-    killed(&copied.restore()?.line("verify --full"), point, 0)?;
-    copied.restore()?.line("verify --full --since").succeed()?;
-    copied.check_starts("data", "main", &base.whole)
+fn verify(template: &Template, point: Point) -> Result<()> {
+    let sandbox = template.sandbox()?;
+    run_until_failpoint(&sandbox.restore()?.line("verify --full"), point, 0)?;
+    sandbox.restore()?.line("verify --full --since").succeed()?;
+    sandbox.check_starts("data", "main", &template.whole)
 }
 
-fn repair(base: &Base, point: Point) -> Result<()> {
-    let copied = base.copied()?;
+fn repair(template: &Template, point: Point) -> Result<()> {
+    let sandbox = template.sandbox()?;
     // Corrupt an archived record, in a frame that is known to be synced.
-    damage(&copied.at("data/wal"), "record 7")?;
-    let repair = copied.restore()?.line("repair --data").args([copied.at("data")]);
-    killed(&repair, point, 0)?;
-    let (status, said) = settings(&copied.at("data"), &copied.at("archive")).start_expecting_refusal()?;
-    ensure!(status.code() == Some(1) && said.contains("duramen-restore repair --data"), "{said}");
+    corrupt_record(&sandbox.at("data/wal"), "record 7")?;
+    let repair = sandbox.restore()?.line("repair --data").args([sandbox.at("data")]);
+    run_until_failpoint(&repair, point, 0)?;
+    let (status, output) = settings(&sandbox.at("data"), &sandbox.at("archive")).start_expecting_refusal()?;
+    ensure!(status.code() == Some(1) && output.contains("duramen-restore repair --data"), "{output}");
     repair.succeed()?;
-    copied.check_starts("data", "main", &base.whole)
+    sandbox.check_starts("data", "main", &template.whole)
 }
 
 /// Flips one bit of `text` in the WAL.
-fn damage(wal: &Path, text: &str) -> Result<()> {
+fn corrupt_record(wal: &Path, text: &str) -> Result<()> {
     for file in std::fs::read_dir(wal)? {
         let path = file?.path();
         let bytes = std::fs::read(&path)?;
@@ -220,17 +222,17 @@ fn damage(wal: &Path, text: &str) -> Result<()> {
 }
 
 #[test]
-fn a_program_killed_at_any_step_completes_when_it_is_run_again() -> Result<()> {
-    let base = Base::new()?;
-    let cases = cases(|scene| !matches!(scene, Scene::FirstStart | Scene::Load { .. }));
-    play(&cases, |point, scene| match scene {
-        Scene::Run => run(&base, point),
-        Scene::Orphans => orphans(&base, point),
-        Scene::Branch => branch(&base, point),
-        Scene::Hydrate => hydrate(&base, point),
-        Scene::Verify => verify(&base, point),
-        Scene::Repair => repair(&base, point),
-        Scene::FirstStart | Scene::Load { .. } => Ok(()),
+fn tool_killed_at_any_step_completes_when_rerun() -> Result<()> {
+    let template = Template::new()?;
+    let cases = cases(|scenario| !matches!(scenario, Scenario::FirstStart | Scenario::Load { .. }));
+    run_cases(&cases, |point, scenario| match scenario {
+        Scenario::Run => run(&template, point),
+        Scenario::Orphans => orphans(&template, point),
+        Scenario::Branch => branch(&template, point),
+        Scenario::Hydrate => hydrate(&template, point),
+        Scenario::Verify => verify(&template, point),
+        Scenario::Repair => repair(&template, point),
+        Scenario::FirstStart | Scenario::Load { .. } => Ok(()),
     });
     Ok(())
 }
@@ -255,25 +257,25 @@ fn contents(directory: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>> {
 }
 
 #[test]
-fn a_dry_run_of_a_restore_changes_nothing_and_is_refused_where_the_restore_is() -> Result<()> {
-    let base = Base::new()?;
-    let copied = base.copied()?;
+fn hydrate_dry_run_writes_nothing_and_fails_like_the_real_run() -> Result<()> {
+    let template = Template::new()?;
+    let sandbox = template.sandbox()?;
     let hydrate = |to: &str, line: &str| {
-        Ok::<_, anyhow::Error>(copied.restore()?.line("hydrate --to").args([copied.at(to)]).line(line))
+        Ok::<_, anyhow::Error>(sandbox.restore()?.line("hydrate --to").args([sandbox.at(to)]).line(line))
     };
     let untouched = |tool: &Tool| {
-        let before = contents(copied.directory.path())?;
+        let before = contents(sandbox.directory.path())?;
         let ran = tool.run()?;
-        ensure!(contents(copied.directory.path())? == before, "something was written: {ran:?}");
+        ensure!(contents(sandbox.directory.path())? == before, "something was written: {ran:?}");
         Ok::<_, anyhow::Error>(ran)
     };
-    let counted = |said: &str| -> Result<(u64, u64, bool)> {
-        let said: serde_json::Value = serde_json::from_str(said)?;
+    let counted = |output: &str| -> Result<(u64, u64, bool)> {
+        let output: serde_json::Value = serde_json::from_str(output)?;
         let objects = |of: &str| -> Result<u64> {
-            let number = |what: &str| said[of][what].as_u64().with_context(|| format!("{of} of {said}"));
+            let number = |what: &str| output[of][what].as_u64().with_context(|| format!("{of} of {output}"));
             Ok(number("segments")? + number("snapshots")?)
         };
-        Ok((objects("fetched")?, objects("present")?, said["dry_run"].as_bool().context("dry_run")?))
+        Ok((objects("fetched")?, objects("present")?, output["dry_run"].as_bool().context("dry_run")?))
     };
 
     // A new directory needs every object.
@@ -282,21 +284,30 @@ fn a_dry_run_of_a_restore_changes_nothing_and_is_refused_where_the_restore_is() 
     ensure!(all > 3 && present == 0 && is_dry, "{planned:?}");
     let nothing_begun = untouched(&hydrate("new", "--dry-run")?)?;
     ensure!(
-        nothing_begun.code == 5 && nothing_begun.stderr.contains("no interrupted restore"),
+        nothing_begun.code == 5 && nothing_begun.stderr.contains(&sandbox.at("new").display().to_string()),
         "{nothing_begun:?}"
     );
     ensure!(untouched(&hydrate("new", "")?)?.code == 5, "there is nothing to go on with");
 
     // A half-restored directory needs only the remaining objects, both before and after its branch was created.
     for (name, point, stored) in [("noted", Point::HydrateNoted, 0), ("half", Point::HydrateStored, 1)] {
-        killed(&hydrate(name, &format!("--latest --parallelism 1 --new-branch {name}"))?, point, stored)?;
+        run_until_failpoint(
+            &hydrate(name, &format!("--latest --parallelism 1 --new-branch {name}"))?,
+            point,
+            stored,
+        )?;
         let stored = u64::from(stored) + u64::from(point == Point::HydrateStored);
         let todo = untouched(&hydrate(name, "--dry-run --json")?)?;
         ensure!(counted(&todo.stdout)? == (all - stored, stored, true), "{name}: {todo:?}");
+        let report: serde_json::Value = serde_json::from_str(&todo.stdout)?;
+        ensure!(report["resumed"] == true && report["branch"] == name, "{report}");
+        // The text output names the branch, and doesn't suggest starting a node yet.
         let todo = untouched(&hydrate(name, "--dry-run")?)?;
-        let would = format!("would go on as branch {name}");
-        ensure!(todo.stdout.contains("nothing was written") && todo.stdout.contains(&would), "{todo:?}");
-        ensure!(!copied.at(name).join("activated.json").exists(), "it was restored: {todo:?}");
+        ensure!(
+            todo.stdout.contains(&format!("branch {name}")) && !todo.stdout.contains("duramen serve"),
+            "{todo:?}"
+        );
+        ensure!(!sandbox.at(name).join("activated.json").exists(), "it was restored: {todo:?}");
         // The same target resumes the restore. A different target is a different restore, and is rejected.
         let same = untouched(&hydrate(name, "--latest --dry-run --json")?)?;
         ensure!(counted(&same.stdout)? == (all - stored, stored, true), "{name}: {same:?}");
@@ -311,15 +322,15 @@ fn a_dry_run_of_a_restore_changes_nothing_and_is_refused_where_the_restore_is() 
     // Rejected cases: a finished restore, a node's directory, a directory with unrelated files, and a branch name that is taken.
     let done = counted(&hydrate("half", "--json")?.succeed()?)?;
     ensure!(done == (all - 2, 2, false), "{done:?}");
-    std::fs::create_dir(copied.at("foreign"))?;
-    std::fs::File::create(copied.at("foreign/notes.txt"))?;
+    std::fs::create_dir(sandbox.at("foreign"))?;
+    std::fs::File::create(sandbox.at("foreign/notes.txt"))?;
     for (to, line, says) in [
         ("half", "", "is restored already, as branch half"),
         ("half", "--latest", "is restored already, as branch half"),
         ("data", "--latest", "is not empty"),
         ("data", "", "is not empty"),
-        ("foreign", "--latest", "it has \"notes.txt\""),
-        ("foreign", "", "it has \"notes.txt\""),
+        ("foreign", "--latest", "notes.txt"),
+        ("foreign", "", "notes.txt"),
         ("new", "--latest --new-branch main", "branch main"),
     ] {
         let dry = untouched(&hydrate(to, &format!("{line} --dry-run"))?)?;
@@ -327,5 +338,5 @@ fn a_dry_run_of_a_restore_changes_nothing_and_is_refused_where_the_restore_is() 
         ensure!(dry.code != 0 && dry.stderr.contains(says), "{to} {line}: {dry:?}");
         ensure!((dry.code, &dry.stderr) == (real.code, &real.stderr), "{to} {line}: {dry:?}, {real:?}");
     }
-    copied.check_starts("half", "half", &base.archived)
+    sandbox.check_starts("half", "half", &template.archived)
 }

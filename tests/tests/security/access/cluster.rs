@@ -15,7 +15,7 @@ fn restart(cluster: &mut Cluster, at: usize) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rolling_restart_from_off_to_require_locks_nobody_out() -> Result<()> {
+async fn rolling_restart_from_off_to_require_locks_nobody_out() -> Result<()> {
     let mut cluster = Cluster::of_three()?;
     let token = ctl(&cluster.nodes[0], "token create shop --tenant default --allow append")?;
     let revoked = ctl(&cluster.nodes[1], "token create old --allow read")?;
@@ -35,11 +35,12 @@ async fn a_rolling_restart_from_off_to_require_locks_nobody_out() -> Result<()> 
             cluster.nodes[at].set("access.tokens", mode);
             restart(&mut cluster, at)?;
             let node = &cluster.nodes[at];
-            soon(|| ask(node, &revoked, LIST, status))?;
+            eventually(|| expect_status(node, &revoked, LIST, status))?;
             let open = if mode == "accept" { 3 } else { 2 - at };
-            soon(|| {
+            eventually(|| {
                 let listed = ctl(node, "token list")?;
-                ensure!(listed.matches("lets everybody in").count() == open, "{listed}");
+                // It has one warning for each node that doesn't require tokens.
+                ensure!(listed.matches("access.tokens").count() == open, "{listed}");
                 Ok(())
             })?;
             let missing = ctl_json(node, "token missing")?["missing"].take();
@@ -57,15 +58,15 @@ async fn a_rolling_restart_from_off_to_require_locks_nobody_out() -> Result<()> 
     drop(counted);
     let acknowledged = load.await??;
     assert_eq!(ctl(&cluster.nodes[0], "read s")?.lines().count(), acknowledged);
-    soon(|| ask(&cluster.nodes[0], &cluster.nodes[2].first_token(), LIST, 200)).map(drop)
+    eventually(|| expect_status(&cluster.nodes[0], &cluster.nodes[2].first_token(), LIST, 200)).map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_is_revoked_without_a_majority_and_the_authority_changes_under_running_nodes() -> Result<()> {
+async fn ca_rotates_online_and_revocation_needs_no_majority() -> Result<()> {
     let (old, new) = (Authority::new()?, Authority::new()?);
     let (pair, ca) = (old.for_peer()?, old.file());
     let mut cluster = Cluster::with(|settings| {
-        tls::serving(settings, "peers", &pair)
+        tls::with_certificate(settings, "peers", &pair)
             .set("peers.ca", &ca.display().to_string())
             .set("access.tokens", "require")
     })?;
@@ -90,28 +91,31 @@ async fn a_token_is_revoked_without_a_majority_and_the_authority_changes_under_r
 
     let [first, second, third] = &mut cluster.nodes[..] else { unreachable!() };
     let token = ctl(first, "token create shop --allow read,append")?;
-    ask(second, &token, LIST, 200)?;
+    expect_status(second, &token, LIST, 200)?;
     let mut log = LogClient::connect(first.client_url()).await?;
-    let mut answers = session(&mut log, &token, vec![append("default", "s", 1)?]).await?;
-    assert_eq!(next(&mut answers).await?, "ok");
+    let mut responses = session(&mut log, &token, vec![append("default", "s", 1)?]).await?;
+    assert_eq!(next(&mut responses).await?, "ok");
     second.kill_9()?;
     third.kill_9()?;
     let ran = Tool::ctl(first)?.line("token revoke shop --json").run()?;
     assert_eq!(ran.code, 3);
     let revoked: Value = serde_json::from_str(&ran.stdout)?;
     assert!(revoked["committed"] == false && revoked["nodes"][2]["state"] == "unreachable", "{revoked}");
-    assert_eq!(next(&mut answers).await?, "ended");
-    ask(first, &token, LIST, 401)?;
-    Tool::ctl(first)?.line("tenant limit default --streams 9").fail(3, &["may lack the limit"])?;
+    assert_eq!(next(&mut responses).await?, "ended");
+    expect_status(first, &token, LIST, 401)?;
+    let ran = Tool::ctl(first)?.line("tenant limit default --streams 9 --json").run()?;
+    assert_eq!(ran.code, 3);
+    let limited: Value = serde_json::from_str(&ran.stdout)?;
+    assert!(limited["committed"] == false && limited["nodes"][2]["state"] == "unreachable", "{limited}");
     // An unknown token may be one that this node hasn't replicated yet.
-    soon(|| ask(first, Secret::from_random([1; 32]).expose(), LIST, 503))?;
+    eventually(|| expect_status(first, Secret::from_random([1; 32]).expose(), LIST, 503))?;
     second.start_again()?;
-    soon(|| {
+    eventually(|| {
         let tables = ctl(second, "read access~0 --tenant duramen")?;
         ensure!(tables.lines().last().is_some_and(|table| !table.contains("shop")), "it is still in the log");
         Ok(())
     })?;
     third.start_again()?;
-    assert!(ask(third, &token, LIST, 200).is_err());
-    soon(|| ask(third, &token, LIST, 401)).map(drop)
+    assert!(expect_status(third, &token, LIST, 200).is_err());
+    eventually(|| expect_status(third, &token, LIST, 401)).map(drop)
 }

@@ -4,8 +4,8 @@ use duramen_types::{Clock as _, SystemClock};
 
 use super::*;
 
-fn limited(node: &NodeProcess, limit: &str) -> Result<f64> {
-    counted(node, &format!(r#"duramen_tenant_limited_total{{tenant="acme",limit="{limit}"}}"#))
+fn wait_for_limit_hit(node: &NodeProcess, limit: &str) -> Result<f64> {
+    wait_for_metric(node, &format!(r#"duramen_tenant_limited_total{{tenant="acme",limit="{limit}"}}"#))
 }
 
 fn acme(node: &NodeProcess, limits: &str) -> Result<String> {
@@ -15,29 +15,31 @@ fn acme(node: &NodeProcess, limits: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sessions_and_reads_are_slowed_and_single_appends_are_told_how_long_to_wait() -> Result<()> {
-    let (_directory, node) = guarded(|settings| settings)?;
+async fn rate_limits_throttle_streams_and_reject_single_appends() -> Result<()> {
+    let (_directory, node) = start_with_tokens(|settings| settings)?;
     let token = acme(&node, "--append-rate 220KB --read-rate 300KB")?;
     Tool::ctl(&node)?.line("tenant limit acme --append-rate 1KB").fail(1, &["log.batch_limit"])?;
     let (mut log, clock) = (LogClient::connect(node.client_url()).await?, SystemClock::new());
-    let mut answers = session(&mut log, &token, vec![append("acme", "s", 300_000)?; 4]).await?;
+    let mut responses = session(&mut log, &token, vec![append("acme", "s", 300_000)?; 4]).await?;
     for _ in 0..4 {
-        assert_eq!(next(&mut answers).await?, "ok");
+        assert_eq!(next(&mut responses).await?, "ok");
     }
     assert!(clock.monotonic() > Duration::from_secs(3));
     let clock = SystemClock::new();
-    assert!(ask(&node, &token, "GET acme/streams/s/records?max_bytes=2000000", 200)?.len() > 1_200_000);
+    assert!(
+        expect_status(&node, &token, "GET acme/streams/s/records?max_bytes=2000000", 200)?.len() > 1_200_000
+    );
     assert!(clock.monotonic() > Duration::from_secs(2));
 
-    let refusal = loop {
+    let rejection = loop {
         if let Err(status) = log.append(with_token(&token, append("acme", "s", 1_000_000)?)?).await {
             break duramen_proto::error_of(&status).context("it is a whole error")?;
         }
-        ensure!(clock.monotonic() < PATIENCE, "nothing is refused");
+        ensure!(clock.monotonic() < WAIT_TIMEOUT, "no append was rejected");
     };
     assert!(
-        refusal.code == "rate_limited" && refusal.retryable && refusal.retry_after_ms > Some(0),
-        "{refusal:?}"
+        rejection.code == "rate_limited" && rejection.retryable && rejection.retry_after_ms > Some(0),
+        "{rejection:?}"
     );
 
     // These sessions would take ten minutes. They must not block their connection meanwhile, and a new limit must apply to them.
@@ -47,13 +49,13 @@ async fn sessions_and_reads_are_slowed_and_single_appends_are_told_how_long_to_w
     }
     for _ in 0..16 {
         tokio::time::timeout(
-            PATIENCE,
+            WAIT_TIMEOUT,
             log.append(with_token(&node.first_token(), append("default", "s", 1_000_000)?)?),
         )
         .await??;
-        ensure!(clock.monotonic() < 2 * PATIENCE, "another tenant is slowed too");
+        ensure!(clock.monotonic() < 2 * WAIT_TIMEOUT, "another tenant is slowed too");
     }
-    limited(&node, "append_rate")?;
+    wait_for_limit_hit(&node, "append_rate")?;
     slowed.truncate(1);
     ctl(&node, "tenant limit acme --append-rate none")?;
     for _ in 0..8 {
@@ -63,21 +65,22 @@ async fn sessions_and_reads_are_slowed_and_single_appends_are_told_how_long_to_w
 }
 
 #[test]
-fn streams_operations_and_calls_are_counted() -> Result<()> {
+fn stream_operation_and_call_limits_are_enforced() -> Result<()> {
     let (_directory, node) =
-        guarded(|settings| settings.set("limits.streams", "2").set("listen.calls", "12"))?;
+        start_with_tokens(|settings| settings.set("limits.streams", "2").set("listen.calls", "12"))?;
     let (token, admin) = (acme(&node, "--streams 3 --operation-rate 1")?, node.first_token());
-    ask(&node, &token, "POST acme/streams/s/records x", 200)?;
-    let create = |number| ask(&node, &token, &format!("POST acme/streams/s{number}/records x"), 409).is_ok();
-    let refused = std::thread::scope(|scope| {
+    expect_status(&node, &token, "POST acme/streams/s/records x", 200)?;
+    let create =
+        |number| expect_status(&node, &token, &format!("POST acme/streams/s{number}/records x"), 409).is_ok();
+    let rejected = std::thread::scope(|scope| {
         [0, 1, 2, 3, 4, 5].map(|number| scope.spawn(move || create(number))).map(|one| one.join().unwrap())
     });
-    assert_eq!(refused.iter().filter(|is_refused| **is_refused).count(), 4);
-    ask(&node, &token, "POST acme/streams/s/records x", 200)?;
+    assert_eq!(rejected.iter().filter(|is_rejected| **is_rejected).count(), 4);
+    expect_status(&node, &token, "POST acme/streams/s/records x", 200)?;
     assert_eq!(ctl_json(&node, "tenant limit acme --streams default")?["limits"]["streams"], 2);
 
-    soon(|| ask(&node, &token, "GET acme/streams/s/records?as_of=now", 429))?;
-    soon(|| {
+    eventually(|| expect_status(&node, &token, "GET acme/streams/s/records?as_of=now", 429))?;
+    eventually(|| {
         ensure!(
             send(&token, "POST", &(node.client_url() + "/v1/producers"), "")?.status() == 429,
             "producers are free"
@@ -87,23 +90,24 @@ fn streams_operations_and_calls_are_counted() -> Result<()> {
 
     let follower = follow(&node, &token, "acme/streams/s")?;
     ctl(&node, "tenant limit acme --calls 1")?;
-    let answer = send(&token, "GET", &(node.client_url() + "/v1/tenants"), "")?;
-    ensure!(answer.status() == 429 && answer.headers()["retry-after"] == "5", "{answer:?}");
+    let response = send(&token, "GET", &(node.client_url() + "/v1/tenants"), "")?;
+    ensure!(response.status() == 429 && response.headers()["retry-after"] == "5", "{response:?}");
     ctl(&node, "tenant limit acme --calls 0")?;
-    ends(follower)?;
-    limited(&node, "calls")?;
+    wait_for_close(follower)?;
+    wait_for_limit_hit(&node, "calls")?;
 
-    let all =
-        (0..12).map(|_| soon(|| follow(&node, &admin, "acme/streams/s"))).collect::<Result<Vec<_>>>()?;
-    assert!(ask(&node, &admin, "GET acme/streams", 429)?.contains("listen.calls"));
+    let all = (0..12)
+        .map(|_| eventually(|| follow(&node, &admin, "acme/streams/s")))
+        .collect::<Result<Vec<_>>>()?;
+    assert!(expect_status(&node, &admin, "GET acme/streams", 429)?.contains("listen.calls"));
     ctl(&node, "tenant limit acme --calls none")?;
     drop(all);
-    soon(|| ask(&node, &token, "GET acme/streams", 200)).map(drop)
+    eventually(|| expect_status(&node, &token, "GET acme/streams", 200)).map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn living_connections_that_ask_nothing_give_way_and_their_clients_come_back() -> Result<()> {
-    let (_directory, node) = guarded(|settings| settings.set("listen.connections", "3"))?;
+async fn idle_connections_are_evicted_and_clients_reconnect() -> Result<()> {
+    let (_directory, node) = start_with_tokens(|settings| settings.set("listen.connections", "3"))?;
     let mut clients = Vec::new();
     for _ in 0..5 {
         let client = client(&node.client_url(), &node.first_token()).await?;
@@ -111,5 +115,5 @@ async fn living_connections_that_ask_nothing_give_way_and_their_clients_come_bac
         clients.push(client);
     }
     clients[0].list_streams("", 1, None).await?;
-    counted(&node, r#"duramen_connections_failed_total{port="clients"}"#).map(drop)
+    wait_for_metric(&node, r#"duramen_connections_failed_total{port="clients"}"#).map(drop)
 }

@@ -3,14 +3,14 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_restore_clients_wait_and_go_on_and_no_revoked_token_lives_again() -> Result<()> {
+async fn restore_holds_clients_until_accepted_and_keeps_revocations() -> Result<()> {
     const LIST: &str = "GET default/streams";
-    let (directory, mut node) = guarded(|settings| settings)?;
+    let (directory, mut node) = start_with_tokens(|settings| settings)?;
     let create = |node: &NodeProcess, name| {
         ctl(node, &format!("token create {name} --tenant default --allow read,append"))
     };
     let (kept, revoked, admin) = (create(&node, "kept")?, create(&node, "revoked")?, node.first_token());
-    ask(&node, &kept, "POST default/streams/s/records x", 200)?;
+    expect_status(&node, &kept, "POST default/streams/s/records x", 200)?;
     ctl(&node, "restore-point create before")?;
     ctl(&node, "archive flush")?;
     let (later, leaked) = (create(&node, "later")?, create(&node, "leaked")?);
@@ -25,18 +25,18 @@ async fn after_a_restore_clients_wait_and_go_on_and_no_revoked_token_lives_again
     let restore = |name: &str, from: &str| {
         let data = directory.path().join(name);
         tool.clone().line(&format!("hydrate {from} --new-branch {name} --to")).args([&data]).succeed()?;
-        anyhow::Ok(small(NodeSettings::in_directory(&data)).archive_in_directory(&archive))
+        anyhow::Ok(base_settings(NodeSettings::in_directory(&data)).archive_in_directory(&archive))
     };
     // The first restored node stops without `accept-restored`.
     restore("between", "--branch main --target-name before")?.start()?.terminate()?;
     let mut node = restore("restored", "--branch between --latest")?.start()?;
-    assert!(ask(&node, &kept, LIST, 503)?.contains("accept-restored"));
-    soon(|| ask(&node, &revoked, LIST, 401))?;
+    assert!(expect_status(&node, &kept, LIST, 503)?.contains("accept-restored"));
+    eventually(|| expect_status(&node, &revoked, LIST, 401))?;
     let appender = client(&node.client_url(), &later).await?.appender(&"s".parse()?, Default::default());
-    let before = counted(&node, r#"duramen_errors_total{code="unavailable"}"#)?;
+    let before = wait_for_metric(&node, r#"duramen_errors_total{code="unavailable"}"#)?;
     let waiting = appender.append(&crate::cluster::record("y".into())).await?;
-    soon(|| {
-        (counted(&node, r#"duramen_errors_total{code="unavailable"}"#)? > before)
+    eventually(|| {
+        (wait_for_metric(&node, r#"duramen_errors_total{code="unavailable"}"#)? > before)
             .then_some(())
             .context("it has not asked yet")
     })?;
@@ -45,7 +45,7 @@ async fn after_a_restore_clients_wait_and_go_on_and_no_revoked_token_lives_again
     ctl(&node, "token accept-restored")?;
     assert_eq!(waiting.await?.offsets.start.get(), 1);
     for (token, status) in [(&kept, 200), (&revoked, 401), (&leaked, 401), (&admin, 401)] {
-        ask(&node, token, LIST, status)?;
+        expect_status(&node, token, LIST, status)?;
     }
     assert_eq!(ctl_json(&node, "tenant limit default")?["limits"]["streams"], 7);
 
@@ -65,39 +65,40 @@ async fn after_a_restore_clients_wait_and_go_on_and_no_revoked_token_lives_again
         .input(forged + &exported)
         .run()?;
     assert!(import.code == 0 && import.stderr.contains("not imported"), "{import:?}");
-    ask(&node, &revoked, LIST, 401)?;
+    expect_status(&node, &revoked, LIST, 401)?;
 
     ctl(&node, "token revoke later")?;
     node.terminate()?;
     let again =
         restore("again", "--branch main --target-name before")?.argument("--accept-restored").start()?;
-    soon(|| ask(&again, &kept, LIST, 200))?;
-    ask(&again, &later, LIST, 401).map(drop)
+    eventually(|| expect_status(&again, &kept, LIST, 200))?;
+    expect_status(&again, &later, LIST, 401).map(drop)
 }
 
 /// The runbook's "Tokens and limits for a new node".
 #[test]
-fn after_an_import_into_a_new_node_clients_keep_their_tokens_and_a_revoked_one_stays_out() -> Result<()> {
+fn tokens_move_to_a_new_node_without_the_revoked_ones() -> Result<()> {
     const LIST: &str = "GET default/streams";
-    let ((directory, old), (_other, new)) = (guarded(|settings| settings)?, guarded(|settings| settings)?);
-    let create = |node, name: &str, secret: &str| {
+    let ((directory, old), (_other, new)) =
+        (start_with_tokens(|settings| settings)?, start_with_tokens(|settings| settings)?);
+    let create = |node, name: &str, is_new: bool| {
         let file = directory.path().join(name);
-        let line = format!("token create {name} --tenant default --allow read,append --out");
-        let ran = Tool::ctl(node)?.line(&line).args([&file]).run()?;
-        ensure!(ran.code == 0 && ran.stderr.contains(&format!("its secret is {secret}")), "{ran:?}");
+        let line = format!("token create {name} --tenant default --allow read,append --json --out");
+        let token: Value = serde_json::from_str(&Tool::ctl(node)?.line(&line).args([&file]).succeed()?)?;
+        ensure!(token["secret_is_new"] == is_new, "{token}");
         anyhow::Ok(std::fs::read_to_string(file)?.trim().to_owned())
     };
-    let refused = Tool::ctl(&old)?.line("token create kept --tenant absent --allow read --out");
-    refused.args([directory.path().join("kept")]).fail(1, &["absent"])?;
-    let (kept, revoked) = (create(&old, "kept", "new")?, create(&old, "revoked", "new")?);
-    ask(&old, &kept, "POST default/streams/s/records x", 200)?;
+    let rejected = Tool::ctl(&old)?.line("token create kept --tenant absent --allow read --out");
+    rejected.args([directory.path().join("kept")]).fail(1, &["absent"])?;
+    let (kept, revoked) = (create(&old, "kept", true)?, create(&old, "revoked", true)?);
+    expect_status(&old, &kept, "POST default/streams/s/records x", 200)?;
     ctl(&old, "token revoke revoked")?;
     ctl(&old, "archive flush")?;
     let archive = format!("file://{}", directory.path().join("archive").display());
     let exported = Tool::restore(&archive)?.line("export --all --latest").succeed()?;
 
     Tool::ctl(&new)?.line("append --import --all").input(exported).succeed()?;
-    ensure!(create(&new, "kept", "the one that was in")? == kept);
-    ensure!(ask(&new, &kept, "GET default/streams/s/records", 200)?.contains(r#""value":"x""#));
-    ask(&new, &revoked, LIST, 401).map(drop)
+    ensure!(create(&new, "kept", false)? == kept);
+    ensure!(expect_status(&new, &kept, "GET default/streams/s/records", 200)?.contains(r#""value":"x""#));
+    expect_status(&new, &revoked, LIST, 401).map(drop)
 }

@@ -3,13 +3,18 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_outside_the_scope_is_shown_or_changed() -> Result<()> {
-    let (_directory, node) = guarded(|settings| settings)?;
+async fn token_cannot_see_or_change_anything_outside_its_scope() -> Result<()> {
+    let (_directory, node) = start_with_tokens(|settings| settings)?;
     let admin = node.first_token();
     for tenant in ["acme", "duramen"] {
         ctl(&node, &format!("tenant create {tenant}"))?;
         for stream in ["a", "acme", "acme.a", "acme.ab", "acmecorp"] {
-            ask(&node, &admin, &format!("POST {tenant}/streams/{stream}/records of-{tenant}"), 200)?;
+            expect_status(
+                &node,
+                &admin,
+                &format!("POST {tenant}/streams/{stream}/records of-{tenant}"),
+                200,
+            )?;
         }
     }
     let create = |how| ctl(&node, &format!("token create --allow read,append,admin {how}"));
@@ -28,7 +33,8 @@ async fn nothing_outside_the_scope_is_shown_or_changed() -> Result<()> {
         (&other, "duramen/streams?limit=5", "a acme acme.a acme.ab acmecorp", None),
     ] {
         for when in ["", "&as_of=now"] {
-            let page: Value = serde_json::from_str(&ask(&node, token, &format!("GET {query}{when}"), 200)?)?;
+            let page: Value =
+                serde_json::from_str(&expect_status(&node, token, &format!("GET {query}{when}"), 200)?)?;
             let found: Vec<_> = page["streams"]
                 .as_array()
                 .into_iter()
@@ -46,40 +52,40 @@ async fn nothing_outside_the_scope_is_shown_or_changed() -> Result<()> {
         ["acme/streams/acmecorp", "acme/streams/absent", "duramen/streams/acme.a", "absent/streams/acme.a"]
     {
         for rest in ["", "/records?as_of=now", "/cursors", "/cursors/acme.a"] {
-            ask(&node, &prefix, &format!("GET {stream}{rest}"), 403)?;
+            expect_status(&node, &prefix, &format!("GET {stream}{rest}"), 403)?;
         }
     }
     for (token, tenant) in [(&prefix, "acme"), (&other, "duramen")] {
         assert!(
-            ask(&node, token, &format!("GET {tenant}/streams/acme.a/records"), 200)?
+            expect_status(&node, token, &format!("GET {tenant}/streams/acme.a/records"), 200)?
                 .contains(&format!("of-{tenant}"))
         );
     }
     let anywhere = Tool::ctl(&node)?.variable("DURAMEN_TOKEN", &create("anywhere --streams acme.*")?);
     for line in ["restore-point create acme.a", "tenant create acme-a", "token create more --allow admin"] {
-        anywhere.clone().line(line).fail(1, &["does not allow this"])?;
+        assert_eq!(error_code(anywhere.clone().line(line), 1)?, "permission_denied", "{line}");
     }
     assert!(!send(&prefix, "GET", &(node.client_url() + "/v1/tenants"), "")?.body().contains("duramen"));
 
     let mut log = LogClient::connect(node.client_url()).await?;
     let appends = [("acme", "acme.a"), ("acme", "acmecorp"), ("duramen", "acme.a"), ("acme", "acme.new")];
-    let mut answers = session(
+    let mut responses = session(
         &mut log,
         &prefix,
         appends.into_iter().flat_map(|(tenant, stream)| append(tenant, stream, 1)).collect(),
     )
     .await?;
     for expected in ["ok", "permission_denied", "permission_denied", "ok"] {
-        assert_eq!(next(&mut answers).await?, expected);
+        assert_eq!(next(&mut responses).await?, expected);
     }
 
     for stream in ["duramen/streams/access~0", "duramen/streams/audit~0"] {
-        ask(&node, &other, &format!("GET {stream}/records"), 403)?;
-        ask(&node, &admin, &format!("GET {stream}/records"), 200)?;
+        expect_status(&node, &other, &format!("GET {stream}/records"), 403)?;
+        expect_status(&node, &admin, &format!("GET {stream}/records"), 200)?;
         for change in
             ["DELETE @", "PATCH @ {}", "POST @/records", r#"POST @/trim {"to":1}"#, "PUT @/fencing-token {}"]
         {
-            ask(&node, &admin, &change.replace('@', stream), 403)?;
+            expect_status(&node, &admin, &change.replace('@', stream), 403)?;
         }
     }
     Ok(())

@@ -5,11 +5,11 @@ use duramen_tests::Authority;
 use super::*;
 
 #[test]
-fn planted_secrets_are_nowhere() -> Result<()> {
+fn planted_secrets_appear_in_no_output() -> Result<()> {
     let (authority, bucket) = (Authority::new()?, duramen_tests::s3_server()?.bucket()?);
     let pair = authority.for_loopback()?;
-    let (directory, mut node) = guarded(|settings| {
-        tls::serving(settings, "listen", &pair)
+    let (directory, mut node) = start_with_tokens(|settings| {
+        tls::with_certificate(settings, "listen", &pair)
             .archive_in(&bucket, "secrets")
             .set("telemetry.log_level", "debug,duramen=trace,duramen_node=trace")
     })?;
@@ -76,34 +76,36 @@ fn planted_secrets_are_nowhere() -> Result<()> {
         runs.push(validate.clone().args(["--set", &setting]));
     }
     runs.push(validate.line(&format!("--set listen.certificate={0} --set listen.key={0}", pair.key)));
-    let mut said = runs.iter().map(|tool| Ok(format!("{:?}\n", tool.run()?))).collect::<Result<String>>()?;
-    said += &ask(&node, &token, "GET default/streams", 400)?;
+    let mut output =
+        runs.iter().map(|tool| Ok(format!("{:?}\n", tool.run()?))).collect::<Result<String>>()?;
+    output += &expect_status(&node, &token, "GET default/streams", 400)?;
 
     let file = directory.path().join("diagnostics.json");
     tool.line("diagnostics").args([&file]).succeed()?;
     let pages: Value = serde_json::from_slice(&std::fs::read(file)?)?;
     assert_eq!(pages["/admin/config"]["listen.key"], pair.key);
     assert!(pages["/metrics"].to_string().contains("duramen_build_info"));
-    said += &(pages.to_string() + &std::fs::read_to_string(node.data().join("access.json"))?);
+    output += &(pages.to_string() + &std::fs::read_to_string(node.data().join("access.json"))?);
     node.terminate()?;
-    said += &node.process().output();
+    output += &node.process().output();
     let (_, of_store) = bucket
         .environment()
         .into_iter()
         .find(|(name, _)| name == "AWS_SECRET_ACCESS_KEY")
         .context("it has a key")?;
     for secret in [&token[10..40], &node.first_token()[10..40], &key[100..130], &of_store] {
-        assert_eq!(said.lines().filter(|line| line.contains(secret)).collect::<Vec<_>>(), [""; 0]);
+        assert_eq!(output.lines().filter(|line| line.contains(secret)).collect::<Vec<_>>(), [""; 0]);
     }
     Ok(())
 }
 
 #[test]
-fn profiles_name_the_functions_that_work_and_allocate() -> Result<()> {
-    let (_directory, node) = guarded(|settings| settings.set("access.tokens", "off").set("archive.url", ""))?;
+fn cpu_and_heap_profiles_contain_function_names() -> Result<()> {
+    let (_directory, node) =
+        start_with_tokens(|settings| settings.set("access.tokens", "off").set("archive.url", ""))?;
     let load = duramen_tests::Load::start(&node.client_url(), &[("s", "local")], 4000);
     for kind in ["cpu", "heap"] {
-        soon(|| {
+        eventually(|| {
             let stacks = ctl(&node, &format!("profile {kind} - --seconds 1"))?;
             assert!(
                 stacks

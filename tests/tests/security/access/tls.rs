@@ -11,7 +11,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::*;
 
-pub(super) fn serving(settings: NodeSettings, section: &str, pair: &Pair) -> NodeSettings {
+pub(super) fn with_certificate(settings: NodeSettings, section: &str, pair: &Pair) -> NodeSettings {
     settings
         .set(&format!("{section}.certificate"), &pair.certificate)
         .set(&format!("{section}.key"), &pair.key)
@@ -26,8 +26,13 @@ pub(super) fn trusting(node: &NodeProcess, ca: &Path) -> Result<Tool> {
         .variable("DURAMEN_CA", &ca.display().to_string()))
 }
 
+/// Returns the field of the server log line which reports that `certificate` was loaded again.
+fn loaded_field(certificate: &str) -> String {
+    format!(r#""file":"{certificate}""#)
+}
+
 #[test]
-fn a_renewed_certificate_is_served_on_every_port_and_a_mistake_changes_nothing() -> Result<()> {
+fn renewed_certificate_is_served_and_invalid_ones_are_ignored() -> Result<()> {
     let (old, new, mount) = (Authority::new()?, Authority::new()?, tempfile::tempdir()?);
     let at = |name: &str| mount.path().join(name).display().to_string();
     // Swap the files in the way that Kubernetes updates a mounted secret.
@@ -45,8 +50,8 @@ fn a_renewed_certificate_is_served_on_every_port_and_a_mistake_changes_nothing()
         (texts(old.for_loopback()?)?, texts(new.for_loopback()?)?);
     publish(&first, &first_key)?;
     ["tls.crt", "tls.key"].iter().try_for_each(|name| symlink(format!("..data/{name}"), at(name)))?;
-    let (_directory, mut node) = guarded(|settings| {
-        serving(settings, "listen", &Pair { certificate: at("tls.crt"), key: at("tls.key") })
+    let (_directory, mut node) = start_with_tokens(|settings| {
+        with_certificate(settings, "listen", &Pair { certificate: at("tls.crt"), key: at("tls.key") })
     })?;
     let serves = |node: &NodeProcess, authority: &Authority| {
         trusting(node, &authority.file())?.line("stream list").succeed()?;
@@ -59,8 +64,9 @@ fn a_renewed_certificate_is_served_on_every_port_and_a_mistake_changes_nothing()
     }
     // A file with a byte order mark and CRLF line endings is loaded, without a signal.
     publish(&format!("\u{feff}{}", second.replace('\n', "\r\n")), &second_key)?;
+    let loaded = loaded_field(&at("tls.crt"));
     node.process()
-        .wait_for_line(Deadline::after(PATIENCE), |line| line.contains("a new certificate").then_some(()))?;
+        .wait_for_line(Deadline::after(WAIT_TIMEOUT), |line| line.contains(&loaded).then_some(()))?;
     let metrics = serves(&node, &new)?;
     assert!(metrics.contains(r#"duramen_certificate_expires_seconds{port="admin"} 259"#), "{metrics}");
     assert!(!metrics.contains("duramen_certificate_reload_failures_total{port=\"admin\"} 0\n"));
@@ -69,7 +75,7 @@ fn a_renewed_certificate_is_served_on_every_port_and_a_mistake_changes_nothing()
     assert_eq!(node.admin_get("/ready")?, (200, r#"{"condition":"ok","checks":[]}"#.to_owned()));
     ctl(&node, "health --degraded-ok")?;
     for line in ["status", "stream list"] {
-        Tool::ctl(&node)?.line(line).fail(1, &["this port speaks TLS: use https://"])?;
+        Tool::ctl(&node)?.line(line).fail(1, &["TLS", "https://"])?;
     }
     let by_another_name =
         format!("status --admin {}", node.admin_url().replace("http://127.0.0.1", "https://localhost"));
@@ -78,22 +84,25 @@ fn a_renewed_certificate_is_served_on_every_port_and_a_mistake_changes_nothing()
 }
 
 #[test]
-fn only_a_nodes_certificate_opens_the_port_of_the_nodes() -> Result<()> {
+fn peer_port_accepts_only_peer_certificates() -> Result<()> {
     let (ours, leaving, strange, [address]) =
         (Authority::new()?, Authority::new()?, Authority::new()?, free_addresses()?);
     let ca = ours.file().with_file_name("both.pem");
     std::fs::write(&ca, [std::fs::read(ours.file())?, std::fs::read(leaving.file())?].concat())?;
     let start = |pair: Pair| {
-        guarded(|settings| {
-            serving(settings, "peers", &pair)
+        start_with_tokens(|settings| {
+            with_certificate(settings, "peers", &pair)
                 .set("peers.ca", &ca.display().to_string())
                 .set("listen.peers", &address.to_string())
         })
     };
-    let refusal =
+    let rejection =
         start(ours.sign("DNS:duramen-peer", "serverAuth")?).err().context("half a certificate is taken")?;
-    assert!(format!("{refusal:#}").contains("both serverAuth and clientAuth"), "{refusal:#}");
-    let (_directory, mut node) = start(ours.for_peer()?)?;
+    let message = format!("{rejection:#}");
+    assert!(message.contains("serverAuth") && message.contains("clientAuth"), "{message}");
+    let pair = ours.for_peer()?;
+    let loaded = loaded_field(&pair.certificate);
+    let (_directory, mut node) = start(pair)?;
     let showing = |pair: Option<Pair>| {
         let mut config = Credentials::default().trusting(&ours.file())?.tls()?;
         if let Some(pair) = pair {
@@ -119,20 +128,21 @@ fn only_a_nodes_certificate_opens_the_port_of_the_nodes() -> Result<()> {
     }
     let _silent = (0..200).map(|_| connect(&address.to_string())).collect::<Result<Vec<_>>>()?;
     let resumable = showing(Some(leaving.for_peer()?))?;
-    soon(|| enter(&resumable))?;
-    assert_eq!(soon(|| enter(&resumable))?, Some(rustls::HandshakeKind::Resumed));
+    eventually(|| enter(&resumable))?;
+    assert_eq!(eventually(|| enter(&resumable))?, Some(rustls::HandshakeKind::Resumed));
     std::fs::copy(ours.file(), &ca)?;
-    reload(&mut node, "a new certificate")?;
+    reload(&mut node, &loaded)?;
     assert!(enter(&resumable).is_err());
-    counted(&node, r#"duramen_certificate_expires_seconds{port="peers"}"#).map(drop)
+    wait_for_metric(&node, r#"duramen_certificate_expires_seconds{port="peers"}"#).map(drop)
 }
 
 #[test]
-fn others_are_served_beside_silent_clients_and_floods() -> Result<()> {
+fn clients_are_served_during_stalled_handshakes_and_floods() -> Result<()> {
     let authority = Authority::new()?;
     let pair = authority.for_loopback()?;
-    let (_directory, mut node) =
-        guarded(|settings| serving(settings, "listen", &pair).set("listen.header_timeout", "10m"))?;
+    let (_directory, mut node) = start_with_tokens(|settings| {
+        with_certificate(settings, "listen", &pair).set("listen.header_timeout", "10m")
+    })?;
     let (url, config) =
         (node.client_url(), Arc::new(Credentials::default().trusting(&authority.file())?.tls()?));
     let hello = || anyhow::Ok(ClientConnection::new(Arc::clone(&config), "127.0.0.1".try_into()?)?);

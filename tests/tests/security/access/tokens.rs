@@ -9,25 +9,25 @@ use super::*;
 const LIST: &str = "GET default/streams";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revoking_ends_a_follow_and_a_session_and_the_trail_says_who_did_what() -> Result<()> {
-    let (_directory, mut node) = guarded(|settings| settings)?;
+async fn revocation_closes_open_calls_and_actions_are_audited() -> Result<()> {
+    let (_directory, mut node) = start_with_tokens(|settings| settings)?;
     let token = ctl(&node, "token create shop --tenant default --allow read,append,admin --expires 10d")?;
     let mut log = LogClient::connect(node.client_url()).await?;
-    let mut answers = session(&mut log, &token, vec![append("default", "s", 1)?]).await?;
-    assert_eq!(next(&mut answers).await?, "ok");
-    assert!(counted(&node, r#"duramen_token_expires_seconds{token="shop"}"#)? <= 864_000.0);
-    ask(&node, &token, "PUT default/streams/gone", 201)?;
-    ask(&node, &token, "DELETE default/streams/gone", 204)?;
-    ask(&node, &token, "DELETE other/streams/s", 403)?;
+    let mut responses = session(&mut log, &token, vec![append("default", "s", 1)?]).await?;
+    assert_eq!(next(&mut responses).await?, "ok");
+    assert!(wait_for_metric(&node, r#"duramen_token_expires_seconds{token="shop"}"#)? <= 864_000.0);
+    expect_status(&node, &token, "PUT default/streams/gone", 201)?;
+    expect_status(&node, &token, "DELETE default/streams/gone", 204)?;
+    expect_status(&node, &token, "DELETE other/streams/s", 403)?;
     let follower = follow(&node, &token, "default/streams/s")?;
     assert_eq!(ctl_json(&node, "token revoke shop")?["nodes"][0]["node"], 1);
-    assert_eq!(next(&mut answers).await?, "ended");
-    ends(follower)?;
-    assert!(ask(&node, &token, LIST, 401)?.contains("revoked"));
-    assert_eq!(soon(|| ctl_json(&node, "audit --act login"))?["detail"], "1 from 127.0.0.1");
+    assert_eq!(next(&mut responses).await?, "ended");
+    wait_for_close(follower)?;
+    assert!(expect_status(&node, &token, LIST, 401)?.contains("revoked"));
+    assert_eq!(eventually(|| ctl_json(&node, "audit --act login"))?["detail"], "1 from 127.0.0.1");
     node.kill_9()?;
     node.start_again()?;
-    ask(&node, &token, LIST, 401)?;
+    expect_status(&node, &token, LIST, 401)?;
     let deleted = ctl_json(&node, "audit --stream gone --act delete_stream")?;
     assert_eq!([&deleted["actor"], &deleted["outcome"]], ["shop", "ok"]);
     assert_eq!(ctl_json(&node, "audit --tenant other")?["outcome"], "permission_denied");
@@ -40,17 +40,17 @@ async fn revoking_ends_a_follow_and_a_session_and_the_trail_says_who_did_what() 
         Some((follow(&node, &token, "default/streams/s").ok()?, token))
     };
     let (follower, token) = [2, 8, 30].into_iter().find_map(brief).context("one is in time")?;
-    ends(follower)?;
-    assert!(ask(&node, &token, LIST, 401)?.contains("expired at"));
+    wait_for_close(follower)?;
+    assert!(expect_status(&node, &token, LIST, 401)?.contains("expired"));
     Ok(())
 }
 
 #[test]
-fn the_first_token_is_a_private_file_and_a_node_does_not_open_by_accident() -> Result<()> {
-    let (_directory, mut node) = guarded(|settings| settings.set("access.tokens", ""))?;
+fn bootstrap_token_is_private_and_disabling_tokens_is_explicit() -> Result<()> {
+    let (_directory, mut node) = start_with_tokens(|settings| settings.set("access.tokens", ""))?;
     let file = node.data().join("admin.token");
-    ask(&node, "from-a-proxy", "PUT default/streams/s", 201)?;
-    ask(&node, "", "GET duramen/streams/audit~0", 404)?;
+    expect_status(&node, "from-a-proxy", "PUT default/streams/s", 201)?;
+    expect_status(&node, "", "GET duramen/streams/audit~0", 404)?;
     let restart = |node: &mut NodeProcess, mode| {
         node.terminate()?;
         node.set("access.tokens", mode);
@@ -64,23 +64,24 @@ fn the_first_token_is_a_private_file_and_a_node_does_not_open_by_accident() -> R
     without.variable("DURAMEN_NODE__DATA", &node.data().display().to_string()).succeed()?;
     std::fs::remove_file(&file)?;
     reload(&mut node, r#""act":"reload""#)?;
-    ask(&node, &old, LIST, 401)?;
-    ask(&node, &node.first_token(), LIST, 200)?;
+    expect_status(&node, &old, LIST, 401)?;
+    expect_status(&node, &node.first_token(), LIST, 200)?;
     std::fs::write(&file, &old)?;
     reload(&mut node, r#""act":"reload""#)?;
-    assert!(ctl(&node, "token list")?.contains("still accepts its revoked first token"));
+    assert_eq!(ctl_json(&node, "token list")?["nodes"][0]["state"], "first_token");
     assert!(node.admin_get("/health")?.1.contains("was revoked"));
 
-    let refusal = restart(&mut node, "").err().context("it starts with open doors")?;
-    assert!(format!("{refusal:#}").contains("has required tokens"), "{refusal:#}");
+    let rejection = restart(&mut node, "").err().context("the node started without authentication")?;
+    let message = format!("{rejection:#}");
+    assert!(message.contains("access.json") && message.contains("access.tokens"), "{message}");
     node.set("access.tokens", "off");
     node.start_again()?;
-    ask(&node, "", LIST, 200).map(drop)
+    expect_status(&node, "", LIST, 200).map(drop)
 }
 
 #[test]
-fn a_repeated_request_changes_no_token_and_a_loop_of_refusals_is_summed_up() -> Result<()> {
-    let (directory, mut node) = guarded(|settings| settings)?;
+fn token_create_is_idempotent_and_denials_are_aggregated() -> Result<()> {
+    let (directory, mut node) = start_with_tokens(|settings| settings)?;
     let file = directory.path().join("token");
     let create = |more: &str| {
         ctl_json(&node, &format!("token create shop --allow read,append --out {} {more}", file.display()))
@@ -93,7 +94,7 @@ fn a_repeated_request_changes_no_token_and_a_loop_of_refusals_is_summed_up() -> 
     for request in
         ["DELETE default/streams/s", r#"PUT default/streams/s {"retention_bytes":1000000}"#].repeat(50)
     {
-        ask(&node, std::fs::read_to_string(&file)?.trim(), request, 403)?;
+        expect_status(&node, std::fs::read_to_string(&file)?.trim(), request, 403)?;
     }
     node.terminate()?;
     node.start_again()?;
@@ -104,36 +105,43 @@ fn a_repeated_request_changes_no_token_and_a_loop_of_refusals_is_summed_up() -> 
 }
 
 #[test]
-fn a_full_disk_holds_up_no_revocation_no_limit_and_no_act() -> Result<()> {
+fn revocations_and_limits_take_effect_on_a_full_disk() -> Result<()> {
     let Some(disk) = SmallDisk::mount(64 << 20)? else { return Ok(()) };
-    let node =
-        small(NodeSettings::in_directory(&disk.path().join("data"))).set("wal.reserve", "32MiB").start()?;
+    let node = base_settings(NodeSettings::in_directory(&disk.path().join("data")))
+        .set("wal.reserve", "32MiB")
+        .start()?;
     let token = ctl(&node, "token create shop --allow read,append")?;
-    ask(&node, &token, "POST default/streams/s/records x", 200)?;
+    expect_status(&node, &token, "POST default/streams/s/records x", 200)?;
     let (follower, filler) = (follow(&node, &token, "default/streams/s")?, disk.path().join("filler"));
     assert!(std::fs::write(&filler, vec![0; 64 << 20]).is_err());
-    let said = soon(|| {
-        ask(&node, &token, &format!("POST default/streams/other/records {}", "x".repeat(500_000)), 507)
+    let url = node.client_url() + "/v1/tenants/default/streams/other/records";
+    let response = eventually(|| {
+        let response = send(&token, "POST", &url, &"x".repeat(500_000))?;
+        ensure!(response.status() == 507, "{response:?}");
+        Ok(response)
     })?;
-    assert!(said.contains("under request") && !said.contains(&disk.path().display().to_string()), "{said}");
-    soon(|| ask(&node, &token, "POST default/streams/s/records x", 507))?;
+    // The message gives the request id, with which an operator can find the cause, and reveals no path.
+    let (body, request_id) = (response.body(), response.headers()["x-request-id"].to_str()?);
+    let message = serde_json::from_str::<Value>(body)?["error"]["message"].to_string();
+    assert!(message.contains(request_id) && !body.contains(&disk.path().display().to_string()), "{body}");
+    eventually(|| expect_status(&node, &token, "POST default/streams/s/records x", 507))?;
     assert_eq!(ctl_json(&node, "tenant limit default --calls 1")?["committed"], false);
-    ask(&node, &token, LIST, 429)?;
+    expect_status(&node, &token, LIST, 429)?;
     assert_eq!(ctl_json(&node, "token revoke shop")?["committed"], false);
-    ends(follower)?;
-    ask(&node, &token, LIST, 401)?;
-    Tool::ctl(&node)?.line("token create late --allow read --json").fail(1, &["disk_full"])?;
-    counted(&node, "duramen_audit_failures_total")?;
+    wait_for_close(follower)?;
+    expect_status(&node, &token, LIST, 401)?;
+    assert_eq!(error_code(Tool::ctl(&node)?.line("token create late --allow read"), 1)?, "disk_full");
+    wait_for_metric(&node, "duramen_audit_failures_total")?;
     std::fs::remove_file(filler)?;
-    soon(|| ctl_json(&node, "audit --act revoke_token"))?;
-    soon(|| {
+    eventually(|| ctl_json(&node, "audit --act revoke_token"))?;
+    eventually(|| {
         ensure!(!ctl(&node, "read access~0 --tenant duramen")?.contains("shop"), "it is still in the log");
         Ok(())
     })
 }
 
 #[test]
-fn the_manuals_commands_work() -> Result<()> {
+fn access_manual_commands_succeed() -> Result<()> {
     let (directory, [clients, admin]) = (tempfile::tempdir()?, free_addresses()?);
     let page = duramen_tests::text("docs/ACCESS.md")
         .replace(":7700", &format!(":{}", clients.port()))
@@ -145,18 +153,20 @@ fn the_manuals_commands_work() -> Result<()> {
     for block in ["Try it", "Between nodes"].iter().flat_map(|section| shell_blocks(&page, section)) {
         shell.block(&block);
     }
-    let said = shell.run(Deadline::after_secs(180))?;
+    let output = shell.run(Deadline::after_secs(180))?;
     ensure!(
-        said.contains("first_offset") && said.contains("revoke_token") && !said.contains("warning: peers"),
-        "{said}"
+        output.contains("first_offset")
+            && output.contains("revoke_token")
+            && !output.contains("warning: peers"),
+        "{output}"
     );
     Ok(())
 }
 
 #[tokio::test]
-async fn a_client_that_sends_all_before_it_reads_learns_why_it_is_refused() -> Result<()> {
+async fn client_that_sends_its_whole_body_gets_the_auth_error() -> Result<()> {
     const PATH: &str = "/v1/tenants/default/streams/s/records";
-    let (_directory, node) = guarded(|settings| settings)?;
+    let (_directory, node) = start_with_tokens(|settings| settings)?;
     let (url, body) = (node.client_url(), vec![b'x'; 16 << 20]);
     for (token, status) in [(String::new(), 401), (ctl(&node, "token create reader --allow read")?, 403)] {
         let head = format!(
@@ -165,10 +175,10 @@ async fn a_client_that_sends_all_before_it_reads_learns_why_it_is_refused() -> R
         );
         // A client that sends `expect: 100-continue` is rejected before it sends the body.
         for rest in [[b"\r\n", &body[..]].concat(), b"expect: 100-continue\r\n\r\n".to_vec()] {
-            let (mut stream, mut answer) = (connect(&url)?, [0; 12]);
+            let (mut stream, mut response) = (connect(&url)?, [0; 12]);
             stream.write_all(&[head.as_bytes(), &rest].concat())?;
-            stream.read_exact(&mut answer)?;
-            assert_eq!(String::from_utf8_lossy(&answer), format!("HTTP/1.1 {status}"));
+            stream.read_exact(&mut response)?;
+            assert_eq!(String::from_utf8_lossy(&response), format!("HTTP/1.1 {status}"));
         }
 
         // Some clients treat a stream reset as a failure, even if a response came before it.
@@ -177,9 +187,9 @@ async fn a_client_that_sends_all_before_it_reads_learns_why_it_is_refused() -> R
         tokio::spawn(connection);
         let request =
             hyper::Request::post(format!("{url}{PATH}")).header("authorization", format!("Bearer {token}"));
-        let (answer, mut sending) = calls.send_request(request.body(())?, false)?;
+        let (response, mut sending) = calls.send_request(request.body(())?, false)?;
         sending.send_data(bytes::Bytes::from(body.clone()), true)?;
-        assert_eq!(answer.await?.status(), status);
+        assert_eq!(response.await?.status(), status);
         let reset = std::future::poll_fn(|context| sending.poll_reset(context));
         let reset = tokio::time::timeout(Duration::from_millis(100), reset).await;
         assert!(!matches!(reset, Ok(Ok(_))), "{reset:?}");

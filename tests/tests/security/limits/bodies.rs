@@ -10,46 +10,46 @@ use duramen_proto::error_of;
 use duramen_proto::v1::{self, log_client::LogClient};
 use duramen_tests::Deadline;
 
-use super::{Attacked, PATIENCE, rest};
+use super::{Target, WAIT_TIMEOUT, read_until_closed};
 
 #[test]
-fn bodies_that_are_announced_and_never_come_take_nothing_from_others() -> Result<()> {
-    let mut attacked = Attacked::start(|settings| settings.set("listen.header_timeout", "1s"))?;
+fn stalled_bodies_time_out_without_blocking_others() -> Result<()> {
+    let mut target = Target::start(|settings| settings.set("listen.header_timeout", "1s"))?;
     let mut slow = Vec::new();
     for _ in 0..40 {
-        let mut stream = attacked.connect()?;
+        let mut stream = target.connect()?;
         stream.write_all(
             b"POST /v1/tenants/default/streams/slow/records HTTP/1.1\r\nhost: x\r\n\
               content-type: application/octet-stream\r\ncontent-length: 20000000\r\n\r\nthe beginning",
         )?;
         slow.push(stream);
     }
-    attacked.neighbour_goes_on()?;
+    target.check_neighbour_progress()?;
     // Each slow request gets a timeout response and releases its reservation.
     for stream in &mut slow {
-        let answer = rest(stream)?;
-        ensure!(answer.starts_with("HTTP/1.1 408 ") && answer.contains("\"code\""), "{answer}");
+        let response = read_until_closed(stream)?;
+        ensure!(response.starts_with("HTTP/1.1 408 ") && response.contains("\"code\""), "{response}");
     }
-    attacked.survives(200)
+    target.check_survival(200)
 }
 
 #[test]
-fn a_body_that_comes_byte_by_byte_is_refused() -> Result<()> {
-    let mut attacked = Attacked::start(|settings| settings.set("listen.header_timeout", "1s"))?;
-    let mut stream = attacked.connect()?;
+fn body_sent_byte_by_byte_times_out() -> Result<()> {
+    let mut target = Target::start(|settings| settings.set("listen.header_timeout", "1s"))?;
+    let mut stream = target.connect()?;
     stream.write_all(
         b"POST /v1/tenants/default/streams/slow/records HTTP/1.1\r\nhost: x\r\ncontent-length: 20000000\r\n\r\n",
     )?;
     stream.set_read_timeout(Some(Duration::from_millis(50)))?;
-    let mut answer = [0; 12];
-    attacked.node.process().wait_until(Deadline::after(PATIENCE), || {
+    let mut response = [0; 12];
+    target.node.process().wait_until(Deadline::after(WAIT_TIMEOUT), || {
         // This write fails once the request has been rejected.
         drop(stream.write_all(b"x"));
-        Ok(stream.read_exact(&mut answer)?)
+        Ok(stream.read_exact(&mut response)?)
     })?;
-    ensure!(answer == *b"HTTP/1.1 408", "{}", answer.escape_ascii());
-    attacked.neighbour_goes_on()?;
-    attacked.survives(200)
+    ensure!(response == *b"HTTP/1.1 408", "{}", response.escape_ascii());
+    target.check_neighbour_progress()?;
+    target.check_survival(200)
 }
 
 /// Opens `calls` calls on one connection. Each sends the first `bytes` of a 10 MiB message, as far as the node accepts them.
@@ -65,7 +65,7 @@ async fn unfinished_messages(stream: TcpStream, calls: usize, bytes: usize) -> R
             .header("content-type", "application/grpc")
             .header("te", "trailers")
             .body(())?;
-        let (answer, mut body) = client.send_request(request, false)?;
+        let (response, mut body) = client.send_request(request, false)?;
         sending.spawn(async move {
             let mut message = BytesMut::with_capacity(bytes);
             message.put_u8(0);
@@ -86,7 +86,7 @@ async fn unfinished_messages(stream: TcpStream, calls: usize, bytes: usize) -> R
                 body.reserve_capacity(bytes - sent);
             }
             // The call stays open until the node closes it.
-            drop(answer.await);
+            drop(response.await);
             drop(body);
         });
     }
@@ -95,33 +95,33 @@ async fn unfinished_messages(stream: TcpStream, calls: usize, bytes: usize) -> R
 }
 
 #[test]
-fn messages_that_never_end_are_held_within_the_byte_budget() -> Result<()> {
-    let mut attacked = Attacked::start(|settings| {
+fn unfinished_messages_stay_within_the_byte_budget() -> Result<()> {
+    let mut target = Target::start(|settings| {
         settings.set("listen.header_timeout", "2s").set("log.byte_budget", "32MiB")
     })?;
-    let before = attacked.peak_memory()?;
+    let before = target.peak_memory()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let mut attacks = Vec::new();
     for _ in 0..4 {
-        let stream = attacked.connect()?;
+        let stream = target.connect()?;
         attacks.push(runtime.spawn(unfinished_messages(stream, 10, 9 << 20)));
     }
-    attacked.neighbour_goes_on()?;
+    target.check_neighbour_progress()?;
     // The node closes all calls, a few at a time.
-    attacked.node.process().wait_until(Deadline::after(5 * PATIENCE), || {
+    target.node.process().wait_until(Deadline::after(5 * WAIT_TIMEOUT), || {
         ensure!(attacks.iter().all(tokio::task::JoinHandle::is_finished), "calls are open");
         Ok(())
     })?;
     // The byte budget, plus the excess that flow control permits, plus one frame for each call that waits for a reservation.
-    attacked.survives(before + 32 + 96)
+    target.check_survival(before + 32 + 96)
 }
 
 /// A decoded record takes far more memory than its few encoded bytes.
 #[test]
-fn bodies_of_tiny_records_take_no_more_than_others() -> Result<()> {
+fn bodies_of_tiny_records_are_rejected_in_bounded_memory() -> Result<()> {
     const BODY: usize = 6 << 20;
-    let attacked = Attacked::start(|settings| settings)?;
-    let records = format!("{}/v1/tenants/default/streams/tiny/records", attacked.node.client_url());
+    let target = Target::start(|settings| settings)?;
+    let records = format!("{}/v1/tenants/default/streams/tiny/records", target.node.client_url());
     let agent = ureq::Agent::config_builder().http_status_as_error(false).build().new_agent();
     let json = format!("{{\"records\":[{}{{}}]}}", "{},".repeat(BODY / 3));
     let headers = format!("{{\"records\":[{{\"headers\":{{{}\"\":null}}}}]}}", "\"\":null,".repeat(BODY / 8));
@@ -131,8 +131,8 @@ fn bodies_of_tiny_records_take_no_more_than_others() -> Result<()> {
         ("", "application/x-ndjson", "{}\n".repeat(BODY / 3)),
         ("?raw=true", "application/x-ndjson", "x\n".repeat(BODY / 2)),
     ] {
-        let answer = agent.post(format!("{records}{query}")).header("content-type", kind).send(body)?;
-        ensure!([400, 413].contains(&answer.status().as_u16()), "{kind}: {answer:?}");
+        let response = agent.post(format!("{records}{query}")).header("content-type", kind).send(body)?;
+        ensure!([400, 413].contains(&response.status().as_u16()), "{kind}: {response:?}");
     }
     let plain = |records: v1::Records| v1::AppendRequest {
         stream: "tiny".to_owned(),
@@ -144,12 +144,12 @@ fn bodies_of_tiny_records_take_no_more_than_others() -> Result<()> {
     let one = v1::Records::from_iter([v1::Record { headers, ..v1::Record::default() }]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let mut log = LogClient::connect(attacked.node.client_url()).await?;
+        let mut log = LogClient::connect(target.node.client_url()).await?;
         for (records, code) in [(many, "batch_too_large"), (one, "record_too_large")] {
-            let refused = log.append(plain(records)).await.err().and_then(|status| error_of(&status));
-            ensure!(refused.as_ref().is_some_and(|error| error.code == code), "{refused:?}");
+            let rejected = log.append(plain(records)).await.err().and_then(|status| error_of(&status));
+            ensure!(rejected.as_ref().is_some_and(|error| error.code == code), "{rejected:?}");
         }
         anyhow::Ok(())
     })?;
-    attacked.survives(250)
+    target.check_survival(250)
 }

@@ -10,10 +10,10 @@ use duramen_types::batch::{BatchBuilder, Codec, Limits, Options};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tonic::transport::Endpoint;
 
-use super::{Attacked, PATIENCE};
+use super::{Target, WAIT_TIMEOUT};
 
 /// Returns how many connections this process can open: `wanted`, or fewer if the machine's file limit is too low.
-fn allowed(wanted: u64) -> Result<u64> {
+fn connection_limit(wanted: u64) -> Result<u64> {
     let limit = getrlimit(Resource::Nofile);
     let most = limit.maximum.unwrap_or(u64::MAX);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
@@ -25,23 +25,23 @@ fn allowed(wanted: u64) -> Result<u64> {
 }
 
 #[test]
-fn ten_thousand_silent_connections_cost_little_and_harm_nobody() -> Result<()> {
-    let count = allowed(10_000)?;
-    let mut attacked = Attacked::start(|settings| {
+fn ten_thousand_silent_connections_use_bounded_memory() -> Result<()> {
+    let count = connection_limit(10_000)?;
+    let mut target = Target::start(|settings| {
         settings.set("listen.connections", "12000").set("listen.header_timeout", "10m")
     })?;
-    let silent = (0..count).map(|_| attacked.connect()).collect::<Result<Vec<TcpStream>>>()?;
-    attacked.wait_for_connections(|open| open >= count)?;
-    attacked.neighbour_goes_on()?;
+    let silent = (0..count).map(|_| target.connect()).collect::<Result<Vec<TcpStream>>>()?;
+    target.wait_for_connections(|open| open >= count)?;
+    target.check_neighbour_progress()?;
     drop(silent);
-    attacked.survives(300)
+    target.check_survival(300)
 }
 
-impl Attacked {
+impl Target {
     /// Waits until the node's own count of open client connections satisfies `wanted`, and returns that count.
     fn wait_for_connections(&mut self, wanted: impl Fn(u64) -> bool) -> Result<u64> {
         let metrics = format!("{}/metrics", self.node.admin_url());
-        self.node.process().wait_until(Deadline::after(PATIENCE), || {
+        self.node.process().wait_until(Deadline::after(WAIT_TIMEOUT), || {
             let page = ureq::get(&metrics).call()?.body_mut().read_to_string()?;
             let open =
                 page.lines().find_map(|line| line.strip_prefix("duramen_connections{port=\"clients\"} "));
@@ -54,88 +54,88 @@ impl Attacked {
 
 /// A host that loses its power or its cable sends nothing: no FIN, no RST and no response.
 #[test]
-fn connections_of_a_peer_that_vanished_are_given_up() -> Result<()> {
+fn connections_of_a_vanished_host_are_closed() -> Result<()> {
     let Some(other) = OtherHost::start()? else { return Ok(()) };
-    let mut attacked = Attacked::start(|settings| {
+    let mut target = Target::start(|settings| {
         settings
             .set("listen.clients", &format!("{}:0", other.here()))
             .set("listen.allow_insecure", "true")
             .set("listen.keep_alive", "1s")
             .set("listen.header_timeout", "10m")
     })?;
-    let before = attacked.wait_for_connections(|open| open > 0)?;
+    let before = target.wait_for_connections(|open| open > 0)?;
     let follow =
         "GET /v1/tenants/default/streams/quiet/records?from=0&follow=true HTTP/1.1\r\nhost: x\r\n\r\n";
-    let (address, port) = (attacked.address.ip(), attacked.address.port());
+    let (address, port) = (target.address.ip(), target.address.port());
     let over_http = |request: &str| {
         let mut command = other.command("bash");
         let script = format!("exec 3<>/dev/tcp/{address}/{port} && printf '{request}' >&3 && exec cat <&3");
         command.args(["-c", &script]);
         command
     };
-    Tool::ctl(&attacked.node)?.line("append quiet -").input("a record\n").succeed()?;
+    Tool::ctl(&target.node)?.line("append quiet -").input("a record\n").succeed()?;
     let mut over_grpc = other.command(&programs()?.duramenctl);
-    over_grpc.args(["read", "quiet", "--follow", "--endpoint", &attacked.node.client_url()]);
+    over_grpc.args(["read", "quiet", "--follow", "--endpoint", &target.node.client_url()]);
     let mut clients = vec![Process::start("a follower over gRPC", &mut over_grpc)?];
     clients.push(Process::start("a follower over HTTP", &mut over_http(follow))?);
     clients.push(Process::start("a silent one", &mut over_http(""))?);
-    attacked.wait_for_connections(|open| open == before + 3)?;
+    target.wait_for_connections(|open| open == before + 3)?;
     for (client, what) in clients.iter_mut().zip(["a record", "data"]) {
-        client.wait_for_line(Deadline::after(PATIENCE), |line| line.contains(what).then_some(()))?;
+        client.wait_for_line(Deadline::after(WAIT_TIMEOUT), |line| line.contains(what).then_some(()))?;
     }
     other.vanish()?;
-    attacked.wait_for_connections(|open| open == before)?;
+    target.wait_for_connections(|open| open == before)?;
     drop(clients);
-    attacked.neighbour_goes_on()?;
-    attacked.survives(200)
+    target.check_neighbour_progress()?;
+    target.check_survival(200)
 }
 
 #[test]
-fn silent_connections_beyond_the_limit_give_way_in_time() -> Result<()> {
-    let mut attacked = Attacked::start(|settings| {
+fn silent_connections_over_the_limit_do_not_block_new_clients() -> Result<()> {
+    let mut target = Target::start(|settings| {
         settings.set("listen.connections", "20").set("listen.header_timeout", "1s")
     })?;
-    let silent = (0..100).map(|_| attacked.connect()).collect::<Result<Vec<TcpStream>>>()?;
+    let silent = (0..100).map(|_| target.connect()).collect::<Result<Vec<TcpStream>>>()?;
     // This client connects after all the silent ones.
-    let late = Tool::ctl(&attacked.node)?.line("append late - --timeout 60s").input("a record\n");
+    let late = Tool::ctl(&target.node)?.line("append late - --timeout 60s").input("a record\n");
     late.succeed()?;
-    attacked.neighbour_goes_on()?;
+    target.check_neighbour_progress()?;
     drop(silent);
-    attacked.survives(200)
+    target.check_survival(200)
 }
 
 #[test]
-fn readers_that_never_read_hold_little() -> Result<()> {
-    let mut attacked = Attacked::start(|settings| settings)?;
+fn stalled_tailing_readers_use_bounded_memory() -> Result<()> {
+    let mut target = Target::start(|settings| settings)?;
     let lines = format!("{}\n", "x".repeat(100_000)).repeat(600);
-    Tool::ctl(&attacked.node)?.line("append large -").input(&lines).succeed()?;
-    let before = attacked.peak_memory()?;
+    Tool::ctl(&target.node)?.line("append large -").input(&lines).succeed()?;
+    let before = target.peak_memory()?;
     let mut readers = Vec::new();
     for _ in 0..100 {
-        let mut stream = attacked.connect()?;
+        let mut stream = target.connect()?;
         stream.write_all(
             b"GET /v1/tenants/default/streams/large/records?from=0&follow=true HTTP/1.1\r\nhost: x\r\n\r\n",
         )?;
         readers.push(stream);
     }
-    attacked.neighbour_goes_on()?;
+    target.check_neighbour_progress()?;
     std::thread::sleep(std::time::Duration::from_secs(2));
-    let after = attacked.peak_memory()?;
+    let after = target.peak_memory()?;
     ensure!(after < before + 200, "100 readers that do not read took {before} to {after} MiB");
-    attacked.neighbour_goes_on()?;
+    target.check_neighbour_progress()?;
     drop(readers);
-    attacked.survives(before + 200)
+    target.check_survival(before + 200)
 }
 
 #[test]
-fn pages_that_nobody_takes_hold_little() -> Result<()> {
-    let mut attacked = Attacked::start(|settings| settings)?;
+fn unread_pages_use_bounded_memory() -> Result<()> {
+    let mut target = Target::start(|settings| settings)?;
     let lines = format!("{}\n", "x".repeat(100_000)).repeat(200);
-    Tool::ctl(&attacked.node)?.line("append large -").input(&lines).succeed()?;
-    let before = attacked.peak_memory()?;
+    Tool::ctl(&target.node)?.line("append large -").input(&lines).succeed()?;
+    let before = target.peak_memory()?;
     let mut pages = Vec::new();
     for _ in 0..100 {
-        let mut stream = attacked.connect()?;
+        let mut stream = target.connect()?;
         stream.write_all(
             b"GET /v1/tenants/default/streams/large/records?limit=10000&max_bytes=16777216 HTTP/1.1\r\nhost: x\r\n\r\n",
         )?;
@@ -144,55 +144,55 @@ fn pages_that_nobody_takes_hold_little() -> Result<()> {
     for page in &mut pages {
         page.read_exact(&mut [0; 1000])?;
     }
-    attacked.neighbour_goes_on()?;
-    let after = attacked.peak_memory()?;
+    target.check_neighbour_progress()?;
+    let after = target.peak_memory()?;
     ensure!(after < before + 200, "100 pages that nobody takes took {before} to {after} MiB");
     drop(pages);
-    attacked.survives(before + 200)
+    target.check_survival(before + 200)
 }
 
 /// An active reader gets its records even if stalled readers of the same stream hold every permit.
 #[test]
-fn readers_that_never_read_give_way_to_those_that_do() -> Result<()> {
-    let mut attacked =
-        Attacked::start(|settings| settings.set("listen.readers", "5").set("listen.header_timeout", "1s"))?;
+fn stalled_readers_do_not_block_active_readers() -> Result<()> {
+    let mut target =
+        Target::start(|settings| settings.set("listen.readers", "5").set("listen.header_timeout", "1s"))?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let lines = format!("{}\n", "x".repeat(100_000)).repeat(200);
-    Tool::ctl(&attacked.node)?.line("append large -").input(&lines).succeed()?;
+    Tool::ctl(&target.node)?.line("append large -").input(&lines).succeed()?;
     let read = || v1::ReadRequest { stream: "large".to_owned(), follow: true, ..v1::ReadRequest::default() };
-    let mut log = runtime.block_on(LogClient::connect(attacked.node.client_url()))?;
+    let mut log = runtime.block_on(LogClient::connect(target.node.client_url()))?;
     let (mut streams, mut calls) = (Vec::new(), Vec::new());
     for kind in ["?follow=true", "?limit=10000&max_bytes=16777216"].repeat(5) {
-        let mut stream = attacked.connect()?;
+        let mut stream = target.connect()?;
         write!(stream, "GET /v1/tenants/default/streams/large/records{kind} HTTP/1.1\r\nhost: x\r\n\r\n")?;
         streams.push(stream);
         calls.push(runtime.block_on(log.read(read()))?);
     }
     for _ in 0..3 {
-        let records = Tool::ctl(&attacked.node)?.line("read large --json").succeed()?;
+        let records = Tool::ctl(&target.node)?.line("read large --json").succeed()?;
         ensure!(records.lines().count() == 200, "{} of 200 records", records.lines().count());
     }
-    attacked.neighbour_goes_on()?;
+    target.check_neighbour_progress()?;
     // A connection whose calls were closed is usable again once the client drops those calls.
     drop((streams, calls));
     runtime.block_on(log.describe_stream(v1::DescribeStreamRequest {
         stream: "large".to_owned(),
         ..v1::DescribeStreamRequest::default()
     }))?;
-    attacked.survives(300)
+    target.check_survival(300)
 }
 
 /// The client's flow-control window admits the start of a read, and almost nothing after that.
 #[test]
-fn a_client_without_a_window_holds_what_its_places_hold() -> Result<()> {
-    let mut attacked = Attacked::start(|settings| settings.set("listen.readers", "3"))?;
+fn reader_permits_bound_the_memory_of_flow_blocked_reads() -> Result<()> {
+    let mut target = Target::start(|settings| settings.set("listen.readers", "3"))?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let mut batch = BatchBuilder::new(Limits::default());
     for _ in 0..90 {
         batch.push(0, None, Some(&[b'x'; 100_000]), [])?;
     }
     let batch = batch.finish(Options::default())?.into_bytes();
-    let narrow = Endpoint::from_shared(attacked.node.client_url())?.initial_stream_window_size(1000);
+    let narrow = Endpoint::from_shared(target.node.client_url())?.initial_stream_window_size(1000);
     let mut log = LogClient::new(runtime.block_on(narrow.connect())?);
     // With a single batch, a read finishes as soon as it has handed that batch to the connection.
     let append = v1::AppendRequest {
@@ -200,48 +200,48 @@ fn a_client_without_a_window_holds_what_its_places_hold() -> Result<()> {
         payload: Some(v1::append_request::Payload::EncodedBatch(batch)),
         ..v1::AppendRequest::default()
     };
-    let mut wide = runtime.block_on(LogClient::connect(attacked.node.client_url()))?;
+    let mut wide = runtime.block_on(LogClient::connect(target.node.client_url()))?;
     runtime.block_on(wide.append(append))?;
-    let before = attacked.peak_memory()?;
+    let before = target.peak_memory()?;
     let read = || v1::ReadRequest { stream: "large".to_owned(), ..v1::ReadRequest::default() };
     let calls = (0..60).map(|_| runtime.block_on(log.read(read()))).collect::<Result<Vec<_>, _>>()?;
     std::thread::sleep(std::time::Duration::from_secs(3));
-    attacked.neighbour_goes_on()?;
-    let after = attacked.peak_memory()?;
+    target.check_neighbour_progress()?;
+    let after = target.peak_memory()?;
     ensure!(after < before + 250, "60 reads of 9 MB took {before} to {after} MiB");
     drop(calls);
-    attacked.survives(before + 250)
+    target.check_survival(before + 250)
 }
 
 /// Each message is small enough for the connection to buffer it whole, after which the read no longer accounts for it.
 #[test]
-fn messages_that_no_window_lets_through_are_queued_to_a_limit() -> Result<()> {
+fn queue_of_flow_blocked_messages_is_bounded() -> Result<()> {
     const CALLS: usize = 800;
-    let mut attacked = Attacked::start(|settings| settings)?;
+    let mut target = Target::start(|settings| settings)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let line = format!("{}\n", "x".repeat(120_000));
-    Tool::ctl(&attacked.node)?.line("append one -").input(&line).succeed()?;
-    let before = attacked.peak_memory()?;
+    Tool::ctl(&target.node)?.line("append one -").input(&line).succeed()?;
+    let before = target.peak_memory()?;
     let mut calls = Vec::new();
     for follow in [true, false] {
-        let narrow = Endpoint::from_shared(attacked.node.client_url())?.initial_stream_window_size(300);
+        let narrow = Endpoint::from_shared(target.node.client_url())?.initial_stream_window_size(300);
         let mut log = LogClient::new(runtime.block_on(narrow.connect())?);
         for _ in 0..CALLS {
             let read = v1::ReadRequest { stream: "one".to_owned(), follow, ..v1::ReadRequest::default() };
             calls.push(runtime.block_on(log.read(read))?);
         }
     }
-    attacked.neighbour_goes_on()?;
-    let after = attacked.peak_memory()?;
+    target.check_neighbour_progress()?;
+    let after = target.peak_memory()?;
     ensure!(after < before + 100, "{} reads of 120 kB took {before} to {after} MiB", calls.len());
     drop(calls);
-    attacked.survives(before + 100)
+    target.check_survival(before + 100)
 }
 
 #[test]
-fn readers_that_never_read_hold_no_batch_decompressed() -> Result<()> {
+fn stalled_readers_hold_no_decompressed_batch() -> Result<()> {
     const READERS: usize = 100;
-    let mut attacked = Attacked::start(|settings| settings)?;
+    let mut target = Target::start(|settings| settings)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     // 60 MB that compress to a few kilobytes.
     let mut batch = BatchBuilder::new(Limits::default());
@@ -254,9 +254,9 @@ fn readers_that_never_read_hold_no_batch_decompressed() -> Result<()> {
         payload: Some(v1::append_request::Payload::EncodedBatch(batch)),
         ..v1::AppendRequest::default()
     };
-    let mut log = runtime.block_on(LogClient::connect(attacked.node.client_url()))?;
+    let mut log = runtime.block_on(LogClient::connect(target.node.client_url()))?;
     runtime.block_on(log.append(append))?;
-    let before = attacked.peak_memory()?;
+    let before = target.peak_memory()?;
 
     let read = || v1::ReadRequest {
         stream: "packed".to_owned(),
@@ -265,7 +265,7 @@ fn readers_that_never_read_hold_no_batch_decompressed() -> Result<()> {
     };
     let (mut streams, mut calls) = (Vec::new(), Vec::new());
     for _ in 0..READERS {
-        let mut stream = attacked.connect()?;
+        let mut stream = target.connect()?;
         stream.write_all(
             b"GET /v1/tenants/default/streams/packed/records?from=0&follow=true HTTP/1.1\r\nhost: x\r\n\r\n",
         )?;
@@ -276,12 +276,12 @@ fn readers_that_never_read_hold_no_batch_decompressed() -> Result<()> {
     for stream in &mut streams {
         stream.read_exact(&mut [0; 1000])?;
     }
-    attacked.neighbour_goes_on()?;
-    let after = attacked.peak_memory()?;
+    target.check_neighbour_progress()?;
+    let after = target.peak_memory()?;
     ensure!(after < before + 400, "{READERS} readers of each kind took {before} to {after} MiB");
     // An active reader gets every record, on a connection that the stalled readers don't block.
     let records = runtime.block_on(async {
-        let mut log = LogClient::connect(attacked.node.client_url()).await?;
+        let mut log = LogClient::connect(target.node.client_url()).await?;
         let (mut reader, mut records) = (log.read(read()).await?.into_inner(), 0);
         while let Some(message) = reader.message().await? {
             records += message.records.len();
@@ -290,5 +290,5 @@ fn readers_that_never_read_hold_no_batch_decompressed() -> Result<()> {
     })?;
     ensure!(records == 600, "{records} of 600 records");
     drop((streams, calls));
-    attacked.survives(before + 400)
+    target.check_survival(before + 400)
 }

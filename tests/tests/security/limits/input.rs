@@ -9,7 +9,7 @@ use duramen_proto::v1::{self, log_client::LogClient};
 use duramen_types::batch::{BatchBuilder, Codec, Limits, Options, Record};
 use futures::future::join_all;
 
-use super::{Attacked, rest};
+use super::{Target, read_until_closed};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// An empty SETTINGS frame.
@@ -22,37 +22,37 @@ fn frame(length: u32, kind: u8, flags: u8, stream: u32) -> Vec<u8> {
 }
 
 #[test]
-fn headers_without_end_are_cut_off() -> Result<()> {
-    let attacked = Attacked::start(|settings| settings)?;
-    const MOST: usize = 100 << 20;
+fn endless_headers_close_the_connection() -> Result<()> {
+    let target = Target::start(|settings| settings)?;
+    const MAX_SENT_BYTES: usize = 100 << 20;
     // HTTP/1: one header of 100 MB, and many small ones.
     for line in [vec![b'a'; 64 << 10], b"x-header: value\r\n".repeat(4096)] {
-        let mut stream = attacked.connect()?;
+        let mut stream = target.connect()?;
         stream.write_all(b"GET /v1/tenants HTTP/1.1\r\nhost: x\r\nx-first: ")?;
         let mut sent = 0;
-        while sent < MOST && stream.write_all(&line).is_ok() {
+        while sent < MAX_SENT_BYTES && stream.write_all(&line).is_ok() {
             sent += line.len();
         }
-        ensure!(sent < MOST, "all of it was taken");
+        ensure!(sent < MAX_SENT_BYTES, "all of it was taken");
         // The response may be lost if the connection is reset.
-        let answer = rest(&mut stream)?;
-        ensure!(answer.is_empty() || answer.starts_with("HTTP/1.1 431 "), "{answer}");
+        let response = read_until_closed(&mut stream)?;
+        ensure!(response.is_empty() || response.starts_with("HTTP/1.1 431 "), "{response}");
     }
     // HTTP/2: a header block with endless CONTINUATION frames.
-    let mut stream = attacked.connect()?;
+    let mut stream = target.connect()?;
     stream.write_all(&[PREFACE, SETTINGS, &frame(16_384, 1, 0, 1), &vec![0; 16_384]].concat())?;
     let mut sent = 0;
     let more = [frame(16_384, 9, 0, 1), vec![0; 16_384]].concat();
-    while sent < MOST && stream.write_all(&more).is_ok() {
+    while sent < MAX_SENT_BYTES && stream.write_all(&more).is_ok() {
         sent += more.len();
     }
-    ensure!(sent < MOST, "all of it was taken");
-    rest(&mut stream)?;
-    attacked.survives(200)
+    ensure!(sent < MAX_SENT_BYTES, "all of it was taken");
+    read_until_closed(&mut stream)?;
+    target.check_survival(200)
 }
 
 /// Returns the head of an append request that declares a body of `length` bytes, with an extra `header`.
-fn announced(length: u64, header: &str) -> String {
+fn append_head(length: u64, header: &str) -> String {
     format!(
         "POST /v1/tenants/default/streams/x/records HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\
          content-length: {length}\r\n{header}\r\n"
@@ -60,42 +60,42 @@ fn announced(length: u64, header: &str) -> String {
 }
 
 #[test]
-fn a_body_that_is_announced_as_too_large_is_refused_before_it_comes() -> Result<()> {
-    let attacked = Attacked::start(|settings| settings.set("listen.header_timeout", "10m"))?;
+fn oversized_content_length_is_rejected_before_the_body() -> Result<()> {
+    let target = Target::start(|settings| settings.set("listen.header_timeout", "10m"))?;
     for header in ["", "expect: 100-continue\r\n"] {
-        let mut stream = attacked.connect()?;
-        stream.write_all(announced(99_999_999_999, header).as_bytes())?;
-        let answer = rest(&mut stream)?;
+        let mut stream = target.connect()?;
+        stream.write_all(append_head(99_999_999_999, header).as_bytes())?;
+        let response = read_until_closed(&mut stream)?;
         // A client that sends `expect: 100-continue` gets no `100 Continue` first.
-        ensure!(answer.starts_with("HTTP/1.1 413 ") && answer.contains("batch_too_large"), "{answer}");
+        ensure!(response.starts_with("HTTP/1.1 413 ") && response.contains("batch_too_large"), "{response}");
     }
-    attacked.survives(200)
+    target.check_survival(200)
 }
 
 /// Closing a connection with unread bytes resets it, and the response may then be lost.
 #[test]
-fn clients_that_send_all_of_a_body_that_is_too_large_get_their_answers() -> Result<()> {
+fn clients_that_send_a_whole_oversized_body_get_the_error() -> Result<()> {
     const LENGTH: usize = 50 << 20;
-    let attacked = Attacked::start(|settings| settings)?;
+    let target = Target::start(|settings| settings)?;
     let body = vec![b'x'; LENGTH];
     let send = || {
-        let mut stream = attacked.connect()?;
-        stream.write_all(announced(LENGTH as u64, "").as_bytes())?;
+        let mut stream = target.connect()?;
+        stream.write_all(append_head(LENGTH as u64, "").as_bytes())?;
         stream.write_all(&body)?;
-        let answer = rest(&mut stream)?;
-        ensure!(answer.starts_with("HTTP/1.1 413 ") && answer.contains("batch_too_large"), "{answer}");
+        let response = read_until_closed(&mut stream)?;
+        ensure!(response.starts_with("HTTP/1.1 413 ") && response.contains("batch_too_large"), "{response}");
         anyhow::Ok(())
     };
     std::thread::scope(|scope| {
         let sending: Vec<_> = (0..6).map(|_| scope.spawn(send)).collect();
         sending.into_iter().try_for_each(|each| each.join().unwrap_or_else(|_| bail!("it panicked")))
     })?;
-    attacked.survives(200)
+    target.check_survival(200)
 }
 
 #[test]
-fn what_is_neither_http_nor_grpc_is_closed() -> Result<()> {
-    let attacked = Attacked::start(|settings| settings.set("listen.header_timeout", "1s"))?;
+fn malformed_protocol_input_closes_the_connection() -> Result<()> {
+    let target = Target::start(|settings| settings.set("listen.header_timeout", "1s"))?;
     let huge_chunk: &[u8] = b"POST /v1/tenants/default/streams/x/records HTTP/1.1\r\nhost: x\r\n\
         content-type: application/octet-stream\r\ntransfer-encoding: chunked\r\n\r\nFFFFFFFFFFFFFFFF\r\nabc";
     let two_lengths: &[u8] = b"POST /v1/tenants/default/streams/x/records HTTP/1.1\r\nhost: x\r\n\
@@ -115,21 +115,21 @@ fn what_is_neither_http_nor_grpc_is_closed() -> Result<()> {
         ("a header block that is none", [PREFACE, SETTINGS, &bad_header_block].concat()),
         ("half a preface", PREFACE.get(..9).unwrap_or_default().to_vec()),
     ] {
-        let mut stream = attacked.connect()?;
+        let mut stream = target.connect()?;
         stream.write_all(&bytes)?;
         match stream.shutdown(std::net::Shutdown::Write) {
             // The node may have closed the connection already.
             Err(error) if error.kind() != ErrorKind::NotConnected => return Err(error.into()),
             _ => {}
         }
-        let answer = rest(&mut stream)?;
+        let response = read_until_closed(&mut stream)?;
         let is_http_1 = bytes.starts_with(b"POST ");
         ensure!(
-            !answer.contains(" 200 ") && (!is_http_1 || answer.starts_with("HTTP/1.1 400 ")),
-            "{what}: {answer}"
+            !response.contains(" 200 ") && (!is_http_1 || response.starts_with("HTTP/1.1 400 ")),
+            "{what}: {response}"
         );
     }
-    attacked.survives(200)
+    target.check_survival(200)
 }
 
 /// A batch of a few kilobytes that decompresses to 240 MB.
@@ -152,25 +152,25 @@ fn encoded(batch: Bytes) -> v1::AppendRequest {
 }
 
 #[test]
-fn decompression_bombs_are_refused_in_bounded_memory() -> Result<()> {
-    let attacked = Attacked::start(|settings| settings)?;
+fn decompression_bombs_are_rejected_in_bounded_memory() -> Result<()> {
+    let target = Target::start(|settings| settings)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let batches = [bomb(Codec::Zstd)?, bomb(Codec::Gzip)?];
     runtime.block_on(async {
-        let log = LogClient::connect(attacked.node.client_url()).await?;
+        let log = LogClient::connect(target.node.client_url()).await?;
         for batch in batches {
             let calls = (0..8).map(|_| {
                 let (mut log, batch) = (log.clone(), batch.clone());
                 async move { log.append(encoded(batch)).await }
             });
-            for answer in join_all(calls).await {
-                let refused = answer.err().and_then(|status| error_of(&status));
-                let code = refused.as_ref().map(|error| error.code.as_str());
-                ensure!(code == Some("batch_too_large"), "{refused:?}");
+            for response in join_all(calls).await {
+                let rejected = response.err().and_then(|status| error_of(&status));
+                let code = rejected.as_ref().map(|error| error.code.as_str());
+                ensure!(code == Some("batch_too_large"), "{rejected:?}");
             }
         }
         anyhow::Ok(())
     })?;
     // Checking a batch may take three times the 64 MiB limit (`Limits` in crates/types). Allow that for each of two threads.
-    attacked.survives(200 + 2 * 3 * 64)
+    target.check_survival(200 + 2 * 3 * 64)
 }

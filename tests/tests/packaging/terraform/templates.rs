@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use duramen_tests::{programs, python, run, tool};
 use serde_json::Value;
 
-use super::user_data::{cloud_config, sourced, user_data, user_data_files};
+use super::user_data::{cloud_config, source_env_file, user_data, user_data_files};
 use super::{Terraform, indexed, one, only, workspace};
 
 fn shellcheck(directory: &Path, name: &str, script: &str) -> Result<()> {
@@ -21,7 +21,7 @@ fn shellcheck(directory: &Path, name: &str, script: &str) -> Result<()> {
 }
 
 /// Checks that a node accepts these variables, and that each of them sets a setting.
-pub(crate) fn settings_are_taken(environment: &BTreeMap<String, String>) -> Result<()> {
+pub(crate) fn validate_settings(environment: &BTreeMap<String, String>) -> Result<()> {
     let mut command = Command::new(&programs()?.duramen);
     command.args(["serve", "--validate", "--config"]).arg(workspace().join("deploy/duramen.toml"));
     for (name, _) in std::env::vars_os() {
@@ -37,18 +37,18 @@ pub(crate) fn settings_are_taken(environment: &BTreeMap<String, String>) -> Resu
 }
 
 /// Runs `systemd-analyze verify` on the unit, with the executable `program.0` replaced by `program.1`.
-fn unit_is_accepted(directory: &Path, name: &str, unit: &str, program: (&str, &str)) -> Result<()> {
+fn verify_unit(directory: &Path, name: &str, unit: &str, program: (&str, &str)) -> Result<()> {
     let Some(systemd) = tool("systemd-analyze")? else { return Ok(()) };
     let file = directory.join(name);
     std::fs::write(&file, unit.replace(program.0, program.1))?;
-    let said = run(Command::new(&systemd).args(["verify", "--man=no"]).arg(&file))?;
-    ensure!(said.trim().is_empty(), "{said}");
+    let output = run(Command::new(&systemd).args(["verify", "--man=no"]).arg(&file))?;
+    ensure!(output.trim().is_empty(), "{output}");
     Ok(())
 }
 
 /// Checks that systemd accepts the unit and rates it as hardened.
-fn unit_is_valid(directory: &Path, name: &str, unit: &str, program: (&str, &str)) -> Result<()> {
-    unit_is_accepted(directory, name, unit, program)?;
+fn verify_hardened_unit(directory: &Path, name: &str, unit: &str, program: (&str, &str)) -> Result<()> {
+    verify_unit(directory, name, unit, program)?;
     let Some(systemd) = tool("systemd-analyze")? else { return Ok(()) };
     run(Command::new(&systemd)
         .args(["security", "--offline=yes", "--threshold=30", "--no-pager"])
@@ -58,7 +58,7 @@ fn unit_is_valid(directory: &Path, name: &str, unit: &str, program: (&str, &str)
 
 /// Checks the three parts that ship a VM's server log to CloudWatch: the journal copy, the agent's settings and the write permission.
 #[test]
-fn a_virtual_machines_journal_goes_to_the_log_group() -> Result<()> {
+fn vm_journal_is_shipped_to_the_log_group() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let resources = terraform.apply("single-vm", "acme-duramen")?;
     let files = user_data_files(&resources, "node")?;
@@ -67,7 +67,7 @@ fn a_virtual_machines_journal_goes_to_the_log_group() -> Result<()> {
     let script = file("/usr/local/sbin/duramen-journal")?;
     shellcheck(directory.path(), "journal", script)?;
     let unit = file("/etc/systemd/system/duramen-journal.service")?;
-    unit_is_valid(
+    verify_hardened_unit(
         directory.path(),
         "duramen-journal.service",
         unit,
@@ -108,7 +108,7 @@ fn a_virtual_machines_journal_goes_to_the_log_group() -> Result<()> {
 
 /// Runs the journal copy script against a stub that returns only the new lines on each call.
 #[test]
-fn the_copy_of_the_journal_has_every_line_once_and_is_moved_when_it_is_long() -> Result<()> {
+fn journal_copy_has_each_line_once_and_rotates_by_size() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let logs = directory.path().join("logs");
     std::fs::create_dir(&logs)?;
@@ -133,7 +133,7 @@ echo "$count" >"$cursor"
     let mut copy = Command::new(directory.path().join("copy"));
     // The stub kills the script.
     let ended = copy.env("PATH", path).env("LOGS_DIRECTORY", &logs).status()?;
-    ensure!(!ended.success(), "it goes on for ever");
+    ensure!(!ended.success(), "the script was not killed");
     let read = |name: &str| std::fs::read_to_string(logs.join(name));
     let (moved, rest) = (read("node.log.1")?, read("node.log")?);
     ensure!(moved == "line 1\nline 2\nline 3\n" && rest == "line 4\nline 5\n", "{moved:?} and {rest:?}");
@@ -149,7 +149,7 @@ echo "$count" >"$cursor"
 
 /// A weekly task verifies the archive, with a command that the binary accepts and the matching policies.
 #[test]
-fn a_schedule_starts_a_verification_with_leave_to_read_and_to_record() -> Result<()> {
+fn schedules_run_the_verify_task_with_its_own_role() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let resources = terraform.apply("ecs", "acme-duramen")?;
     let task = only(&resources, "aws_ecs_task_definition", "verify")?;
@@ -234,7 +234,7 @@ fn a_schedule_starts_a_verification_with_leave_to_read_and_to_record() -> Result
 }
 
 #[test]
-fn machines_get_a_valid_cloud_config_and_virtual_ones_the_units_of_the_package() -> Result<()> {
+fn cloud_config_is_valid_and_vms_get_the_packaged_units() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let (Some(cloud_init), Some(python)) = (tool("cloud-init")?, python()?) else { return Ok(()) };
     let directory = tempfile::tempdir()?;
@@ -242,8 +242,8 @@ fn machines_get_a_valid_cloud_config_and_virtual_ones_the_units_of_the_package()
         let resources = terraform.apply(example, "acme-duramen")?;
         let file = directory.path().join("user-data.yaml");
         std::fs::write(&file, user_data(&resources, name)?)?;
-        let said = run(Command::new(&cloud_init).args(["schema", "--config-file"]).arg(&file))?;
-        ensure!(said.contains("Valid"), "{said}");
+        let output = run(Command::new(&cloud_init).args(["schema", "--config-file"]).arg(&file))?;
+        ensure!(output.contains("Valid"), "{output}");
         // cloud-init parses the file as YAML, which must give the same result as JSON.
         let script = "import json, sys, yaml; print(json.dumps(yaml.safe_load(open(sys.argv[1]))))";
         let config: Value =
@@ -268,7 +268,7 @@ fn machines_get_a_valid_cloud_config_and_virtual_ones_the_units_of_the_package()
         }
         let program = ("/usr/local/sbin/duramen-boot", "/bin/true");
         ensure!(unit.contains(&format!("ExecStart={}\n", program.0)), "{unit}");
-        unit_is_accepted(directory.path(), "duramen-boot.service", unit, program)?;
+        verify_unit(directory.path(), "duramen-boot.service", unit, program)?;
         shellcheck(directory.path(), "boot", files.get(program.0).context("it has a boot script")?)?;
         for file in config["write_files"].as_array().into_iter().flatten() {
             let mode = match file["path"].as_str().unwrap_or_default() {
@@ -299,11 +299,13 @@ fn machines_get_a_valid_cloud_config_and_virtual_ones_the_units_of_the_package()
         ensure!(started || !timer.ends_with(".timer"), "nobody enables {timer}:\n{boot}");
     }
     ensure!(boot.contains("vol-0123456789abcdef0"), "the script doesn't know its volume:\n{boot}");
-    settings_are_taken(&sourced(files.get("/etc/duramen/duramen.env").context("it has an environment")?)?)
+    validate_settings(&source_env_file(
+        files.get("/etc/duramen/duramen.env").context("it has an environment")?,
+    )?)
 }
 
 #[test]
-fn a_task_has_settings_that_a_node_takes_and_time_to_stop() -> Result<()> {
+fn ecs_task_has_valid_settings_and_a_long_stop_timeout() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let resources = terraform.apply("ecs", "acme-duramen")?;
     let files = user_data_files(&resources, "machine")?;
@@ -315,7 +317,7 @@ fn a_task_has_settings_that_a_node_takes_and_time_to_stop() -> Result<()> {
     let container = one(containers.as_array().context("containers are a list")?.iter(), "container")?;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let environment = container["environment"].as_array().context("it has an environment")?;
-    settings_are_taken(
+    validate_settings(
         &environment.iter().map(|entry| (text(&entry["name"]), text(&entry["value"]))).collect(),
     )?;
     // In-flight requests and then the archiver may each take up to `shutdown.timeout`, which is 30 s by default.

@@ -9,29 +9,29 @@ use anyhow::{Context as _, Result};
 use parking_lot::Mutex;
 
 /// Only append requests reach this size.
-const LARGE: usize = 2000;
+const LARGE_REQUEST_BYTES: usize = 2000;
 
 /// Listens on its own port and forwards connections to a node.
 #[derive(Debug)]
-pub struct Network {
+pub struct FaultProxy {
     address: SocketAddr,
-    shared: Arc<Shared>,
+    shared: Arc<ProxyState>,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct ProxyState {
     connections: Mutex<Vec<TcpStream>>,
     /// The number of responses to large requests that are still to be dropped.
-    to_lose: AtomicUsize,
+    responses_to_drop: AtomicUsize,
 }
 
-impl Network {
+impl FaultProxy {
     /// Starts a proxy to the node at `url`.
     pub fn to(url: &str) -> Result<Self> {
         let node: SocketAddr = url.strip_prefix("http://").context("a node's URL is plain")?.parse()?;
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?;
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(ProxyState::default());
         let passed = Arc::clone(&shared);
         // The thread runs until the test process exits.
         std::thread::spawn(move || {
@@ -48,22 +48,22 @@ impl Network {
     }
 
     /// Breaks every connection.
-    pub fn cut(&self) {
+    pub fn disconnect_all(&self) {
         self.shared.connections.lock().drain(..).for_each(|connection| close(&connection));
     }
 
     /// Breaks the connection instead of delivering the response to the next large append. The node has still applied that append.
-    pub fn lose_an_answer(&self) {
-        self.shared.to_lose.fetch_add(1, Ordering::SeqCst);
+    pub fn drop_next_append_response(&self) {
+        self.shared.responses_to_drop.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Whether a response is still waiting to be dropped.
-    pub fn is_to_lose(&self) -> bool {
-        self.shared.to_lose.load(Ordering::SeqCst) > 0
+    pub fn has_pending_drop(&self) -> bool {
+        self.shared.responses_to_drop.load(Ordering::SeqCst) > 0
     }
 }
 
-impl Shared {
+impl ProxyState {
     fn connect(self: &Arc<Self>, mut client: TcpStream, node: SocketAddr) -> Result<()> {
         let mut node = TcpStream::connect(node)?;
         client.set_nodelay(true)?;
@@ -71,20 +71,20 @@ impl Shared {
         self.connections.lock().extend([client.try_clone()?, node.try_clone()?]);
         let (mut to_client, mut to_node) = (client.try_clone()?, node.try_clone()?);
         // Request bytes since the last response.
-        let asked = Arc::new(AtomicUsize::new(0));
-        let answered = Arc::clone(&asked);
+        let request_bytes = Arc::new(AtomicUsize::new(0));
+        let pending_bytes = Arc::clone(&request_bytes);
         std::thread::spawn(move || {
-            pass(&mut client, &mut to_node, |bytes| {
-                asked.fetch_add(bytes, Ordering::SeqCst);
+            forward(&mut client, &mut to_node, |bytes| {
+                request_bytes.fetch_add(bytes, Ordering::SeqCst);
                 true
             });
         });
         let shared = Arc::clone(self);
         std::thread::spawn(move || {
-            pass(&mut node, &mut to_client, |_| {
-                answered.swap(0, Ordering::SeqCst) < LARGE
+            forward(&mut node, &mut to_client, |_| {
+                pending_bytes.swap(0, Ordering::SeqCst) < LARGE_REQUEST_BYTES
                     || shared
-                        .to_lose
+                        .responses_to_drop
                         .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1))
                         .is_err()
             });
@@ -93,11 +93,11 @@ impl Shared {
     }
 }
 
-/// Forwards bytes until either side closes or `may_pass` returns false for a chunk, given its length.
-fn pass(from: &mut TcpStream, to: &mut TcpStream, mut may_pass: impl FnMut(usize) -> bool) {
+/// Forwards bytes until either side closes or `should_forward` returns false for a chunk, given its length.
+fn forward(from: &mut TcpStream, to: &mut TcpStream, mut should_forward: impl FnMut(usize) -> bool) {
     let mut buffer = [0; 1 << 16];
     while let Ok(read @ 1..) = from.read(&mut buffer) {
-        if !may_pass(read) || to.write_all(&buffer[..read]).is_err() {
+        if !should_forward(read) || to.write_all(&buffer[..read]).is_err() {
             break;
         }
     }

@@ -64,21 +64,22 @@ async fn call(node: &NodeProcess, token: &str, path: &str, message: &[u8]) -> Re
     if !token.is_empty() {
         request = request.header("authorization", format!("Bearer {token}"));
     }
-    let (answer, mut body) = calls.send_request(request.body(())?, false)?;
+    let (response, mut body) = calls.send_request(request.body(())?, false)?;
     body.send_data(Bytes::from([&[0, 0, 0, 0, u8::try_from(message.len())?], message].concat()), true)?;
-    let mut answer = answer.await?;
-    if let Some(status) = tonic::Status::from_header_map(answer.headers()) {
+    let mut response = response.await?;
+    if let Some(status) = tonic::Status::from_header_map(response.headers()) {
         let error = duramen_proto::error_of(&status).with_context(|| format!("{path}: a bare {status}"))?;
         ensure!(!error.may_have_had_effect, "{error:?}");
         return Ok(error.code);
     }
-    let first = answer.body_mut().data().await.context("it answers")??.escape_ascii().to_string();
+    let first =
+        response.body_mut().data().await.context("the response has no body")??.escape_ascii().to_string();
     Ok(if first.contains("permission_denied") { "permission_denied" } else { "ok" }.to_owned())
 }
 
 #[tokio::test]
-async fn every_grpc_method_takes_its_right() -> Result<()> {
-    let (_directory, node) = guarded(|settings| settings)?;
+async fn every_grpc_method_requires_its_permission() -> Result<()> {
+    let (_directory, node) = start_with_tokens(|settings| settings)?;
     let (tokens, mut walked) = (tokens(&node)?, 0);
     for file in prost_types::FileDescriptorSet::decode(duramen_proto::FILE_DESCRIPTOR_SET)?.file {
         for (service, method) in
@@ -111,24 +112,24 @@ async fn every_grpc_method_takes_its_right() -> Result<()> {
 }
 
 #[test]
-fn every_http_path_takes_its_right() -> Result<()> {
-    let (_directory, node) = guarded(|settings| settings)?;
+fn every_http_route_requires_its_permission() -> Result<()> {
+    let (_directory, node) = start_with_tokens(|settings| settings)?;
     let tokens = tokens(&node)?;
     let walk = |method: &str, url: String, body: &str, allowed: &str| {
         let url = ["{tenant}", "{stream}", "{cursor}", "{name}", "{kind}"]
             .iter()
             .fold(url, |url, name| url.replace(name, "acme"));
         let (method, url) = (method.to_uppercase(), url.replace("{node}", "9").replace("{seconds}", "1"));
-        let answer = send("", &method, &url, "")?;
+        let response = send("", &method, &url, "")?;
         ensure!(
-            answer.status() == 401 && answer.headers()["www-authenticate"] == "Bearer",
-            "{method} {url}: {answer:?}"
+            response.status() == 401 && response.headers()["www-authenticate"] == "Bearer",
+            "{method} {url}: {response:?}"
         );
         for (name, token) in &tokens {
-            let answer = send(token, &method, &url, body)?;
+            let response = send(token, &method, &url, body)?;
             ensure!(
-                (answer.status() != 403) == allowed.contains(name),
-                "{method} {url} by {name}: {answer:?}"
+                (response.status() != 403) == allowed.contains(name),
+                "{method} {url} by {name}: {response:?}"
             );
         }
         Ok(())

@@ -8,10 +8,10 @@ use duramen_tests::{Bucket, Deadline, NodeSettings, programs, run, tool};
 
 use super::load::Load;
 use super::prometheus::Prometheus;
-use super::{dashboards, filled_in, is_of_a_cluster, is_optional, panels, workspace};
+use super::{dashboards, expand_variables, is_cluster_query, is_optional, panels, workspace};
 
 /// Returns the operands of an alert's comparison that come from metrics. The alert can only fire if they have values.
-fn sides(expression: &str) -> Vec<String> {
+fn comparison_operands(expression: &str) -> Vec<String> {
     let mut depth = 0;
     let mut quoted = false;
     for (at, character) in expression.char_indices().collect::<Vec<_>>().into_iter().rev() {
@@ -21,8 +21,9 @@ fn sides(expression: &str) -> Vec<String> {
             '(' | '{' | '[' if !quoted => depth -= 1,
             '>' | '=' if !quoted && depth == 0 => {
                 let (left, right) = (&expression[..at], &expression[at + 1..]);
-                let sides = [left.trim_end_matches(['=', '>', ' ']), right.trim()].map(str::to_owned);
-                return sides
+                let comparison_operands =
+                    [left.trim_end_matches(['=', '>', ' ']), right.trim()].map(str::to_owned);
+                return comparison_operands
                     .into_iter()
                     .filter(|side| side.contains(['{', '(']) || side.contains('_'))
                     .collect();
@@ -35,7 +36,7 @@ fn sides(expression: &str) -> Vec<String> {
 }
 
 /// Translates Grafana's `label_values(series, label)` into an equivalent PromQL query.
-fn values_of(query: &str) -> Result<String> {
+fn label_values_query(query: &str) -> Result<String> {
     let inner = query.strip_prefix("label_values(").and_then(|rest| rest.strip_suffix(')'));
     let (series, label) =
         inner.and_then(|inner| inner.rsplit_once(", ")).with_context(|| query.to_owned())?;
@@ -45,16 +46,16 @@ fn values_of(query: &str) -> Result<String> {
 }
 
 #[test]
-fn the_sides_of_a_comparison_are_found() {
-    assert_eq!(sides("up{job=\"duramen\"} == 0"), ["up{job=\"duramen\"}"]);
-    assert_eq!(sides("time() - (a_b > 0) > 86400"), ["time() - (a_b > 0)"]);
-    assert_eq!(sides("a_b > 5 * (c_d > 0)"), ["a_b", "5 * (c_d > 0)"]);
-    assert_eq!(sides("a_b and c_d == 1"), ["a_b and c_d"]);
-    assert!(sides("absent(up{job=\"duramen\"})").is_empty());
+fn comparison_operands_are_extracted() {
+    assert_eq!(comparison_operands("up{job=\"duramen\"} == 0"), ["up{job=\"duramen\"}"]);
+    assert_eq!(comparison_operands("time() - (a_b > 0) > 86400"), ["time() - (a_b > 0)"]);
+    assert_eq!(comparison_operands("a_b > 5 * (c_d > 0)"), ["a_b", "5 * (c_d > 0)"]);
+    assert_eq!(comparison_operands("a_b and c_d == 1"), ["a_b and c_d"]);
+    assert!(comparison_operands("absent(up{job=\"duramen\"})").is_empty());
 }
 
 #[test]
-fn every_query_of_every_panel_and_alert_gives_data_on_a_node_in_use() -> Result<()> {
+fn panel_and_alert_queries_return_data_under_load() -> Result<()> {
     let Some(program) = tool("prometheus")? else { return Ok(()) };
     let directory = tempfile::tempdir()?;
     let bucket = Bucket::create()?;
@@ -88,7 +89,7 @@ fn every_query_of_every_panel_and_alert_gives_data_on_a_node_in_use() -> Result<
         for panel in panels(&dashboard) {
             for target in panel["targets"].as_array().context("a panel has queries")? {
                 let place = format!("{}: {}", path.display(), panel["title"]);
-                queries.insert(filled_in(target["expr"].as_str().context("a query is text")?), place);
+                queries.insert(expand_variables(target["expr"].as_str().context("a query is text")?), place);
             }
         }
     }
@@ -96,20 +97,20 @@ fn every_query_of_every_panel_and_alert_gives_data_on_a_node_in_use() -> Result<
         for variable in dashboard["templating"]["list"].as_array().context("a dashboard has variables")? {
             if let Some(query) = variable["query"]["query"].as_str() {
                 let place = format!("{}: variable {}", path.display(), variable["name"]);
-                queries.insert(values_of(&filled_in(query))?, place);
+                queries.insert(label_values_query(&expand_variables(query))?, place);
             }
         }
     }
     let alerts = client.alerts()?;
     ensure!(alerts.len() >= 11, "Prometheus has {} alerts", alerts.len());
     for alert in &alerts {
-        for side in sides(alert["query"].as_str().context("an alert has a query")?) {
+        for side in comparison_operands(alert["query"].as_str().context("an alert has a query")?) {
             queries.insert(side, format!("alert {}", alert["name"]));
         }
     }
-    queries.retain(|query, _| !is_of_a_cluster(query) && !is_optional(query));
+    queries.retain(|query, _| !is_cluster_query(query) && !is_optional(query));
     let answered = prometheus.wait_until(Deadline::after_secs(180), || {
-        if load.goes_on().is_err() {
+        if load.ensure_running().is_err() {
             return Ok(());
         }
         queries.retain(|query, place| match client.query(query) {
@@ -124,8 +125,8 @@ fn every_query_of_every_panel_and_alert_gives_data_on_a_node_in_use() -> Result<
             empty => bail!("{empty} queries give no data: {queries:#?}"),
         }
     });
-    if load.goes_on().is_err() {
-        return load.end();
+    if load.ensure_running().is_err() {
+        return load.stop();
     }
     answered?;
 
@@ -138,8 +139,8 @@ fn every_query_of_every_panel_and_alert_gives_data_on_a_node_in_use() -> Result<
     }
     prometheus.wait_until(Deadline::after_secs(60), || {
         let firing = client.query("ALERTS{alertname=\"DuramenClockRefused\",alertstate=\"firing\"}")?;
-        if firing.is_empty() { bail!("a refused clock sets off no alert") } else { Ok(()) }
+        if firing.is_empty() { bail!("a rejected clock fires no alert") } else { Ok(()) }
     })?;
     drop(follower);
-    load.end()
+    load.stop()
 }

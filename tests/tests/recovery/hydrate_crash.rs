@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 /// The default for `DURAMEN_KILLS`: how many kills must leave a directory with only some of its objects.
-const KILLS: u64 = 12;
+const DEFAULT_KILLS: u64 = 12;
 const SEGMENTS: u64 = 24;
 const STREAM: &str = "orders";
 
@@ -102,36 +102,41 @@ fn restored(files: &BTreeMap<PathBuf, Vec<u8>>) -> usize {
 
 /// The state in which a killed restore left a directory.
 #[derive(Debug, PartialEq, Eq)]
-enum Left {
+enum RestoreState {
     /// The directory still counts as empty.
-    Nothing,
-    Half,
-    Done,
+    Empty,
+    Partial,
+    Complete,
 }
 
-fn left(to: &Path) -> Left {
+fn left(to: &Path) -> RestoreState {
     if to.join("activated.json").exists() {
-        Left::Done
+        RestoreState::Complete
     } else if to.join("restore.json").exists() {
-        Left::Half
+        RestoreState::Partial
     } else {
-        Left::Nothing
+        RestoreState::Empty
     }
 }
 
-fn check_refused(bucket: &Bucket, to: &Path, branch: &str) -> Result<()> {
+fn check_start_fails(bucket: &Bucket, to: &Path, branch: &str) -> Result<()> {
     let before = files(to)?;
     let node = settings(to, bucket).set("archive.branch", branch);
-    let (status, said) = node.start_expecting_refusal()?;
-    ensure!(status.code() == Some(1), "{status}: {said}");
-    let todo = format!("run `duramen-restore hydrate --to {}` again", to.display());
-    for part in ["is half restored", "from branch main of s3://", "downloaded", &todo] {
-        ensure!(said.contains(part), "the node does not say {part:?}:\n{said}");
+    let (status, output) = node.start_expecting_refusal()?;
+    ensure!(status.code() == Some(1), "{status}: {output}");
+    let resume = format!("duramen-restore hydrate --to {}", to.display());
+    let restore: serde_json::Value = serde_json::from_slice(&std::fs::read(to.join("restore.json"))?)?;
+    let progress = restore["progress"]
+        .as_str()
+        .filter(|text| !text.is_empty())
+        .context("a restore records its progress")?;
+    for part in ["branch main", "s3://", progress, &resume] {
+        ensure!(output.contains(part), "the node does not say {part:?}:\n{output}");
     }
     let mut after = files(to)?;
     // The lock file records the last process that opened the directory.
     after.insert("LOCK".into(), before.get(Path::new("LOCK")).cloned().unwrap_or_default());
-    ensure!(before.keys().eq(after.keys()) && before == after, "the refused start changed the directory");
+    ensure!(before.keys().eq(after.keys()) && before == after, "the failed start changed the directory");
     Ok(())
 }
 
@@ -152,9 +157,9 @@ fn check_starts(bucket: &Bucket, to: &Path, branch: &str) -> Result<()> {
 }
 
 #[test]
-fn a_killed_hydrate_does_not_start_and_is_finished_by_running_it_again() -> Result<()> {
+fn killed_hydrate_blocks_startup_and_finishes_when_rerun() -> Result<()> {
     let seed: u64 = setting("DURAMEN_TEST_SEED")?.unwrap_or(20_211_121);
-    let kills: u64 = setting("DURAMEN_KILLS")?.unwrap_or(KILLS);
+    let kills: u64 = setting("DURAMEN_KILLS")?.unwrap_or(DEFAULT_KILLS);
     println!("DURAMEN_TEST_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let directory = tempfile::tempdir()?;
@@ -183,16 +188,16 @@ fn a_killed_hydrate_does_not_start_and_is_finished_by_running_it_again() -> Resu
             let ended = process.wait(moment).is_ok();
             let status = process.kill_9()?;
             match left(&to) {
-                Left::Nothing => ensure!(!ended, "it did nothing, and ended with {status}"),
-                Left::Half if ended => {
+                RestoreState::Empty => ensure!(!ended, "it did nothing, and ended with {status}"),
+                RestoreState::Partial if ended => {
                     anyhow::bail!("it gave up halfway with {status}: {}", process.output());
                 }
-                Left::Half => {
+                RestoreState::Partial => {
                     // A directory with all objects that isn't activated yet must not start either, but doesn't count as halfway.
                     half += u64::from((1..objects).contains(&restored(&comparable(&to)?)));
-                    check_refused(&bucket, &to, &branch).with_context(|| branch.clone())?;
+                    check_start_fails(&bucket, &to, &branch).with_context(|| branch.clone())?;
                 }
-                Left::Done => break,
+                RestoreState::Complete => break,
             }
         }
         let found = comparable(&to)?;

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 use duramen_tests::{Authority, Deadline, NodeSettings, SmallDisk, Tool, tool};
 
+use super::fixture::{accelerated_rules, append, records};
 use super::is_optional;
 use super::prometheus::Prometheus;
-use super::scene::{append, hurried, records};
 
 #[test]
-fn certificates_tokens_the_audit_trail_and_expiry_have_alerts_that_fire() -> Result<()> {
+fn certificate_token_audit_and_expiry_alerts_fire() -> Result<()> {
     let (Some(program), Some(disk)) = (tool("prometheus")?, SmallDisk::mount(64 << 20)?) else {
         return Ok(());
     };
@@ -40,7 +40,10 @@ fn certificates_tokens_the_audit_trail_and_expiry_have_alerts_that_fire() -> Res
     std::fs::write(&pair.key, "")?;
     ensure!(std::fs::write(disk.path().join("filler"), vec![0; 64 << 20]).is_err());
 
-    std::fs::write(&rules, hurried().replace("audit_failures_total[15s]", "audit_failures_total[10m]"))?;
+    std::fs::write(
+        &rules,
+        accelerated_rules().replace("audit_failures_total[15s]", "audit_failures_total[10m]"),
+    )?;
     let mut prometheus = Prometheus::start(&program, &[("test", node.admin_url())], &rules)?;
     let (client, mut seen) = (prometheus.client(), BTreeSet::new());
     prometheus.wait_until(Deadline::after_secs(180), || {

@@ -7,7 +7,7 @@ use duramen_types::batch::{BatchBuilder, Limits, MAX_BATCH_BYTES, Options};
 use futures::{StreamExt as _, stream};
 use tokio::runtime::{Builder, Runtime};
 
-use super::{Attacked, PATIENCE};
+use super::{Target, WAIT_TIMEOUT};
 
 const CALLS: usize = 50;
 
@@ -30,21 +30,21 @@ fn large() -> Result<v1::AppendRequest> {
 }
 
 #[test]
-fn followers_at_the_tail_keep_nothing_of_what_they_were_sent() -> Result<()> {
+fn caught_up_tailing_readers_release_their_buffers() -> Result<()> {
     // Serve few readers at once, so that in-flight data is small compared with what all readers could retain.
-    let mut attacked = Attacked::start(|settings| settings.set("listen.readers", "3"))?;
+    let mut target = Target::start(|settings| settings.set("listen.readers", "3"))?;
     let runtime = runtime()?;
     let mut log = runtime
-        .block_on(LogClient::connect(attacked.node.client_url()))?
+        .block_on(LogClient::connect(target.node.client_url()))?
         .max_decoding_message_size(MAX_BATCH_BYTES);
     runtime.block_on(log.append(large()?))?;
-    let before = attacked.peak_memory()?;
+    let before = target.peak_memory()?;
     let read = v1::ReadRequest { stream: "large".to_owned(), follow: true, ..v1::ReadRequest::default() };
     let mut followers = Vec::new();
     for _ in 0..CALLS {
         let mut follower = runtime.block_on(log.read(read.clone()))?.into_inner();
         runtime.block_on(async {
-            while let Some(message) = tokio::time::timeout(PATIENCE, follower.message()).await?? {
+            while let Some(message) = tokio::time::timeout(WAIT_TIMEOUT, follower.message()).await?? {
                 if message.next_offset == 90 {
                     return Ok(());
                 }
@@ -53,36 +53,36 @@ fn followers_at_the_tail_keep_nothing_of_what_they_were_sent() -> Result<()> {
         })?;
         followers.push(follower);
     }
-    let after = attacked.peak_memory()?;
+    let after = target.peak_memory()?;
     ensure!(after < before + 150, "{CALLS} followers took {before} to {after} MiB");
-    attacked.survives(before + 150)
+    target.check_survival(before + 150)
 }
 
 #[test]
-fn sessions_between_appends_keep_nothing_of_them() -> Result<()> {
-    let mut attacked = Attacked::start(|settings| settings)?;
+fn idle_append_sessions_release_their_buffers() -> Result<()> {
+    let mut target = Target::start(|settings| settings)?;
     let runtime = runtime()?;
-    let mut log = runtime.block_on(LogClient::connect(attacked.node.client_url()))?;
+    let mut log = runtime.block_on(LogClient::connect(target.node.client_url()))?;
     let append = large()?;
     // The newest part of the log is always cached in memory, so fill that cache before measuring.
     for _ in 0..CALLS {
         runtime.block_on(log.append(append.clone()))?;
     }
-    let before = attacked.peak_memory()?;
+    let before = target.peak_memory()?;
     let mut sessions = Vec::new();
     for request in 0..CALLS {
         let one = v1::AppendSessionRequest { request: request.try_into()?, append: Some(append.clone()) };
         let requests = stream::iter([one]).chain(stream::pending());
         let mut session = runtime.block_on(log.append_session(requests))?.into_inner();
-        let answer =
-            runtime.block_on(async { tokio::time::timeout(PATIENCE, session.message()).await })??;
+        let response =
+            runtime.block_on(async { tokio::time::timeout(WAIT_TIMEOUT, session.message()).await })??;
         ensure!(matches!(
-            answer.and_then(|answer| answer.outcome),
+            response.and_then(|response| response.outcome),
             Some(v1::append_session_response::Outcome::Ack(_))
         ));
         sessions.push(session);
     }
-    let after = attacked.peak_memory()?;
+    let after = target.peak_memory()?;
     ensure!(after < before + 150, "{CALLS} sessions took {before} to {after} MiB");
-    attacked.survives(before + 150)
+    target.check_survival(before + 150)
 }

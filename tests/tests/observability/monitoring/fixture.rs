@@ -9,13 +9,13 @@ use tempfile::TempDir;
 
 use super::load::agent;
 use super::prometheus::Prometheus;
-use super::{is_of_a_cluster, is_optional, text};
+use super::{is_cluster_query, is_optional, text};
 
 /// How long to wait before checking a condition again.
-const PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Three single-node clusters and their Prometheus.
-pub struct Scene {
+pub struct Fixture {
     /// The node of cluster `faulty`. Its object store requests time out quickly.
     pub faulty: NodeProcess,
     /// The node of cluster `slow`. It waits up to ten minutes for the object store.
@@ -26,13 +26,13 @@ pub struct Scene {
     pub bucket: Bucket,
     pub prometheus: Prometheus,
     /// The alerts that have not been seen firing yet.
-    pub unseen: BTreeSet<String>,
+    pub unfired: BTreeSet<String>,
     pub directory: TempDir,
     _disk: Option<SmallDisk>,
 }
 
-impl Scene {
-    pub fn set(prometheus: &std::path::Path, server: S3Server) -> Result<Self> {
+impl Fixture {
+    pub fn start(prometheus: &std::path::Path, server: S3Server) -> Result<Self> {
         let bucket = std::sync::Arc::new(server).bucket()?;
         let directory = tempfile::tempdir()?;
         let node = |name: &str, store: &str| {
@@ -64,54 +64,54 @@ impl Scene {
         let full = full.transpose()?;
 
         let rules = directory.path().join("hurried.yaml");
-        std::fs::write(&rules, hurried())?;
+        std::fs::write(&rules, accelerated_rules())?;
         let mut targets = vec![("faulty", faulty.admin_url()), ("slow", slow.admin_url())];
         targets.extend(full.iter().map(|full| ("full", full.admin_url())));
         let prometheus = Prometheus::start(prometheus, &targets, &rules)?;
         let names = prometheus.client().alerts()?;
-        let mut unseen: BTreeSet<String> = names
+        let mut unfired: BTreeSet<String> = names
             .iter()
             .filter(|rule| {
-                !rule["query"].as_str().is_some_and(|query| is_of_a_cluster(query) || is_optional(query))
+                !rule["query"].as_str().is_some_and(|query| is_cluster_query(query) || is_optional(query))
             })
             .filter_map(|rule| rule["name"].as_str().map(str::to_owned))
             .collect();
-        ensure!(unseen.len() >= 11, "Prometheus has the alerts {unseen:?}");
+        ensure!(unfired.len() >= 11, "Prometheus has the alerts {unfired:?}");
         // No clock jumps in this test. The rule has a unit test in grafana/alerts/tests.
-        unseen.remove("DuramenLogTimeAhead");
+        unfired.remove("DuramenLogTimeAhead");
         if full.is_none() {
-            unseen.retain(|name| !name.starts_with("DuramenDisk"));
+            unfired.retain(|name| !name.starts_with("DuramenDisk"));
         }
-        Ok(Self { faulty, slow, full, bucket, prometheus, unseen, directory, _disk: disk })
+        Ok(Self { faulty, slow, full, bucket, prometheus, unfired, directory, _disk: disk })
     }
 
     /// Repeats `cause` until each of `alerts` has been seen firing.
-    pub fn fires(
+    pub fn wait_for_alerts(
         &mut self,
         seconds: u64,
         alerts: &[&str],
         mut cause: impl FnMut(&mut Self) -> Result<()>,
     ) -> Result<()> {
         let deadline = Deadline::after_secs(seconds);
-        self.until(deadline, |scene| {
-            cause(scene)?;
-            scene.look()?;
-            let missing: Vec<_> = alerts.iter().filter(|name| scene.unseen.contains(**name)).collect();
+        self.until(deadline, |fixture| {
+            cause(fixture)?;
+            fixture.record_firing_alerts()?;
+            let missing: Vec<_> = alerts.iter().filter(|name| fixture.unfired.contains(**name)).collect();
             if missing.is_empty() { Ok(()) } else { bail!("not seen firing: {missing:?}") }
         })
     }
 
     /// Repeats `cause` until the query returns data.
-    pub fn shows(
+    pub fn wait_for_data(
         &mut self,
         seconds: u64,
         query: &str,
         mut cause: impl FnMut(&mut Self) -> Result<()>,
     ) -> Result<()> {
-        self.until(Deadline::after_secs(seconds), |scene| {
-            cause(scene)?;
-            let found = scene.prometheus.client().query(query)?;
-            if found.is_empty() { bail!("not so: {query}") } else { Ok(()) }
+        self.until(Deadline::after_secs(seconds), |fixture| {
+            cause(fixture)?;
+            let found = fixture.prometheus.client().query(query)?;
+            if found.is_empty() { bail!("no data: {query}") } else { Ok(()) }
         })
     }
 
@@ -126,19 +126,19 @@ impl Scene {
             if deadline.has_passed() {
                 return Err(error.context(format!("not so within {:?}", deadline.allowed())));
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Removes the alerts that are firing now from `unseen`.
-    fn look(&mut self) -> Result<()> {
+    /// Removes the alerts that are firing now from `unfired`.
+    fn record_firing_alerts(&mut self) -> Result<()> {
         for rule in self.prometheus.client().alerts()? {
             ensure!(rule["health"] == "ok" || rule["health"] == "unknown", "{rule:#}");
             for alert in rule["alerts"].as_array().into_iter().flatten() {
                 let said = alert["annotations"].to_string();
                 ensure!(!said.contains("<error") && !said.contains("NaN"), "{said}");
                 if alert["state"] == "firing" {
-                    self.unseen.remove(rule["name"].as_str().context("an alert has a name")?);
+                    self.unfired.remove(rule["name"].as_str().context("an alert has a name")?);
                 }
             }
         }
@@ -148,9 +148,9 @@ impl Scene {
 
 /// Returns the alert rules, adjusted to fire within a test: shorter `for` durations, ranges and ages, and a lower entry count, which would
 /// otherwise take a slow machine minutes to reach.
-pub fn hurried() -> String {
+pub fn accelerated_rules() -> String {
     let mut rules = text("grafana/alerts/duramen.yaml");
-    for (patient, hurried) in [
+    for (patient, accelerated_rules) in [
         ("[5m]", "[15s]"),
         ("[10m]", "[15s]"),
         ("[15m]", "[15s]"),
@@ -165,7 +165,7 @@ pub fn hurried() -> String {
         ("> 10000\n", "> 500\n"),
     ] {
         assert!(rules.contains(patient), "no alert has {patient:?}");
-        rules = rules.replace(patient, hurried);
+        rules = rules.replace(patient, accelerated_rules);
     }
     rules
 }

@@ -15,10 +15,10 @@ use duramen_types::batch::Record;
 use duramen_types::{BranchName, StreamName, SystemClock};
 
 /// The default for `DURAMEN_KILLS`: how often the node is killed.
-const KILLS: u64 = 12;
+const DEFAULT_KILLS: u64 = 12;
 const STREAMS: [&str; 3] = ["orders", "payments", "audit"];
 /// The minimum number of records acknowledged between two kills.
-const PROGRESS: u64 = 300;
+const MIN_ACKS_BETWEEN_KILLS: u64 = 300;
 
 /// Appends numbered records until the node is gone. Returns the exclusive ends of the acknowledged numbers and of the sent numbers.
 async fn append_until_killed(
@@ -72,7 +72,7 @@ async fn read_numbers(client: &Client, stream: &StreamName) -> Result<Vec<u64>> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_killed_under_load_keeps_every_acknowledged_record() -> Result<()> {
+async fn node_killed_under_load_keeps_every_acknowledged_record() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let bucket = Bucket::create()?;
     let settings = NodeSettings::in_directory(directory.path())
@@ -88,7 +88,7 @@ async fn a_node_killed_under_load_keeps_every_acknowledged_record() -> Result<()
     // Per stream: the numbers acknowledged in each run of the node, and the first number for the next run.
     let mut acknowledged: Vec<Vec<std::ops::Range<u64>>> = vec![Vec::new(); STREAMS.len()];
     let mut next = [0u64; STREAMS.len()];
-    for life in 0..setting("DURAMEN_KILLS")?.unwrap_or(KILLS) {
+    for life in 0..setting("DURAMEN_KILLS")?.unwrap_or(DEFAULT_KILLS) {
         let progress = Arc::new(AtomicU64::new(0));
         // A dropped appender keeps sending its pending records. It gets its own runtime, so that it can be stopped before a restarted node
         // reuses the port.
@@ -105,7 +105,7 @@ async fn a_node_killed_under_load_keeps_every_acknowledged_record() -> Result<()
         tokio::task::block_in_place(|| {
             node.process().wait_until(deadline, || {
                 let done = progress.load(Ordering::Relaxed);
-                ensure!(done >= PROGRESS * (life + 1), "{done} records are acknowledged");
+                ensure!(done >= MIN_ACKS_BETWEEN_KILLS * (life + 1), "{done} records are acknowledged");
                 Ok(())
             })
         })?;
