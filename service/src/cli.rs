@@ -29,13 +29,13 @@ Exit codes:
   1  failed
   2  wrong configuration or command line; nothing was started
   3  doctor: the data directory is damaged";
-/// The configuration file that is read where none is named.
+/// The configuration file that is read if none is given.
 const USUAL_FILE: &str = "duramen.toml";
-/// What tells the other programs of a branch.
+/// The variable that selects a branch for the other binaries.
 const BRANCH_VARIABLE: &str = "DURAMEN_BRANCH";
-/// A wrong configuration or command line.
+/// The exit code for an invalid configuration or command line.
 const EXIT_USAGE: u8 = 2;
-/// The doctor found damage.
+/// The exit code if `duramen doctor` finds corruption.
 const EXIT_DAMAGED: u8 = 3;
 
 /// A durable log whose older part hardens into object storage.
@@ -125,12 +125,13 @@ struct ServeArgs {
     validate: bool,
 }
 
-/// Runs the program; the exit code is 0 for success, 2 for a wrong configuration or command line, 1 for a failure.
+/// Runs the binary. The exit code is 0 for success, 1 for a failure, 2 for an invalid configuration or command line, and 3 if `doctor`
+/// finds corruption.
 pub fn run() -> ExitCode {
     telemetry::Build::register(VERSION, telemetry::COMMIT);
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        // The parser repeats a secret that was given as an argument.
+        // Clap's error would echo a secret that was passed as an argument.
         Err(error) if error.use_stderr() && redacted(&error.to_string()) != error.to_string() => {
             eprint!("{}", redacted(&error.to_string()));
             return ExitCode::from(EXIT_USAGE);
@@ -159,7 +160,7 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Prints to standard output; a reader that has closed it has read enough.
+/// Prints to standard output. A closed pipe is not an error, because the reader has read all that it wants.
 fn print(text: &[u8]) -> ExitCode {
     use std::io::Write as _;
     match std::io::stdout().write_all(text) {
@@ -193,12 +194,12 @@ fn serve(args: &ServeArgs) -> ExitCode {
         }
         let config = &loaded.config;
         for loaded in [Certificate::of_listeners(&config.listen), Certificate::of_peers(&config.peers)] {
-            // The files may be for another machine or user.
+            // Only a warning, because the files may be meant for another machine or user.
             loaded.err().iter().for_each(|reason| eprintln!("warning: {reason}"));
         }
         return print(loaded.show().as_bytes());
     }
-    // What SIGHUP reads again: the file may have changed, the rest is what the process was started with.
+    // SIGHUP calls this. Only the file can have changed, because the flags and the environment are fixed at startup.
     let reread = || layers(args, std::env::vars_os()).and_then(|layers| Loaded::from_layers(&layers));
     finish(start(loaded, &reread))
 }
@@ -213,7 +214,7 @@ fn finish(result: anyhow::Result<()>) -> ExitCode {
     }
 }
 
-/// An error and its causes in one line; a cause that was said already is not said again.
+/// Formats an error and its causes on one line, without repeating a cause that the text already contains.
 fn said_once(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain().map(ToString::to_string).filter(|cause| !cause.is_empty()) {
@@ -226,7 +227,7 @@ fn said_once(error: &anyhow::Error) -> String {
     text
 }
 
-/// What the file, the environment and the flags say, weakest first.
+/// Collects the configuration layers: the file, the environment and the flags.
 fn layers(
     args: &ServeArgs,
     environment: impl Iterator<Item = (OsString, OsString)>,
@@ -263,7 +264,7 @@ fn layers(
     ] {
         flags.extend(is_given.then(|| (flag.to_owned(), key.to_owned(), "true".to_owned())));
     }
-    // Names that aren't UTF-8 are none of ours; values that aren't will not parse and are reported.
+    // A name that is not UTF-8 can't be a setting. A value that is not UTF-8 is converted lossily, and reported if it doesn't parse.
     let environment = environment
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())))
         .collect();
@@ -301,7 +302,7 @@ fn start(loaded: Loaded, reread: &dyn Fn() -> Result<Loaded, Problems>) -> anyho
     match ended? {
         Ending::Stopped => Ok(()),
         Ending::Restart => {
-            // The same process id and arguments, so it needs no supervisor. Like a crash, it drops the sockets and the lock.
+            // `exec` keeps the process id and arguments, so no supervisor is needed. Like a crash, it releases the sockets and the lock.
             let mut arguments = std::env::args_os();
             let name = arguments.next().unwrap_or_default();
             let binary = std::env::current_exe().context("this binary can't be found: restart the node")?;
@@ -311,14 +312,14 @@ fn start(loaded: Loaded, reread: &dyn Fn() -> Result<Loaded, Problems>) -> anyho
     }
 }
 
-/// Why a node ended without an error.
+/// Why a node exited without an error.
 enum Ending {
     Stopped,
-    /// It has found its files corrupt, and rejoins its cluster when it starts again.
+    /// The node has found its files corrupt, and will rejoin its cluster after a restart.
     Restart,
 }
 
-/// Names the variables that somebody may have meant as settings.
+/// Logs the ignored environment variables that may have been meant as settings.
 fn warn_of_unread(loaded: &Loaded) {
     for unread in &loaded.unread {
         let (variable, instead) = (&unread.name, unread.instead());
@@ -326,7 +327,7 @@ fn warn_of_unread(loaded: &Loaded) {
     }
 }
 
-/// Says where the data is, if a variable that nobody reads was to say so and nothing else did.
+/// Logs the actual data directory if it is the default and an ignored variable was probably meant to set it.
 fn tell_where_data_is(loaded: &Loaded) {
     let Some(unread) = loaded.unread.iter().find(|unread| unread.is_for_data()) else { return };
     if *loaded.source("node.data") == Source::Default {
@@ -341,7 +342,8 @@ fn tell_where_data_is(loaded: &Loaded) {
     }
 }
 
-/// Runs a node until SIGTERM or SIGINT, reloading its configuration on SIGHUP; a second signal ends it at once, as a crash would.
+/// Runs a node until SIGTERM or SIGINT, and reloads its configuration on SIGHUP. A second signal during shutdown makes it exit immediately,
+/// like a crash.
 async fn run_node(
     loaded: Loaded,
     level: LogLevel,
@@ -358,7 +360,7 @@ async fn run_node(
     let mut terminate = signal(SignalKind::terminate()).context("the handler of SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("the handler of SIGINT")?;
     let mut hang_up = signal(SignalKind::hangup()).context("the handler of SIGHUP")?;
-    // The ports come first: a second node on them fails before it touches anything.
+    // Bind the ports first, so that a second node with the same ports fails before it touches any files.
     let listeners = Listeners::bind(&config.listen).await?;
     let startup = StartupStatus::default();
     let node = tokio::select! {
@@ -411,7 +413,7 @@ async fn run_node(
         _ = interrupt.recv() => {}
         error = serving.failed() => return Err(error).context("the task of a port has failed"),
         error = first_panic(&mut reporters) => return Err(error).context("a background task has failed"),
-        // Nothing more can be promised: recovery after a restart finds out what the disk holds.
+        // The node can no longer keep its guarantees. Recovery after a restart determines what the disk holds.
         failure = node.failed() => {
             anyhow::ensure!(node.rejoins_after_restart(), "{failure}");
             tracing::error!(%failure, "restarting");

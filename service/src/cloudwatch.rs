@@ -1,4 +1,4 @@
-//! Tells CloudWatch the node's metrics, by lines on standard output.
+//! Reports the node's metrics to CloudWatch as lines on standard output.
 
 use std::io::{self, Write as _};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
@@ -10,17 +10,17 @@ use crate::Node;
 use crate::config::Config;
 use crate::telemetry::EmfLines;
 
-/// Lines that wait for somebody to read standard output.
+/// The most lines that are queued while standard output is blocked.
 const WAITING: usize = 4;
 
-/// Writes a line each `cloudwatch.interval`, for ever; ends at once without `cloudwatch.emf`, and when standard output
-/// can't be written any more, which is logged.
+/// Writes one line every `cloudwatch.interval`. It returns immediately if `cloudwatch.emf` is off, and logs an error and returns if
+/// standard output becomes unwritable.
 pub async fn report(node: Node, config: &Config) {
     if !config.cloudwatch.emf {
         return;
     }
     let (lines, waiting) = sync_channel(WAITING);
-    // A thread that nobody waits for: output that isn't read holds up neither a request nor the end of the process.
+    // The thread is detached, so a blocked standard output delays neither requests nor the exit of the process.
     let writer = std::thread::Builder::new().name("cloudwatch".to_owned()).spawn(move || write(waiting));
     if let Err(error) = writer {
         tracing::error!(%error, "CloudWatch gets no metrics: there is no thread to write them");
@@ -29,7 +29,7 @@ pub async fn report(node: Node, config: &Config) {
     let mut emf = EmfLines::new(config.cloudwatch.clone(), config.node.id);
     let mut interval = tokio::time::interval(config.cloudwatch.interval);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // A line is about the interval before it.
+    // Skip the immediate first tick, because each line covers the preceding interval.
     interval.tick().await;
     loop {
         interval.tick().await;
@@ -43,7 +43,7 @@ pub async fn report(node: Node, config: &Config) {
     }
 }
 
-/// Whether there is somebody to send the next line to.
+/// Queues a line, or drops it if the queue is full. Returns `false` if the writer thread has exited.
 fn sent(lines: &SyncSender<String>, line: String) -> bool {
     match lines.try_send(line) {
         Ok(()) => true,
@@ -57,7 +57,7 @@ fn sent(lines: &SyncSender<String>, line: String) -> bool {
 
 fn write(lines: Receiver<String>) {
     for line in lines {
-        // One write for a whole line, so that lines of the log can't come in between where both go to one pipe or file.
+        // Write the whole line at once, so that the server log can't interleave with it if both share a pipe or file.
         let mut output = io::stdout().lock();
         if let Err(error) = output.write_all(line.as_bytes()).and_then(|()| output.flush()) {
             tracing::error!(%error, "CloudWatch gets no metrics any more: standard output can't be written");

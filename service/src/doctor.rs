@@ -1,5 +1,5 @@
-//! `duramen doctor`: what a stopped node's data directory holds, up to where each shard is good, what is damaged, and
-//! what to do. Changes nothing.
+//! `duramen doctor`: inspects the data directory of a stopped node without changing it. It reports the contents, how far each shard is
+//! intact, any corruption, and what to do.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -35,11 +35,11 @@ struct Diagnosis {
     node: Option<u64>,
     cluster: Option<String>,
     branch: Option<String>,
-    /// Where a restore took it from; `None` for a directory that a node made.
+    /// The source of the restore that created the directory. `None` if a node created it.
     restored: Option<RestoredFrom>,
     segments: Vec<Segment>,
     shards: Vec<ShardFound>,
-    /// What an unclean stop left behind the last synced frame; nothing acknowledged.
+    /// Describes the tail that an unclean shutdown left after the last fsynced frame. It contains no acknowledged data.
     unsynced_end: Option<String>,
     damage: Vec<Damage>,
     advice: Vec<String>,
@@ -49,13 +49,13 @@ struct Diagnosis {
 struct RestoredFrom {
     archive: String,
     parent: String,
-    /// The instant, RFC 3339.
+    /// The restored point in time, in RFC 3339.
     at: String,
     branch: String,
     started: String,
     /// Whether the restore has finished, so that a node can start.
     activated: bool,
-    /// How far the restore is, in its own words.
+    /// The progress text that the restore recorded.
     progress: String,
 }
 
@@ -88,9 +88,9 @@ const MEMBER_ADVICE: &str = "keep these files, and start the node: a cluster mem
      rejoins by itself once the other nodes have committed without it. If a majority of the disks is lost or corrupt, run \
      `duramen-restore salvage`";
 
-/// Examines the directory; gives what is to be printed, and whether a node can start on it.
+/// Inspects the directory. Returns the report to print, and whether a node can start on the directory.
 pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
-    // Opening makes what is missing; here only a directory that is one already is opened.
+    // Opening a data directory creates missing parts, so first check that this already is one.
     anyhow::ensure!(
         ["node.json", "restore.json", "wal"].iter().any(|name| args.data.join(name).exists()),
         "{} is no node's data directory, it has neither node.json nor restore.json nor wal: name the one \
@@ -140,10 +140,10 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
     }
     let mut shards = Vec::new();
     let mut bad_checkpoints = Vec::new();
-    // What the log has lost, as far as others than the log tell.
+    // WAL entries that are missing according to other files.
     let mut lost = Vec::new();
     let noted = node.as_ref().map_or_else(Vec::new, |node| archived_ends(&directory.archived(), node));
-    // Behind damage the end of the log is not known.
+    // If the WAL is corrupt, its true end is unknown.
     let end_is_known = report.damage.is_empty();
     for shard in shards_of(&report, node.as_ref()) {
         let log = report.shards.get(&shard).cloned().unwrap_or_default();
@@ -152,14 +152,14 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
         let (checkpoint_end, checkpoint_problem) =
             match Checkpoint::load(&*disk, &directory.checkpoint(), shard) {
                 Ok(checkpoint) => {
-                    // One that ends before the log begins is made anew at the start, from the archive.
+                    // A checkpoint that ends before the WAL begins is not a problem, because startup rebuilds it from the archive.
                     let ahead =
                         checkpoint.as_ref().filter(|found| end_is_known && found.state.end() > log.end);
                     if let Some(found) = ahead
                         && let Err(error) = check_recoverable(&found.state, log.purged, log.last)
                     {
                         lost.push(Damage { file, offset: 0, problem: error.to_string() });
-                        // It is said already.
+                        // The loss is already reported, so skip the archive check below.
                         archived = Index::ZERO;
                     }
                     (checkpoint.map(|checkpoint| checkpoint.state.end()), None)
@@ -208,7 +208,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
     if let Some(restore) = note.filter(|_| !activated) {
         let unfinished =
             format!("a restore of branch {} has not finished ({})", restore.branch, restore.progress);
-        // The progress of a salvage names its command.
+        // The progress text of a salvage already names its command.
         let is_salvage = !restore.details["salvage"].is_null();
         let command = if is_salvage { "" } else { ": run `duramen-restore hydrate` again, and it resumes" };
         advice.push(unfinished + command);
@@ -296,13 +296,13 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
     Ok((text, sound))
 }
 
-/// The shards that the log knows, and those that the node has, in order.
+/// The shards that occur in the WAL or that the node's description implies, sorted.
 fn shards_of(report: &duramen_wal::Report, node: Option<&NodeDescription>) -> BTreeSet<ShardId> {
     let has = node.map_or(0..0, |node| 0..node.shards.saturating_add(1)).map(ShardId::new);
     report.shards.keys().copied().chain(has).collect()
 }
 
-/// Index files that can't be read, and why. A node starts with them, and fails to read what they cover.
+/// The unreadable index files, each with the reason. A node starts despite them, but can't read the ranges that they cover.
 fn damaged_index_files(disk: &dyn Disk, directory: &Path) -> anyhow::Result<Vec<(PathBuf, String)>> {
     let mut damaged = Vec::new();
     if !directory.is_dir() {

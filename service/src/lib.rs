@@ -15,7 +15,7 @@ pub use duramen_server::{listener as server, profile};
 
 /// A node's logs, metrics and traces.
 pub mod telemetry {
-    // Takes the place of the library's constant, which doesn't know the checkout's commit.
+    // Shadows the telemetry library's constant, which doesn't have the commit of this checkout.
     pub use duramen_build_info::COMMIT;
     pub use duramen_telemetry::*;
 }

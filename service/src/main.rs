@@ -1,4 +1,4 @@
-//! The `duramen` program.
+//! The `duramen` binary.
 
 #[global_allocator]
 static ALLOCATOR: duramen::profile::Allocator = duramen::profile::Allocator;

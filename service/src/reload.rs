@@ -1,4 +1,4 @@
-//! What SIGHUP does: the configuration is read again, and what can change while the node runs is changed.
+//! Reloads the configuration on SIGHUP, and applies the settings that can change at run time.
 
 use crate::Node;
 use crate::config::{Loaded, Problems};
@@ -10,20 +10,20 @@ const RELOADABLE: [&str; 3] = ["limits.", "telemetry.log_level", "archive.snapsh
 /// Applies new configurations to a running node.
 #[derive(Debug)]
 pub struct Reload {
-    /// What the node runs with.
+    /// The configuration in effect.
     running: Loaded,
     node: Node,
     level: LogLevel,
 }
 
 impl Reload {
-    /// For a node that was started with `running`.
+    /// Creates the reloader for a node that was started with `running`.
     pub fn new(running: Loaded, node: Node, level: LogLevel) -> Self {
         Self { running, node, level }
     }
 
-    /// Changes the log level, limits and schedules to those of `newer`, and logs what else differs and waits for a restart.
-    /// With mistakes in it nothing is changed.
+    /// Applies the log level, limits and snapshot schedule of `newer`, and logs the other changed settings, which need a restart. An
+    /// invalid configuration changes nothing.
     pub fn apply(&mut self, newer: Result<Loaded, Problems>) {
         let is_taken = self.take(newer);
         self.node.reload(is_taken.then_some(&self.running.config));

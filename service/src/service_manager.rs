@@ -1,6 +1,6 @@
-//! Telling a service manager such as systemd how the node is: ready, reloading, stopping, and that it is alive.
+//! Notifies a service manager such as systemd that the node is ready, reloading, stopping or still alive.
 //!
-//! Where none has started the process (`NOTIFY_SOCKET` is not set), nothing happens.
+//! The functions do nothing if no service manager started the process, that is, if `NOTIFY_SOCKET` is not set.
 
 use std::time::Duration;
 
@@ -9,30 +9,30 @@ use sd_notify::NotifyState;
 use crate::Node;
 use crate::status::{Check, Condition};
 
-/// How many reports fit into the time after which the service manager gives a silent node up.
+/// How many keep-alive notifications are sent per watchdog timeout.
 const REPORTS: u32 = 3;
 
-/// The node takes requests.
+/// Reports that the node is accepting requests.
 pub fn ready() {
     tell(&[NotifyState::Ready, NotifyState::Status("serving")]);
 }
 
-/// The configuration is being read again; [`ready`] ends it.
+/// Reports that the configuration is being reloaded. Call [`ready`] afterwards.
 pub fn reloading() {
     let mut states = vec![NotifyState::Reloading];
     states.extend(NotifyState::monotonic_usec_now());
     tell(&states);
 }
 
-/// The node is ending, in order.
+/// Reports that a graceful shutdown has begun.
 pub fn stopping() {
     tell(&[NotifyState::Stopping, NotifyState::Status("archiving what is not archived yet")]);
 }
 
-/// Reports that the node is alive for as long as none of its checks is unhealthy, if the service manager asks for it.
+/// Sends watchdog keep-alives, if the service manager asks for them, unless an unhealthy check could be fixed by a restart.
 ///
-/// A node that can't write to its data directory, or that is alone and has lost a shard's leader, is restarted by the service
-/// manager; one that is degraded goes on. So does one of a cluster that has no majority: only the other nodes can mend that.
+/// The service manager therefore restarts a node that can't write to its data directory, and a single node that has lost a shard's leader.
+/// A degraded node keeps running. So does a cluster member without a quorum, because only the other nodes can fix that.
 pub async fn watchdog(node: Node) {
     let Some(limit) = sd_notify::watchdog_enabled() else { return };
     let mut interval = tokio::time::interval((limit / REPORTS).max(Duration::from_millis(1)));
@@ -57,7 +57,7 @@ fn tell(states: &[NotifyState<'_>]) {
     }
 }
 
-/// What is wrong that a restart may mend.
+/// The details of the unhealthy checks that a restart may fix.
 fn mended_by_a_restart(checks: &[Check], has_others: bool) -> Vec<&str> {
     let depends_on_peers =
         |check: &Check| check.name == "membership" || (has_others && check.name == "shards");

@@ -1,6 +1,6 @@
-//! What an append and a read take from the allocator: a copy too many, or an allocation for each record, is seen here.
+//! Bounds the allocations of appends and reads, to catch an extra copy or a per-record allocation.
 //!
-//! A process of its own, with one test, because it counts every allocation of the process.
+//! This is a separate test binary with a single test, because it counts every allocation in the process.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 #![expect(unsafe_code, reason = "a global allocator that counts cannot be written without")]
@@ -54,7 +54,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// What happened since the last look: allocations, and their bytes.
+/// The number of allocations and the allocated bytes, averaged per operation.
 #[derive(Debug, Clone, Copy)]
 struct Taken {
     calls: f64,
@@ -85,7 +85,7 @@ async fn append(node: &Node, stream: &StreamRef, batch: Bytes) {
     node.append_and_wait(request).await.unwrap();
 }
 
-/// Reads a stream to its tail; gives the bytes of its batches.
+/// Reads a stream to its tail, and returns the total size of its batches.
 async fn read(node: &Node, stream: &StreamRef) -> u64 {
     let request = ReadRequest {
         stream: stream.clone(),
@@ -104,8 +104,7 @@ async fn read(node: &Node, stream: &StreamRef) -> u64 {
     bytes
 }
 
-/// The numbers are bounds, with some room above what was measured (in brackets) for what the node does besides. Lower
-/// them when something gets better.
+/// The bounds leave some headroom above the measured values (in brackets) for the node's background work. Lower them after an improvement.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn appends_and_reads_take_no_more_from_the_allocator_than_they_need() {
     let directory = tempfile::tempdir().unwrap();
@@ -150,7 +149,7 @@ async fn appends_and_reads_take_no_more_from_the_allocator_than_they_need() {
     let reads = taken(before, LARGE + 1);
     let read_copies = taken(before, bytes * (LARGE + 1));
 
-    // As HTTP and gRPC take them from a client that makes no batches.
+    // Plain records, as HTTP and gRPC receive them from a client that doesn't encode batches.
     let plain = stream("plain");
     node.create_stream(&plain, StreamConfig::default()).await.unwrap();
     let value = Bytes::from(vec![b'x'; 1024]);
@@ -168,17 +167,17 @@ async fn appends_and_reads_take_no_more_from_the_allocator_than_they_need() {
     println!("an append of {RECORDS} records: {batches:.1?}; for each byte {:.2}", copies.bytes);
     println!("the same as plain records: {encoded:.1?}; for each byte {:.2}", encoded_copies.bytes);
     println!("a read of a batch of {RECORDS} records: {reads:.1?}; for each byte {:.2}", read_copies.bytes);
-    // [54, 12 KiB]: the session, the sequencer, consensus, the log's queue, the index, the answer.
+    // [54, 12 KiB]: the session, the sequencer, Raft, the WAL's queue, the index and the acknowledgement.
     assert!(single.calls < 75.0 && single.bytes < 20_000.0, "an append of one record: {single:?}");
-    // [59]: the same for a thousand records, so none of them is for a record.
+    // [59]: about the same for a thousand records, so there is no per-record allocation.
     assert!(batches.calls < 75.0, "an append of {RECORDS} records: {batches:?}");
-    // [1.01]: the batch is copied once, into its entry; the log's own buffer is used again.
+    // [1.01]: the batch is copied once, into its entry. The WAL reuses its own buffer.
     assert!(copies.bytes < 1.25, "an append allocates {:.2} bytes for each of its own", copies.bytes);
-    // [74, 3.3]: the batch grows as records come, and is copied into its entry.
+    // [74, 3.3]: the batch grows as records are added, and is then copied into its entry.
     assert!(encoded.calls < 110.0 && encoded_copies.bytes < 4.0, "{RECORDS} plain records: {encoded:?}");
     // [6]
     assert!(reads.calls < 12.0, "a read of {RECORDS} records: {reads:?}");
-    // [0.98]: the newest entries are in memory; the batch is copied once, to get its offset.
+    // [0.98]: the newest entries are in memory, and the batch is copied once to set its base offset.
     assert!(
         read_copies.bytes < 1.25,
         "a read allocates {:.2} bytes for each that it gives",

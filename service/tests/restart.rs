@@ -1,4 +1,4 @@
-//! What a restart reads: it must not grow with what is on the disk.
+//! The bytes that a restart reads must not grow with the amount of data on disk.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -18,7 +18,7 @@ use duramen_wal::{Disk, DiskFile, File, LockGuard, RealDisk};
 
 const MIB: u64 = 1 << 20;
 
-/// The real disk, and how many bytes were read from it.
+/// The real disk, with a count of the bytes read from it.
 #[derive(Debug, Clone, Default)]
 struct Counting(Arc<AtomicU64>);
 
@@ -106,7 +106,7 @@ impl DiskFile for CountingFile {
     }
 }
 
-/// Starts a node; gives it and what its start read.
+/// Starts a node, and returns it with the number of bytes that its startup read.
 async fn start(config: &Config) -> (Node, u64) {
     let disk = Counting::default();
     let environment = Environment { disk: Arc::new(disk.clone()), ..Environment::machine() };

@@ -4,21 +4,21 @@ use chrono::{DateTime, Utc};
 use croner::parser::{CronParser, Seconds};
 use duramen_types::HybridTime;
 
-/// When something is to happen, again and again.
+/// A recurring schedule.
 #[derive(Debug, Clone)]
 pub struct Cron(croner::Cron);
 
 impl Cron {
-    /// `None` where the text is no such expression: second, minute, hour, day, month, weekday, and perhaps a year. A day has to
-    /// fit both the day of the month and the weekday.
+    /// Parses an expression with the fields second, minute, hour, day, month, weekday and an optional year, or returns `None` if it is
+    /// invalid. A date must match both the day of the month and the weekday.
     pub fn parse(text: &str) -> Option<Self> {
         let parser = CronParser::builder().seconds(Seconds::Required).dom_and_dow(true).build();
         parser.parse(text).ok().map(Self)
     }
 
-    /// The first time after `time`, if there is one.
+    /// The first occurrence after `time`, if there is one.
     pub fn next_after(&self, time: HybridTime) -> Option<HybridTime> {
-        // Whole seconds: the library keeps a fraction in what it finds.
+        // Truncate to whole seconds, because the library would carry the fraction over into its result.
         let time = DateTime::<Utc>::from_timestamp(i64::try_from(time.as_micros() / 1_000_000).ok()?, 0)?;
         let next = self.0.find_next_occurrence(&time, false).ok()?;
         u64::try_from(next.timestamp_micros()).ok().map(HybridTime::from_micros)

@@ -1,7 +1,8 @@
-//! A node's configuration: `duramen.toml`, then the environment (`DURAMEN_SECTION__KEY`), then flags; the last wins.
+//! A node's configuration. It is read from `duramen.toml`, the environment (`DURAMEN_SECTION__KEY`) and flags, in increasing order of
+//! precedence.
 //!
-//! Every setting is declared once, in `sections.rs`, with its type, default, range and documentation. From that
-//! one list come the loader, the checks, `duramen --validate` and `docs/CONFIGURATION.md`.
+//! Every setting is declared once, in `sections.rs`, with its type, default, range and documentation. The loader, the validation, `duramen
+//! --validate` and `docs/CONFIGURATION.md` are all derived from those declarations.
 
 mod address;
 mod compat;
@@ -39,14 +40,14 @@ use section::Setting;
 
 macro_rules! config {
     ($($field:ident: $type:ident),+) => {
-        /// Everything that can be set of a node; `Config::default()` is what a node without any configuration has.
+        /// All settings of a node. `Config::default()` is the configuration of a node that sets none of them.
         #[derive(Debug, Clone, Default, PartialEq)]
         pub struct Config {
             $(pub $field: $type,)+
         }
 
         impl Config {
-            /// All settings in place, in the order in which they are declared.
+            /// Mutable views of all settings, in declaration order.
             fn settings(&mut self) -> Vec<Setting<'_>> {
                 let mut all = Vec::new();
                 $(all.extend(self.$field.settings());)+
@@ -76,7 +77,7 @@ config! {
 }
 
 impl Config {
-    /// Each setting with its value, for people.
+    /// Each setting's key and its value as display text, with credentials redacted.
     pub fn values(&self) -> BTreeMap<&'static str, Option<String>> {
         let value = |setting: &Setting<'_>| (setting.key, setting.value.show().as_deref().map(redacted));
         self.without_logins().settings().iter().map(value).collect()
@@ -91,7 +92,7 @@ impl Config {
         config
     }
 
-    /// Rejects an append rate limit so low that a throttled session would time out and send everything again.
+    /// Rejects an append rate limit so low that a throttled session would time out and resend all of its appends.
     pub fn check_append_rate(&self, rate: ByteSize) -> Result<(), String> {
         let lowest = ByteSize(self.log.batch_limit.as_u64() / 5);
         if rate >= lowest {
@@ -102,12 +103,12 @@ impl Config {
         ))
     }
 
-    /// Whether others may join the node, or it is to join them.
+    /// Whether the node joins a cluster or allows other nodes to join it.
     pub fn is_for_cluster(&self) -> bool {
         self.cluster.join.is_some() || self.listen.peers.is_some()
     }
 
-    /// Where the node listens for the others of its cluster, if it has any.
+    /// The address on which the node listens for peers, if it is part of a cluster.
     pub fn peers_address(&self) -> SocketAddr {
         let set = self.listen.peers.as_deref().and_then(|address| address.trim().parse().ok());
         set.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 7701)))
@@ -115,7 +116,7 @@ impl Config {
 }
 
 impl Loaded {
-    /// The keys of the settings of which `other` has another value, in the order in which they are declared.
+    /// The keys of the settings that have a different value in `other`, in declaration order.
     pub fn differences(&self, other: &Self) -> Vec<&'static str> {
         let (mut one, mut other) = (self.config.clone(), other.config.clone());
         let pairs = one.settings().into_iter().zip(other.settings());
@@ -123,7 +124,7 @@ impl Loaded {
         differing.map(|(setting, _)| setting.key).collect()
     }
 
-    /// The effective configuration as a `duramen.toml`, each line with where its value came from, and the memory that it permits.
+    /// Renders the effective configuration as a `duramen.toml`, with the source of each value and the memory that the settings permit.
     pub fn show(&self) -> String {
         let mut config = self.config.without_logins();
         let mut lines = Vec::new();
@@ -152,7 +153,7 @@ impl Loaded {
     }
 }
 
-/// A key's section and name.
+/// Splits a key into its section and name.
 fn split(key: &str) -> (&str, &str) {
     key.split_once('.').unwrap_or((key, ""))
 }

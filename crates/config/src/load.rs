@@ -1,4 +1,4 @@
-//! Reading the layers, remembering where each value came from, and collecting every mistake.
+//! Loads the configuration layers, tracks the source of each value, and collects every error.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,14 +13,14 @@ use super::validate::validate;
 
 pub(super) const PREFIX: &str = "DURAMEN_";
 
-/// What a configuration is made of, weakest first.
+/// The inputs of a configuration, in increasing order of precedence.
 #[derive(Debug, Clone, Default)]
 pub struct Layers {
     /// The file's path and its text.
     pub file: Option<(PathBuf, String)>,
-    /// Environment variables; those that don't look like `DURAMEN_SECTION__KEY` are passed over.
+    /// Environment variables. Those that don't look like `DURAMEN_SECTION__KEY` are ignored.
     pub environment: Vec<(String, String)>,
-    /// From the command line: the flag, the setting's key, its value.
+    /// Command-line overrides, each as the flag, the setting's key and the value.
     pub flags: Vec<(String, String, String)>,
 }
 
@@ -28,7 +28,7 @@ pub struct Layers {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
     Default,
-    /// A line of the file, from 1.
+    /// A file and a 1-based line number.
     File(PathBuf, usize),
     Environment(String),
     Flag(String),
@@ -45,11 +45,11 @@ impl fmt::Display for Source {
     }
 }
 
-/// One mistake: where it is, which setting it is about, and what to do.
+/// One configuration error: its location, the setting that it concerns, and how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
     pub at: Source,
-    /// Empty where no setting could be made out.
+    /// Empty if the error can't be attributed to a setting.
     pub key: String,
     pub message: String,
 }
@@ -63,7 +63,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// All mistakes of a configuration, by place; at least one.
+/// All errors in a configuration, sorted by location. Never empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problems(pub Vec<Problem>);
 
@@ -79,11 +79,11 @@ impl fmt::Display for Problems {
     }
 }
 
-/// A configuration without mistakes, and where its values came from.
+/// A valid configuration and the source of each value.
 #[derive(Debug, Clone)]
 pub struct Loaded {
     pub config: Config,
-    /// Variables that look like settings and are none, by name.
+    /// Environment variables that look like settings but are ignored, sorted by name.
     pub unread: Vec<Unread>,
     sources: BTreeMap<String, Source>,
 }
@@ -94,7 +94,7 @@ impl Loaded {
         self.sources.get(key).unwrap_or(&Source::Default)
     }
 
-    /// Puts the layers together and checks the result; reports all mistakes of all layers at once.
+    /// Merges the layers and validates the result. Reports the errors of all layers at once.
     pub fn from_layers(layers: &Layers) -> Result<Self, Problems> {
         let mut loading =
             Loading { config: Config::default(), sources: BTreeMap::new(), problems: Vec::new() };
@@ -103,7 +103,7 @@ impl Loaded {
         }
         let (short, long): (Vec<_>, Vec<_>) =
             layers.environment.iter().partition(|(name, _)| SHORT_VARIABLES.iter().any(|(of, _)| of == name));
-        // The name that is made like all others is the stronger one.
+        // Apply the aliases first, so that the full `DURAMEN_SECTION__KEY` name takes precedence.
         for (name, value) in short.into_iter().chain(long) {
             match key_of_variable(name) {
                 Some(key) => loading.set(Source::Environment(name.clone()), &key, value),
@@ -119,11 +119,14 @@ impl Loaded {
     }
 }
 
-/// What the other programs call by a shorter name. Their `DURAMEN_BRANCH` is none of a node's settings: after a restore it names
-/// what the next restore begins at, and a node that is told of a branch refuses a directory of another one.
+/// Short variable names that the other binaries use, each with the key of its setting.
+///
+/// `DURAMEN_BRANCH` is deliberately absent. After a restore it names the source branch of the next restore, and a node that is configured
+/// with a branch rejects a data directory that belongs to another branch.
 const SHORT_VARIABLES: [(&str, &str); 1] = [("DURAMEN_ARCHIVE", "archive.url")];
 
-/// `DURAMEN_WAL__SEGMENT_SIZE` is `wal.segment_size`; but for one, variables without a double underscore are no settings.
+/// Maps a variable to its setting's key: `DURAMEN_WAL__SEGMENT_SIZE` is `wal.segment_size`. Apart from the aliases, a variable without a
+/// double underscore is not a setting.
 fn key_of_variable(name: &str) -> Option<String> {
     if let Some((_, key)) = SHORT_VARIABLES.iter().find(|(short, _)| *short == name) {
         return Some((*key).to_owned());
@@ -143,8 +146,8 @@ impl Loading {
         self.problems.push(Problem { at, key: key.to_owned(), message: message.into() });
     }
 
-    /// Reports a variable that would be a setting with another underscore: a node must not start without what somebody
-    /// meant to set.
+    /// Reports a variable that would name a setting if it had a second underscore. The node must not start while ignoring a value that the
+    /// operator meant to set.
     fn almost_a_setting(&mut self, name: &str) {
         let Some(rest) = name.strip_prefix(PREFIX) else { return };
         let meant = self.config.settings().into_iter().find_map(|setting| {
@@ -157,7 +160,7 @@ impl Loading {
         }
     }
 
-    /// Takes a value given as text.
+    /// Sets a setting from its text form.
     fn set(&mut self, at: Source, key: &str, text: &str) {
         match self.config.settings().into_iter().find(|setting| setting.key == key) {
             None => {
@@ -180,7 +183,7 @@ impl Loading {
         let mut broken = Vec::new();
         for error in errors {
             let source = at(error.span().map_or(0, |span| span.start));
-            // One mistake often throws the parser off for the rest of its line.
+            // One syntax error often causes further errors on the same line. Report only the first.
             if !broken.contains(&source) {
                 self.report(source, "", error.message());
                 let position = error.span().map_or(0, |span| span.start);
@@ -189,7 +192,7 @@ impl Loading {
                 );
             }
         }
-        // What the parser made of lines that it could not understand is no second mistake.
+        // Skip the lines with syntax errors, so that whatever the parser recovered from them is not reported as a second error.
         for (section, value) in table.get_ref() {
             let name = section.get_ref().as_ref();
             let source = at(section.span().start);
@@ -218,7 +221,7 @@ impl Loading {
         }
     }
 
-    /// Takes a value of the file, which must have the setting's TOML type.
+    /// Sets a setting from a value in the file, which must have the setting's TOML type.
     fn entry(&mut self, at: Source, key: &str, value: &Spanned<DeValue<'_>>) {
         let value = value.get_ref();
         let text = match value {
@@ -240,7 +243,7 @@ impl Loading {
     }
 
     fn finish(mut self) -> Result<Loaded, Problems> {
-        // A program that was written for one node loses no guarantee.
+        // Clusters default to `quorum`, so that an application written for a single node keeps its guarantees.
         if self.config.is_for_cluster() && !self.sources.contains_key("log.default_acknowledgement") {
             self.config.log.default_acknowledgement = duramen_types::Acknowledgement::Quorum;
         }
@@ -257,7 +260,7 @@ impl Loading {
     }
 }
 
-/// The lines, from 1, that a broken one takes the sense from: itself, and where it was to begin a section, those up to the next.
+/// The 1-based lines that a syntax error on line `broken` invalidates: that line and, if it is a section header, the rest of its section.
 fn spoiled(text: &str, broken: usize) -> impl Iterator<Item = usize> {
     let is_header = |line: &str| line.trim_start().starts_with('[');
     let from_it = || text.lines().skip(broken.saturating_sub(1));
@@ -278,7 +281,7 @@ fn known_section(name: &str) -> bool {
     section_names().contains(&name)
 }
 
-/// What is planned and can't be configured yet: naming it must not look like having it.
+/// The error message for a key that names a planned feature. Setting such a key must not appear to enable the feature.
 fn unavailable(key: &str) -> Option<String> {
     if key.starts_with("archive.") && key.contains("expir") {
         return Some("expiry is no setting of a node: `duramen-archiver expire` does it".to_owned());
@@ -313,7 +316,7 @@ fn unknown(key: &str, config: &mut Config) -> String {
     }
 }
 
-/// Whether two names differ in how they are put together only, or in at most two letters.
+/// Whether two names differ only in case and separators, or in a run of at most two letters.
 pub(super) fn alike(known: &str, given: &str) -> bool {
     let plain =
         |name: &str| name.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_lowercase();
@@ -324,7 +327,7 @@ pub(super) fn alike(known: &str, given: &str) -> bool {
     longest.saturating_sub(shared_start + shared_end) <= 2 && shared_start + shared_end > 2
 }
 
-/// Byte positions as lines, from 1.
+/// Maps byte offsets to 1-based line numbers.
 struct Lines(Vec<usize>);
 
 impl Lines {

@@ -1,14 +1,14 @@
-//! The most memory that the settings permit, added up.
+//! Adds up the maximum memory that the settings permit.
 
 use std::fmt::Write as _;
 
 use super::Config;
 
-/// What a read holds of the log at most, unless its batches are larger.
+/// The most bytes of records that one read holds in memory, unless its batches are larger.
 const READ: u64 = 4 << 20;
 const MIB: u64 = 1 << 20;
 
-/// The parts as comments of a `duramen.toml`, with their sum.
+/// Renders the total and its parts as TOML comments.
 pub(super) fn memory(config: &Config) -> String {
     let readers = u64::try_from(config.listen.readers).unwrap_or(u64::MAX).saturating_mul(READ);
     let uploads = u64::try_from(config.archive.uploads).unwrap_or(u64::MAX);

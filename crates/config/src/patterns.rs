@@ -2,12 +2,12 @@
 
 use duramen_types::{CursorName, StreamName, TenantName};
 
-/// Patterns of cursors: `tenant/stream/cursor`, several with commas between them, where `*` stands for any characters.
+/// Comma-separated cursor patterns of the form `tenant/stream/cursor`, in which `*` matches any characters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Patterns(Vec<[String; 3]>);
 
 impl Patterns {
-    /// The patterns, or what is wrong with them.
+    /// Parses the patterns. The error names the first invalid one.
     pub fn parse(text: &str) -> Result<Self, String> {
         let patterns = text.split(',').map(str::trim).map(|pattern| {
             let mut parts = pattern.splitn(3, '/').map(str::to_owned);
@@ -37,7 +37,7 @@ impl Patterns {
     }
 }
 
-/// Whether a text fits a pattern in which `*` stands for any characters.
+/// Whether `text` matches `pattern`, in which `*` matches any characters.
 fn fits(pattern: &str, text: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
     let Some(mut text) = text.strip_prefix(first) else { return false };

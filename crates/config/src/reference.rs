@@ -1,4 +1,4 @@
-//! `docs/CONFIGURATION.md`, made of the settings themselves.
+//! Generates `docs/CONFIGURATION.md` from the settings' declarations.
 
 use std::fmt::Write as _;
 
@@ -56,7 +56,7 @@ pub fn reference() -> String {
     page
 }
 
-/// Doc comments lose the blank that each line begins with.
+/// Strips the leading space from each line of a doc comment.
 fn flow(doc: &str) -> String {
     doc.lines().map(str::trim).collect::<Vec<_>>().join("\n")
 }

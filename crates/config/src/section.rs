@@ -1,8 +1,8 @@
-//! One setting as the loader, the checker and the reference page see it, and the macro that declares a section.
+//! The view of a setting that the loader, the validation and the reference page share, and the macro that declares a section.
 
 use super::value::Value;
 
-/// A setting in place: what it is called, what it means, and the value to read or to change.
+/// A setting's key and documentation, with mutable access to its value.
 pub(super) struct Setting<'a> {
     /// `section.key`.
     pub(super) key: &'static str,
@@ -12,11 +12,11 @@ pub(super) struct Setting<'a> {
     pub(super) value: &'a mut dyn Value,
 }
 
-/// The closed range that a value must lie in.
+/// The inclusive range of valid values.
 pub(super) struct Limits {
     pub(super) lowest: String,
     pub(super) highest: String,
-    /// Whether the present value does.
+    /// Whether the current value is within the range.
     pub(super) kept: bool,
 }
 
@@ -25,7 +25,7 @@ impl Limits {
         Self {
             lowest: lowest.show().unwrap_or_default(),
             highest: highest.show().unwrap_or_default(),
-            // What is not set keeps every limit.
+            // An unset value is always in range.
             kept: value.show().is_none() || (value >= lowest && value <= highest),
         }
     }
@@ -33,7 +33,7 @@ impl Limits {
 
 /// Declares a section: its struct with documented public fields, their defaults, and its list of settings.
 ///
-/// `field: Type = default;` or, with a closed range, `field: Type = default, in lowest => highest;`.
+/// Each field is written `field: Type = default;` or, with an inclusive range, `field: Type = default, in lowest => highest;`.
 macro_rules! section {
     (
         $(#[doc = $about:literal])+

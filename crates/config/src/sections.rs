@@ -1,4 +1,4 @@
-//! Every setting of a node with its unit, its default and its consequence. `docs/CONFIGURATION.md` is made of this.
+//! Declares every setting of a node with its unit, default and effect. `docs/CONFIGURATION.md` is generated from this file.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -32,7 +32,7 @@ section! {
     }
 }
 
-/// The data shards of a new cluster whose configuration doesn't say.
+/// The number of data shards in a new cluster if `cluster.shards` is not set.
 pub const DEFAULT_SHARDS: u16 = 8;
 
 section! {

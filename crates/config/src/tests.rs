@@ -124,13 +124,13 @@ fn the_variable_of_the_other_programs_sets_the_archive_and_not_the_branch() {
     let loaded = Loaded::from_layers(&layers).unwrap();
     assert_eq!(loaded.config.archive.url.as_deref(), Some("file:///there"));
     assert_eq!(loaded.source("archive.url"), &Source::Environment("DURAMEN_ARCHIVE".to_owned()));
-    // It is what duramen-restore reads, and after a restore also what the node's directory knows better.
+    // `DURAMEN_BRANCH` is meant for duramen-restore. After a restore, the node takes its branch from the data directory.
     assert_eq!(loaded.config.archive.branch, None);
     assert_eq!(loaded.source("archive.branch"), &Source::Default);
-    // Nor is it taken for a setting that lacks an underscore; whatever is in it.
+    // It is not mistaken for a setting with a missing underscore either, whatever its value.
     let layers_of_restore = Layers { environment: pairs(&[("DURAMEN_BRANCH", "a b")]), ..Layers::default() };
     Loaded::from_layers(&layers_of_restore).unwrap();
-    // Whatever the order of the environment is.
+    // The full name takes precedence over the alias, whatever their order in the environment.
     layers.environment.insert(0, ("DURAMEN_ARCHIVE__URL".into(), "file:///here".into()));
     let loaded = Loaded::from_layers(&layers).unwrap();
     assert_eq!(loaded.config.archive.url.as_deref(), Some("file:///here"));

@@ -1,7 +1,7 @@
-//! Certificates, read again when their files change.
+//! TLS certificates that are reloaded when their files change.
 //!
-//! The files' bytes are compared, so it does not matter how they were replaced. Each change makes whole new configurations: no session is
-//! resumed that an older authority vouched for.
+//! Changes are detected by comparing the files' contents, so it does not matter how the files were replaced. Each change builds new rustls
+//! configurations, so a session that was verified against an old CA is never resumed.
 
 use std::io;
 use std::path::PathBuf;
@@ -23,10 +23,10 @@ use x509_cert::der::Decode as _;
 
 use crate::{Listen, Peers};
 
-/// A connection, with TLS or without.
+/// A plaintext or TLS connection.
 pub type Connection = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
-/// What some ports show of themselves and, between nodes, ask of the other side.
+/// The certificate that a set of ports presents. For the peer port, it also holds the requirements for the other node's certificate.
 pub struct Certificate {
     files: Files,
     loaded: ArcSwap<Loaded>,
@@ -35,21 +35,21 @@ pub struct Certificate {
 
 #[derive(Debug)]
 struct Files {
-    /// The section of their settings.
+    /// The configuration section that names these files.
     section: &'static str,
     ports: &'static [&'static str],
     certificate: PathBuf,
     key: PathBuf,
-    /// Between nodes: the authorities, and the name that both sides have.
+    /// For mutual TLS between nodes: the CA file, and the DNS name that both certificates must have.
     mutual: Option<(PathBuf, ServerName<'static>)>,
 }
 
 struct Loaded {
-    /// Of certificate, key and authorities.
+    /// The contents of the certificate, key and CA files.
     bytes: [Vec<u8>; 3],
     server: Arc<ServerConfig>,
     client: Option<Arc<ClientConfig>>,
-    /// Seconds since 1970.
+    /// The validity period, in seconds since the Unix epoch.
     valid: std::ops::Range<u64>,
 }
 
@@ -60,7 +60,7 @@ impl std::fmt::Debug for Certificate {
 }
 
 impl Certificate {
-    /// Of the ports for clients and operators, if they have one.
+    /// Loads the certificate of the client and admin ports, if one is configured.
     pub fn of_listeners(listen: &Listen) -> Result<Option<Arc<Self>>, String> {
         let (Some(certificate), Some(key)) = (listen.certificate.clone(), listen.key.clone()) else {
             return Ok(None);
@@ -68,7 +68,7 @@ impl Certificate {
         Self::load(Files { section: "listen", ports: &["clients", "admin"], certificate, key, mutual: None })
     }
 
-    /// Between nodes, if they have one.
+    /// Loads the certificate for mutual TLS between nodes, if one is configured.
     pub fn of_peers(peers: &Peers) -> Result<Option<Arc<Self>>, String> {
         let Peers { certificate: Some(certificate), key: Some(key), ca: Some(ca), name } = peers.clone()
         else {
@@ -94,7 +94,7 @@ impl Certificate {
         self.loaded.load().valid.end as f64 - UnixTime::now().as_secs() as f64
     }
 
-    /// Reads the files again, which blocks, and uses them if they have changed. After an error the old certificate stays in use.
+    /// Rereads the files, which blocks, and switches to them if they have changed. After an error the old certificate stays in use.
     pub fn renew(&self) -> Result<(), String> {
         let (bytes, file) = (self.files.read()?, self.files.certificate.display());
         if bytes != self.loaded.load().bytes {
@@ -108,11 +108,11 @@ impl Certificate {
         Ok(())
     }
 
-    /// The server's side of a handshake. The caller sets the time limit.
+    /// Performs the server side of a TLS handshake. The caller applies the timeout.
     pub async fn accept(&self, connection: TcpStream) -> io::Result<Connection> {
         let hello = LazyConfigAcceptor::new(Acceptor::default(), connection).await?;
         let handshake = {
-            // Only for the signature, so that silent clients hold nothing. Requests that are ready go first.
+            // The permit covers only the signing, so a stalled client can't hold one. Yielding lets ready requests run first.
             let _turn = self.signing.acquire().await;
             tokio::task::yield_now().await;
             hello.into_stream(Arc::clone(&self.loaded.load().server))
@@ -122,14 +122,14 @@ impl Certificate {
             let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             let shown = shown.ok_or(rustls::Error::NoCertificatesPresented);
             shown.and_then(|shown| verify_server_name(&shown.try_into()?, name)).map_err(io::Error::other)?;
-            // In TLS 1.3 the other node would otherwise send requests before it knows that it is accepted.
+            // Confirm with one byte. In TLS 1.3 the peer would otherwise send requests before it knows that its certificate was accepted.
             stream.write_u8(0).await?;
             stream.flush().await?;
         }
         Ok(Connection::Right(Box::new(stream.into())))
     }
 
-    /// The handshake of a node that asks another.
+    /// Performs the client side of a TLS handshake with a peer.
     pub async fn connect(&self, connection: TcpStream) -> io::Result<Connection> {
         let (config, (_, name)) = self
             .loaded
@@ -160,7 +160,7 @@ impl Files {
         ])
     }
 
-    /// No error repeats anything of a file: it may be the key.
+    /// Builds the rustls configurations. Errors never quote a file's contents, which could be the private key.
     fn parse(&self, bytes: [Vec<u8>; 3]) -> Result<Loaded, String> {
         let (section, file, key_file) = (self.section, self.certificate.display(), self.key.display());
         let no_certificate = || format!("{section}.certificate: {file} is not a whole certificate in PEM");
@@ -219,7 +219,7 @@ impl Files {
     }
 }
 
-/// At least one.
+/// Parses a PEM certificate chain. Returns `None` if it is malformed or empty.
 fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
     CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok().filter(|all| !all.is_empty())
 }

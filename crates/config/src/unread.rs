@@ -1,13 +1,14 @@
-//! Variables of the environment that look like settings of a node and are none. They are named at the start, and nothing more:
-//! others set such variables too, Kubernetes for one.
+//! Environment variables that look like node settings but are ignored. They are only logged at startup and are not errors, because other
+//! software, such as Kubernetes, sets such variables too.
 
 use super::load::{PREFIX, alike};
 use super::{Config, split};
 
-/// What the other programs read, or the command line.
+/// Variables that the other binaries or the command-line parser read, without the prefix.
 const READ: [&str; 8] = ["ADMIN", "ARCHIVE", "BRANCH", "CA", "CONFIG", "ENDPOINT", "TOKEN", "TOKEN_FILE"];
 
-/// Names of settings in programs like this one, and what they are here. Those that have the setting's own name are found without.
+/// Variable names that similar software uses, each with the equivalent setting. A variable that has a setting's own name needs no entry
+/// here.
 const HABITS: [(&str, &str); 17] = [
     ("ADDR", "listen.clients"),
     ("ADDRESS", "listen.clients"),
@@ -28,7 +29,7 @@ const HABITS: [(&str, &str); 17] = [
     ("S3_BUCKET", "archive.url"),
 ];
 
-/// A variable that nothing reads.
+/// A `DURAMEN_` variable that no Duramen binary reads.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unread {
     pub name: String,
@@ -37,30 +38,30 @@ pub struct Unread {
 }
 
 impl Unread {
-    /// The variables that may have been meant, with a word between them; none where nothing is alike.
+    /// The variables that may have been meant, joined by "or". `None` if no setting has a similar name.
     pub fn instead(&self) -> Option<String> {
         let variables: Vec<_> = self.meant.iter().map(|key| variable(key)).collect();
         (!variables.is_empty()).then(|| variables.join(" or "))
     }
 
-    /// Whether it was to say where the data is: what is written goes elsewhere then.
+    /// Whether the variable was probably meant to set the data directory. If so, data goes to a place that the operator doesn't expect.
     pub fn is_for_data(&self) -> bool {
         self.meant == ["node.data"]
     }
 }
 
-/// The variable of a setting.
+/// The name of the environment variable for a setting.
 pub(super) fn variable(key: &str) -> String {
     let (section, name) = split(key);
     format!("{PREFIX}{}__{}", section.to_ascii_uppercase(), name.to_ascii_uppercase())
 }
 
-/// The variables that begin like a node's, and are read by no program of ours.
+/// Returns the variables that start with `DURAMEN_` and that no Duramen binary reads, sorted by name.
 pub(super) fn unread(environment: &[(String, String)]) -> Vec<Unread> {
     let mut found = Vec::new();
     for (name, value) in environment {
         let Some(rest) = name.strip_prefix(PREFIX) else { continue };
-        // With two underscores it is a setting, or a mistake that was reported.
+        // A name with two underscores is either a setting or an error that the loader has reported.
         if rest.contains("__") || READ.contains(&rest) || is_of_a_platform(rest, value) {
             continue;
         }
@@ -70,8 +71,8 @@ pub(super) fn unread(environment: &[(String, String)]) -> Vec<Unread> {
     found
 }
 
-/// Whether Kubernetes or Docker set it, for a service that is named like the program: `DURAMEN_PORT=tcp://10.0.0.1:7700`,
-/// `DURAMEN_SERVICE_HOST`, `DURAMEN_PORT_7700_TCP_ADDR`.
+/// Whether Kubernetes or Docker set the variable for a service named `duramen`: `DURAMEN_PORT=tcp://10.0.0.1:7700`, `DURAMEN_SERVICE_HOST`,
+/// `DURAMEN_PORT_7700_TCP_ADDR`.
 fn is_of_a_platform(rest: &str, value: &str) -> bool {
     let protocols = ["TCP", "UDP", "SCTP"];
     let of_a_port = |(_, port): (&str, &str)| {
@@ -85,7 +86,7 @@ fn is_of_a_platform(rest: &str, value: &str) -> bool {
         || rest.split_once("PORT_").is_some_and(of_a_port)
 }
 
-/// The settings that a name is nearest to.
+/// The keys of the settings that are most similar to a variable name without its prefix.
 fn meant(rest: &str) -> Vec<&'static str> {
     if let Some((_, key)) = HABITS.iter().find(|(habit, _)| rest.eq_ignore_ascii_case(habit)) {
         return vec![*key];

@@ -1,4 +1,4 @@
-//! What a configuration must keep beyond the type of each value.
+//! Validates the rules that a configuration must satisfy beyond the type of each value.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,7 @@ use url::{Host, Url};
 use super::{Config, Fsync, Tokens, address};
 use crate::{Cron, Patterns};
 
-/// Every rule that the configuration breaks, as (key, what to do).
+/// Returns the key and an error message for every rule that the configuration breaks.
 pub(super) fn validate(config: &mut Config) -> Vec<(&'static str, String)> {
     let mut found = Vec::new();
     for setting in config.settings() {
@@ -58,7 +58,7 @@ fn log_level(config: &Config, found: &mut Vec<(&'static str, String)>) {
         found.push(("telemetry.log_level", format!("{level:?}: {error}")));
         return;
     }
-    // Any word is a valid filter, for what has this word as its name; alone it silences everything.
+    // A bare word is a valid filter that selects the target of that name, so a misspelled level would silence all logging.
     let is_level = |part: &&str| part.contains(['=', '[']) || part.trim().parse::<LevelFilter>().is_ok();
     if let Some(part) = level.split(',').find(|part| !is_level(part)) {
         let levels = "off, error, warn, info, debug or trace";
@@ -73,7 +73,7 @@ fn collector(config: &Config, found: &mut Vec<(&'static str, String)>) {
     let Some(endpoint) = &config.telemetry.otlp_endpoint else { return };
     let fits = Url::parse(endpoint).is_ok_and(|url| url.scheme() == "http" && has_valid_host(&url));
     if !fits || endpoint.parse::<http::Uri>().is_err() {
-        // It may hold a vendor's key, so it is not repeated.
+        // The endpoint may contain a vendor's API key, so the message doesn't quote it.
         let message =
             "this is not the address of a collector like \"http://127.0.0.1:4317\" (https is not available)";
         found.push(("telemetry.otlp_endpoint", message.to_owned()));
@@ -164,7 +164,7 @@ fn archive(config: &Config, found: &mut Vec<(&'static str, String)>) {
     let archive = &config.archive;
     let checked = archive.url.as_deref().map(|url| {
         check_url(url)?;
-        // Its query has options too; those that are settings of their own are checked with them.
+        // The URL's query can hold store options too. The options that have their own settings are validated separately.
         let options = StoreOptions { allow_http: archive.allow_http, ..StoreOptions::default() };
         options.validate(url).map_err(|error| match error {
             duramen_archive::Error::Config { problems, .. } => problems.join("; "),
@@ -203,7 +203,7 @@ fn archive(config: &Config, found: &mut Vec<(&'static str, String)>) {
     }
 }
 
-/// CloudWatch passes over a whole line for a name that it doesn't take, and says so nowhere that one would look.
+/// CloudWatch drops a whole line that contains an invalid name, and reports that only in places that operators rarely check.
 fn cloudwatch(config: &Config, found: &mut Vec<(&'static str, String)>) {
     let names = [
         ("cloudwatch.namespace", &config.cloudwatch.namespace),
@@ -230,7 +230,7 @@ fn has_valid_host(url: &Url) -> bool {
     }
 }
 
-/// Whether the URL's host is this machine itself.
+/// Whether the URL's host is `localhost` or a loopback address.
 fn is_here(url: &Url) -> bool {
     match url.host() {
         Some(Host::Domain(name)) => name == "localhost",
@@ -240,7 +240,7 @@ fn is_here(url: &Url) -> bool {
     }
 }
 
-/// The message never repeats the URL: somebody may have put a secret in it.
+/// Validates the archive URL. The message never quotes the URL, because it may contain a secret.
 fn check_url(text: &str) -> Result<(), String> {
     let example =
         "write s3://bucket/prefix, gs://bucket/prefix, az://container/prefix, file:///directory or memory:";

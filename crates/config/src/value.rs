@@ -1,4 +1,4 @@
-//! The types that a setting can have: how each is written, shown and described.
+//! The value types of settings, and how each is parsed, displayed and described.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -8,26 +8,26 @@ use bytesize::ByteSize;
 use duramen_types::access::redacted;
 use duramen_types::{Acknowledgement, BranchName, Choice as _};
 
-/// How a value is written in TOML, and what to tell somebody who wrote it otherwise.
+/// A value's TOML type, and its description for error messages and the reference page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Kind {
-    /// What TOML calls the type.
+    /// The name of the TOML type.
     pub(super) toml: &'static str,
     /// A noun phrase with an example.
     pub(super) is: &'static str,
 }
 
-/// A setting's value: written and shown the same way in the file, the environment and a flag.
+/// A setting's value. It has the same text form in the file, the environment and flags.
 pub(super) trait Value {
     fn kind(&self) -> Kind;
 
-    /// Takes the value that `text` spells; on an error nothing changes and the sentence says what is expected.
+    /// Parses `text` and stores the result. On an error the value is unchanged, and the message says what was expected.
     fn set(&mut self, text: &str) -> Result<(), String>;
 
-    /// The value as `set` takes it back; `None` where there is none.
+    /// The value in the form that `set` accepts, or `None` if it is unset.
     fn show(&self) -> Option<String>;
 
-    /// The value as TOML writes it.
+    /// The value as a TOML literal.
     fn toml(&self) -> Option<String> {
         let shown = self.show()?;
         let bare = matches!(self.kind().toml, "integer" | "boolean");
@@ -108,7 +108,7 @@ impl Value for Duration {
         Ok(())
     }
 
-    /// In the largest unit that divides it.
+    /// Uses the largest unit that divides the value exactly.
     fn show(&self) -> Option<String> {
         let nanos = self.as_nanos();
         let units = [("d", 86_400_000_000_000), ("h", 3_600_000_000_000), ("m", 60_000_000_000)];
@@ -133,7 +133,7 @@ impl Value for ByteSize {
         Ok(())
     }
 
-    /// In the largest unit that divides it.
+    /// Uses the largest unit that divides the value exactly.
     fn show(&self) -> Option<String> {
         let bytes = self.as_u64();
         let units = [("TiB", 1_u64 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
@@ -160,7 +160,7 @@ impl Value for BranchName {
     }
 }
 
-/// An optional value: an empty text takes it away.
+/// An optional value. An empty string unsets it.
 impl<T: Value + Default> Value for Option<T> {
     fn kind(&self) -> Kind {
         T::default().kind()
@@ -182,7 +182,7 @@ impl<T: Value + Default> Value for Option<T> {
     }
 }
 
-/// An enumeration as a setting: its spellings, once.
+/// Implements [`Value`] for an enum from a single list of its spellings.
 macro_rules! choice {
     ($type:ty, $is:literal, $($text:literal => $value:path),+) => {
         impl Value for $type {
@@ -210,26 +210,26 @@ macro_rules! choice {
 pub enum Fsync {
     /// Before anything is acknowledged.
     Always,
-    /// In the background, at an interval: what was acknowledged since the last one dies with the machine.
+    /// Periodically, in the background. A power failure loses the writes that were acknowledged since the last fsync.
     Interval,
 }
 
-/// How log lines are written.
+/// The format of server log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Who must show a token.
+/// Whether requests must be authenticated with a token.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Tokens {
     #[default]
     Off,
-    /// Nobody, but what `Require` would refuse is counted.
+    /// No token is required, but the requests that `Require` would reject are counted.
     Accept,
     Require,
 }

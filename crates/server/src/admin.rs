@@ -1,4 +1,4 @@
-//! HTTP for operators, on a port of its own: health, metrics, status, tokens, and work on the archive.
+//! The HTTP API of the admin port: health, metrics, status, tokens and archive operations.
 
 mod access;
 
@@ -21,10 +21,10 @@ use serde_json::Value;
 use crate::edge::Edge;
 use crate::http::{Failure, Known, nothing_at, observe, only_known, unknown_method};
 
-/// The text format's content type.
+/// The content type of the Prometheus text format.
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// All of HTTP for operators.
+/// The router of the admin port.
 pub(crate) fn router(edge: &Arc<Edge>) -> Router {
     Router::new()
         .route("/live", get(live))
@@ -47,13 +47,13 @@ pub(crate) fn router(edge: &Arc<Edge>) -> Router {
         .merge(access::routes())
         .fallback(unknown_path)
         .method_not_allowed_fallback(unknown_method)
-        // None of them takes a parameter.
+        // No admin route takes query parameters.
         .layer(from_fn_with_state(Arc::new(Known::default()), only_known))
         .layer(from_fn_with_state(Arc::clone(edge), observe))
         .with_state(Arc::clone(edge))
 }
 
-/// No such path on this port; its description is on the other one.
+/// Responds with 404. The message points to the OpenAPI document, which the client port serves.
 async fn unknown_path(uri: axum::http::Uri) -> Failure {
     nothing_at(
         &uri,
@@ -69,10 +69,10 @@ const fn verdict(condition: Condition) -> StatusCode {
     }
 }
 
-/// That a node answers, and what it found of its parts.
+/// The body of a health response: the node's version and uptime, and the results of its checks.
 #[derive(Debug, Serialize)]
 struct Page {
-    /// The worst condition of all, under the name that most programs look for.
+    /// The worst condition of all checks, under the field name that most monitoring tools expect.
     status: Condition,
     version: &'static str,
     uptime_seconds: f64,
@@ -80,7 +80,7 @@ struct Page {
     health: Option<Health>,
 }
 
-/// Strangers get the condition alone.
+/// Builds a health response. A caller without the `observe` right gets only the overall condition.
 fn page(edge: &Edge, guard: &Guard, health: Option<Health>) -> Response {
     let status = health.as_ref().map_or(Condition::Ok, |health| health.condition);
     if !guard.observes() {
@@ -91,19 +91,19 @@ fn page(edge: &Edge, guard: &Guard, health: Option<Health>) -> Response {
         .into_response()
 }
 
-/// That the process answers. Nothing is looked at: what a new start doesn't mend, like a disk that is full or read-only, is no reason
-/// to end it.
+/// The liveness probe, which runs no checks. A problem that a restart can't fix, such as a full or read-only disk, must not get the process
+/// killed.
 async fn live(State(edge): State<Arc<Edge>>, Extension(guard): Extension<Guard>) -> Response {
     page(&edge, &guard, None)
 }
 
-/// The node's checks; 503 only when it is unhealthy.
+/// Runs the node's health checks. Responds with 503 only if the node is unhealthy.
 async fn health(State(edge): State<Arc<Edge>>, Extension(guard): Extension<Guard>) -> (StatusCode, Response) {
     let health = guard.health().await;
     (verdict(health.condition), page(&edge, &guard, Some(health)))
 }
 
-/// The same, and 503 as soon as the node is stopping: it is to get no new work.
+/// Like [`health`], but also responds with 503 once shutdown has begun, so that the node gets no new requests.
 async fn ready(State(edge): State<Arc<Edge>>, Extension(guard): Extension<Guard>) -> (StatusCode, Response) {
     let health = guard.health().await;
     let status = if edge.stopping.is_cancelled() {
@@ -159,12 +159,12 @@ async fn give_up(
     Ok(Json(guard.give_up_on(node).await?))
 }
 
-/// The metrics as JSON for people and scripts: each series with its value.
+/// Returns the metrics as a JSON object that maps each series to its value.
 async fn stats(Extension(guard): Extension<Guard>) -> Result<Json<BTreeMap<String, f64>>, Failure> {
     Ok(Json(series(&guard.metrics()?)))
 }
 
-/// The series of Prometheus' text format, buckets left out.
+/// Parses the series of the Prometheus text format, except for histogram buckets.
 fn series(text: &str) -> BTreeMap<String, f64> {
     text.lines()
         .filter(|line| !line.starts_with('#') && !line.contains("le=\""))

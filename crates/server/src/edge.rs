@@ -1,4 +1,4 @@
-//! What gRPC and HTTP share: the node behind them, time limits, errors as they travel, records out of batches.
+//! Code shared by gRPC and HTTP: access to the node, authentication, timeouts, retry hints, and decoding batches into records.
 
 mod auth;
 mod linger;
@@ -20,17 +20,18 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use auth::{Origin, guarded};
 pub(crate) use records::{Decompressed, Pieces, size};
 
-/// Requests that were not let in and whose bodies are being discarded. They count against no other limit; further ones are cut off.
+/// The most rejected requests whose bodies are drained at once. No other limit applies to them, so further ones are cut off without
+/// draining.
 const STRANGERS: usize = 64;
 
-/// A node as its interfaces see it. Shared by all connections.
+/// The view of the node that request handlers have. Shared by all connections.
 #[derive(Debug)]
 pub(crate) struct Edge {
-    /// Private: a request reaches it through its guard alone.
+    /// Private, so that a handler can reach the node's data only through its request's `Guard`.
     node: Node,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) config: Arc<Config>,
-    /// Cancelled when the node is to stop: long-running calls then end.
+    /// Cancelled when shutdown begins, which ends long-running calls.
     pub(crate) stopping: CancellationToken,
     pub(crate) decompressed: Decompressed,
     strangers: Semaphore,
@@ -77,14 +78,14 @@ impl Edge {
         self.node.leads(stream)
     }
 
-    /// An id for a request that brought none: unique in this process, and unlikely to be another's.
+    /// Generates an id for a request that has none. It is unique in this process, and unlikely to collide with the ids of another process.
     fn request_id(&self) -> String {
         let number = self.requests.fetch_add(1, Ordering::Relaxed);
         format!("{:x}-{number:x}", self.started & 0xffff_ffff)
     }
 }
 
-/// Bounds an operation that changes something: beyond its limit its outcome is unknown.
+/// Runs a mutation with an optional timeout. If the timeout expires, the outcome is unknown.
 pub(crate) async fn changing<T>(
     limit: Option<Duration>,
     operation: impl Future<Output = Result<T>>,
@@ -92,7 +93,7 @@ pub(crate) async fn changing<T>(
     within(limit, operation).await.unwrap_or_else(|limit| Err(unknown_outcome(limit)))
 }
 
-/// Bounds an operation that only looks.
+/// Runs a read-only operation with an optional timeout. If the timeout expires, nothing has changed.
 pub(crate) async fn looking<T>(
     limit: Option<Duration>,
     operation: impl Future<Output = Result<T>>,
@@ -113,7 +114,7 @@ async fn within<T>(
     }
 }
 
-/// What a time-out of a change is answered with.
+/// The error for a mutation that timed out.
 pub(crate) fn unknown_outcome(limit: Duration) -> Error {
     let message = format!(
         "no answer within {limit:?}: it may have been done or may still be. Look before repeating it, or repeat it \
@@ -122,11 +123,11 @@ pub(crate) fn unknown_outcome(limit: Duration) -> Error {
     Error::new(Code::UnknownOutcome, message)
 }
 
-/// How long a client should wait before it tries again; `None` where trying again makes no sense, or can be done at once.
+/// How long a client should wait before it retries. `None` if a retry is pointless or needs no delay.
 pub(crate) fn retry_after(error: &Error) -> Option<Duration> {
     match error.code {
         Code::RateLimited => error.more().retry_after,
-        // Freed as soon as what is in flight is acknowledged.
+        // The byte budget is released as soon as the appends in flight are acknowledged.
         Code::ResourceExhausted => Some(Duration::from_millis(100)),
         Code::DiskFull => Some(Duration::from_secs(1)),
         Code::InvalidArgument

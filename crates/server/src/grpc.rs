@@ -25,13 +25,15 @@ use self::framing::Incoming;
 use self::service::LogService;
 use crate::edge::{Edge, retry_after};
 
-/// The largest message: the largest batch that any node takes, and what is beside it. What is over this node's own limits it can so
-/// refuse by name; a message that is over this one ends the call, and a session with all that it is at.
+/// The maximum size of a request message: the largest batch that any node accepts, plus room for the other fields.
+///
+/// A batch that only exceeds this node's configured limits is therefore rejected with a specific error. A message that exceeds this size
+/// ends the call, and in a session that affects every append in flight.
 const MESSAGE_BYTES: usize = MAX_BATCH_BYTES + (1 << 20);
-/// The name that an empty health request asks for.
+/// The service name with which a health request asks about the whole server.
 const WHOLE_SERVER: &str = "";
 
-/// Every call that a client can make, in order: the endpoints of metrics.
+/// Every method that a client can call, sorted. These are the values of the endpoint label in metrics.
 const CALLS: [&str; 23] = [
     "duramen.v1.Log/AllocateProducer",
     "duramen.v1.Log/Append",
@@ -58,13 +60,13 @@ const CALLS: [&str; 23] = [
     "grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 ];
 
-/// The call that a path names, if there is one.
+/// The method that a request path names, if it exists.
 pub(crate) fn known_call(path: &str) -> Option<&'static str> {
     let call = path.strip_prefix('/')?;
     CALLS.binary_search(&call).ok().and_then(|at| CALLS.get(at)).copied()
 }
 
-/// An error as it travels.
+/// Converts an error to its protobuf form.
 fn wire_error(error: &Error) -> v1::Error {
     let more = error.more();
     v1::Error {
@@ -83,12 +85,12 @@ fn wire_error(error: &Error) -> v1::Error {
     }
 }
 
-/// An error as the status of a call, without what the node adds to its answers.
+/// Converts an error to a gRPC status, without the metadata that the node adds to its responses.
 pub(crate) fn status(error: &Error) -> Status {
     status_of(&wire_error(error))
 }
 
-/// The status of a failed call, with the error in its details; the error is counted.
+/// Counts a failed call and builds its status, with the error in the status details.
 fn refuse(edge: &Edge, guard: &Guard, error: Error) -> Status {
     let error = guard.disclose(error);
     edge.metrics.failed(&error);
@@ -98,9 +100,9 @@ fn refuse(edge: &Edge, guard: &Guard, error: Error) -> Status {
     status
 }
 
-/// All of gRPC for clients.
+/// The gRPC router of the client port.
 ///
-/// The health service says `SERVING` from now on, and `NOT_SERVING` once the node is stopping.
+/// The health service reports `SERVING` immediately, and `NOT_SERVING` once shutdown has begun.
 pub(crate) async fn router(edge: &Arc<Edge>) -> Result<Router, tonic_reflection::server::Error> {
     let service = Arc::new(LogService::new(Arc::clone(edge)));
     let log = LogServer::from_arc(Arc::clone(&service)).max_decoding_message_size(MESSAGE_BYTES);
@@ -119,13 +121,13 @@ pub(crate) async fn router(edge: &Arc<Edge>) -> Result<Router, tonic_reflection:
             .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
-    // Some tools ask in the older version only.
+    // Some tools support only the older version of reflection.
     let (reflection, older) = (described().build_v1()?, described().build_v1alpha()?);
     let routes = Routes::new(log).add_service(health).add_service(reflection).add_service(older);
     Ok(routes.prepare().into_axum_router().merge(streaming(&service)))
 }
 
-/// The calls that stream. Their routes say more than tonic's, and so go first.
+/// The routes of the streaming methods. They are more specific than tonic's routes, so they take precedence.
 fn streaming(service: &Arc<LogService>) -> Router {
     let (reads, sessions) = (Arc::clone(service), Arc::clone(service));
     let read = async move |request| {

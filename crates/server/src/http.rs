@@ -34,7 +34,7 @@ use utoipa_axum::routes;
 
 use crate::edge::Edge;
 
-/// The answer to a change that has nothing to say but when it was committed.
+/// A 204 response to a mutation, with the commit time in a header.
 pub(crate) struct Committed(pub(crate) HybridTime);
 
 impl IntoResponse for Committed {
@@ -92,7 +92,7 @@ fn parts() -> (Router<Arc<Edge>>, utoipa::openapi::OpenApi) {
         .split_for_parts()
 }
 
-/// The OpenAPI document of the HTTP interface, as JSON for people: what `/v1/openapi.json` serves.
+/// The OpenAPI document of the HTTP API as pretty-printed JSON. `/v1/openapi.json` serves the same document.
 pub fn openapi() -> String {
     let (_, document) = parts();
     let mut text = document.to_pretty_json().expect("the document holds only what JSON can say");
@@ -100,10 +100,10 @@ pub fn openapi() -> String {
     text
 }
 
-/// The document as a node serves it. Made when it is first asked for: most nodes never are, and it takes half a megabyte.
+/// The document that the node serves. It is built on first use, because it takes half a megabyte and most nodes are never asked for it.
 static SERVED: LazyLock<utoipa::openapi::OpenApi> = LazyLock::new(|| parts().1);
 
-/// All of HTTP for clients.
+/// The HTTP router of the client port.
 pub(crate) fn router(edge: &Arc<Edge>) -> Router {
     let (routes, document) = parts();
     let known = Arc::new(Known::of(&document));
@@ -116,18 +116,18 @@ pub(crate) fn router(edge: &Arc<Edge>) -> Router {
         .with_state(Arc::clone(edge))
 }
 
-/// No such path, in the shape of errors.
+/// Responds with 404 in the standard error format.
 async fn unknown_path(uri: axum::http::Uri) -> Failure {
     nothing_at(&uri, "/v1/openapi.json lists what there is")
 }
 
-/// A path where nothing is, with where to look instead.
+/// A 404 error for `uri`. `instead` tells the client where to look.
 pub(crate) fn nothing_at(uri: &axum::http::Uri, instead: &str) -> Failure {
     let message = format!("there is nothing at {}: {instead}", redacted(uri.path()));
     Failure::from(Error::new(Code::Unimplemented, message)).with_status(StatusCode::NOT_FOUND)
 }
 
-/// The path is there, its method is not, in the shape of errors.
+/// Responds with 405 in the standard error format.
 pub(crate) async fn unknown_method(method: axum::http::Method, uri: axum::http::Uri) -> Failure {
     let message = format!("{} does not take {method}", redacted(uri.path()));
     Failure::from(Error::new(Code::Unimplemented, message)).with_status(StatusCode::METHOD_NOT_ALLOWED)

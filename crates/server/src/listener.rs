@@ -1,4 +1,4 @@
-//! The listeners: bound before anything else happens, served until the node is told to stop, drained within a limit.
+//! The client and admin listeners. They are bound first at startup, served until shutdown, and then drained within a timeout.
 
 mod accept;
 mod body;
@@ -32,10 +32,10 @@ use counted::counted;
 pub use files::raise_limit;
 use sending::Unwritten;
 
-/// How often what histograms collected is folded.
+/// How often buffered histogram samples are aggregated.
 const UPKEEP: Duration = Duration::from_secs(5);
 
-/// Why a node doesn't listen.
+/// Why the listeners could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(
@@ -57,7 +57,7 @@ pub enum Error {
     Certificate(String),
 }
 
-/// Both ports, bound but not served yet: connections wait in the kernel.
+/// Both ports, bound but not served yet. Connections wait in the kernel's backlog.
 #[derive(Debug)]
 pub struct Listeners {
     clients: (TcpListener, SocketAddr),
@@ -75,19 +75,19 @@ impl Listeners {
         })
     }
 
-    /// The address for clients, with the port that was taken where 0 was asked for.
+    /// The bound address of the client port. If port 0 was configured, it has the assigned port.
     pub const fn clients(&self) -> SocketAddr {
         self.clients.1
     }
 
-    /// The address for operators, with the port that was taken where 0 was asked for.
+    /// The bound address of the admin port. If port 0 was configured, it has the assigned port.
     pub const fn admin(&self) -> SocketAddr {
         self.admin.1
     }
 
-    /// Serves `node` on both ports, in tasks of their own.
+    /// Serves `node` on both ports in background tasks.
     ///
-    /// Dropping the result cuts all connections off; see [`Serving::drain`] for a friendly end.
+    /// Dropping the result closes all connections abruptly. Use [`Serving::drain`] for a graceful shutdown.
     pub async fn serve(
         self,
         node: Node,
@@ -179,7 +179,7 @@ async fn upkeep(metrics: Arc<Metrics>) {
     }
 }
 
-/// Both ports, being served.
+/// A handle to the tasks that serve both ports.
 #[derive(Debug)]
 pub struct Serving {
     clients_address: SocketAddr,
@@ -192,12 +192,12 @@ pub struct Serving {
 }
 
 impl Serving {
-    /// The address for clients.
+    /// The address of the client port.
     pub const fn clients(&self) -> SocketAddr {
         self.clients_address
     }
 
-    /// The address for operators.
+    /// The address of the admin port.
     pub const fn admin(&self) -> SocketAddr {
         self.admin_address
     }
@@ -212,9 +212,10 @@ impl Serving {
         ended.expect_err("the tasks return only after a drain")
     }
 
-    /// Stops taking clients, ends followed reads and sessions, and lets requests under way finish within `limit`;
-    /// what then is left is cut off. Gives whether everything finished. Operators are served on, and told that the
-    /// node is not ready.
+    /// Drains the client port, and returns whether all requests finished within `limit`.
+    ///
+    /// It stops accepting connections, ends tailing reads and append sessions, and waits for the requests in flight. Those that remain
+    /// after `limit` are aborted. The admin port stays open and reports that the node is not ready.
     pub async fn drain(&mut self, limit: Duration) -> bool {
         self.stopping.cancel();
         if self.clients.is_finished() {
@@ -227,11 +228,11 @@ impl Serving {
         finished
     }
 
-    /// Stops serving operators too, after at most a second for requests under way.
+    /// Closes the admin port too, after waiting at most one second for its requests in flight.
     pub async fn close(mut self) {
         self.stopping.cancel();
         self.closing.cancel();
-        // Nothing depends on whether the last pages were delivered.
+        // Nothing depends on whether the last responses were delivered.
         let _ = tokio::time::timeout(Duration::from_secs(1), &mut self.admin).await;
     }
 }

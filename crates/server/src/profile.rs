@@ -1,4 +1,4 @@
-//! Profiles of the running process as folded stacks: `outermost;…;innermost weight`, one a line.
+//! Profiles of the running process as folded stacks, with one `outermost;…;innermost weight` entry per line.
 
 mod heap;
 
@@ -11,15 +11,15 @@ pub use heap::Allocator;
 use parking_lot::Mutex;
 
 const LONGEST: u64 = 3600;
-/// Samples for each second of processor time; not in step with timers.
+/// Samples per second of CPU time. The odd number avoids running in lockstep with timers.
 const FREQUENCY: i32 = 199;
 
 static ALONE: Mutex<()> = Mutex::new(());
 
-/// Functions from the innermost on, with their weight.
+/// Call stacks, innermost function first, each with its weight.
 type Stacks = Vec<(Vec<String>, usize)>;
 
-/// Watches for `seconds`, or until it is dropped.
+/// Records a profile for `seconds`. Dropping the future stops the profiling early.
 pub(crate) async fn take(kind: &str, seconds: u64) -> Result<String> {
     let watch = match (kind, seconds) {
         ("cpu", 1..=LONGEST) => cpu,

@@ -10,10 +10,10 @@ use super::names::{
 };
 use super::written;
 
-/// Of one metric; clients choose the values of some labels.
+/// The maximum number of series per metric. It bounds the cardinality, because clients choose the values of some labels.
 const SERIES: usize = 250;
 
-/// By the values of their labels.
+/// The series of one metric, keyed by their label values.
 type Series = BTreeMap<Vec<String>, f64>;
 
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl AccessMetrics {
             .insert(TOKEN_EXPIRES.name, next.into_iter().map(|(name, left)| (vec![name], left)).collect());
     }
 
-    /// Reason, tenant and host.
+    /// Counts a request that would be rejected if tokens were required. The labels are the reason, the tenant and the host.
     pub fn would_refuse(&self, labels: [&str; 3]) {
         self.change(WOULD_REFUSE, &labels, |count| count + 1.0);
     }

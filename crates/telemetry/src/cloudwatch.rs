@@ -1,6 +1,6 @@
-//! The node's metrics as CloudWatch takes them from a log: lines in its Embedded Metric Format (EMF).
+//! Writes the node's metrics as log lines in CloudWatch's Embedded Metric Format (EMF).
 //!
-//! A line is one JSON object. `_aws` says which of its members are metrics, in which unit and with which dimensions:
+//! Each line is one JSON object. `_aws` declares which of its fields are metrics, with their units and dimensions:
 //!
 //! ```text
 //! {"_aws": {"Timestamp": <ms since 1970>,
@@ -9,9 +9,9 @@
 //!  "cluster": "duramen", "node": "1", "appends": 42, …}
 //! ```
 //!
-//! What is there is what alarms and the dashboard need, as each is billed. Values come from what Prometheus would read,
-//! so that the two never differ; CloudWatch knows neither rates nor quantiles of buckets, so lines have growths and
-//! 99th percentiles since the line before.
+//! CloudWatch bills for each metric, so only those that the alarms and the dashboard need are included. The values are derived from the
+//! Prometheus output, so the two always agree. CloudWatch can't compute rates or histogram quantiles, so each line has the increases and
+//! 99th percentiles since the previous line.
 
 mod names;
 mod scrape;
@@ -26,7 +26,7 @@ use super::names as prometheus;
 pub(super) use names::{ALL, Source, With};
 use scrape::Scrape;
 
-/// Writes the lines of one node; each says what happened since the one before.
+/// Produces the EMF lines of one node. Each line covers the time since the previous one.
 #[derive(Debug)]
 pub struct EmfLines {
     settings: CloudWatch,
@@ -35,14 +35,15 @@ pub struct EmfLines {
 }
 
 impl EmfLines {
-    /// The first line will say what happened since the process started.
+    /// The first line covers the time since the process started.
     pub fn new(settings: CloudWatch, node: u64) -> Self {
         Self { settings, node, before: Scrape::default() }
     }
 
-    /// The next line, without a line break: `text` is what [`super::Metrics::render`] gives, `now` the time since 1970.
+    /// Returns the next line, without a newline. `text` is the output of [`super::Metrics::render`], and `now` is the time since the Unix
+    /// epoch.
     ///
-    /// A metric that has no value now, such as a percentile when nothing happened, is not in it.
+    /// A metric without a current value, such as the percentile of an idle interval, is omitted.
     pub fn next(&mut self, text: &str, health: Condition, now: Duration) -> String {
         let scrape = Scrape::of(text);
         let read = Reading { scrape: &scrape, before: &self.before, health, now: now.as_secs_f64() };
@@ -73,7 +74,7 @@ impl EmfLines {
     }
 }
 
-/// What one line is made of.
+/// The inputs of one line.
 struct Reading<'a> {
     scrape: &'a Scrape,
     before: &'a Scrape,

@@ -1,7 +1,7 @@
-//! Which consumers' cursors have a series of their own: there may be millions, and a scrape is to stay small.
+//! Selects the cursors that get their own lag series. There may be millions of cursors, and a scrape must stay small.
 //!
-//! They are those furthest behind, and they change slowly, so that a graph has lines and not dots: a cursor keeps its place until
-//! another one is more than twice as far behind.
+//! The cursors with the largest lag are selected. The selection changes slowly, so that graphs show continuous lines: a cursor stays
+//! selected until another has more than twice its lag.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BinaryHeap};
 use duramen_config::Patterns;
 use duramen_types::{CursorName, StreamName, TenantName};
 
-/// How much further behind than twice the other's lag a cursor must be to take its place.
+/// A cursor replaces a selected one only if `lag > 2 * selected_lag + MARGIN`, in records.
 const MARGIN: u64 = 1000;
 
-/// A cursor of all that a node has.
+/// Identifies a cursor among all cursors of a node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CursorId {
     pub tenant: TenantName,
@@ -28,36 +28,36 @@ pub struct ShownCursors {
     shown: BTreeMap<CursorId, u64>,
 }
 
-/// One look at all cursors.
+/// One scan of all cursors.
 #[derive(Debug)]
 pub struct Look<'a> {
     limit: usize,
     patterns: &'a Patterns,
-    /// Those furthest behind so far.
+    /// The cursors with the largest lag so far.
     furthest: BinaryHeap<Reverse<(u64, CursorId)>>,
     cursors: u64,
 }
 
-/// What a look found.
+/// The result of a scan.
 #[derive(Debug, Default)]
 pub struct Found {
     furthest: Vec<(u64, CursorId)>,
-    /// How many cursors there are.
+    /// The total number of cursors.
     pub cursors: u64,
 }
 
 impl ShownCursors {
-    /// None yet; at most `limit`, of those that fit the patterns.
+    /// Creates an empty selection that holds at most `limit` cursors that match `patterns`.
     pub const fn new(limit: usize, patterns: Patterns) -> Self {
         Self { limit, patterns, shown: BTreeMap::new() }
     }
 
-    /// Begins a look at all cursors.
+    /// Starts a scan of all cursors.
     pub fn look(&self) -> Look<'_> {
         Look { limit: self.limit, patterns: &self.patterns, furthest: BinaryHeap::new(), cursors: 0 }
     }
 
-    /// Takes what was found, and asks for the lags of those that are shown already; `None` for one that is gone.
+    /// Updates the selection from a scan. `lag` returns the current lag of an already selected cursor, or `None` if it was deleted.
     pub fn update(&mut self, found: Found, lag: impl Fn(&CursorId) -> Option<u64>) {
         self.shown.retain(|id, behind| {
             let now = lag(id);
@@ -82,14 +82,14 @@ impl ShownCursors {
         }
     }
 
-    /// Those that are shown now, each with its lag.
+    /// The selected cursors with their lags.
     pub const fn shown(&self) -> &BTreeMap<CursorId, u64> {
         &self.shown
     }
 }
 
 impl Look<'_> {
-    /// Sees the cursors of a stream, each with how far it is behind.
+    /// Adds the cursors of one stream to the scan, each with its lag.
     pub fn see<'a>(
         &mut self,
         tenant: &TenantName,
@@ -105,7 +105,7 @@ impl Look<'_> {
         };
         for (cursor, behind) in cursors {
             let is_full = self.furthest.len() >= self.limit;
-            // What isn't further behind than the nearest needs no look at its name.
+            // Skip the pattern match if the lag doesn't exceed the smallest one kept.
             if is_full && self.furthest.peek().is_some_and(|Reverse((least, _))| behind <= *least) {
                 continue;
             }
@@ -142,7 +142,7 @@ mod tests {
         }
     }
 
-    /// Looks once at cursors of one stream, and gives the names of those that are shown then.
+    /// Scans the cursors of one stream, and returns the names that are selected afterwards.
     fn looked(shown: &mut ShownCursors, lags: &[(&str, u64)]) -> Vec<String> {
         let all: BTreeMap<_, _> = lags.iter().map(|(name, lag)| (cursor(name), *lag)).collect();
         let of = id("any");
@@ -160,11 +160,11 @@ mod tests {
         let mut shown = ShownCursors::new(2, Patterns::parse("*/*/*").unwrap());
         assert_eq!(looked(&mut shown, &[("a", 0)]), ["a"]);
         assert_eq!(looked(&mut shown, &[("a", 0), ("b", 5), ("c", 9)]), ["a", "c"]);
-        // Somewhat further behind than the others is not enough: they would take turns.
+        // A slightly larger lag is not enough, or the selection would flap.
         assert_eq!(looked(&mut shown, &[("a", 0), ("b", 900), ("c", 9)]), ["a", "c"]);
         assert_eq!(looked(&mut shown, &[("a", 7), ("b", 5000), ("c", 9)]), ["b", "c"]);
         assert_eq!(shown.shown()[&id("b")], 5000);
-        // One that is deleted makes room.
+        // Deleting a cursor frees its slot.
         assert_eq!(looked(&mut shown, &[("a", 7), ("c", 9)]), ["a", "c"]);
     }
 

@@ -1,5 +1,5 @@
-//! How urgent a line is, for systemd's journal: it reads `<3>` and the like before a line on standard error
-//! (sd-daemon(3)), so that `journalctl --priority err` shows the errors. Nobody else gets to see it.
+//! Adds priority prefixes such as `<3>` to lines on standard error (sd-daemon(3)), so that `journalctl --priority err` shows the errors.
+//! The prefixes are written only if standard error is systemd's journal.
 
 use std::io::{self, Write};
 use std::sync::LazyLock;
@@ -7,10 +7,10 @@ use std::sync::LazyLock;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Before a line that says why a program ends.
+/// The prefix for the error priority.
 const ERROR: &str = "<3>";
 
-/// Whether standard error is the journal: it then has the device and inode that `JOURNAL_STREAM` names.
+/// Whether standard error is the journal, in which case it has the device and inode that `JOURNAL_STREAM` names.
 static LISTENS: LazyLock<bool> = LazyLock::new(|| {
     let Ok(named) = std::env::var("JOURNAL_STREAM") else { return false };
     let stat = rustix::fs::fstat(io::stderr());
@@ -26,25 +26,25 @@ const fn priority(level: Level) -> &'static str {
     }
 }
 
-/// Prints why the program ends on standard error, as an error.
+/// Prints the reason why the process exits to standard error, with the error priority.
 pub fn print_error(message: &str) {
     let prefix = if *LISTENS { ERROR } else { "" };
     let said = duramen_types::access::redacted(message) + "\n";
-    // Where standard error is gone, nobody listens.
+    // If standard error is closed, there is nowhere to report that.
     let _ = io::stderr().write_all(&marked(prefix, said.as_bytes()));
 }
 
-/// Each line of the text with the prefix before it.
+/// Prepends `prefix` to each line of `text`.
 fn marked(prefix: &str, text: &[u8]) -> Vec<u8> {
     let lines = text.split_inclusive(|byte| *byte == b'\n');
     lines.flat_map(|line| [prefix.as_bytes(), line].concat()).collect()
 }
 
-/// Standard error, for log lines.
+/// Creates the writers that send log lines to standard error.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Lines;
 
-/// Writes what is logged at once, with its priority.
+/// Writes one log event immediately, with its priority prefix.
 #[derive(Debug)]
 pub(super) struct Line(&'static str);
 
@@ -62,7 +62,7 @@ impl MakeWriter<'_> for Lines {
 
 impl Write for Line {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        // A client may send its token as a name, and a library may quote a URL.
+        // Redact secrets: a client may send its token in place of a name, and a library may quote a URL.
         let said = duramen_types::access::redacted(&String::from_utf8_lossy(text));
         io::stderr().write_all(&marked(self.0, said.as_bytes())).map(|()| text.len())
     }

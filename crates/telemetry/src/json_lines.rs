@@ -1,7 +1,7 @@
-//! Log lines as flat JSON objects: everything that a query asks for is a field at the top.
+//! Formats log lines as flat JSON objects, so that every field can be queried at the top level.
 //!
-//! A line has its own fields, and those of the spans that it is in, the innermost winning. The library's own format
-//! keeps spans in a list, which Logs Insights and Loki address by position only.
+//! A line has its own fields and those of its enclosing spans, and the innermost value wins. The JSON format of `tracing-subscriber` keeps
+//! spans in a list, which Logs Insights and Loki can address only by position.
 
 use std::fmt;
 
@@ -14,25 +14,25 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormattedFields};
 use tracing_subscriber::registry::LookupSpan;
 
-/// What lines of the `log` facade say of themselves beside their target; nobody asks for it.
+/// The source location fields that events from the `log` facade carry. They are dropped.
 const OF_THE_FACADE: [&str; 3] = ["log.module_path", "log.file", "log.line"];
 
-/// One object a line: `timestamp`, `level`, `message`, then the other fields by name, then `target`.
+/// Writes one object per line: `timestamp`, `level`, `message`, the other fields sorted by name, and `target`.
 ///
-/// No name is there twice: of a line's own field and a span's, the line's own is kept.
+/// No name occurs twice. If an event and a span have the same field, the event's value is kept.
 #[derive(Debug, Clone)]
 pub(super) struct JsonLines {
     node: u64,
 }
 
 impl JsonLines {
-    /// Lines of this node: it is on every line, also on those of no request.
+    /// Creates a formatter that adds `node` to every line, including lines outside any span.
     pub(super) const fn of_node(node: u64) -> Self {
         Self { node }
     }
 }
 
-/// The fields as an object.
+/// Converts the fields to a JSON object.
 fn object(fields: impl RecordFields) -> Result<Map<String, Value>, fmt::Error> {
     let mut text = String::new();
     JsonFields::new().format_fields(Writer::new(&mut text), fields)?;
@@ -40,7 +40,7 @@ fn object(fields: impl RecordFields) -> Result<Map<String, Value>, fmt::Error> {
 }
 
 fn parsed(text: &str) -> Result<Map<String, Value>, fmt::Error> {
-    // A span without fields has an empty text.
+    // A span without fields is formatted as an empty string.
     if text.is_empty() { Ok(Map::new()) } else { serde_json::from_str(text).map_err(|_| fmt::Error) }
 }
 
@@ -128,7 +128,7 @@ mod tests {
         }
     }
 
-    /// What is written while `run` logs, line by line.
+    /// The lines that are logged while `run` executes.
     fn lines(run: impl FnOnce()) -> Vec<String> {
         let kept = Kept::default();
         let layer = tracing_subscriber::fmt::layer()

@@ -31,7 +31,7 @@ pub use reference::metrics_reference;
 pub use requests::{Asked, Ended, Endpoint, Protocol};
 pub use traces::{Traces, continue_trace, number};
 
-/// The program's version.
+/// The version of this library.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The value of `DURAMEN_COMMIT` when this library was compiled, or "unknown". [`Build::current`] has the binary's commit.

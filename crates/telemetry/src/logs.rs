@@ -1,7 +1,7 @@
-//! Log lines: text for people or one JSON object a line, on standard error.
+//! Sets up the server log, which goes to standard error as human-readable text or as one JSON object per line.
 //!
-//! Lines carry the fields of the spans that they are in: `node`, and for a request its `request_id`, `tenant` and
-//! `stream`; in JSON they are fields of the line itself. Values of records, credentials and tokens are never fields.
+//! Lines carry the fields of their enclosing spans: `node`, and for a request `request_id`, `tenant` and `stream`. In JSON these are
+//! top-level fields. Record values, credentials and tokens are never logged as fields.
 
 use std::io::IsTerminal as _;
 
@@ -37,37 +37,37 @@ pub enum Error {
     Started(#[from] tracing_subscriber::util::TryInitError),
 }
 
-/// What is logged, to be changed while the process runs.
+/// A handle for changing the log filter at run time.
 #[derive(Debug, Clone)]
 pub struct LogLevel(reload::Handle<EnvFilter, Registry>);
 
 impl LogLevel {
-    /// Logs as `telemetry.log_level` would say from now on.
+    /// Replaces the filter. `level` has the syntax of `telemetry.log_level`.
     pub fn set(&self, level: &str) -> Result<(), Error> {
         self.0.reload(filter(level)?).map_err(Error::Reload)
     }
 }
 
 fn filter(level: &str) -> Result<EnvFilter, Error> {
-    // The libraries' own news at `info` would bury the node's; directives that name them win over this.
+    // The libraries' `info` lines would drown out the node's. A configured directive that names a library overrides these defaults.
     let directives = format!("h2=error,openraft=error,{LOG_DIRECTIVES},{}", with_moved_targets(level));
     EnvFilter::builder().parse(&directives).map_err(|source| Error::Level { level: level.to_owned(), source })
 }
 
-/// What was started.
+/// Handles to the running log and trace pipelines.
 #[derive(Debug)]
 pub struct Started {
     pub level: LogLevel,
     pub traces: Option<Traces>,
 }
 
-/// Starts logs, and traces if they are configured, for the whole process; once, on its runtime.
+/// Starts logging for the whole process, and tracing if it is configured. Call it once, inside the Tokio runtime.
 pub fn start(config: &Config) -> Result<Started, Error> {
     let (filter, level) = reload::Layer::new(filter(&config.telemetry.log_level)?);
     let traces = Traces::start(config)?;
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(Lines)
-        // Colours are for a terminal; in a file they are noise.
+        // Use colours only on a terminal.
         .with_ansi(std::io::stderr().is_terminal());
     let lines = match config.telemetry.log_format {
         LogFormat::Text => lines.with_target(false).boxed(),

@@ -13,14 +13,14 @@ use super::names::{self, Kind, Metric};
 use super::observed::Observed;
 use super::requests::Requests;
 
-/// Which listener a connection came to.
+/// The listener that accepted a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Port {
     Clients,
     Admin,
 }
 
-/// Where a served batch was.
+/// Where a served batch was read from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadSource {
     /// In memory or in a local segment.
@@ -31,14 +31,14 @@ pub enum ReadSource {
 
 /// The metrics of one node.
 ///
-/// Each value has a recorder of its own, so that several nodes of one process don't mix. All functions are cheap
-/// (an atomic operation) and may be called from anywhere; share it in an `Arc`.
+/// Each instance has its own recorder, so several nodes in one process keep separate metrics. Recording a value costs an atomic operation
+/// and is safe from any thread. Share the instance in an `Arc`.
 pub struct Metrics {
     handle: PrometheusHandle,
     appends: [AppendMetrics; 3],
-    /// By code.
+    /// Indexed by error code.
     errors: [Counter; Code::ALL.len()],
-    /// Clocks that are too far ahead are counted by themselves: an alert is for them.
+    /// Rejections of a clock that is too far ahead are counted separately, because they have their own alert.
     clock_refused: Counter,
     reads: Counter,
     read_records: [Counter; 2],
@@ -132,7 +132,7 @@ impl Metrics {
         }
     }
 
-    /// The metrics as Prometheus reads them.
+    /// Renders the metrics in the Prometheus text format.
     pub fn render(&self) -> String {
         self.handle.run_upkeep();
         let mut text = self.handle.render();
@@ -150,18 +150,17 @@ impl Metrics {
         &self.requests
     }
 
-    /// What is looked up every few seconds.
+    /// The metrics that are sampled every few seconds.
     pub fn observed(&self) -> &Observed {
         &self.observed
     }
 
-    /// Folds what histograms collected; to be called every few seconds, or their memory grows with the traffic.
+    /// Aggregates buffered histogram samples. Call it every few seconds, or their memory grows with the traffic.
     pub fn upkeep(&self) {
         self.handle.run_upkeep();
     }
 
-    /// An append was acknowledged: the level that was waited for, its batch's records and encoded bytes, and how
-    /// long it took from its admission.
+    /// Records an acknowledged append: its acknowledgement level, its batch's records and encoded bytes, and the time since its admission.
     pub fn append_acknowledged(&self, level: Acknowledgement, records: u64, bytes: u64, seconds: f64) {
         let [local, quorum, archived] = &self.appends;
         let of = match level {
@@ -175,99 +174,99 @@ impl Metrics {
         of.duration.record(seconds);
     }
 
-    /// An operation was answered with an error; the interfaces call it.
+    /// Counts an error response. The gRPC and HTTP layers call it.
     pub fn failed(&self, error: &Error) {
         let is_of_clock = error.more.as_ref().is_some_and(|more| more.ahead.is_some());
         let counter = if is_of_clock { &self.clock_refused } else { &self.errors[error.code as usize] };
         counter.increment(1);
     }
 
-    /// A read began.
+    /// Counts the start of a read.
     pub fn read_begun(&self) {
         self.reads.increment(1);
     }
 
-    /// A read has its first records: how long it took to get them.
+    /// Records how long a read took to get its first records.
     pub fn read_answered(&self, source: ReadSource, seconds: f64) {
         self.read_duration[source as usize].record(seconds);
     }
 
-    /// A batch was served: how many of its records were asked for, and its encoded bytes.
+    /// Records a served batch: the number of its records that were requested, and its encoded bytes.
     pub fn read_served(&self, source: ReadSource, records: u64, bytes: u64) {
         self.read_records[source as usize].increment(records);
         self.read_bytes[source as usize].increment(bytes);
     }
 
-    /// A read follows a stream for as long as the value lives.
+    /// Counts a tailing reader until the result is dropped.
     pub fn follower(&self) -> Gauged {
         Gauged::new(&self.followers)
     }
 
-    /// A connection was accepted; it is open for as long as the value lives.
+    /// Counts an accepted connection, which counts as open until the result is dropped.
     pub fn connection(&self, port: Port) -> Gauged {
         self.connections_accepted[port as usize].increment(1);
         Gauged::new(&self.connections[port as usize])
     }
 
-    /// A connection ended with an error of the protocol or a time-out.
+    /// Counts a connection that was rejected or evicted, or that ended with a protocol error or a timeout.
     pub fn connection_failed(&self, port: Port) {
         self.connections_failed[port as usize].increment(1);
     }
 
-    /// How many streams the led shards have.
+    /// Sets the number of streams in the shards that this node leads.
     pub fn streams(&self, streams: u64) {
         self.streams.set(float(streams));
     }
 
-    /// Bytes of the byte budget in use.
+    /// Sets the used part of the byte budget.
     pub fn budget_used(&self, bytes: u64) {
         self.budget_used.set(float(bytes));
     }
 
-    /// A group commit: how long its fsync took, how many log records it made durable, the bytes of its frame.
+    /// Records a group commit: the duration of its fsync, the number of WAL records that it made durable, and the size of its frame.
     pub fn wal_synced(&self, seconds: f64, records: u64, bytes: u64) {
         self.fsync_duration.record(seconds);
         self.group_records.record(float(records));
         self.wal_written.increment(bytes);
     }
 
-    /// The WAL's segment files.
+    /// Sets the number and total size of the WAL's segment files.
     pub fn wal_size(&self, segments: u64, bytes: u64) {
         self.wal_segments.set(float(segments));
         self.wal_bytes.set(float(bytes));
     }
 
-    /// The data directory's file system: free bytes, and whether appends are refused for want of them.
+    /// Sets the free bytes of the data directory's file system, and whether appends are rejected for lack of space.
     pub fn disk(&self, available_bytes: u64, full: bool) {
         self.disk_available.set(float(available_bytes));
         self.disk_full.set(if full { 1.0 } else { 0.0 });
     }
 
-    /// A checkpoint, or an index file, could not be written.
+    /// Counts a failure to write a checkpoint or an index file.
     pub fn checkpoint_failed(&self) {
         self.checkpoint_failures.increment(1);
     }
 
-    /// What is committed and not yet archived, over all shards; `seconds` is the oldest user entry's age.
+    /// Sets the committed but unarchived entries and bytes of all shards. `seconds` is the age of the oldest such user entry.
     pub fn archive_lag(&self, entries: u64, bytes: u64, seconds: f64) {
         self.lag_entries.set(float(entries));
         self.lag_bytes.set(float(bytes));
         self.lag.set(seconds);
     }
 
-    /// An object was uploaded: its bytes, and how long that took with its retries.
+    /// Records an uploaded object: its size, and the duration of the upload including retries.
     pub fn uploaded(&self, bytes: u64, seconds: f64) {
         self.uploads[0].increment(1);
         self.uploaded.increment(bytes);
         self.upload_duration.record(seconds);
     }
 
-    /// Something that was to be uploaded could not be, after all retries.
+    /// Counts an upload that failed after all retries.
     pub fn upload_failed(&self) {
         self.uploads[1].increment(1);
     }
 
-    /// How far the hybrid time is ahead of the machine's clock.
+    /// Sets how far the hybrid time is ahead of the machine's clock.
     pub fn clock_skew(&self, seconds: f64) {
         self.clock_skew.set(seconds);
     }
@@ -279,7 +278,7 @@ impl Default for Metrics {
     }
 }
 
-/// Counts as one in a gauge until it is dropped.
+/// Adds one to a gauge until it is dropped.
 pub struct Gauged(Gauge);
 
 impl Gauged {
@@ -306,7 +305,7 @@ pub(super) fn float(number: u64) -> f64 {
     number as f64
 }
 
-/// Registers metrics as they are declared.
+/// Registers metrics according to their declarations in `names.rs`.
 pub(super) struct Registry {
     recorder: PrometheusRecorder,
 }
@@ -334,7 +333,7 @@ impl Registry {
         Self { recorder }
     }
 
-    /// The metric's key with these values of its labels, in order.
+    /// The metric's key with these label values, in declaration order.
     fn key(metric: Metric, values: &[&'static str]) -> metrics::Key {
         debug_assert_eq!(metric.labels.len(), values.len(), "{} has other labels", metric.name);
         let labels = metric.labels.iter().zip(values);

@@ -1,9 +1,9 @@
-//! Every metric of a node: its name, kind, unit, labels and meaning. `docs/METRICS.md` is made of this.
+//! Declares every metric of a node with its name, type, unit, labels and description. `docs/METRICS.md` is generated from this file.
 
-/// How a metric's values behave.
+/// The Prometheus type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Kind {
-    /// Only grows; starts at 0 with the process.
+    /// Only increases, and starts at 0 when the process starts.
     Counter,
     /// Goes up and down.
     Gauge,
@@ -18,12 +18,12 @@ pub(super) struct Metric {
     pub(super) kind: Kind,
     /// A base unit; empty for plain numbers.
     pub(super) unit: &'static str,
-    /// Each label with its values.
+    /// Each label's name, with a description of its values.
     pub(super) labels: &'static [(&'static str, &'static str)],
     pub(super) help: &'static str,
 }
 
-/// From what an in-memory answer takes to what a client gives up on.
+/// Latency buckets in seconds, from an in-memory response to a typical client timeout.
 const LATENCY: &[f64] =
     &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 const UPLOAD: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0];
@@ -50,7 +50,7 @@ macro_rules! metrics {
             pub(super) const $constant: Metric =
                 Metric { name: $name, kind: $kind, unit: $unit, labels: &[$($label),*], help: $help };
         )+
-        /// In the order of the page.
+        /// All metrics, in the order of the reference page.
         pub(super) const ALL: &[Metric] = &[$($constant),+];
     };
 }

@@ -1,4 +1,5 @@
-//! What is looked up every few seconds rather than counted as it happens: the process, its disk, tenants, the archive.
+//! Metrics that are sampled every few seconds instead of being recorded as events happen: the process, the disk, tenants, the cluster and
+//! the archive.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,22 +12,22 @@ use super::cursors::CursorId;
 use super::metrics::{Registry, float};
 use super::{names, process, written};
 
-/// Tenants with series of their own; the rest share one, so that a scrape stays small whatever users do.
+/// The most tenants that get their own series. The others share one, so that users can't make a scrape arbitrarily large.
 const TENANTS: usize = 50;
-/// The label of the rest.
+/// The label value that the remaining tenants share.
 const OTHER: &str = "other";
 
-/// What a tenant has.
+/// The usage of one tenant.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TenantUse {
     pub streams: u64,
-    /// Between the trim point and the tail of its streams.
+    /// The records between the trim point and the tail, summed over the tenant's streams.
     pub records: u64,
-    /// The most that one of its cursors is behind.
+    /// The largest lag among the tenant's cursors, in records.
     pub cursor_lag: u64,
 }
 
-/// What the archive knows of itself; times in seconds since 1970, 0 for never.
+/// The state of the archive. Times are in seconds since the Unix epoch, and 0 means never.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct ArchiveUse {
     pub failing: bool,
@@ -42,12 +43,12 @@ pub struct ArchiveUse {
     pub cache_misses: u64,
 }
 
-/// What a node knows of the other nodes of its cluster.
+/// This node's view of its cluster.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ClusterUse {
-    /// By shard: whether nobody leads it.
+    /// For each shard, whether it has no leader.
     pub leaderless: BTreeMap<u16, bool>,
-    /// The sum of the shards' terms: each election begins one. 0 before this node has learned them.
+    /// The sum of the shards' Raft terms, which grows by one with each election. It is 0 until this node has learned the terms.
     pub terms: u64,
     pub peers: BTreeMap<u64, PeerUse>,
     pub expected: u64,
@@ -55,15 +56,15 @@ pub struct ClusterUse {
     pub possibly_lost: u64,
 }
 
-/// What a node knows of another one.
+/// This node's view of one peer.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct PeerUse {
     pub silent_seconds: f64,
-    /// What it lacks of the shards that are led here; `None` where there are none.
+    /// The entries that the peer is missing in the shards that this node leads. `None` if this node leads no shard.
     pub behind: Option<u64>,
 }
 
-/// Gauges, and counters that are kept elsewhere.
+/// Sampled gauges, and copies of counters that other components maintain.
 pub struct Observed {
     registry: Arc<Registry>,
     start: Gauge,
@@ -86,7 +87,7 @@ pub struct Observed {
     tenants: Mutex<BTreeMap<String, TenantGauges>>,
     all_cursors: Gauge,
     cursors: Mutex<BTreeMap<CursorId, u64>>,
-    /// What was known last, and the terms that there were at first.
+    /// The latest view of the cluster, and the first nonzero sum of terms, from which elections are counted.
     cluster: Mutex<Option<(ClusterUse, u64)>>,
 }
 
@@ -130,12 +131,12 @@ impl Observed {
         }
     }
 
-    /// When the process started, seconds since 1970.
+    /// Sets the start time of the process, in seconds since the Unix epoch.
     pub fn started(&self, time: f64) {
         self.start.set(time);
     }
 
-    /// The process's memory and open files, as the kernel counts them; nothing where that can't be read.
+    /// Samples the process's memory and open files from the kernel. A gauge is left unchanged if its value can't be read.
     pub fn process(&self) {
         let read = [
             (&self.memory, process::resident_bytes()),
@@ -149,13 +150,13 @@ impl Observed {
         }
     }
 
-    /// How many cursors there are, and those that are to have series of their own, with the records that they are behind.
+    /// Sets the total number of cursors, and the lag in records of each cursor that has its own series.
     pub fn cursors(&self, all: u64, shown: &BTreeMap<CursorId, u64>) {
         self.all_cursors.set(float(all));
         self.cursors.lock().clone_from(shown);
     }
 
-    /// What the library does not write.
+    /// Appends the metrics that the Prometheus exporter can't represent.
     pub(super) fn write(&self, text: &mut String) {
         let cpu = process::cpu_seconds().map(|seconds| (Vec::new(), seconds));
         written::write(text, names::PROCESS_CPU, cpu);
@@ -167,7 +168,7 @@ impl Observed {
         self.write_cluster(text);
     }
 
-    /// What this node knows of the others of its cluster; one that is alone never says anything.
+    /// Sets this node's view of its cluster. A single node never calls it, and so has no cluster series.
     pub fn cluster(&self, of: ClusterUse) {
         let mut known = self.cluster.lock();
         let first = known.as_ref().map(|(_, first)| *first).filter(|first| *first > 0).unwrap_or(of.terms);
@@ -204,23 +205,23 @@ impl Observed {
         written::write(text, names::CLUSTER_VOTERS, of.map(|of| number(of.voters)));
     }
 
-    /// The size of the data directory's file system.
+    /// Sets the size of the data directory's file system.
     pub fn disk_size(&self, bytes: u64) {
         self.disk_size.set(float(bytes));
     }
 
-    /// Entries that the log gave from memory and from files, since it was opened.
+    /// Sets how many entries the WAL has served from memory and from files since it was opened.
     pub fn wal_reads(&self, memory: u64, file: u64) {
         self.wal_reads[0].absolute(memory);
         self.wal_reads[1].absolute(file);
     }
 
-    /// A read met damage in a local file.
+    /// Counts a read that found corruption in a local file.
     pub fn local_damage(&self) {
         self.local_damage.increment(1);
     }
 
-    /// The requests of one operation since the start: answered, failed, and begun again after a failure.
+    /// Sets the total object store requests of one operation: those that got a response, those that failed, and retries.
     pub fn archive_requests(&self, operation: &'static str, answered: u64, failed: u64, retried: u64) {
         for (result, count) in [("answered", answered), ("failed", failed)] {
             self.registry.counter(names::ARCHIVE_REQUESTS, &[operation, result]).absolute(count);
@@ -228,7 +229,7 @@ impl Observed {
         self.registry.counter(names::ARCHIVE_RETRIES, &[operation]).absolute(retried);
     }
 
-    /// What the archive knows of itself.
+    /// Sets the metrics of the archive's state.
     pub fn archive(&self, of: &ArchiveUse) {
         self.failing.set(if of.failing { 1.0 } else { 0.0 });
         self.segment_age.set(of.segment_age_seconds);
@@ -243,7 +244,7 @@ impl Observed {
         self.cache[1].absolute(of.cache_misses);
     }
 
-    /// What each tenant has now. The first tenants seen get series of their own, for as long as the process lives.
+    /// Sets the current usage of each tenant. The first tenants that are seen keep their own series until the process exits.
     pub fn tenants(&self, uses: &BTreeMap<String, TenantUse>) {
         let mut series = self.tenants.lock();
         let mut shown: BTreeMap<&str, TenantUse> = BTreeMap::new();

@@ -1,8 +1,8 @@
-//! What the kernel knows of this process; nothing where `/proc` can't be read.
+//! Reads this process's resource usage from the kernel. The functions return `None` if `/proc` can't be read.
 
 use super::metrics::float;
 
-/// `VmRSS`: memory that is in RAM.
+/// The resident memory (`VmRSS`) in bytes.
 pub(super) fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
@@ -10,28 +10,28 @@ pub(super) fn resident_bytes() -> Option<u64> {
     kibibytes.checked_mul(1024)
 }
 
-/// Seconds of processor time that it has used, in user and kernel mode, over all threads.
+/// The user and kernel CPU time of all threads, in seconds.
 pub(super) fn cpu_seconds() -> Option<f64> {
     seconds_of(&std::fs::read_to_string("/proc/self/stat").ok()?)
 }
 
 fn seconds_of(stat: &str) -> Option<f64> {
-    // The name of the program, in brackets, may have blanks and brackets in it.
+    // The process name is in parentheses, and may itself contain spaces and parentheses.
     let (_, fields) = stat.rsplit_once(") ")?;
     let mut times = fields.split(' ').skip(11).take(2).map(str::parse::<u64>);
     let (user, kernel) = (times.next()?.ok()?, times.next()?.ok()?);
-    // Linux tells times to programs in hundredths of a second.
+    // Linux reports these times in hundredths of a second.
     Some(float(user.saturating_add(kernel)) / 100.0)
 }
 
-/// Files, sockets among them, that are open now.
+/// The number of open file descriptors, including sockets.
 pub(super) fn open_files() -> Option<u64> {
     let files = std::fs::read_dir("/proc/self/fd").ok()?.count();
-    // One of them was for looking.
+    // Don't count the descriptor that was used to list the directory.
     u64::try_from(files).ok()?.checked_sub(1)
 }
 
-/// How many may be open at once.
+/// The soft limit on open file descriptors.
 pub(super) fn open_files_limit() -> Option<u64> {
     rustix::process::getrlimit(rustix::process::Resource::Nofile).current
 }

@@ -1,4 +1,4 @@
-//! `docs/METRICS.md`, made of the declarations.
+//! Generates `docs/METRICS.md` from the metrics' declarations.
 
 use std::fmt::Write as _;
 

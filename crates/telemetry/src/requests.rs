@@ -1,4 +1,4 @@
-//! Requests of both ports and protocols, by endpoint: how many are being answered, and what came of the others.
+//! Request metrics for both ports and protocols, by endpoint: requests in flight, and finished requests by status.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,14 +9,14 @@ use parking_lot::{Mutex, RwLock};
 use super::metrics::Registry;
 use super::names;
 
-/// Where a request goes to. There are as many as there are routes: never what a client wrote.
+/// The endpoint of a request. It is always a declared route and never client input, which bounds the number of series.
 #[derive(Debug, Clone, Copy)]
 pub enum Endpoint<'a> {
-    /// The method, and the route with the names of its parts, like `/v1/tenants/{tenant}/streams`.
+    /// The method and the route template, like `/v1/tenants/{tenant}/streams`.
     Http(&'static str, &'a str),
-    /// Service and call, like `duramen.v1.Log/Append`.
+    /// The service and method, like `duramen.v1.Log/Append`.
     Grpc(&'a str),
-    /// None that there is.
+    /// The request matched no route.
     Unknown(Protocol),
 }
 
@@ -31,14 +31,14 @@ pub enum Protocol {
 pub enum Ended {
     Http(u16),
     Grpc(tonic::Code),
-    /// The client was gone before there was an answer.
+    /// The client disconnected before there was a response.
     Unanswered,
 }
 
-/// The series of all endpoints that were asked so far.
+/// The series of all endpoints that have received a request.
 pub struct Requests {
     registry: Arc<Registry>,
-    /// By what is before the route, and the route.
+    /// Keyed by protocol and HTTP method, then by route.
     endpoints: RwLock<HashMap<(Protocol, &'static str), Routes>>,
 }
 
@@ -49,7 +49,7 @@ struct Series {
     protocol: Protocol,
     endpoint: String,
     in_flight: Gauge,
-    /// Few, as endpoints answer with few statuses.
+    /// The counters by status. A list is enough, because an endpoint returns few distinct statuses.
     ended: Mutex<Vec<(Ended, Counter)>>,
 }
 
@@ -76,7 +76,7 @@ impl Ended {
     fn text(self) -> String {
         match self {
             Self::Http(status) => status.to_string(),
-            // As the protocol's documents have them, `NOT_FOUND`; the library says `NotFound`.
+            // The gRPC specification writes `NOT_FOUND` where tonic writes `NotFound`.
             Self::Grpc(code) => {
                 let mut text = String::new();
                 for letter in format!("{code:?}").chars() {
@@ -85,7 +85,7 @@ impl Ended {
                     }
                     text.push(letter.to_ascii_uppercase());
                 }
-                // It is one word there.
+                // The specification spells this code `OK`.
                 if code == tonic::Code::Ok { "OK".to_owned() } else { text }
             }
             Self::Unanswered => "unanswered".to_owned(),
@@ -98,7 +98,7 @@ impl Requests {
         Self { registry, endpoints: RwLock::default() }
     }
 
-    /// A request that is being answered until the value is dropped.
+    /// Starts measuring a request. It counts as in flight until the result is dropped.
     pub fn begin(&self, endpoint: Endpoint<'_>) -> Asked {
         let (group, route) = endpoint.key();
         let known = self.endpoints.read().get(&group).and_then(|routes| routes.get(route)).cloned();
@@ -122,7 +122,7 @@ impl Requests {
     }
 }
 
-/// A request under way; counted when it is dropped.
+/// A request in flight. It is counted as finished when it is dropped.
 pub struct Asked {
     series: Arc<Series>,
     ended: Ended,
@@ -141,7 +141,7 @@ impl std::fmt::Debug for Asked {
 }
 
 impl Asked {
-    /// What it ends with, as far as is known now.
+    /// Sets the status that the request is counted under. A later call overrides it.
     pub const fn ends(&mut self, ended: Ended) {
         self.ended = ended;
     }

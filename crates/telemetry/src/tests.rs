@@ -16,7 +16,7 @@ fn the_metrics_page_is_the_committed_one() {
     );
 }
 
-/// The names after `# TYPE`.
+/// The metric names in the `# TYPE` lines.
 fn families(text: &str) -> BTreeSet<String> {
     text.lines()
         .filter_map(|line| line.strip_prefix("# TYPE "))

@@ -1,8 +1,8 @@
-//! Traces of the append and archive paths, sent by OTLP where `telemetry.otlp_endpoint` names a collector.
+//! Traces of the append and archive paths. They are exported over OTLP if `telemetry.otlp_endpoint` names a collector.
 //!
-//! A trace begins with a request, or with the client's own span if it sends one along ([W3C Trace Context] in the HTTP
-//! headers or the gRPC metadata: `traceparent`, `tracestate`), or with a round of archiving. Without a collector the
-//! spans below a request are never made.
+//! A trace starts at a request or at an archive cycle. If a client sends its own span ([W3C Trace Context] in the HTTP headers or the gRPC
+//! metadata: `traceparent`, `tracestate`), the request continues that trace. Without a collector, the child spans of a request are never
+//! created.
 //!
 //! [W3C Trace Context]: https://www.w3.org/TR/trace-context/
 
@@ -25,21 +25,21 @@ use tracing_subscriber::registry::LookupSpan;
 
 use super::logs::Error;
 
-/// The spans that are sent, besides those with a target of their own.
+/// The name of request spans, which are exported in addition to the spans with the trace target.
 const REQUEST: &str = "request";
-/// The target of the spans that exist for traces only.
+/// The target of the spans that exist only for traces.
 const TARGET: &str = "duramen::trace";
-/// How long the collector has to take one export, and a stopping process's last one.
+/// The timeout of each export, including the final one at shutdown.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where the spans of this process go.
+/// The exporter of this process's spans.
 #[derive(Debug)]
 pub struct Traces(SdkTracerProvider);
 
 impl Traces {
-    /// Sends spans to the configured collector, which need not be there yet; `None` where none is configured.
+    /// Starts exporting spans to the configured collector, which need not be running yet. Returns `None` if no collector is configured.
     ///
-    /// Must be called on the runtime that does the sending.
+    /// It must be called inside the runtime that will run the exports.
     pub(super) fn start(config: &Config) -> Result<Option<Self>, Error> {
         let Some(endpoint) = &config.telemetry.otlp_endpoint else { return Ok(None) };
         let exporter = SpanExporter::builder()
@@ -67,7 +67,7 @@ impl Traces {
         Ok(Some(Self(provider)))
     }
 
-    /// Makes spans of `tracing` into spans of the trace.
+    /// The layer that turns `tracing` spans into OpenTelemetry spans.
     pub(super) fn layer<S>(&self) -> impl Layer<S> + use<S>
     where
         S: Subscriber + for<'a> LookupSpan<'a>,
@@ -78,11 +78,11 @@ impl Traces {
             .with_threads(false)
             .with_target(false)
             .with_tracked_inactivity(false)
-            // An event belongs into the logs.
+            // Export only spans. Events go to the server log.
             .with_filter(filter_fn(is_traced))
     }
 
-    /// Sends what is left, and waits for that a moment.
+    /// Exports the remaining spans, and waits for that up to the export timeout.
     pub fn finish(&self) {
         if let Err(error) = self.0.shutdown_with_timeout(EXPORT_TIMEOUT) {
             tracing::warn!(%error, "the last traces could not be sent");
@@ -95,7 +95,7 @@ fn is_traced(metadata: &Metadata<'_>) -> bool {
     metadata.is_span() && (target == TARGET || (metadata.name() == REQUEST && target.starts_with("duramen")))
 }
 
-/// A span for traces only; nothing where they are not sent.
+/// Creates a span that exists only for traces. It is disabled if traces are not exported.
 #[macro_export]
 macro_rules! traced {
     (parent: None, $($rest:tt)*) => {
@@ -106,7 +106,7 @@ macro_rules! traced {
     };
 }
 
-/// A number as a trace has it; it knows no unsigned ones.
+/// Converts a number for a span attribute, saturating. OpenTelemetry has no unsigned integers.
 pub fn number(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
@@ -123,11 +123,11 @@ impl Extractor for Headers<'_> {
     }
 }
 
-/// Puts the span of a request below the client's, if that sent one along.
+/// Makes the client's span the parent of a request's span, if the client sent a trace context.
 pub fn continue_trace(span: &Span, headers: &HeaderMap) {
     if headers.contains_key("traceparent") {
         let parent = TraceContextPropagator::new().extract(&Headers(headers));
-        // Fails where no traces are sent.
+        // This fails if traces are not exported.
         let _ = span.set_parent(parent);
     }
 }

@@ -1,11 +1,11 @@
-//! Metrics whose series come and go, or whose counts have fractions: written by hand, as the library keeps whole counts, and each
-//! series for ever.
+//! Writes the Prometheus text format for metrics whose series can disappear or whose counters are fractional. The exporter library supports
+//! only integer counters, and never removes a series.
 
 use std::fmt::Write as _;
 
 use super::names::{Kind, Metric};
 
-/// Adds a metric with its series, each with the values of its labels, in Prometheus' text format.
+/// Appends a metric to `text`. Each series is given as its label values and its value.
 pub(super) fn write<'a>(
     text: &mut String,
     metric: Metric,
@@ -29,7 +29,7 @@ pub(super) fn write<'a>(
     text.push('\n');
 }
 
-/// A label's value. None has a line break: names have no control characters.
+/// Escapes a label value. Newlines need no escaping, because names can't contain control characters.
 fn escaped(value: &str) -> String {
     value.replace('\\', "\\\\").replace('"', "\\\"")
 }

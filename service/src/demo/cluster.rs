@@ -1,4 +1,4 @@
-//! The demo's nodes: each with its own ports on loopback.
+//! Runs the demo's nodes, each on its own loopback ports.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::server::{Listeners, Serving};
 /// How long a node of the demo may take to stop.
 const STOP: Duration = Duration::from_secs(10);
 
-/// A running node and a client of it.
+/// A running node and a client that is connected to it.
 #[derive(Debug)]
 pub struct Running {
     pub node: Node,
@@ -25,7 +25,7 @@ pub struct Running {
 }
 
 impl Running {
-    /// Starts a node with `data` as its directory on `branch` of the archive at `archive`.
+    /// Starts a node with the data directory `data`, on `branch` of the archive at the URL `archive`.
     pub async fn start(data: &Path, archive: &str, branch: Option<&BranchName>) -> anyhow::Result<Self> {
         let mut config = Config::default();
         data.clone_into(&mut config.node.data);
@@ -41,7 +41,7 @@ impl Running {
         Ok(Self { node, client, serving })
     }
 
-    /// Stops the node as SIGTERM does.
+    /// Stops the node gracefully, as SIGTERM does.
     pub async fn stop(self) -> anyhow::Result<()> {
         let Self { node, client, mut serving } = self;
         drop(client);

@@ -1,4 +1,4 @@
-//! What a node holds, byte for byte, and how two of them differ.
+//! Captures the records of a node, so that two nodes can be compared byte for byte.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use crc_fast::{CrcAlgorithm, Digest};
 use duramen_client::{Client, ReadOptions, jsonl};
 use duramen_types::{HybridTime, Offset, StreamName};
 
-/// Every stream's batches with their base offsets: the bytes as they were appended.
+/// Every stream's batches exactly as they were appended, with their base offsets.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Content {
     streams: BTreeMap<StreamName, Vec<(Offset, Bytes)>>,
-    /// The records as `duramenctl read --json` writes them, one stream after the other.
+    /// The records of all streams in order, in the format of `duramenctl read --json`.
     lines: Vec<u8>,
     pub records: u64,
     pub bytes: u64,
@@ -41,7 +41,7 @@ impl Content {
         Ok(content)
     }
 
-    /// Reads the streams that `self` has as they were at `time`.
+    /// Reads the same streams as `self` has, as they were at `time`.
     pub async fn as_of(&self, client: &Client, time: HybridTime) -> anyhow::Result<Self> {
         let mut content = Self::default();
         for name in self.streams.keys() {
@@ -74,17 +74,17 @@ impl Content {
         self.streams.len()
     }
 
-    /// The streams' names, in their order.
+    /// The stream names, sorted.
     pub fn names(&self) -> impl Iterator<Item = &StreamName> {
         self.streams.keys()
     }
 
-    /// What `cksum` says of the records as `duramenctl read --json` writes them.
+    /// The output of `cksum` for the records in the format of `duramenctl read --json`.
     pub fn cksum(&self) -> String {
         cksum(&self.lines)
     }
 
-    /// An error that names the first difference.
+    /// Fails with an error that names the first difference from `expected`, if there is one.
     pub fn must_equal(&self, expected: &Self, what: &str) -> anyhow::Result<()> {
         for (name, batches) in &expected.streams {
             let found =
@@ -98,7 +98,7 @@ impl Content {
     }
 }
 
-/// What the program `cksum` of POSIX says of its input: a CRC of the bytes and of their number, and the number.
+/// Computes the output of POSIX `cksum`: a CRC of the input and its length, followed by the length.
 fn cksum(input: &[u8]) -> String {
     let mut digest = Digest::new(CrcAlgorithm::Crc32Cksum);
     digest.update(input);
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn the_sum_is_that_of_the_program_cksum() {
-        // As `printf '' | cksum` and `seq 1 100000 | cksum` say.
+        // The expected values are the output of `printf '' | cksum` and `seq 1 100000 | cksum`.
         assert_eq!(cksum(b""), "4294967295 0");
         let lines: String = (1..=100_000).map(|n| format!("{n}\n")).collect();
         assert_eq!(cksum(lines.as_bytes()), "2052179976 588895");

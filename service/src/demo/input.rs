@@ -1,4 +1,5 @@
-//! The records that the demo appends: read as `duramenctl append` reads them, so that its command appends the same.
+//! Reads the records that the demo appends. It parses them as `duramenctl append` does, so that the printed command appends the same
+//! records.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,9 +16,9 @@ use crate::NO_TIMESTAMP;
 
 /// 1,707 earthquakes; `service/data/README.md` says where they come from.
 pub const EARTHQUAKES: &str = include_str!("../../data/earthquakes.jsonl");
-/// The stream of records that name none.
+/// The stream that all records go to if there is no stream field.
 const STREAM: &str = "records";
-/// The fields of the demo's own records; of another file they are used where every record has them.
+/// The field names of the bundled records. For another file, each is used if every record has that field.
 const USUAL: Fields<&str> = Fields { stream: "net", key: "id", timestamp: "time" };
 
 /// The name of the field for each part of a record.
@@ -28,7 +29,7 @@ pub struct Fields<T> {
     pub timestamp: T,
 }
 
-/// What is appended.
+/// The parsed records to append.
 #[derive(Debug)]
 pub struct Input {
     /// The fields that are used.
@@ -43,7 +44,7 @@ impl Input {
     }
 }
 
-/// Reads the file that `args` names, or the records that come with the program.
+/// Reads the file that `args` names, or else the bundled records.
 pub fn read(args: &DemoArgs) -> anyhow::Result<Input> {
     let path = args.input.as_deref();
     let text = match path {
@@ -90,7 +91,7 @@ fn parse(text: &str, path: Option<&Path>, asked: Fields<Option<String>>) -> anyh
         key: choose(asked.key, USUAL.key, |name, value| key(name, value).map(drop))?,
         timestamp: choose(asked.timestamp, USUAL.timestamp, |name, value| timestamp(name, value).map(drop))?,
     };
-    // Where a line is a record as it stands, an empty one is an empty record.
+    // If no fields are used, `duramenctl append` would store a blank line as an empty record, so blank lines are rejected below.
     anyhow::ensure!(!lines.is_empty(), "the input has no records");
     let is_plain = fields == Fields::default();
     if is_plain
@@ -123,7 +124,7 @@ fn parse(text: &str, path: Option<&Path>, asked: Fields<Option<String>>) -> anyh
     Ok(Input { fields, streams })
 }
 
-/// Whether a record has what its field is for.
+/// Checks that a record has a valid value for the named field.
 type Check = fn(&str, Option<&Value>) -> Result<(), String>;
 
 fn stream(name: &str, value: Option<&Value>) -> Result<StreamName, String> {
@@ -155,7 +156,7 @@ mod tests {
         let usual = Fields { stream: some("net"), key: some("id"), timestamp: some("time") };
         assert_eq!(own.records(), 1707);
         assert_eq!(own.fields, usual);
-        // A number is no stream's name: neither here nor for `duramenctl append`.
+        // A number is not a stream name, either here or in `duramenctl append`.
         let input = parsed("{\"net\":7}\n", Fields::default()).unwrap();
         assert_eq!(input.streams.keys().map(StreamName::as_str).collect::<Vec<_>>(), ["records"]);
     }

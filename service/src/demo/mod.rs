@@ -1,8 +1,7 @@
-//! `duramen demo`: appends real records, archives them, loses them twice, and gets them back.
+//! `duramen demo`: appends real records, archives them, loses them twice, and recovers them each time.
 //!
-//! Everything goes through the interfaces that users have: a node with its ports, the client, the restore library.
-//! Each step says what it does, how long it took, and the commands that a person would type for it. They work as they are
-//! in a directory that was kept.
+//! The demo uses only public interfaces: a node with its ports, the client, and the restore library. Each step prints what it does, how
+//! long it took, and the equivalent shell commands. Those commands work unchanged in a directory that `--keep` has preserved.
 
 mod cluster;
 mod content;
@@ -36,7 +35,7 @@ pub struct DemoArgs {
     timestamp_field: Option<String>,
 }
 
-/// Runs the demo; an error where a comparison failed.
+/// Runs the demo. Fails if a step or a comparison fails.
 pub fn run(args: &DemoArgs) -> anyhow::Result<()> {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().context("the async runtime")?;

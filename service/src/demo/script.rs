@@ -21,14 +21,14 @@ use super::typed::{self, Typed};
 use super::{DemoArgs, input};
 use crate::NO_TIMESTAMP;
 
-/// Records of one append.
+/// The number of records per append.
 const BATCH: usize = 100;
-/// The branch that the demo goes back with.
+/// The branch that the demo creates for its point-in-time recovery.
 const BRANCH: &str = "before-the-mishap";
-/// The first record after the disaster.
+/// The first record that is appended after the disaster recovery.
 const GOES_ON: &str = "it goes on";
 
-/// Prints a line. The demo goes on to its end where nobody reads any more: its exit code still says how it went.
+/// Prints a line and ignores errors. If standard output is closed, the demo still finishes and its exit code reports the result.
 fn say(line: &str) {
     let _ = writeln!(std::io::stdout().lock(), "{line}");
 }
@@ -40,7 +40,7 @@ struct Narrator {
 }
 
 impl Narrator {
-    /// Announces a step with its commands, does it, and prints what it gives.
+    /// Prints a step's title and commands, runs it, and prints its result and duration.
     async fn step<T>(
         &mut self,
         what: &str,
@@ -50,7 +50,7 @@ impl Narrator {
         self.step += 1;
         say(&format!("{:>2}. {what}", self.step));
         for command in &commands {
-            // A comment is for the person at the shell.
+            // A shell comment is an instruction to the user, so it gets no prompt.
             let prompt = if command.starts_with('#') { "" } else { "$ " };
             say(&format!("    {prompt}{command}"));
         }
@@ -62,7 +62,7 @@ impl Narrator {
     }
 }
 
-/// Plays all steps in `directory`, which is empty.
+/// Runs all steps in `directory`, which must be empty.
 pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let begun = clock.monotonic();

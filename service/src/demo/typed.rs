@@ -1,4 +1,4 @@
-//! The commands that a person would type for what the demo does.
+//! Builds the shell commands that are equivalent to the demo's steps.
 
 use std::path::{Path, PathBuf};
 
@@ -8,15 +8,15 @@ use duramen_types::{HybridTime, StreamName};
 
 use super::input::Fields;
 
-/// Where the second node of the demo would listen, beside the first one on the default ports.
+/// The addresses of the second node in the printed commands. The first node uses the default ports.
 const OTHER_CLIENTS: &str = "127.0.0.1:7800";
 const OTHER_ADMIN: &str = "127.0.0.1:7802";
-/// A node runs until it is stopped: what is typed next needs another terminal.
+/// Precedes a `serve` command, which occupies its terminal until the node is stopped.
 pub const OWN_TERMINAL: &str = "# in a terminal of its own:";
-/// Before its directory goes.
+/// Precedes the command that deletes the data directory.
 pub const STOP_FIRST: &str = "# stop the node of step 1 with Ctrl-C, then:";
 
-/// Names what the commands have in common.
+/// The paths and the archive URL that the commands share.
 #[derive(Debug)]
 pub struct Typed {
     pub data: PathBuf,
@@ -29,7 +29,7 @@ impl Typed {
         format!("duramen serve --data {} --archive {}", file(&self.data), quoted(&self.url))
     }
 
-    /// A second node, beside the one of [`serve`](Self::serve).
+    /// Starts a second node alongside the one from [`serve`](Self::serve).
     pub fn serve_branch(&self, branch: impl std::fmt::Display) -> String {
         format!(
             "duramen serve --data {} --archive {} --branch {branch} --listen {OTHER_CLIENTS} --admin-listen {OTHER_ADMIN}",
@@ -51,7 +51,7 @@ impl Typed {
     }
 }
 
-/// Appends a file of JSON lines; without a field for the stream, all of it to `stream`.
+/// Appends a file of JSON lines. Without a stream field, all lines go to `stream`.
 pub fn append(fields: &Fields<Option<String>>, stream: &StreamName, path: &Path) -> String {
     let mut command = "duramenctl append".to_owned();
     for (option, field) in [
@@ -75,12 +75,12 @@ pub fn append_lines(stream: &StreamName, lines: &[String]) -> String {
     format!("printf '{}\\n' | duramenctl append {}", lines.join("\\n"), operand(stream))
 }
 
-/// Reads streams whole and sums up what they say: [`Content`](super::content::Content) has the same sum.
+/// Reads whole streams and prints their checksum, which equals that of [`Content`](super::content::Content).
 pub fn read_all<'a>(streams: impl Iterator<Item = &'a StreamName>, as_of: Option<HybridTime>) -> String {
     read_all_of("duramenctl read", streams, as_of)
 }
 
-/// The same of the second node.
+/// Like [`read_all`], but reads from the second node.
 pub fn read_all_of_branch<'a>(streams: impl Iterator<Item = &'a StreamName>) -> String {
     read_all_of(&format!("duramenctl --endpoint http://{OTHER_CLIENTS} read"), streams, None)
 }
@@ -101,7 +101,7 @@ pub fn cursor_of_branch(stream: &StreamName, cursor: impl std::fmt::Display) -> 
     format!("duramenctl --endpoint http://{OTHER_CLIENTS} cursor get {} {cursor}", operand(stream))
 }
 
-/// A stream's name where an option could stand.
+/// A stream name as a command operand, preceded by `--` if it looks like an option.
 pub fn operand(stream: &StreamName) -> String {
     if stream.as_str().starts_with('-') { format!("-- {stream}") } else { stream.to_string() }
 }

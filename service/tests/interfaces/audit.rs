@@ -1,4 +1,4 @@
-//! What administrators do leaves a line in the log, by whichever interface.
+//! Administrative actions write an audit line to the server log, over both HTTP and gRPC.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -33,8 +33,7 @@ impl<'a> MakeWriter<'a> for Log {
 }
 
 impl Log {
-    /// Takes the lines of administrative acts that were written since the last call: of each its fields, those of its request
-    /// among them.
+    /// Returns the audit lines that were written since the last call. Each has its own fields and those of its request span.
     fn acts(&self) -> Vec<Value> {
         let text = String::from_utf8(std::mem::take(&mut *self.0.lock().unwrap())).unwrap();
         let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -50,7 +49,7 @@ impl Log {
     }
 }
 
-/// Each act's name, what it was done to, and what came of it.
+/// The name, target and outcome of each action.
 fn told(acts: &[Value]) -> Vec<[&str; 3]> {
     let text = |act: &'_ Value, field: &str| act[field].as_str().unwrap_or_default().to_owned();
     acts.iter()
@@ -72,8 +71,8 @@ async fn each_administrative_act_leaves_a_line_and_daily_work_none() {
         tracing_subscriber::fmt().json().with_writer(log.clone()).with_max_level(tracing::Level::WARN);
     let filter = tracing_subscriber::EnvFilter::new("warn,audit=info");
     let _logging = tracing::subscriber::set_default(subscriber.with_env_filter(filter).finish());
-    // While there is but one, `tracing` takes it for that of every thread: other tests, which have none, would switch lines off for
-    // this one too.
+    // If only one dispatcher exists, `tracing` assumes that all threads use it. Other tests, which have no dispatcher, would then disable
+    // the audit lines for this test too.
     let _another = tracing::Dispatch::new(tracing_subscriber::registry());
     let mut node = TestNode::start().await;
     let ask = |method: Method, url: String, body: Value| {
@@ -117,7 +116,7 @@ async fn each_administrative_act_leaves_a_line_and_daily_work_none() {
         ]
     );
 
-    // Daily work, which also creates a stream.
+    // Ordinary appends and reads are not audited, even if they create a stream.
     node.append("daily", &["a"]).await;
     node.get(node.stream("daily/records")).await;
     assert_eq!(told(&log.acts()), Vec::<[&str; 3]>::new());
@@ -130,7 +129,7 @@ async fn each_administrative_act_leaves_a_line_and_daily_work_none() {
     node.log.delete_stream(request).await.unwrap();
     assert_eq!(told(&log.acts()), [["delete_stream", "daily", "ok"]]);
 
-    // A call keeps its id for as long as it is open, so a long one is not taken.
+    // An overlong request id is replaced, because a call keeps its id for as long as it is open.
     for (length, is_taken) in [(128, true), (129, false)] {
         let id = "x".repeat(length);
         let gone = v1::DeleteStreamRequest { tenant: "default".to_owned(), stream: "daily".to_owned() };

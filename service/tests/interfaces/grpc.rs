@@ -97,11 +97,11 @@ async fn a_session_whose_answers_nobody_reads_takes_no_room_from_others() {
         let request = move |request| v1::AppendSessionRequest { request, append: Some(append.clone()) };
         tokio_stream::iter((0..20).map(request)).chain(tokio_stream::pending())
     };
-    // No answer has room on its way.
+    // With a flow-control window of zero, no response can be delivered.
     let silent = Endpoint::from_shared(node.url("")).unwrap().initial_stream_window_size(0);
     let mut silent = LogClient::new(silent.connect().await.unwrap());
     let _unread = silent.append_session(appends("silent")).await.unwrap();
-    // Some answers wait on their way, and then the session for them.
+    // A few responses are buffered, and then the session blocks on them.
     let tail = async || node.get(node.stream("silent")).await["tail"].as_u64().unwrap();
     let begun = async {
         while tail().await < 3 {
@@ -308,7 +308,7 @@ async fn users_neither_create_nor_append_to_the_systems_streams() {
             assert_eq!(status.code(), Code::InvalidArgument, "{status}");
             assert!(status.message().contains(name) && status.message().contains("belongs to the system"));
         }
-        // Its name is a name: such a stream may be there.
+        // The name itself is valid, because the system may create such a stream.
         let describe =
             v1::DescribeStreamRequest { stream: name.to_owned(), ..v1::DescribeStreamRequest::default() };
         let status = node.log.describe_stream(describe).await.unwrap_err();
@@ -414,7 +414,7 @@ async fn every_method_of_the_contract_is_served() {
         for method in &service.method {
             let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
             client.ready().await.unwrap();
-            // A message without fields is one of any kind.
+            // An empty message is a valid encoding of every message type.
             let codec = tonic_prost::ProstCodec::<(), ()>::default();
             let answer = client.unary(tonic::Request::new(()), path.parse().unwrap(), codec).await;
             let code = answer.map_or_else(|status| status.code(), |_| tonic::Code::Ok);

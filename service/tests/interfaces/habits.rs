@@ -1,4 +1,4 @@
-//! Requests as people's programs and habits make them: the same result as of a clean one, or a message that names the cause.
+//! Requests with the quirks of real clients. Each gets the same result as a clean request, or an error that names the cause.
 
 use std::io::Write as _;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{TestNode, expect, refused};
 
-/// The message of a request that is refused.
+/// Sends a request that fails with `invalid_argument`, and returns the error message.
 async fn told(request: reqwest::RequestBuilder, status: u16) -> String {
     refused(request, status, "invalid_argument").await["message"].as_str().unwrap().to_owned()
 }
@@ -63,7 +63,7 @@ async fn every_route_refuses_parameters_and_codings_that_it_does_not_know_by_nam
     node.stop().await;
 }
 
-/// Appends a body and gives the values and keys that the stream has then.
+/// Appends a body, and returns the values that the stream then contains.
 async fn stored(
     node: &TestNode,
     stream: &str,
@@ -102,7 +102,7 @@ async fn a_body_is_the_same_packed_marked_or_in_utf_16() {
             assert_eq!(values, ["é", "b"], "{kind} {coding:?}");
         }
     }
-    // What is no JSON is bytes, and only unpacked.
+    // A body that is not JSON is only decompressed, and keeps its byte order mark.
     let marked = "\u{feff}text";
     assert_eq!(stored(&node, "a/records", "text/plain", None, marked.into()).await, [marked]);
     assert_eq!(
@@ -183,7 +183,7 @@ async fn streams_and_cursors_are_described_as_they_were() {
     let streams = node.url("/v1/tenants/default/streams");
     assert_eq!(node.get(format!("{streams}?as_of={first}")).await["streams"], json!([stream]));
     assert_eq!(node.get(streams).await["streams"], json!([]));
-    // Of before there was any.
+    // A time before the stream existed.
     let before = first - 60_000_000;
     refused(node.client.get(node.stream(&format!("s?as_of={before}"))), 404, "unknown_stream").await;
     refused(node.client.get(format!("{cursor}?as_of={before}")), 404, "unknown_stream").await;

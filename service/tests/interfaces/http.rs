@@ -79,7 +79,7 @@ async fn a_page_ends_at_its_bytes_however_little_its_batches_are_stored_in() {
     node.stop().await;
 }
 
-/// What a page of another site can make a browser send: `mode: 'no-cors'` asks nobody for leave.
+/// A cross-site page can make a browser send these requests, because `mode: 'no-cors'` needs no preflight.
 #[tokio::test]
 async fn pages_of_other_sites_change_nothing() {
     let node = TestNode::start().await;
@@ -97,16 +97,16 @@ async fn pages_of_other_sites_change_nothing() {
             let error = refused(request, 403, "invalid_argument").await;
             assert!(error["message"].as_str().unwrap().contains("page of another site"), "{error}");
         }
-        // A link may lead here.
+        // A GET is allowed, because it may come from a link.
         expect(node.client.get(node.stream("s")).header(header, value), StatusCode::OK).await;
     }
-    // A name that first led to the page's own site, and then here.
+    // DNS rebinding: a name that first resolved to the page's own site and now resolves to this node.
     for path in &paths {
         let request =
             node.client.post(path).header("host", "example.org").header("origin", "http://example.org");
         refused(request.body("{\"to\":1}"), 403, "invalid_argument").await;
     }
-    // Such a page can say that it speaks gRPC, though not over HTTP/2.
+    // A page can send the gRPC content type, but not over HTTP/2.
     let call = node.client.post(node.url("/duramen.v1.Log/AllocateProducer")).body(vec![0; 5]);
     expect(call.header("content-type", "application/grpc"), StatusCode::NOT_FOUND).await;
     let info = node.get(node.stream("s")).await;
@@ -264,7 +264,7 @@ async fn a_fenced_stream_takes_appends_with_its_token_only() {
     node.stop().await;
 }
 
-/// Reads events until there are `count` records; gives (event, id, data) of everything.
+/// Reads server-sent events until it has `count` records. Returns the type, id and data of every event.
 async fn events(mut response: reqwest::Response, count: usize) -> Vec<(String, String, Value)> {
     let (mut text, mut found) = (String::new(), Vec::new());
     let mut records = 0;

@@ -1,4 +1,4 @@
-//! A real node behind its real ports: what a client of HTTP, of gRPC and an operator see.
+//! Tests of a real node through its ports, as seen by HTTP clients, gRPC clients and operators.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -20,10 +20,10 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
-/// Long enough for anything that should happen; a test that waits for longer fails.
+/// Long enough for any expected event. A test that waits longer fails.
 const SOON: Duration = Duration::from_secs(30);
 
-/// A node with ports of its own and a directory as its archive.
+/// A node on its own ports, with a local directory as its archive.
 struct TestNode {
     node: Node,
     serving: Serving,
@@ -53,27 +53,27 @@ impl TestNode {
         let metrics = Arc::clone(node.metrics());
         let serving = listeners.serve(node.clone(), config, metrics).await.unwrap();
         let log = LogClient::connect(format!("http://{}", serving.clients())).await.unwrap();
-        // Its HTTP client wants one, also where it never speaks TLS.
+        // reqwest needs a crypto provider even if it never uses TLS.
         let _ = rustls::crypto::ring::default_provider().install_default();
         Self { node, serving, client: Client::new(), log, _directory: directory }
     }
 
-    /// A URL of the port for clients.
+    /// A URL on the client port.
     fn url(&self, path: &str) -> String {
         format!("http://{}{path}", self.serving.clients())
     }
 
-    /// A URL of a stream of the tenant `default`.
+    /// A URL under the streams of the `default` tenant.
     fn stream(&self, rest: &str) -> String {
         self.url(&format!("/v1/tenants/default/streams/{rest}"))
     }
 
-    /// A URL of the operators' port.
+    /// A URL on the admin port.
     fn admin(&self, path: &str) -> String {
         format!("http://{}{path}", self.serving.admin())
     }
 
-    /// Appends values, one record each, and gives the answer.
+    /// Appends one record per value, and returns the acknowledgement.
     async fn append(&self, stream: &str, values: &[&str]) -> Value {
         let request = self.client.post(self.stream(&format!("{stream}/records?raw=true")));
         let request = request.header("content-type", "application/x-ndjson").body(values.join("\n"));
@@ -91,7 +91,7 @@ impl TestNode {
     }
 }
 
-/// Sends a request, checks its status and gives its JSON (null for an empty body).
+/// Sends a request, checks its status, and returns its JSON body (null if it is empty).
 async fn expect(request: RequestBuilder, status: StatusCode) -> Value {
     let response = tokio::time::timeout(SOON, request.send()).await.expect("an answer in time").unwrap();
     let found = response.status();
@@ -100,7 +100,7 @@ async fn expect(request: RequestBuilder, status: StatusCode) -> Value {
     if body.is_empty() { Value::Null } else { serde_json::from_str(&body).unwrap_or(Value::String(body)) }
 }
 
-/// Sends a request that fails, and gives its error after checking its status and its code.
+/// Sends a request that must fail, checks its status and error code, and returns the error object.
 async fn refused(request: RequestBuilder, status: u16, code: &str) -> Value {
     let body = expect(request, StatusCode::from_u16(status).unwrap()).await;
     let error = &body["error"];

@@ -1,4 +1,4 @@
-//! The operators' port, and the end of a node.
+//! The admin port, and graceful shutdown.
 
 use reqwest::StatusCode;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! Tokens and limits, on the operators' port.
+//! The admin routes for tokens and tenant limits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

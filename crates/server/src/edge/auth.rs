@@ -1,4 +1,5 @@
-//! Every request of both ports and protocols passes here before its body is read, and gets its [`Guard`](duramen_node::access::Guard).
+//! The authentication layer. Every request on either port and protocol passes it before its body is read, and receives its
+//! [`Guard`](duramen_node::access::Guard).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,18 +19,18 @@ use super::linger::Rest;
 use crate::http::Failure;
 
 const REQUEST_ID: &str = "x-request-id";
-/// Bytes of a request's id that a client may choose; a longer one is replaced. A session keeps it for as long as it is open.
+/// The maximum length of a client-supplied request id. A longer id is replaced, because a session keeps its id for as long as it is open.
 const LONGEST_REQUEST_ID: usize = 128;
 
-/// The connection that a request came by.
+/// The connection on which a request arrived.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Origin {
     pub(crate) client: SocketAddr,
-    /// The port has a certificate, and the client did not ask for it.
+    /// The port has a certificate, but the client did not start TLS.
     pub(crate) lacks_tls: bool,
 }
 
-/// A router behind the door, its fallbacks too.
+/// Adds authentication to all routes of `router`, including its fallbacks.
 pub(crate) fn guarded(router: Router, port: Port, protocol: Protocol, edge: &Arc<Edge>) -> Router {
     router.layer(from_fn_with_state((port, protocol, Arc::clone(edge)), enter))
 }
@@ -47,14 +48,14 @@ async fn enter(
         (Port::Clients, ..) => Entrance::Clients,
     };
     if entrance == Entrance::Probe {
-        // Strangers must not take room from the bodies of clients.
+        // Probes need no token, so their bodies must not use up the receive budget that clients need.
         request = request.map(|body| Body::new(http_body_util::Limited::new(body, 256)));
     }
     let id = request.headers().get(REQUEST_ID).and_then(|id| id.to_str().ok());
     let request_id =
         id.filter(|id| id.len() <= LONGEST_REQUEST_ID).map_or_else(|| edge.request_id(), str::to_owned);
     let echoed = HeaderValue::from_str(&request_id).ok().filter(|_| protocol == Protocol::Http);
-    // Nothing behind this place can log it.
+    // Remove the header, so that no later layer can log the token.
     let authorization = request.headers_mut().remove(header::AUTHORIZATION);
     let caller = Caller { from: client, request_id, entrance, lacks_tls };
     let rest = (protocol == Protocol::Http && entrance != Entrance::Probe).then(|| Rest::of(&mut request));
@@ -62,7 +63,7 @@ async fn enter(
     {
         Ok(guard) => {
             request.extensions_mut().insert(guard.clone());
-            // The call is open until its answer ends.
+            // The call counts as open until its response body is dropped, so the body keeps the guard alive.
             let keep = move |error| {
                 let _open = &guard;
                 error

@@ -1,6 +1,6 @@
-//! What is left of a request of HTTP that was answered early is read and dropped, as nginx does (`lingering_close`).
+//! Reads and discards the rest of an HTTP request body after an early response, like `lingering_close` in nginx.
 //!
-//! A client that is still sending when its connection is closed, or its call is reset, may never see the answer.
+//! A client that is still sending when its connection is closed or its stream is reset may never see the response.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -18,18 +18,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::listener::Room;
 
-/// How long the rest is read.
+/// The longest time spent draining one body.
 const LONGEST: Duration = Duration::from_secs(30);
-/// For how long nothing of it may come.
+/// Draining stops if no data arrives for this long.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// What nobody read of a body.
+/// The part of a request body that the handler did not read.
 pub(super) struct Rest {
     body: oneshot::Receiver<Body>,
     room: Option<Room>,
 }
 
-/// A body that goes back to its [`Rest`] if it is dropped while its client sends.
+/// A request body that is handed back to its [`Rest`] if it is dropped while the client is still sending.
 struct Lent {
     body: Body,
     is_coming: bool,
@@ -38,7 +38,7 @@ struct Lent {
 
 impl Rest {
     pub(super) fn of(request: &mut Request) -> Self {
-        // One that asks before it sends (RFC 9110, 10.1.1) is told to go on when the body is first read.
+        // A client that sends `Expect: 100-continue` (RFC 9110, 10.1.1) sends no body until the body is first read.
         let asks = request.headers().get(header::EXPECT);
         let is_coming = !asks.is_some_and(|asks| asks.as_bytes().eq_ignore_ascii_case(b"100-continue"));
         let (back, body) = oneshot::channel();
@@ -47,7 +47,7 @@ impl Rest {
         Self { body, room: request.extensions().get().cloned() }
     }
 
-    /// Whether it ends, is cut, takes too long or the node stops: the answer is the same.
+    /// Drains the body until it ends, fails or times out, or the node stops. The response is the same in every case.
     pub(super) async fn discard(mut self, stopping: &CancellationToken) {
         let Ok(mut body) = self.body.try_recv() else { return };
         self.room.iter().for_each(Room::waive);
@@ -81,7 +81,7 @@ impl HttpBody for Lent {
 impl Drop for Lent {
     fn drop(&mut self) {
         if let Some(back) = self.back.take().filter(|_| self.is_coming && !self.body.is_end_stream()) {
-            // The request may have been given up.
+            // The receiver is gone if the request was cancelled.
             let _ = back.send(std::mem::take(&mut self.body));
         }
     }

@@ -1,8 +1,8 @@
-//! Records out of served batches.
+//! Decodes the batches of a read into records, with bounded memory.
 //!
-//! A batch may hold a thousand times as many bytes as it is stored in, and a client may be slow, or never read. So a batch's
-//! records are passed on a piece at a time, and between two pieces a reader holds the batch as it is stored. For the next piece it
-//! is decompressed again, unless it is among the few that are kept; where it is not, the pieces grow.
+//! A batch can decompress to a thousand times its stored size, and a client may read slowly or not at all. Records are therefore returned
+//! one chunk at a time, and between chunks a reader holds only the stored batch. For the next chunk the batch is decompressed again, unless
+//! it is in a small shared cache. After each cache miss the chunks grow.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -13,23 +13,23 @@ use duramen_types::Offset;
 use duramen_types::batch::{Batch, Codec, Iter, Place, RecordRef, Records, normalise};
 use parking_lot::Mutex;
 
-/// Bytes and records of a piece at most, at first; one record may be more.
+/// The initial limits of a chunk, in bytes and in records. A chunk with a single record may be larger.
 const PIECE_BYTES: usize = 256 << 10;
 const PIECE_RECORDS: usize = 2000;
-/// How many times as large a piece may become: as a message it then is below the 4 MiB that clients of gRPC take by default.
+/// The largest factor by which the chunk limits grow. It keeps a message below the 4 MiB that gRPC clients accept by default.
 const MOST_GROWTH: usize = 8;
-/// Decompressed bytes that are kept at most; one batch may be more.
+/// The capacity of the cache in bytes. A single batch may exceed it.
 const KEPT_BYTES: usize = 64 << 20;
-/// What a header takes in memory beside its bytes.
+/// The memory that a record header takes in addition to its encoded bytes.
 const HEADER: usize = 64;
 
-/// The batches that were decompressed last, for readers who go on with them, and for others of the same.
+/// A cache of recently decompressed batches, for readers that continue in one of them and for other readers of the same batch.
 #[derive(Debug, Default)]
 pub(crate) struct Decompressed(Mutex<VecDeque<Kept>>);
 
 #[derive(Debug)]
 struct Kept {
-    /// As it is stored.
+    /// The batch in its stored form.
     batch: Bytes,
     base: Offset,
     records: Arc<Records>,
@@ -50,7 +50,7 @@ impl Decompressed {
 
     fn keep(&self, served: &ReadBatch, records: &Arc<Records>) {
         let mut kept = self.0.lock();
-        // Of some all readers have come to the end, or are gone.
+        // Evict the batches whose readers have all finished or disconnected.
         kept.retain(|kept| Arc::weak_count(&kept.records) > 0);
         kept.push_back(Kept { batch: served.batch.clone(), base: served.base, records: Arc::clone(records) });
         let mut bytes: usize = kept.iter().map(Kept::bytes).sum();
@@ -65,27 +65,27 @@ impl Decompressed {
     }
 }
 
-/// Of a served batch, the records that were asked for and not given yet.
+/// The requested records of one batch that have not been returned yet.
 #[derive(Debug)]
 pub(crate) struct Pieces {
     served: ReadBatch,
     place: Place,
     decompressed: Weak<Records>,
-    /// How many times as large as at first a piece may be.
+    /// The factor by which the chunk limits have grown.
     growth: usize,
     ended: bool,
 }
 
 impl Pieces {
     pub(crate) fn of(mut served: ReadBatch) -> Result<Self> {
-        // Once, in place: a batch that is opened again is not copied again.
+        // Normalise once, in place, so that reopening the batch doesn't copy it again.
         let (_, batch) =
             normalise(std::mem::take(&mut served.batch)).map_err(|error| damaged(&served, &error))?;
         served.batch = batch;
         Ok(Self { served, place: Place::default(), decompressed: Weak::new(), growth: 1, ended: false })
     }
 
-    /// The next records, as `make` makes them; none at the end.
+    /// Returns the next chunk of records, each converted by `make`. The chunk is empty at the end.
     pub(crate) fn next<T>(
         &mut self,
         kept: &Decompressed,
@@ -95,10 +95,10 @@ impl Pieces {
             return Ok(Vec::new());
         }
         let found = self.decompressed.upgrade().or_else(|| kept.find(&self.served));
-        // One that is not compressed is as good as opened.
+        // An uncompressed batch is cheap to reopen, so it is not cached.
         let to_keep = found.is_none() && is_compressed(&self.served);
         if to_keep && self.place != Place::default() {
-            // Only a client that reads gets here: it may have more at once, and the batch is decompressed less often.
+            // Only a client that is reading gets here. Give it larger chunks, so that the batch is decompressed less often.
             self.growth = self.growth.saturating_mul(2).min(MOST_GROWTH);
         }
         let records = match found {
@@ -130,14 +130,14 @@ fn is_compressed(served: &ReadBatch) -> bool {
     Batch::from_trusted(served.batch.clone()).is_ok_and(|batch| batch.compression() != Codec::None)
 }
 
-/// A served batch decompressed: its records, of which [`next_asked_for`] gives those that were asked for.
+/// Decompresses a batch. [`next_asked_for`] selects the requested records from the result.
 fn open_batch(served: &ReadBatch) -> Result<Records> {
     let corrupt = |error| damaged(served, &error);
     let (_, bytes) = normalise(served.batch.clone()).map_err(corrupt)?;
     Batch::from_trusted(bytes).and_then(|batch| batch.records(served.base)).map_err(corrupt)
 }
 
-/// The next record that was asked for.
+/// The next record within the requested offset range.
 fn next_asked_for<'r>(walk: &mut Iter<'r>, served: &ReadBatch) -> Result<Option<RecordRef<'r>>> {
     for record in walk {
         let record = record.map_err(|error| damaged(served, &error))?;
@@ -151,7 +151,7 @@ fn next_asked_for<'r>(walk: &mut Iter<'r>, served: &ReadBatch) -> Result<Option<
     Ok(None)
 }
 
-/// Bytes that a record takes in memory, for itself and its headers.
+/// The memory that a record takes, including its headers, in bytes.
 pub(crate) fn size(record: &RecordRef<'_>) -> usize {
     let headers = usize::try_from(record.headers().count_left()).unwrap_or(usize::MAX);
     record.encoded_len().saturating_add(headers.saturating_mul(HEADER))
@@ -170,7 +170,7 @@ mod tests {
 
     use super::*;
 
-    /// A batch of `count` records with `value` in each, as served from offset 100 on, of which the first and the last were not asked for.
+    /// A batch at offset 100 with `count` records of `value`. All records except the first and the last are requested.
     fn served(codec: Codec, count: u32, value: &[u8]) -> ReadBatch {
         let mut builder = BatchBuilder::new(Limits::default());
         for _ in 0..count {
@@ -226,7 +226,7 @@ mod tests {
                 assert_eq!(next(reader, &kept), [piece]);
                 assert!(kept.bytes() <= KEPT_BYTES);
             }
-            // Most of them stop after the first.
+            // Most readers stop after the first chunk.
             readers.truncate(2);
         }
         assert!(readers.iter_mut().all(|reader| next(reader, &kept).is_empty()));
@@ -237,7 +237,7 @@ mod tests {
         for (codec, expected) in [(Codec::Zstd, &[2, 5, 10, 20, 20, 20, 20, 1][..]), (Codec::None, &[2; 49])]
         {
             let mut pieces = Pieces::of(served(codec, 100, &[7; 100_000])).unwrap();
-            // What others read meanwhile has taken its place.
+            // A new cache for each chunk simulates eviction by other readers.
             let piece = || Some(next(&mut pieces, &Decompressed::default()).len()).filter(|count| *count > 0);
             assert_eq!(std::iter::from_fn(piece).collect::<Vec<_>>(), expected, "{codec}");
         }

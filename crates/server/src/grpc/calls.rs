@@ -1,4 +1,4 @@
-//! What each call with one answer does: its message in the node's words, and the outcome in the interface's.
+//! The unary gRPC methods. Each converts its request, calls the node, and converts the result.
 
 use duramen_api::{Result, StreamRef};
 use duramen_node::access::Guard;
@@ -8,7 +8,7 @@ use tracing::Span;
 
 use super::{convert, page};
 
-/// The stream of a call, noted in its span.
+/// Parses the stream name of a call and records it in the current span.
 pub(super) fn on(tenant: &str, stream: &str) -> Result<StreamRef> {
     let named = convert::stream_ref(tenant, stream)?;
     let span = Span::current();
@@ -102,7 +102,7 @@ pub(super) async fn list_cursors(
     message: v1::ListCursorsRequest,
 ) -> Result<v1::ListCursorsResponse> {
     let stream = on(&message.tenant, &message.stream)?;
-    // One more than asked for tells whether there is a further page.
+    // Fetch one extra item to find out whether there is another page.
     let limit = page::size(message.page_size).saturating_add(1);
     let found = guard
         .cursors(&stream, &message.page_token, limit, message.as_of.map(HybridTime::from_micros))

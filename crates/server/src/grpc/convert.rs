@@ -1,4 +1,4 @@
-//! Messages to the node's words and back.
+//! Conversions between protobuf messages and the node's API types.
 
 use bytes::Bytes;
 use duramen_api::{
@@ -15,9 +15,9 @@ use prost::Message as _;
 
 /// Kafka's epochs are signed.
 const LARGEST_EPOCH: u16 = 32_767;
-/// A record as a message has at most so many times the bytes that it has in a batch: where it is made of short headers.
+/// The largest ratio of a record's protobuf size to its size in a batch. A record that consists of short headers comes closest.
 const MOST_OVERHEAD: usize = 3;
-/// The tenant that an empty name stands for.
+/// The tenant that is used if the name is empty.
 const DEFAULT_TENANT: &str = "default";
 
 pub(super) fn invalid(message: impl Into<String>) -> Error {
@@ -40,7 +40,7 @@ pub(super) fn token(text: Option<&String>) -> Result<Option<FencingToken>> {
     text.map(|text| name(FencingToken::parse(text))).transpose()
 }
 
-/// What a message chose, if anything.
+/// Converts a protobuf enum value. Returns `None` if it is unspecified.
 fn chosen<M: TryFrom<i32>, T>(number: i32, of: &str) -> Result<Option<T>>
 where
     Option<T>: From<M>,
@@ -139,7 +139,7 @@ pub(super) fn restore_point(info: &RestorePointInfo) -> v1::RestorePoint {
     }
 }
 
-/// Adds a record as it came.
+/// Decodes one protobuf record and adds it to the batch.
 fn add(encoder: &mut Encoder, encoded: Bytes) -> Result<()> {
     encoder.check_size(encoded.len(), encoded.len() / MOST_OVERHEAD)?;
     let record = v1::Record::decode(encoded)
@@ -160,7 +160,7 @@ fn producer(producer: v1::Producer) -> Result<Producer> {
     Ok(Producer { id: ProducerId::new(producer.id), epoch, sequence: producer.sequence })
 }
 
-/// The append; `encoder` gives what makes a batch for a stream.
+/// Converts an append request. `encoder` creates the batch encoder for a stream.
 pub(super) fn append(
     request: v1::AppendRequest,
     encoder: impl FnOnce(StreamRef) -> Encoder,
@@ -198,7 +198,7 @@ pub(super) fn ack(appended: &Appended) -> v1::AppendAck {
     }
 }
 
-/// The read, and the form in which its records are sent.
+/// Converts a read request, and returns it with the format in which its records are sent.
 pub(super) fn read(request: v1::ReadRequest, seen: HybridTime) -> Result<(ReadRequest, v1::ReadFormat)> {
     use v1::read_request::From;
     let format = v1::ReadFormat::try_from(request.format)

@@ -1,8 +1,9 @@
-//! The messages of calls that stream, as gRPC frames them: whether a message is compressed (a byte), its length (four bytes,
-//! big-endian), and the message.
+//! gRPC message framing for the streaming methods. A frame is a compressed flag (one byte), a length (four bytes, big-endian) and the
+//! message.
 //!
-//! Tonic does this for all other calls. It copies each message through one buffer, whose room for the largest one it keeps until the call
-//! ends; and these calls are open for weeks. Here a message has memory of its own, and a batch that is read is sent as it is.
+//! Tonic frames the messages of all other methods. It copies each message through one buffer, which keeps the capacity of the largest
+//! message until the call ends, and streaming calls stay open for weeks. Here each message has its own allocation, and the batches of a
+//! read are sent without copying.
 
 use std::convert::Infallible;
 use std::marker::PhantomData;
@@ -21,26 +22,26 @@ use tonic::{Code, Request, Response, Status};
 use super::MESSAGE_BYTES;
 use crate::listener::PREFIX;
 
-/// Bytes of a message that are sent as they are from this length on; fewer are cheaper to copy than to send apart.
+/// Byte strings of at least this length are sent without copying. Shorter ones are cheaper to copy than to send separately.
 pub(super) const APART: usize = 16 << 10;
-/// So many bytes wait for no further message.
+/// Once this many bytes are buffered, they are sent without adding further messages.
 const TOGETHER: usize = 32 << 10;
-/// Room that a message has at once, whatever length it states: beyond it grows with what arrives.
+/// The most memory that is allocated for a message up front, whatever length it declares. The buffer then grows as data arrives.
 const AHEAD: usize = 1 << 20;
-/// The encoding that says that messages are not compressed.
+/// The `grpc-encoding` of uncompressed messages.
 const PLAIN: &str = "identity";
 
 /// The messages that a client sends.
 #[derive(Debug)]
 pub(super) struct Incoming<M> {
     body: Body,
-    /// Came in, and belongs to the next messages.
+    /// Received bytes that belong to the following messages.
     rest: Bytes,
     message: PhantomData<fn() -> M>,
 }
 
 impl<M: Message + Default> Incoming<M> {
-    /// The request of a call whose client streams.
+    /// Opens the request stream of a client-streaming call.
     pub(super) fn requests(request: http::Request<Body>) -> Result<Request<Self>, Status> {
         if request.headers().get("grpc-encoding").is_some_and(|encoding| encoding != PLAIN) {
             let what = "compressed messages are not taken: send them as they are (a batch may be compressed in itself)";
@@ -51,7 +52,7 @@ impl<M: Message + Default> Incoming<M> {
         Ok(Request::from_http(request.map(|body| Self { body, rest: Bytes::new(), message: PhantomData })))
     }
 
-    /// The request of a call whose client sends one message.
+    /// Receives the request of a call whose client sends exactly one message.
     pub(super) async fn request(request: http::Request<Body>) -> Result<Request<M>, Status> {
         let (metadata, extensions, mut messages) = Self::requests(request)?.into_parts();
         let message =
@@ -62,7 +63,7 @@ impl<M: Message + Default> Incoming<M> {
         Ok(Request::from_parts(metadata, extensions, message))
     }
 
-    /// The next message; `None` when the client has no more, or is gone.
+    /// Returns the next message, or `None` if the client has finished or disconnected.
     pub(super) async fn next(&mut self) -> Result<Option<M>, Status> {
         match self.receive().await {
             Err(status) if status.code() == Code::Cancelled => Ok(None),
@@ -88,7 +89,7 @@ impl<M: Message + Default> Incoming<M> {
         M::decode(message).map(Some).map_err(|error| Status::internal(error.to_string()))
     }
 
-    /// So many bytes; `None` where the body ends before the first of them.
+    /// Reads exactly `length` bytes. Returns `None` if the body ends before the first byte.
     async fn take(&mut self, length: usize) -> Result<Option<Bytes>, Status> {
         if self.rest.len() >= length {
             return Ok(Some(self.rest.split_to(length)));
@@ -101,7 +102,7 @@ impl<M: Message + Default> Incoming<M> {
                 return Ok(Some(whole.freeze()));
             }
             match self.body.frame().await {
-                // Trailers say nothing to a server.
+                // Request trailers are ignored.
                 Some(Ok(frame)) => self.rest = frame.into_data().unwrap_or_default(),
                 Some(Err(error)) => return Err(Status::from_error(error.into())),
                 None if whole.is_empty() => return Ok(None),
@@ -115,28 +116,28 @@ fn broken_off() -> Status {
     Status::internal("the call ended in the middle of a message")
 }
 
-/// Messages on their way out, in the pieces that they are sent in.
+/// Framed response messages, split into the chunks in which they are sent.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
     pieces: Vec<Bytes>,
-    /// The piece that is being written.
+    /// The chunk that is being written.
     open: BytesMut,
 }
 
 impl Outgoing {
-    /// Begins a message of so many bytes, which must follow.
+    /// Writes the prefix of a message. The caller must then write exactly `length` bytes.
     pub(super) fn begin(&mut self, length: usize) {
         let length = u32::try_from(length).expect("what is read or answered at once is far below 4 GiB");
         self.open.put_u8(0);
         self.open.put_u32(length);
     }
 
-    /// Where to write the next bytes.
+    /// The buffer for the next bytes.
     pub(super) const fn buffer(&mut self) -> &mut BytesMut {
         &mut self.open
     }
 
-    /// Bytes that are there already.
+    /// Appends existing bytes, without copying them if they are long.
     pub(super) fn put(&mut self, bytes: Bytes) {
         if bytes.len() < APART {
             return self.open.extend_from_slice(&bytes);
@@ -145,7 +146,7 @@ impl Outgoing {
         self.pieces.push(bytes);
     }
 
-    /// A whole message.
+    /// Appends a complete message with its prefix.
     pub(super) fn message(&mut self, message: &impl Message) {
         let length = message.encoded_len();
         self.open.reserve(PREFIX.saturating_add(length));
@@ -159,19 +160,20 @@ impl Outgoing {
         }
     }
 
-    /// Whether it is worth a call of its own to the kernel.
+    /// Whether enough is buffered to be worth a system call.
     fn is_enough(&self) -> bool {
         !self.pieces.is_empty() || self.open.len() >= TOGETHER
     }
 
-    /// All pieces, in order.
+    /// Returns all chunks in order.
     pub(super) fn into_pieces(mut self) -> Vec<Bytes> {
         self.close();
         self.pieces
     }
 }
 
-/// Answers a call with messages as they come, and then its status. Small ones that are at hand are sent together.
+/// Builds a streaming response that sends each message when it is ready, and then the status. Small messages that are ready at the same
+/// time share a frame.
 pub(super) fn answer<M: Send + 'static>(
     answer: Result<Response<impl Stream<Item = Result<M, Status>> + Send + 'static>, Status>,
     write: fn(M, &mut Outgoing),
@@ -202,7 +204,7 @@ pub(super) fn answer<M: Send + 'static>(
         }
         let mut trailers = HeaderMap::new();
         if let Some(status) = end {
-            // What can't be written as a header is left out of them.
+            // A part of the status that is not a valid header value is left out.
             let _ = status.add_header(&mut trailers);
         }
         yield Ok(Frame::trailers(trailers));

@@ -1,15 +1,15 @@
-//! Pages of lists that are short enough to be in memory: by name, in bytewise order.
+//! Pagination of lists that fit in memory, sorted bytewise by name.
 
 use duramen_api::Result;
 
 use super::convert::invalid;
 
-/// Items of a page if the request says nothing.
+/// The page size if the request doesn't set one.
 const USUAL: usize = 100;
-/// Items of a page at most.
+/// The largest page size.
 const MOST: usize = 1000;
 
-/// The number of items that a request asks for.
+/// The effective page size for a requested size.
 pub(super) fn size(asked: u32) -> usize {
     match usize::try_from(asked).unwrap_or(MOST) {
         0 => USUAL,
@@ -17,7 +17,7 @@ pub(super) fn size(asked: u32) -> usize {
     }
 }
 
-/// The items after `token`, at most as many as asked for, and the token of the next page (empty: none).
+/// Returns one page of the items after `token`, and the token of the next page, which is empty after the last page.
 pub(super) fn page<T>(
     mut items: Vec<T>,
     name: impl Fn(&T) -> &str,

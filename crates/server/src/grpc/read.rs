@@ -1,4 +1,4 @@
-//! A read as a stream of messages.
+//! Turns a read session into a stream of gRPC messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +18,12 @@ use super::framing::{APART, Outgoing};
 use super::refuse;
 use crate::edge::{Edge, Pieces};
 
-/// A read without news shows that it lives this often.
+/// How often a read without new records sends a heartbeat.
 const HEARTBEAT: Duration = Duration::from_secs(5);
-/// Batches that are at hand go together until they have this many bytes: a message costs more than a small batch.
+/// Available batches are combined into one message up to this size, because a message costs more than a small batch.
 const TOGETHER_BYTES: usize = 256 << 10;
 
-/// The messages of a read; ends with the read, when the client goes, or when the node stops.
+/// The messages of a read. The stream ends when the read does or the client disconnects, and a tailing read also ends at shutdown.
 pub(super) fn messages(
     edge: Arc<Edge>,
     guard: Guard,
@@ -45,7 +45,7 @@ pub(super) fn messages(
         loop {
             let at = session.position();
             let found = {
-                // The same one beyond every sign of life: its time limits count from its beginning.
+                // Keep one future across heartbeats, so that its timeouts count from its start.
                 let mut next = std::pin::pin!(session.next_together(together));
                 loop {
                     let news = tokio::select! {
@@ -83,7 +83,7 @@ pub(super) fn messages(
     messages.map_err(move |error: Error| refuse(&refusing, &guard, error))
 }
 
-/// A message without records.
+/// A message that has only the read position and the stream's bounds.
 fn position(edge: &Edge, extent: &Extent, next: Offset) -> Result<v1::ReadResponse> {
     let (first, tail) = extent.bounds()?;
     Ok(v1::ReadResponse {
@@ -96,7 +96,7 @@ fn position(edge: &Edge, extent: &Extent, next: Offset) -> Result<v1::ReadRespon
     })
 }
 
-/// Writes a message with its batches as they are.
+/// Encodes a message without copying its large batches.
 pub(super) fn write(mut message: v1::ReadResponse, outgoing: &mut Outgoing) {
     /// The numbers of the fields `ReadResponse.batches` and `StoredBatch.data`.
     const BATCHES: u32 = 1;
@@ -112,7 +112,7 @@ pub(super) fn write(mut message: v1::ReadResponse, outgoing: &mut Outgoing) {
         encode_varint(length(batch.encoded_len()), outgoing.buffer());
         let data = std::mem::take(&mut batch.data);
         batch.encode_raw(outgoing.buffer());
-        // Absent is what is empty.
+        // Protobuf omits empty fields.
         if !data.is_empty() {
             encode_key(DATA, WireType::LengthDelimited, outgoing.buffer());
             encode_varint(length(data.len()), outgoing.buffer());

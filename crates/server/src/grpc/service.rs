@@ -1,4 +1,5 @@
-//! The service: each call with its span, its deadline, hybrid times both ways, and its errors in the details.
+//! The `Log` service. It gives each call a span and a deadline, exchanges hybrid times with the client, and puts errors in the status
+//! details.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -23,24 +24,24 @@ use crate::edge::{Edge, changing, looking};
 
 type Answer<T> = std::result::Result<Response<T>, Status>;
 
-/// `duramen.v1.Log` over a node. Of the generated trait it has what has one answer.
+/// Serves `duramen.v1.Log` from a node. The generated trait is implemented only for the unary methods.
 pub(super) struct LogService {
     edge: Arc<Edge>,
 }
 
-/// Whether a call changes something: beyond its deadline the outcome of one that does is unknown.
+/// Whether a call changes state. If a mutation exceeds its deadline, its outcome is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Effect {
     Changes,
     Looks,
 }
 
-/// Writes the node's latest hybrid time into an answer's headers or an error's trailers.
+/// Writes the node's latest hybrid time into a response's headers or an error's trailers.
 pub(super) fn stamp(edge: &Edge, metadata: &mut MetadataMap) {
     metadata.insert(TIME_HEADER, MetadataValue::from(edge.latest_time().as_micros()));
 }
 
-/// The client's deadline as gRPC sends it: up to eight digits and a unit. One that isn't understood is none.
+/// Parses the `grpc-timeout` header: up to eight digits and a unit. A malformed value means no deadline.
 fn deadline(metadata: &MetadataMap) -> Option<Duration> {
     let text = metadata.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
@@ -72,9 +73,9 @@ fn guard_of<M>(request: &Request<M>) -> Guard {
     request.extensions().get().cloned().expect("every request has passed the door")
 }
 
-/// The span of a call.
+/// Creates the span of a call.
 fn span(request_id: &str, call: &'static str, metadata: &MetadataMap) -> Span {
-    // Lines of any level name their request.
+    // The span has the error level, so that log lines of every level carry the request's fields.
     let span = tracing::error_span!(
         "request",
         request_id,
@@ -86,7 +87,7 @@ fn span(request_id: &str, call: &'static str, metadata: &MetadataMap) -> Span {
     span
 }
 
-/// Runs a call that has one answer.
+/// Runs a unary call.
 async fn unary<M, T, F>(
     edge: Arc<Edge>,
     call: &'static str,
@@ -166,7 +167,7 @@ impl LogService {
     }
 }
 
-/// Adds [`LEADS_HEADER`] to the answer, where it is true.
+/// Returns a function that adds [`LEADS_HEADER`] to the response if this node leads the stream's shard.
 fn say_who_leads<T>(
     edge: &Arc<Edge>,
     request: &v1::DescribeStreamRequest,
@@ -180,10 +181,11 @@ fn say_who_leads<T>(
     }
 }
 
-/// Implements the generated trait: each call by its name, its function in `calls.rs`, what it does, and what adds to its headers.
+/// Implements the generated trait. Each entry gives the method's name, its function in `calls.rs`, its [`Effect`], and optionally a
+/// function that adds response headers.
 ///
-/// It is written as `async_trait` declares it, and the futures are made in functions of their own: where the compiler sees the methods'
-/// lifetimes, it looks through all of a future once more for each, which took a tenth of the time that this crate needs to be checked.
+/// The methods are written in the expanded form of `async_trait`, and each future is built in a separate function. If the compiler sees a
+/// method's lifetimes, it analyses the whole future again for each of them, which takes a tenth of the time to check this crate.
 macro_rules! calls {
     ($($call:ident: $name:ident($request:ty) -> $answer:ty, $effect:ident $(, $through:ident)?;)*) => {
         impl Log for LogService {

@@ -1,4 +1,4 @@
-//! An append session: requests are admitted in their order, answered in their order, many at once.
+//! Append sessions: many appends are in flight at once, and they are admitted and acknowledged in request order.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -20,19 +20,19 @@ use crate::listener::Room;
 
 type Answer = Pin<Box<dyn Future<Output = Result<Appended>> + Send>>;
 
-/// One thing that the session owes its client, in order.
+/// An entry in the ordered queue of what the session has yet to send to its client.
 enum Owed {
-    /// The answer to the append that the client gave this number.
+    /// The pending result of the append with this client-chosen request number.
     Answer(u64, Answer),
-    /// The end of the call, with the client's own or the node's status.
+    /// The end of the call, with the status of a client error or of the node's shutdown.
     End(Status),
 }
 
-/// The answers of a session.
+/// The response stream of a session.
 ///
-/// A task admits requests ahead of the answers, at most `listen.session_appends` of them; beyond that, or while the
-/// node's byte budget or the tenant's rate is used up, it stops reading and HTTP/2's flow control holds the client back. Dropping the
-/// stream ends the task; what it admitted is carried out all the same.
+/// A task admits up to `listen.session_appends` requests ahead of their responses. At that limit, or while the node's byte budget or the
+/// tenant's rate is exhausted, the task stops reading, and HTTP/2 flow control applies backpressure to the client. Dropping the stream
+/// aborts the task, but the appends that it has admitted still run.
 pub(super) fn answers(
     edge: Arc<Edge>,
     guard: Guard,
@@ -83,7 +83,7 @@ async fn admit(
         let message = tokio::select! {
             () = edge.stopping.cancelled() => {
                 let error = Error::new(Code::Unavailable, "the node is stopping: go on in a new session");
-                // The client is gone where this can't be sent; so below.
+                // Sending fails only if the client has disconnected.
                 let _ = owe.send(Owed::End(refuse(&edge, &guard, error))).await;
                 return;
             }
@@ -94,7 +94,7 @@ async fn admit(
             Err(status) => Owed::End(status),
             Ok(Some(v1::AppendSessionRequest { request, append })) => {
                 let answer = start(&guard, &mut session, append).await;
-                // The next one may not be asked for until the client has read answers.
+                // Release the receive budget now, because the next request may not be read until the client has read responses.
                 room.release();
                 Owed::Answer(request, answer)
             }
@@ -106,7 +106,7 @@ async fn admit(
     }
 }
 
-/// Gives an append its place in its stream's order; the answer is what waits for the acknowledgement.
+/// Admits an append, which fixes its order in its stream. Returns a future that waits for the acknowledgement.
 async fn start(guard: &Guard, session: &mut Session, append: Option<v1::AppendRequest>) -> Answer {
     let admitted = async {
         let append = append.ok_or_else(|| convert::invalid("a request of a session needs its append"))?;

@@ -134,13 +134,13 @@ pub(super) async fn append_records(
         match_offset: options.match_offset,
         fencing_token: options.fencing_token,
         producer: options.producer,
-        // The middleware has merged what the client has seen.
+        // The middleware has already merged the client's hybrid time.
         seen: HybridTime::ZERO,
     };
     Ok(Json(guard.append(request).await?.into()))
 }
 
-/// What may be in the query or in headers; the query wins.
+/// The append options that can be given in the query or in headers. The query takes precedence.
 struct Options {
     acknowledgement: Option<Acknowledgement>,
     match_offset: Option<Offset>,
@@ -156,10 +156,10 @@ fn text<'h>(headers: &'h HeaderMap, name: &str) -> Result<Option<&'h str>, Failu
         .map_err(|_| Failure::invalid(format!("the header {name} is not UTF-8")))
 }
 
-/// Refuses a header that is meant for the node and misspelt: the condition or the token in it would be none.
+/// Rejects an unknown `duramen-` header. Otherwise a misspelled condition or fencing token would be silently ignored.
 fn check_names(headers: &HeaderMap) -> Result<(), Failure> {
     const TAKEN: [&str; 5] = [ACK, MATCH_OFFSET, FENCING_TOKEN, PRODUCER, KEY];
-    // Of any request, and those of answers, which some send back.
+    // The header that any request may have, and the response headers, which some clients echo.
     const OTHERS: [&str; 3] = [SEEN_HEADER, TIME_HEADER, COMMITTED_HEADER];
     let mut ours = headers.keys().map(HeaderName::as_str).filter(|name| name.starts_with("duramen-"));
     match ours.find(|name| !TAKEN.contains(name) && !OTHERS.contains(name)) {

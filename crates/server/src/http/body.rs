@@ -1,4 +1,4 @@
-//! The records that an append's body holds, given on one at a time: together they take far more memory than the body.
+//! Parses the records in an append's body. They are passed on one at a time, because together they take far more memory than the body.
 
 use std::fmt;
 
@@ -16,38 +16,38 @@ use super::json::{RecordIn, RecordsIn};
 use super::mistakes::{Example, explain};
 use super::text;
 
-/// How a body is written.
+/// The media type of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Json,
     Lines,
-    /// What `curl -d` and many libraries say where they are told nothing.
+    /// The content type that `curl -d` and many libraries send by default.
     WebForm,
     Bytes,
 }
 
-/// What a body holds.
+/// Describes how a body is split into records.
 #[derive(Debug)]
 pub(super) struct Form<'r> {
     headers: &'r HeaderMap,
     kind: Kind,
-    /// Whether a line, or the document, is a value as it stands.
+    /// Whether each line, or the whole document, is a record value verbatim.
     raw: bool,
     beside: Beside<'r>,
 }
 
-/// What raw records have beside their values.
+/// The key and timestamp of raw records, or the fields that they come from.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Beside<'r> {
     pub(super) key: Option<&'r str>,
     pub(super) timestamp: Option<i64>,
-    /// The member of each line that is its key, and the one that is its timestamp.
+    /// The JSON fields of each line that hold its key and its timestamp.
     pub(super) key_field: Option<&'r str>,
     pub(super) timestamp_field: Option<&'r str>,
 }
 
 impl<'r> Form<'r> {
-    /// The form that the content type names; fails for a key or a timestamp where the records have their own.
+    /// Determines the format from the content type. Fails if the key and timestamp options conflict with each other or with the format.
     pub(super) fn of(headers: &'r HeaderMap, raw: bool, beside: Beside<'r>) -> Result<Self, Failure> {
         let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
         let kind = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
@@ -82,7 +82,7 @@ impl<'r> Form<'r> {
         Ok(Self { headers, kind, raw, beside })
     }
 
-    /// Gives each record of a body to `take`; stops where that fails. Fails if there is none.
+    /// Calls `take` with each record of the body, and stops at the first error. Fails if the body has no records.
     pub(super) fn for_each_record(
         &self,
         body: Bytes,
@@ -105,7 +105,7 @@ impl<'r> Form<'r> {
         match self.kind {
             _ if !self.raw => self.parse(&body, take),
             Kind::Lines => {
-                // Among lines of JSON a blank one is none, and a value of its own elsewhere.
+                // If lines are parsed as JSON, a whitespace-only line is skipped. Otherwise it is a value.
                 let is_blank = |line: &Bytes| match self.has_fields() {
                     true => line.trim_ascii().is_empty(),
                     false => line.is_empty(),
@@ -120,7 +120,7 @@ impl<'r> Form<'r> {
         }
     }
 
-    /// Gives on the records of a body that has them as JSON.
+    /// Calls `take` with each record of a body that holds JSON record objects.
     fn parse(
         &self,
         body: &Bytes,
@@ -161,7 +161,7 @@ impl<'r> Form<'r> {
         self.beside.key_field.is_some() || self.beside.timestamp_field.is_some()
     }
 
-    /// A line as a value, with what is asked for out of its members.
+    /// Builds a record whose value is `line`, with the key and timestamp from the requested fields.
     fn record_of_line(&self, line: Bytes) -> Result<Record, String> {
         let Beside { key_field, timestamp_field, .. } = self.beside;
         let mut record = self.record(line.clone());
@@ -178,8 +178,8 @@ impl<'r> Form<'r> {
     }
 }
 
-/// Milliseconds since 1970 out of a member: a number of them, or RFC 3339. One that looks like another unit is refused: nobody asked for
-/// records of January 1970.
+/// Parses a timestamp field, which is milliseconds since the Unix epoch or RFC 3339. A number that looks like another unit is rejected,
+/// because a value in seconds would date the record to January 1970.
 fn timestamp(name: &str, field: Option<Field<'_>>) -> Result<i64, String> {
     let text = match &field {
         Some(Field::Text(text)) => &**text,
@@ -209,12 +209,12 @@ fn no_records() -> Failure {
     Error::new(Code::EmptyBatch, "the body holds no record: an append has at least one").into()
 }
 
-/// The lines of a body without their ends, sharing its memory.
+/// The lines of a body without their line endings. They share the body's memory.
 fn lines(body: &Bytes) -> impl Iterator<Item = Bytes> {
     body.split(|byte| *byte == b'\n').map(|line| body.slice_ref(line.strip_suffix(b"\r").unwrap_or(line)))
 }
 
-/// Gives each to `take`; fails if there is none.
+/// Calls `take` with each item. Fails if there are no items.
 fn some<T>(
     each: impl Iterator<Item = T>,
     mut take: impl FnMut(T) -> Result<(), Failure>,
@@ -227,7 +227,7 @@ fn some<T>(
     if is_empty { Err(no_records()) } else { Ok(()) }
 }
 
-/// Gives on the records of a [`RecordsIn`]; the outer error is one of the JSON.
+/// Calls `take` with each record of a [`RecordsIn`] document. The outer error is a JSON error.
 fn document(
     body: &[u8],
     mut take: impl FnMut(Record) -> Result<(), Failure>,
@@ -246,7 +246,7 @@ fn document(
     }
 }
 
-/// Whether a body is a JSON object with `records`, at whose beginning it is not looked further.
+/// Whether a body is a JSON object with a `records` field. Parsing stops at that field's name.
 fn has_records(body: &[u8]) -> bool {
     struct Looking<'f>(&'f mut bool);
 
@@ -271,12 +271,12 @@ fn has_records(body: &[u8]) -> bool {
     }
 
     let mut found = false;
-    // What follows the member may be anything.
+    // Anything may follow the field name, so the parse result is irrelevant.
     let _ = serde_json::Deserializer::from_slice(body).deserialize_map(Looking(&mut found));
     found
 }
 
-/// A [`RecordsIn`] of which nothing is kept.
+/// Deserializes like [`RecordsIn`] but discards the records.
 struct Document;
 
 impl Example for Document {
@@ -289,10 +289,10 @@ impl<'de> Deserialize<'de> for Document {
     }
 }
 
-/// The only member of an append's document.
+/// The only field of an append's JSON document.
 const RECORDS: &str = "records";
 
-/// An object with `records`, each of which is given on.
+/// Visits an object with a `records` field, and calls the function with each record.
 struct Members<F>(F);
 
 impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> Visitor<'de> for Members<F> {
@@ -317,7 +317,7 @@ impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> Visitor<'de> for Members<F> {
     }
 }
 
-/// The list of records.
+/// Visits the list of records.
 struct List<'f, F>(&'f mut F);
 
 impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> DeserializeSeed<'de> for List<'_, F> {
@@ -337,7 +337,7 @@ impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> Visitor<'de> for List<'_, F> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
         while let Some(record) = list.next_element()? {
-            // Why is told by who refused it.
+            // The callback keeps the actual error.
             (self.0)(record).map_err(|()| A::Error::custom("a record was refused"))?;
         }
         Ok(())

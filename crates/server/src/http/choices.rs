@@ -1,4 +1,4 @@
-//! How the values that people choose by name stand in the OpenAPI document.
+//! OpenAPI schemas of the enums whose values clients choose by name.
 
 use duramen_types::{Acknowledgement, Choice, Compression, RescuePolicy, TimestampPolicy};
 use utoipa::openapi::RefOr;

@@ -1,4 +1,4 @@
-//! What isn't inside a stream: tenants, producers, restore points.
+//! Tenants.
 
 use axum::http::StatusCode;
 use axum::response::IntoResponse;

@@ -1,4 +1,4 @@
-//! How a body is packed (`Content-Encoding`), and unpacking it.
+//! Parses the `Content-Encoding` of a request and decompresses its body.
 
 use std::io::{self, Read};
 
@@ -9,14 +9,14 @@ use flate2::{Decompress, FlushDecompress, Status};
 
 use super::error::{Failure, shown};
 
-/// The codings that are unpacked, as a header lists them.
+/// The supported content codings, as the value of an `Accept-Encoding` header.
 pub(super) const TAKEN: &str = "gzip, deflate, zstd";
-/// Bytes that are unpacked in one go at least.
+/// The minimum output space that is reserved for each inflate step, in bytes.
 const STEP: usize = 64 << 10;
-/// The largest window that a client may choose for zstd, as a power of two: the 8 MiB of RFC 9659.
+/// The base-2 logarithm of the largest zstd window that a client may use: the 8 MiB of RFC 9659.
 const ZSTD_WINDOW: u32 = 23;
 
-/// How a body is packed.
+/// The compression of a request body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Coding {
     Gzip,
@@ -24,7 +24,7 @@ pub(super) enum Coding {
     Zstd,
 }
 
-/// Why a body was not unpacked.
+/// Why a body could not be decompressed.
 #[derive(Debug)]
 pub(super) enum Unpacking {
     TooLarge,
@@ -32,7 +32,7 @@ pub(super) enum Unpacking {
 }
 
 impl Coding {
-    /// The one that the headers name; fails for one that is unknown, and for several.
+    /// Returns the coding that the headers name. Fails if it is unsupported, or if they name more than one.
     pub(super) fn of(headers: &HeaderMap) -> Result<Option<Self>, Failure> {
         let on_the_way = named(headers, header::TRANSFER_ENCODING);
         if on_the_way.split(',').any(|coding| !matches!(coding.trim(), "" | "identity" | "chunked")) {
@@ -42,7 +42,7 @@ impl Coding {
             )));
         }
         let named = named(headers, header::CONTENT_ENCODING);
-        // Some programs name the charset here, which packs nothing.
+        // Some clients put the charset here, which means no compression.
         let is_packed = |coding: &&str| !matches!(*coding, "" | "identity" | "utf-8" | "utf8");
         let mut codings = named.split(',').map(str::trim).filter(is_packed);
         match (codings.next(), codings.next()) {
@@ -58,7 +58,7 @@ impl Coding {
         }
     }
 
-    /// What a whole body unpacks to, if that is at most `limit` bytes; holds no more than that and a window.
+    /// Decompresses a whole body of at most `limit` decompressed bytes. Memory use is bounded by `limit` plus the decoder's window.
     pub(super) fn unpack(self, packed: &[u8], limit: usize) -> Result<Bytes, Unpacking> {
         let unpacked = match self {
             Self::Gzip => read(MultiGzDecoder::new(packed), limit),
@@ -79,14 +79,14 @@ impl Coding {
     }
 }
 
-/// What all headers of a name say, in lower case.
+/// The comma-joined values of all headers called `name`, in lower case.
 fn named(headers: &HeaderMap, name: HeaderName) -> String {
     let all: Vec<_> =
         headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes())).collect();
     all.join(",").to_ascii_lowercase()
 }
 
-/// All that a decoder gives; `None` if that is more than `limit` bytes.
+/// Reads a decoder to its end. Returns `None` if it yields more than `limit` bytes.
 fn read(decoder: impl Read, limit: usize) -> io::Result<Option<Vec<u8>>> {
     let most = u64::try_from(limit).unwrap_or(u64::MAX).saturating_add(1);
     let mut unpacked = Vec::new();
@@ -94,7 +94,7 @@ fn read(decoder: impl Read, limit: usize) -> io::Result<Option<Vec<u8>>> {
     Ok((unpacked.len() <= limit).then_some(unpacked))
 }
 
-/// The same of the coding `deflate`. flate2's readers take a body that is cut short for a whole one, and leave alone what follows its end.
+/// Like [`read`], for the `deflate` coding. flate2's readers are not used, because they accept a truncated body and ignore trailing bytes.
 fn inflate(packed: &[u8], limit: usize) -> io::Result<Option<Vec<u8>>> {
     let mut inflater = Decompress::new(is_zlib(packed));
     let mut unpacked = Vec::new();
@@ -121,7 +121,7 @@ fn inflate(packed: &[u8], limit: usize) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// Whether a body has the header of RFC 1950, as the coding `deflate` should; some clients leave it out.
+/// Whether a body has the zlib header of RFC 1950. The `deflate` coding requires it, but some clients omit it.
 fn is_zlib(packed: &[u8]) -> bool {
     matches!(packed, [first, second, ..] if first & 0x0f == 8 && u16::from_be_bytes([*first, *second]) % 31 == 0)
 }
@@ -208,7 +208,7 @@ mod tests {
         }
     }
 
-    /// As `cat` makes of several files.
+    /// Running `cat` on several compressed files produces such a body.
     #[test]
     fn members_and_frames_in_a_row_are_one_body() {
         for (coding, packed) in packed(b"one\n") {

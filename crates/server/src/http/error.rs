@@ -1,4 +1,4 @@
-//! The one JSON shape of errors, their HTTP status, and extractors that fail in that shape.
+//! The JSON format of errors, their HTTP statuses, and extractors that fail in that format.
 
 use std::sync::Arc;
 
@@ -17,15 +17,15 @@ use super::text;
 use crate::edge::{Edge, retry_after};
 use crate::listener::Cut;
 
-/// A failed request; it becomes the response.
+/// The error of a failed request, which converts into its response.
 #[derive(Debug, Clone)]
 pub(crate) struct Failure {
     pub(crate) error: Error,
-    /// Where it isn't the one of the error's code.
+    /// Overrides the status that the error's code maps to.
     status: Option<StatusCode>,
 }
 
-/// Left with the response, so that the error can be counted and logged.
+/// A response extension that lets the middleware count and log the error.
 #[derive(Debug, Clone)]
 pub(super) struct Failed(pub(super) Error);
 
@@ -107,7 +107,7 @@ impl ErrorBody {
     }
 }
 
-/// The HTTP status of a code.
+/// The HTTP status for an error code.
 pub(crate) const fn status_of(code: Code) -> StatusCode {
     match code {
         Code::InvalidArgument | Code::EmptyBatch | Code::FutureTime => StatusCode::BAD_REQUEST,
@@ -146,7 +146,7 @@ impl Failure {
         Error::new(Code::BatchTooLarge, format!("the body is larger than the {bytes} bytes that {of}")).into()
     }
 
-    /// A body that could not be received to its end.
+    /// The error for a body that could not be received completely.
     pub(super) fn body_ended(error: &(dyn std::error::Error + 'static)) -> Self {
         match Cut::of(error) {
             Some(cut @ Cut::TooSlow) => Self::from(Error::from(cut)).with_status(StatusCode::REQUEST_TIMEOUT),
@@ -155,7 +155,7 @@ impl Failure {
         }
     }
 
-    /// The same error under another status, for what HTTP itself has a word for.
+    /// Overrides the status, for cases that HTTP has a more specific status for.
     pub(crate) const fn with_status(mut self, status: StatusCode) -> Self {
         self.status = Some(status);
         self
@@ -202,12 +202,12 @@ impl From<PathRejection> for Failure {
     }
 }
 
-/// Path parameters that fail in the shape of errors.
+/// Extracts path parameters, and fails in the standard error format.
 #[derive(Debug, FromRequestParts)]
 #[from_request(via(axum::extract::Path), rejection(Failure))]
 pub(super) struct Path<T>(pub(super) T);
 
-/// A JSON body, whatever its content type says; an empty one is `null`.
+/// Extracts a JSON body, regardless of the content type. An empty body is treated as `null`.
 #[derive(Debug)]
 pub(crate) struct JsonBody<T>(pub(crate) T);
 
@@ -222,7 +222,7 @@ impl<T: DeserializeOwned + Example> FromRequest<Arc<Edge>> for JsonBody<T> {
                 Failure::invalid(format!("the request has no body: send JSON like {}", T::EXAMPLE))
             });
         }
-        // Else its elements would be taken for the members in their order.
+        // Serde would otherwise accept a list and assign its elements to the struct's fields in order.
         if body.trim_ascii_start().starts_with(b"[") {
             let what = format!("the body is a list: write an object, as in {}", T::EXAMPLE);
             return Err(Failure::invalid(what));
@@ -234,7 +234,7 @@ impl<T: DeserializeOwned + Example> FromRequest<Arc<Edge>> for JsonBody<T> {
     }
 }
 
-/// A text of a client in a message: quoted, and cut where it is long.
+/// Quotes client-supplied text for an error message, and truncates it if it is long.
 pub(super) fn shown(text: &str) -> String {
     const MOST: usize = 80;
     match text.char_indices().nth(MOST) {

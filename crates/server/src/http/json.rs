@@ -1,4 +1,5 @@
-//! Records as JSON: bytes are text where they are UTF-8, else `{"base64": …}`, and always say which.
+//! The JSON representation of records. Bytes are a string if they are valid UTF-8 and `{"base64": …}` otherwise, so the encoding is never
+//! ambiguous.
 
 use std::fmt;
 
@@ -121,7 +122,8 @@ pub(crate) enum HeadersSchema {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct HeadersIn(Vec<HeaderJson>);
 
-/// Headers of one record at most: the smallest ones of which a record of 1 MiB is full. Here each takes many times as much.
+/// The maximum number of headers in one record, which is how many minimal headers fit in 1 MiB. A parsed header takes many times its
+/// encoded size.
 const MOST_HEADERS: usize = 1 << 19;
 
 fn add<E: serde::de::Error>(headers: &mut Vec<HeaderJson>, header: HeaderJson) -> Result<(), E> {
@@ -166,7 +168,7 @@ impl<'de> Deserialize<'de> for HeadersIn {
     }
 }
 
-/// A time in milliseconds since 1970: a number, or an RFC 3339 string.
+/// A time in milliseconds since the Unix epoch, deserialized from a number or an RFC 3339 string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Millis(i64);
 
@@ -207,26 +209,26 @@ impl<'de> Deserialize<'de> for Millis {
     }
 }
 
-/// An instant in RFC 3339.
+/// Parses an RFC 3339 timestamp.
 pub(super) fn instant(text: &str) -> Result<jiff::Timestamp, String> {
     text.parse()
         .or_else(|error| unescaped(text).ok_or(error)?.parse())
         .map_err(|_| format!("{text:?} is not a time like 2026-11-21T14:29:59Z"))
 }
 
-/// An instant of the past as programs, people and this interface's own answers write it; `now` is what counts as now.
+/// Parses a point in time in any supported form, including the microseconds that responses contain. Relative times count from `now`.
 pub(super) fn hybrid(name: &str, text: &str, now: HybridTime) -> Result<HybridTime, Failure> {
     let found = when::parse(text, now).or_else(|error| when::parse(&unescaped(text).ok_or(error)?, now));
     found.map_err(|error| Failure::invalid(format!("{name}: {error}")))
 }
 
-/// An instant before `now`, written as `-15m`, or `now` itself.
+/// Parses a time relative to `now`, such as `-15m` or `now` itself.
 pub(super) fn relative(text: &str, now: HybridTime) -> Option<jiff::Timestamp> {
     let time = when::parse(text, now).ok()?;
     jiff::Timestamp::from_microsecond(i64::try_from(time.as_micros()).ok()?).ok()
 }
 
-/// A time whose plus was taken for a blank: in a query, the plus of a zone such as +02:00 stands for one.
+/// Restores the plus sign of a UTC offset such as +02:00, which becomes a space if it is not escaped in a query.
 fn unescaped(text: &str) -> Option<String> {
     text.rsplit_once(' ').map(|(time, zone)| format!("{time}+{zone}"))
 }
@@ -256,7 +258,7 @@ impl Example for RecordIn {
 }
 
 impl RecordIn {
-    /// The record; `place` is where it stands, for the message of an error.
+    /// Converts to a record. `place` is its position in the body, for error messages.
     pub(super) fn into_record(self, place: fmt::Arguments<'_>) -> Result<Record, Failure> {
         let bytes = |what: &str, blob: Option<Blob>| {
             blob.map(Blob::into_bytes)

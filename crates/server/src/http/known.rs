@@ -1,5 +1,5 @@
-//! What a request may bring along: query parameters that its route doesn't take, and codings of its body that nobody here unpacks,
-//! are refused by name. All routes of both ports come through here, so none can pass over them in silence.
+//! Rejects a request with a query parameter that its route doesn't take, or with an unsupported content coding, and names the offender. All
+//! HTTP routes of both ports pass through this layer, so no route can silently ignore either.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use utoipa::openapi::{OpenApi, RefOr};
 use super::coding::{self, Coding};
 use super::error::{Failure, shown};
 
-/// The query parameters that each route takes. One that isn't here takes none.
+/// The query parameters that each route takes. A route without an entry takes none.
 #[derive(Debug, Default)]
 pub(crate) struct Known(BTreeMap<String, Vec<(Method, BTreeSet<String>)>>);
 
 impl Known {
-    /// Those that the document names.
+    /// Collects the query parameters that the OpenAPI document declares.
     pub(super) fn of(document: &OpenApi) -> Self {
         let paths = document.paths.paths.iter().map(|(path, item)| {
             let operations = [
@@ -46,7 +46,7 @@ impl Known {
             None => &none,
             Some(methods) => {
                 let method = if request.method() == Method::HEAD { &Method::GET } else { request.method() };
-                // A method that the path doesn't take is refused as such.
+                // An unsupported method is rejected later, with 405.
                 let Some((_, taken)) = methods.iter().find(|(taken, _)| taken == method) else {
                     return Ok(());
                 };
@@ -72,7 +72,7 @@ fn in_query(operation: &Operation) -> BTreeSet<String> {
     parameters.collect()
 }
 
-/// Lets a request through that brings only what is known.
+/// Middleware that rejects unknown query parameters and unsupported content codings.
 pub(crate) async fn only_known(State(known): State<Arc<Known>>, request: Request, next: Next) -> Response {
     if let Some(path) = request.extensions().get::<MatchedPath>()
         && let Err(failure) = known.check_query(path.as_str(), &request)

@@ -1,4 +1,4 @@
-//! Around every HTTP request: its span, hybrid times both ways, its errors counted and logged.
+//! Middleware for every HTTP request. It opens the span, exchanges hybrid times with the client, and counts and logs errors.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,17 +18,17 @@ use tracing::{Instrument as _, field};
 use super::error::{Failed, Failure};
 use crate::edge::Edge;
 
-/// How near the page is that a browser sends a request for.
+/// The header in which a browser says how the requesting page is related to this origin.
 const SITE: &str = "sec-fetch-site";
 
-/// Runs a request; the answer carries `duramen-time`.
+/// Runs a request and adds `duramen-time` to the response.
 pub(crate) async fn observe(
     State(edge): State<Arc<Edge>>,
     Extension(guard): Extension<Guard>,
     request: Request,
     next: Next,
 ) -> Response {
-    // Lines of any level name their request.
+    // The span has the error level, so that log lines of every level carry the request's fields.
     let span = tracing::error_span!(
         "request",
         request_id = guard.request_id(),
@@ -78,16 +78,16 @@ pub(crate) async fn observe(
     response
 }
 
-/// Refuses what a browser sends for a page of another site: any page that somebody opens beside a node can make it send requests,
-/// and the node has nothing else to tell friend from foe.
+/// Rejects cross-site requests from browsers (CSRF). Any web page that is opened near a node can make the browser send it requests, and a
+/// node without tokens has no other way to recognise them.
 ///
-/// Requests that only look may come from a link, and their answers are hidden from such a page by the browser.
+/// Safe methods are allowed. They may come from a link, and the browser hides their responses from a cross-site page.
 fn of_this_site(request: &Request) -> Result<(), Failure> {
     let header = |name| request.headers().get(name).map(HeaderValue::as_bytes);
     let is_ours = match (header(SITE), header(header::ORIGIN.as_str())) {
         _ if request.method().is_safe() => true,
-        // What the browser itself makes of both, also behind a proxy. It says so only over TLS, and to this machine by a name that nobody
-        // can make lead elsewhere.
+        // Trust the browser's own comparison, which also works behind a proxy. Browsers send this header only over TLS or to a loopback
+        // name, which can't be rebound.
         (Some(site), _) => matches!(site, b"same-origin" | b"none"),
         (None, Some(origin)) => {
             let host = header(header::HOST.as_str())
@@ -96,7 +96,7 @@ fn of_this_site(request: &Request) -> Result<(), Failure> {
             host.zip(origin)
                 .is_some_and(|(host, origin)| host.eq_ignore_ascii_case(origin) && leads_here_only(host))
         }
-        // Programs send neither.
+        // Clients other than browsers send neither header.
         (None, None) => true,
     };
     if is_ours {
@@ -108,8 +108,8 @@ fn of_this_site(request: &Request) -> Result<(), Failure> {
     Err(Failure::invalid(what).with_status(StatusCode::FORBIDDEN))
 }
 
-/// Whether a host is an address or `localhost`. Any other name may belong to somebody who first gave it to a page of theirs, and then
-/// to this node (DNS rebinding).
+/// Whether a host is an IP address or `localhost`. Any other name may belong to an attacker, who can point it first at their own page and
+/// then at this node (DNS rebinding).
 fn leads_here_only(host: &[u8]) -> bool {
     Authority::try_from(host).is_ok_and(|authority| {
         let host = authority.host();

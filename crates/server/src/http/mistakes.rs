@@ -1,4 +1,4 @@
-//! What is wrong with a JSON text, for the people who wrote it: where, what stands there, what to write.
+//! Turns JSON errors into messages for API users: where the error is, what was found, and what to write instead.
 
 use std::fmt::Write as _;
 
@@ -8,13 +8,13 @@ use serde_path_to_error::{Path, Segment};
 
 use super::error::shown;
 
-/// A JSON text that a request may have.
+/// A JSON request body that has an example.
 pub(crate) trait Example {
-    /// One that is right, for messages and for the OpenAPI document.
+    /// A valid body, for error messages and for the OpenAPI document.
     const EXAMPLE: &'static str;
 }
 
-/// The example as the document has it.
+/// Parses an example for the OpenAPI document.
 pub(super) fn example(text: &str) -> serde_json::Value {
     serde_json::from_str(text).expect("a test reads each example")
 }
@@ -23,8 +23,8 @@ impl<T: Example> Example for Option<T> {
     const EXAMPLE: &'static str = T::EXAMPLE;
 }
 
-/// Why a text is no `T`, as a sentence. It is read once more for that, and with more care. `line` is where in the body it stands, if it
-/// is one line of it.
+/// Explains in one sentence why `text` is not a valid `T`. It parses the text again, this time tracking the path. `line` is the line number
+/// if `text` is one line of the body.
 pub(super) fn explain<T: DeserializeOwned + Example>(text: &[u8], line: Option<usize>) -> String {
     if text.trim_ascii().is_empty() {
         return format!("the body is empty: write JSON, as in {}", T::EXAMPLE);
@@ -35,7 +35,7 @@ pub(super) fn explain<T: DeserializeOwned + Example>(text: &[u8], line: Option<u
         Err(error) => (place(error.path()), error.into_inner()),
         Ok(_) => match deserializer.end() {
             Err(error) => (String::new(), error),
-            // Whoever asks has seen an error: of a record that is right as JSON.
+            // The caller saw an error, but the text is a valid `T`.
             Ok(()) => return "the body is not understood".to_owned(),
         },
     };
@@ -44,7 +44,7 @@ pub(super) fn explain<T: DeserializeOwned + Example>(text: &[u8], line: Option<u
     format!("{before}{what}, as in {}", T::EXAMPLE)
 }
 
-/// Where in a text something is, as people count: `record 2: its value`. Nothing, where it is the whole text.
+/// Describes a JSON path with 1-based record numbers, as in `record 2: its value`. The result is empty for the root.
 fn place(path: &Path) -> String {
     let mut place = String::new();
     let mut segments = path.iter().peekable();
@@ -78,7 +78,7 @@ fn place(path: &Path) -> String {
     }
 }
 
-/// What is wrong at a place, and what to write there. The library's words are for those who know how this program is made.
+/// Describes the error at `path` and its fix. Serde's own messages use Rust terms that mean nothing to an API user.
 fn sentence(path: &str, error: &serde_json::Error, line: Option<usize>) -> String {
     let said = error.to_string();
     let column = error.column();
@@ -121,7 +121,7 @@ fn sentence(path: &str, error: &serde_json::Error, line: Option<usize>) -> Strin
         let known: Vec<&str> = known.split('`').skip(1).step_by(2).collect();
         let known = known.join(", ");
         return if unknown.starts_with("field") {
-            // The place is that of the member, where the library had begun to read it.
+            // The path ends with the unknown field, but the message is about the object that contains it.
             let of = unknown.split('`').nth(1).and_then(|member| path.strip_suffix(member)).unwrap_or(path);
             let of = named(of.strip_suffix(": its ").unwrap_or(of.trim_end_matches('.')));
             format!("{of} has the unknown member {name}: write {known}")
@@ -132,7 +132,7 @@ fn sentence(path: &str, error: &serde_json::Error, line: Option<usize>) -> Strin
     format!("{place}: {said}")
 }
 
-/// What stands there, from the words of serde (`Unexpected`).
+/// Rewords serde's description of the value that was found (`Unexpected`).
 fn found(what: &str) -> String {
     let quoted = what.split_once('`').and_then(|(_, rest)| rest.rsplit_once('`')).map(|(inner, _)| inner);
     match what.split(' ').next().unwrap_or_default() {
@@ -141,7 +141,7 @@ fn found(what: &str) -> String {
         "null" => "null, or missing".to_owned(),
         "boolean" => quoted.unwrap_or("a boolean").to_owned(),
         "integer" | "floating" => format!("the number {}", quoted.unwrap_or_default()),
-        // As JSON has it, cut where it is long.
+        // Quoted as in JSON, and truncated if it is long.
         "string" => {
             let text = what.trim_start_matches("string ").trim_matches('"');
             format!("the string {}", shown(text))
@@ -150,7 +150,7 @@ fn found(what: &str) -> String {
     }
 }
 
-/// What belongs there, from the words of serde (`Expected`), or from those of a type of ours.
+/// Rewords serde's description of the expected value (`Expected`). The descriptions of our own types are returned unchanged.
 fn wanted_here(what: &str) -> &str {
     match what {
         "u8" | "u16" | "u32" | "u64" | "usize" => "a whole number that is not negative",

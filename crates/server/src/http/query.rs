@@ -1,5 +1,5 @@
-//! The parameters of a query as the types of their handlers, with errors that say what to write. Which there are is looked at before
-//! (`known`).
+//! Deserializes query parameters into the handlers' types, with errors that say what to write. The `validation` layer has already rejected
+//! unknown parameters.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -13,7 +13,7 @@ use url::form_urlencoded;
 
 use super::error::{Failure, shown};
 
-/// Query parameters that fail in the shape of errors.
+/// Extracts query parameters, and fails in the standard error format.
 #[derive(Debug)]
 pub(super) struct Query<T>(pub(super) T);
 
@@ -31,7 +31,7 @@ fn parse<T: DeserializeOwned>(query: &str) -> Result<T, Wrong> {
     T::deserialize(MapDeserializer::new(each))
 }
 
-/// What is wrong with a query, in a sentence.
+/// The error message for an invalid query.
 #[derive(Debug, PartialEq, Eq)]
 struct Wrong(String);
 
@@ -61,7 +61,7 @@ impl serde::de::Error for Wrong {
     }
 }
 
-/// One of them, still as text.
+/// A query parameter whose value is not parsed yet.
 struct Parameter<'q> {
     name: Cow<'q, str>,
     text: Cow<'q, str>,
@@ -97,7 +97,7 @@ impl<'de> Deserializer<'de> for Parameter<'_> {
         visitor.visit_some(self)
     }
 
-    /// As people and the libraries of several languages write it; the bare name stands for yes.
+    /// Accepts the spellings that people and common client libraries use. A parameter without a value is true.
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
         match self.text.to_ascii_lowercase().as_str() {
             "true" | "1" | "" => visitor.visit_bool(true),

@@ -1,4 +1,4 @@
-//! Reading records: a page of them, or all that come as server-sent events.
+//! Reading records, as one page or as a stream of server-sent events.
 
 mod page;
 
@@ -27,17 +27,17 @@ use super::query::Query;
 use super::streams::{past, stream_ref};
 use crate::edge::{Edge, Pieces};
 
-/// Records of a page if the request says nothing.
+/// The number of records in a page if the request doesn't set a limit.
 const RECORDS: u64 = 100;
-/// Records of a page at most.
+/// The maximum number of records in a page.
 const MOST_RECORDS: u64 = 10_000;
-/// Bytes of a page's records if the request says nothing.
+/// The size of a page's records if the request doesn't set a limit.
 const BYTES: u64 = 1 << 20;
-/// Bytes of a page's records at most.
+/// The maximum size of a page's records.
 const MOST_BYTES: u64 = 16 << 20;
-/// 2001 in seconds since 1970: few streams have so many records, and a larger number may be a time.
+/// The year 2001 in seconds since the Unix epoch. Few streams have this many records, so a larger offset may be a mistaken timestamp.
 const EARLIEST_SECOND: u64 = 1_000_000_000;
-/// How often a silent stream of events shows that it lives.
+/// How often an idle event stream sends a heartbeat.
 const HEARTBEAT: Duration = Duration::from_secs(10);
 
 /// What to read of a stream.
@@ -136,7 +136,7 @@ pub(super) async fn read_records(
         max_bytes: page(query.max_bytes, BYTES, MOST_BYTES),
         follow: query.follow,
         as_of: past(&edge, query.as_of.as_deref())?,
-        // The middleware has merged what the client has seen.
+        // The middleware has already merged the client's hybrid time.
         seen: HybridTime::ZERO,
     };
     let from = request.from.clone();
@@ -160,7 +160,7 @@ fn event(kind: &str, id: Option<u64>, data: &impl Serialize) -> Event {
     event.json_data(data).expect("these types serialise: their keys are strings and their numbers finite")
 }
 
-/// The events of a followed read; ends at a limit, on a failure, when the client goes or when the node stops.
+/// The events of a tailing read. The stream ends at a limit, after an error, when the client disconnects, or at shutdown.
 fn events(
     edge: Arc<Edge>,
     guard: Guard,
@@ -233,7 +233,7 @@ fn parse_from(text: &str, now: HybridTime) -> Result<ReadFrom, Failure> {
     }
 }
 
-/// An offset beyond the tail that is more likely a time gets a hint.
+/// Adds a hint to the error if an out-of-range offset looks like a timestamp.
 fn not_a_time(from: &ReadFrom, mut error: Error) -> Error {
     if let ReadFrom::Offset(offset) = from
         && error.code == Code::OutOfRange

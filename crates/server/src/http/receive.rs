@@ -1,4 +1,4 @@
-//! Receiving a whole body within its limit, and unpacking it.
+//! Receives a whole request body within a size limit, and decompresses it.
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::request::Parts;
@@ -9,29 +9,29 @@ use super::coding::{Coding, Unpacking};
 use super::error::Failure;
 use crate::edge::Edge;
 
-/// How much a body may hold, as it comes and unpacked.
+/// The size limit of a body, which applies both before and after decompression.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limit {
     pub(super) bytes: u64,
-    /// Whose limit it is, and what to do, for a message.
+    /// The end of the error message: where the limit comes from, and what to do.
     pub(super) of: &'static str,
 }
 
 impl Limit {
-    /// Of requests that say in a few words what is to be done.
+    /// The limit for requests other than appends, whose bodies are short.
     pub(super) const SMALL: Self = Self { bytes: 64 << 10, of: "this request may have: it needs far less" };
 
-    /// Of appends: the largest batch, with room for what JSON and Base64 add.
+    /// The limit for appends: the largest batch, plus room for the overhead of JSON and Base64.
     pub(super) fn of_appends(edge: &Edge) -> Self {
         let bytes = edge.config.log.batch_limit.as_u64().saturating_mul(2);
         Self { bytes, of: "this node takes (twice log.batch_limit): send less at once" }
     }
 }
 
-/// The whole body, unpacked, or the error that it is too large.
+/// Returns the whole body, decompressed. Fails if it exceeds `limit`.
 ///
-/// It is unpacked once all of it is there, and the caller is to do with it what it has to before it waits for anything: so no more than
-/// one for each thread is in memory beside the budget of what comes in.
+/// The body is decompressed only after it has arrived completely, and the caller must finish with it before its next `await`. As a result,
+/// each thread holds at most one decompressed body outside the receive budget.
 pub(super) async fn receive(head: &Parts, body: Body, limit: Limit) -> Result<Bytes, Failure> {
     let coding = Coding::of(&head.headers)?;
     if body.size_hint().lower() > limit.bytes {

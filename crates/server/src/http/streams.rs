@@ -23,12 +23,12 @@ use super::mistakes::{Example, example};
 use super::query::Query;
 use crate::edge::Edge;
 
-/// Streams of a page if the request says nothing.
+/// The number of streams in a page if the request doesn't set a limit.
 const PAGE: usize = 100;
-/// Streams of a page at most.
+/// The maximum number of streams in a page.
 const LARGEST_PAGE: usize = 1000;
 
-/// The stream of a path.
+/// Parses the tenant and stream names of a request path.
 pub(super) fn stream_ref(tenant: &str, stream: &str) -> Result<StreamRef, Failure> {
     Ok(StreamRef { tenant: TenantName::parse(tenant)?, name: StreamName::parse(stream)? })
 }
@@ -48,7 +48,7 @@ impl WhenQuery {
     }
 }
 
-/// The instant that `as_of` names.
+/// Parses the point in time of an `as_of` parameter.
 pub(super) fn past(edge: &Edge, as_of: Option<&str>) -> Result<Option<HybridTime>, Failure> {
     as_of.map(|text| hybrid("as_of", text, edge.wall_time())).transpose()
 }
@@ -93,7 +93,7 @@ impl From<ConfigJson> for StreamConfig {
     }
 }
 
-/// Tells an absent field (`None`) from a null one (`Some(None)`).
+/// Distinguishes an absent field (`None`) from a null one (`Some(None)`).
 #[expect(clippy::option_option, reason = "the three cases of a merge patch")]
 fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,

@@ -1,4 +1,4 @@
-//! The text of a JSON or NDJSON body as people's programs write it: with a byte order mark, or in UTF-16.
+//! Converts JSON and NDJSON bodies to plain UTF-8. Some clients add a byte order mark or send UTF-16.
 
 use axum::http::{HeaderMap, header};
 use bytes::Bytes;
@@ -7,7 +7,8 @@ use super::error::{Failure, shown};
 
 const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// The body as UTF-8 without a byte order mark. What is neither marked nor named as something else, nor looks like it, stays as it is.
+/// Returns the body as UTF-8 without a byte order mark. The body is unchanged unless a byte order mark, its first bytes or its charset
+/// indicate another encoding.
 pub(super) fn plain(body: Bytes, headers: &HeaderMap) -> Result<Bytes, Failure> {
     if body.starts_with(UTF8_MARK) {
         return Ok(body.slice(UTF8_MARK.len()..));
@@ -19,10 +20,10 @@ pub(super) fn plain(body: Bytes, headers: &HeaderMap) -> Result<Bytes, Failure> 
         }
         [0xff, 0xfe, ..] => (little, 2),
         [0xfe, 0xff, ..] => (big, 2),
-        // JSON as it begins here.
+        // The first character of a JSON text in UTF-16.
         [first, 0, ..] if begins_json(*first) => (little, 0),
         [0, second, ..] if begins_json(*second) => (big, 0),
-        // Many name a charset that they don't use. UTF-16 without a NUL has neither a line end nor a digit in it.
+        // Many clients declare a charset that they don't use. UTF-16 text with a newline or a digit always contains a NUL byte.
         rest => match charset(headers).as_deref() {
             Some("utf-16le") if rest.contains(&0) => (little, 0),
             Some("utf-16" | "utf-16be") if rest.contains(&0) => (big, 0),
@@ -39,14 +40,14 @@ const fn begins_json(byte: u8) -> bool {
     matches!(byte, b'{' | b'[' | b'"')
 }
 
-/// The charset that the content type names, in lower case.
+/// The charset parameter of the content type, in lower case.
 fn charset(headers: &HeaderMap) -> Option<String> {
     let kind = headers.get(header::CONTENT_TYPE)?.to_str().ok()?.to_ascii_lowercase();
     let named = kind.split(';').skip(1).find_map(|part| part.trim().strip_prefix("charset="))?;
     Some(named.trim_matches(['"', '\'', ' ']).to_owned())
 }
 
-/// Why a text that is no JSON can't be: it isn't UTF-8. `None` where it is.
+/// The error for a text that failed to parse as JSON because it is not UTF-8. `None` if the text is valid UTF-8.
 pub(super) fn not_utf8(text: &[u8], headers: &HeaderMap) -> Option<Failure> {
     let at = std::str::from_utf8(text).err()?.valid_up_to();
     let byte = text.get(at).copied().unwrap_or_default();
@@ -87,7 +88,7 @@ mod tests {
             (utf16(&marked, u16::to_be_bytes), &none),
             (utf16(text, u16::to_le_bytes), &none),
             (utf16(text, u16::to_be_bytes), &none),
-            // Named, and not so.
+            // Declared as UTF-16, but actually UTF-8.
             (text.as_bytes().to_vec(), &named("application/json; charset=UTF-16")),
         ] {
             assert_eq!(plain(body.clone().into(), headers).unwrap(), text, "{body:?}");

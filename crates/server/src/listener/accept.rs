@@ -17,12 +17,12 @@ use tracing::{Instrument as _, Span};
 
 use super::crowd::{Activity, Crowd};
 
-/// The first byte of TLS.
+/// The first byte of a TLS handshake.
 const HANDSHAKE: u8 = 0x16;
-/// Bytes of answers that the kernel takes for a connection before it sends them.
+/// The most unsent response bytes that the kernel buffers for a connection (`TCP_NOTSENT_LOWAT`).
 #[cfg(target_os = "linux")]
 const UNSENT: u32 = 256 << 10;
-/// After `accept` failed for want of something (file descriptors), it is tried again after this.
+/// The delay before `accept` is retried after an error, such as running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Why a connection ended early. It is only logged.
@@ -126,11 +126,11 @@ impl Handshake {
     ) -> Result<Option<Accepted>, ConnectionError> {
         let Self { limits, certificate, stop } = self;
         stream.set_nodelay(true)?;
-        // A peer that vanished while nothing is sent is noticed by the kernel, also on HTTP/1.
+        // With TCP keepalive the kernel detects a dead peer on an idle connection, which HTTP/1 can't do by itself.
         SockRef::from(&stream).set_tcp_keepalive(
             &TcpKeepalive::new().with_time(limits.keep_alive).with_interval(limits.keep_alive),
         )?;
-        // A client that takes little by little is seen to go on, and a silent one holds less of the kernel's memory.
+        // A small send buffer makes the progress of a slow client visible, and lets a stalled client hold less kernel memory.
         #[cfg(target_os = "linux")]
         SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT)?;
 

@@ -1,8 +1,9 @@
-//! Request bodies on their way in: what is not complete yet is held within a byte budget, and must get on.
+//! Enforces a shared byte budget and a minimum transfer rate on request bodies that are still arriving.
 //!
-//! A message counts from its first byte until it is complete and done with: a whole body of HTTP, one message of a gRPC call (a
-//! 5-byte prefix with its length, then so many bytes). Who asks for more has done with it, and [`Room`] is for who doesn't ask yet.
-//! What becomes of it then has budgets of its own. A call between two messages may be silent for as long as it likes.
+//! A message is a whole HTTP body, or one message of a gRPC call (a 5-byte prefix with the length, then the payload). It counts against the
+//! budget from its first byte until it is complete and consumed. A handler that polls for more data has consumed the previous message, and
+//! a handler that won't poll again soon can release its [`Room`] explicitly. Later stages have their own budgets. A call may be idle
+//! between two messages for any length of time.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,12 +19,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::PollSemaphore;
 
-/// A message must come at least this fast on the whole, in bytes a second, and never pause for longer than its grace.
+/// The minimum average transfer rate of a message, in bytes per second. In addition, no pause may exceed the grace period.
 const SLOWEST: u64 = 64 << 10;
-/// What a gRPC message is preceded by: whether it is compressed, and its length.
+/// The length of a gRPC message's prefix: the compressed flag and the message length.
 pub(crate) const PREFIX: usize = 5;
 
-/// What unfinished messages may hold together, and how long one may take for its first bytes.
+/// The byte budget that all incomplete messages share, and the grace period that a message gets before the minimum rate applies.
 #[derive(Debug, Clone)]
 pub(crate) struct Receiving {
     budget: Arc<Semaphore>,
@@ -39,7 +40,7 @@ impl Receiving {
     }
 }
 
-/// Why a body ended before its end; nothing of its message had an effect.
+/// Why a request body was aborted. The incomplete message had no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Cut {
     #[error("the request stopped coming, or came too slowly: send it in one go (listen.header_timeout)")]
@@ -52,7 +53,7 @@ pub(crate) enum Cut {
 }
 
 impl Cut {
-    /// The one that a body's error comes from, if it does.
+    /// Finds this error in the source chain of `error`.
     pub(crate) fn of(error: &(dyn std::error::Error + 'static)) -> Option<Self> {
         let mut next = Some(error);
         while let Some(error) = next {
@@ -75,9 +76,9 @@ impl From<Cut> for Error {
     }
 }
 
-/// What a body takes of the budget.
+/// The part of the receive budget that one body holds.
 ///
-/// It is among the request's extensions, for who has done with what came long before asking for more.
+/// It is stored in the request's extensions, for handlers that consume a message long before they poll for the next one.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Room(Arc<Mutex<Held>>);
 
@@ -88,12 +89,12 @@ struct Held {
 }
 
 impl Room {
-    /// Gives it back, until more of the body is asked for.
+    /// Releases the reserved bytes. The body reserves again when it is next polled.
     pub(crate) fn release(&self) {
         self.keep(0);
     }
 
-    /// Gives it back for good: what still comes is dropped as it comes.
+    /// Releases the reserved bytes permanently, because the rest of the body is discarded as it arrives.
     pub(crate) fn waive(&self) {
         *self.0.lock() = Held { permit: None, is_waived: true };
     }
@@ -105,7 +106,7 @@ impl Room {
         }
     }
 
-    /// What it lacks to be room for `bytes`.
+    /// How many more bytes must be reserved to hold `bytes`.
     fn lacks(&self, bytes: usize) -> usize {
         let held = self.0.lock();
         let has = held.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
@@ -121,32 +122,32 @@ impl Room {
     }
 }
 
-/// Where in its messages a body is.
+/// How a body is divided into messages, and the position in the current message.
 #[derive(Debug)]
 enum Framing {
-    /// The whole body is one.
+    /// The whole body is one message.
     Whole,
-    /// Each has a prefix.
+    /// Each message has a gRPC length prefix.
     Prefixed { prefix: [u8; PREFIX], have: usize, left: usize },
 }
 
-/// A request body that is cut off where it would hold too much for too long.
+/// A request body that fails if it arrives too slowly, or waits too long for the receive budget.
 #[derive(Debug)]
 pub(super) struct Received<B> {
     inner: B,
     receiving: Receiving,
     framing: Framing,
-    /// Bytes of the message that is not complete.
+    /// The bytes received so far of the incomplete message.
     partial: usize,
-    /// Of that one, and of complete ones until more is asked for.
+    /// Covers the incomplete message, and complete messages until the body is polled again.
     room: Room,
     waiting: PollSemaphore,
-    /// Came in, and waits for room.
+    /// Data that has arrived and is waiting for budget.
     next: Option<Bytes>,
-    /// For how long the message was waited for. Time in which nobody reads the body is not its client's.
+    /// The total time spent waiting for the current message. Time in which the handler is not reading doesn't count against the client.
     waited: Duration,
     since: Option<Instant>,
-    /// When the present waiting must have an end.
+    /// The deadline of the current wait.
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
@@ -176,7 +177,7 @@ impl<B: Body> Received<B> {
         self.room.clone()
     }
 
-    /// Notes what came in: how much of it belongs to a message that is not complete.
+    /// Advances the framing over `data`, and updates the size of the incomplete message.
     fn take(&mut self, data: &[u8]) {
         match &mut self.framing {
             Framing::Whole if self.inner.is_end_stream() => self.partial = 0,
@@ -208,15 +209,15 @@ impl<B: Body> Received<B> {
         }
     }
 
-    /// How long the message may be waited for altogether.
+    /// The total time that the current message may take.
     fn allowed(&self) -> Duration {
         let bytes = u64::try_from(self.partial).unwrap_or(u64::MAX);
         self.receiving.grace + Duration::from_secs(bytes / SLOWEST)
     }
 
-    /// Waits for the client, who owes the rest of a message; whether for too long.
+    /// Starts or continues waiting for the rest of a message. Returns whether the wait has timed out.
     fn waits_too_long(&mut self, context: &mut Context<'_>) -> bool {
-        // Whoever announces a body has to send it; a call may be silent between its messages.
+        // A client that announces an HTTP body must send it, but a gRPC call may be idle between messages.
         let is_owed = self.partial > 0 || matches!(self.framing, Framing::Whole);
         if is_owed && self.since.is_none() {
             self.since = Some(Instant::now());
@@ -226,14 +227,14 @@ impl<B: Body> Received<B> {
         is_owed && self.is_late(context)
     }
 
-    /// Ends the waiting for the client; whether the message is too slow as a whole.
+    /// Ends the wait for the client. Returns whether the message as a whole is too slow.
     fn waited_too_long(&mut self) -> bool {
         self.waited += self.since.take().map_or(Duration::ZERO, |since| since.elapsed());
         self.deadline = None;
         self.waited > self.allowed()
     }
 
-    /// Takes room for the message that is not complete, as far as it has none.
+    /// Reserves the budget that the incomplete message still lacks.
     fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let lacking = self.room.lacks(self.partial.min(self.receiving.bytes));
         let lacking = u32::try_from(lacking).unwrap_or(u32::MAX);
@@ -260,11 +261,11 @@ impl<B: Body> Received<B> {
         self.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(context).is_ready())
     }
 
-    /// The error that ends the body, as who reads it knows it.
+    /// Releases the body's budget and builds the error that ends it, in the form that its protocol's handler expects.
     fn cut(&mut self, cut: Cut) -> axum::BoxError {
         self.room.release();
         (self.next, self.deadline) = (None, None);
-        // Gives up its place in the queue as well.
+        // Replacing the semaphore handle also leaves its wait queue.
         self.waiting = PollSemaphore::new(Arc::clone(&self.receiving.budget));
         match self.framing {
             Framing::Whole => cut.into(),
@@ -291,7 +292,7 @@ where
     ) -> Poll<Option<Result<Frame<Bytes>, axum::BoxError>>> {
         let this = self.get_mut();
         if this.next.is_none() {
-            // Who asks for more has done with what was complete: until then it may wait for a budget of its own.
+            // A handler that polls again has consumed the complete messages. Until then it may have been waiting for another budget.
             this.room.keep(this.partial);
             match Pin::new(&mut this.inner).poll_frame(context) {
                 Poll::Ready(Some(Ok(frame))) => match frame.into_data() {

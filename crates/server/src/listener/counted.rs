@@ -1,4 +1,4 @@
-//! Counts the requests of a port by endpoint, to the end of their answers.
+//! Records request metrics by endpoint. A request ends when its response body does.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use duramen_telemetry::{Asked, Ended, Endpoint, Metrics, Protocol};
 use hyper::body::{Frame, SizeHint};
 use tonic::Code;
 
-/// A router whose requests are counted, those for no route of it among them.
+/// Adds request metrics to `router`, including the requests that match no route.
 pub(super) fn counted(router: Router, protocol: Protocol, metrics: &Arc<Metrics>) -> Router {
     router.layer(from_fn_with_state((protocol, Arc::clone(metrics)), count))
 }
 
-/// The methods that have a route somewhere; a client may make up others.
+/// The label of an HTTP method that some route uses. Clients can invent other methods, which must not become label values.
 fn known(method: &Method) -> Option<&'static str> {
     ["GET", "POST", "PUT", "DELETE", "PATCH", "HEAD"].into_iter().find(|known| method == known)
 }
@@ -35,7 +35,7 @@ async fn count(
         Protocol::Http => {
             known(request.method()).zip(route).map(|(method, route)| Endpoint::Http(method, route))
         }
-        // Its routes stand for whole services.
+        // A gRPC route covers a whole service, so the method comes from the path.
         Protocol::Grpc => crate::grpc::known_call(request.uri().path()).map(Endpoint::Grpc),
     };
     let mut asked = metrics.requests().begin(endpoint.unwrap_or(Endpoint::Unknown(protocol)));
@@ -47,12 +47,12 @@ async fn count(
     response.map(|body| Body::new(Counted { body, asked }))
 }
 
-/// What gRPC says of a call: in its headers where there is nothing else, else in its trailers.
+/// The gRPC status code. It is in the headers of a response without messages, and in the trailers otherwise.
 fn status(headers: &HeaderMap) -> Option<Code> {
     headers.get("grpc-status").map(|code| Code::from_bytes(code.as_bytes()))
 }
 
-/// An answer on its way out; its request ends with it.
+/// A response body that ends its request's measurement when it is dropped.
 struct Counted {
     body: Body,
     asked: Asked,

@@ -1,4 +1,4 @@
-//! The connections of a port. When it is full, the idlest one of the host with the most gives way.
+//! Tracks the open connections of a port. When the port is full, the most idle connection of the host with the most connections is evicted.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
-/// A connection without a call is idle after this.
+/// A connection without open calls counts as idle after this long.
 const IDLE: Duration = Duration::from_secs(1);
-/// How long newcomers wait for a place, all of them together, and how often they look.
+/// How long new connections wait for a slot, counted from when the port became full, and how often they check for one.
 const WAIT: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_millis(100);
 
@@ -21,14 +21,14 @@ pub(super) struct Crowd {
     free: Arc<Semaphore>,
     hosts: Hosts,
     next: u64,
-    /// A connection with calls is idle after this: longer than between the signs of life that followers get.
+    /// A connection with open calls counts as idle after this long, which exceeds the heartbeat interval of tailing reads.
     stalled: Duration,
     full_since: Option<Instant>,
 }
 
 #[derive(Debug)]
 pub(super) struct Activity {
-    /// Open calls, and when one last went on.
+    /// The number of open calls, and the last time that one made progress.
     state: Mutex<(usize, Instant)>,
     taken: Notify,
 }
@@ -55,7 +55,8 @@ impl Crowd {
         }
     }
 
-    /// `None` if no connection can be spared. Newcomers don't wait for long, because other hosts may be queued behind them.
+    /// Reserves a slot for a new connection, or returns `None` if no connection can be evicted. The wait is short, because connections from
+    /// other hosts may be queued behind this one.
     pub(super) async fn admit(&mut self, host: IpAddr) -> Option<Place> {
         let permit = loop {
             let free = Arc::clone(&self.free).acquire_owned();
@@ -75,7 +76,8 @@ impl Crowd {
         Some(Place { activity, hosts: Arc::clone(&self.hosts), key: (host, self.next), _permit: permit })
     }
 
-    /// One that is at work is closed only for a host that has fewer.
+    /// Evicts one connection if possible, and returns whether it did. An active connection is evicted only for a host that has fewer
+    /// connections.
     fn make_room(&self, newcomer: IpAddr) -> bool {
         let (hosts, now) = (self.hosts.lock(), Instant::now());
         let fair = hosts.get(&newcomer).map_or(0, HashMap::len) + 1;
@@ -91,7 +93,7 @@ impl Crowd {
 }
 
 impl Place {
-    /// Returns when the connection has to close.
+    /// Completes when the connection is evicted and must close.
     pub(super) async fn taken(&self) {
         self.activity.taken.notified().await;
     }

@@ -1,26 +1,26 @@
-//! How many files the process may have open, and how many of them may be connections.
+//! The process's open file limit, and the share of it that connections may use.
 
 use duramen_config::Listen;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Files that connections leave to the log, its readers and the requests to the store: a log that can't open its next file stops.
+/// File descriptors reserved for the WAL, its readers and object store requests. The WAL stops if it can't open its next file.
 const KEPT: u64 = 500;
-/// Connections that each port has in any case.
+/// The minimum connection limit of each port.
 const LEAST: u64 = 16;
 
-/// Lets the process open as many files as it may: shells and services often begin with far fewer.
+/// Raises the soft limit on open files to the hard limit. Shells and service managers often set a much lower soft limit.
 pub fn raise_limit() {
     let limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
         return;
     }
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        // Some systems have a lower limit of their own. What there is will do for fewer connections.
+        // Some systems enforce a lower limit of their own. The current limit still works, with fewer connections.
         tracing::debug!(%error, ?limit, "the limit of open files stays as it is");
     }
 }
 
-/// The limits of the port for clients and of that for operators, within what the process may open.
+/// The settings of the client port and the admin port, with their connection limits reduced to fit the open file limit.
 pub(super) fn fit(listen: &Listen) -> [Listen; 2] {
     let open = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let fitted = shares(open).map(|most| listen.connections.min(usize::try_from(most).unwrap_or(usize::MAX)));
@@ -36,7 +36,7 @@ pub(super) fn fit(listen: &Listen) -> [Listen; 2] {
     fitted.map(|connections| Listen { connections, ..listen.clone() })
 }
 
-/// How many connections each port may have where the process may open so many files: clients get most.
+/// Splits an open file limit into the connection limits of the client port, which gets three quarters, and the admin port.
 fn shares(open: u64) -> [u64; 2] {
     let free = open.saturating_sub(KEPT);
     [free - free / 4, free / 4].map(|share| share.max(LEAST))

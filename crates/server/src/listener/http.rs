@@ -26,18 +26,18 @@ use super::crowd::Activity;
 use super::sending::{QUEUED, Sending, Unwritten};
 use crate::edge::Origin;
 
-/// What a client of HTTP/2 sends first.
+/// The connection preface that an HTTP/2 client sends first.
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Bytes that a client may send ahead on one HTTP/2 stream, and on all of a connection.
+/// The HTTP/2 flow-control windows of one stream and of a whole connection, in bytes.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
-/// With tokens required, strangers send nothing ahead and `limits.calls` bounds the others. Then 64 sessions that are slowed leave room for
-/// the other calls of their connection.
+/// The connection window if tokens are required. Unauthenticated clients then can't fill it, and `limits.calls` bounds the others. With
+/// this size, 64 throttled sessions still leave room for the other calls on their connection.
 const TRUSTED_WINDOW: u32 = 64 * STREAM_WINDOW + CONNECTION_WINDOW;
-/// The largest HTTP/2 frame that a client may send. A batch in frames of the usual 16 KiB is handled piece by piece; each
-/// connection may hold one frame that is not complete.
+/// The largest HTTP/2 frame that a client may send. With the default of 16 KiB, a batch is processed in many small steps. The cost is that
+/// each connection may buffer one incomplete frame.
 const FRAME: u32 = 256 << 10;
-/// Calls at once on one HTTP/2 connection.
+/// The maximum number of concurrent calls on one HTTP/2 connection.
 const STREAMS: u32 = 1024;
 
 /// The handlers of a port's requests.
@@ -55,7 +55,7 @@ fn is_grpc(headers: &HeaderMap) -> bool {
 }
 
 impl Routers {
-    /// The router for a request, and whether it is that of gRPC.
+    /// The router for a request, and whether it is the gRPC router.
     fn route(&self, headers: &HeaderMap) -> (Router, bool) {
         match &self.grpc {
             Some(grpc) if is_grpc(headers) => (grpc.clone(), true),
@@ -100,7 +100,7 @@ async fn connection(http: Arc<Http>, accepted: Accepted) -> Result<(), Connectio
     }
 }
 
-/// Reads until it is clear whether the client speaks HTTP/2; nothing, if it closes first.
+/// Reads enough bytes to tell whether the client speaks HTTP/2. The result is empty if the client disconnects first.
 async fn first_bytes(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(PREFACE.len());
     while bytes.len() < PREFACE.len() && PREFACE.starts_with(&bytes) {
@@ -136,7 +136,7 @@ where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let headers = usize::try_from(limits.header_limit.as_u64()).unwrap_or(usize::MAX);
-    // gRPC needs HTTP/2. Who asks for it here is a page in a browser, and only HTTP/JSON looks whose.
+    // gRPC requires HTTP/2. A gRPC request over HTTP/1 comes from a web page, and only the HTTP/JSON router checks its origin.
     link.routers.grpc = None;
     let client = link.origin.client;
     let connection = http1::Builder::new()
@@ -174,7 +174,7 @@ where
     Ok(drive(connection, stop).await?)
 }
 
-/// Runs each of HTTP/2's calls by itself, and in the span of their connection, so that their log lines name the node.
+/// Spawns each HTTP/2 call as a task in the span of its connection, so that its log lines name the node.
 #[derive(Debug, Clone)]
 struct Calls {
     client: SocketAddr,
@@ -187,12 +187,12 @@ where
     F::Output: Send + 'static,
 {
     fn execute(&self, call: F) {
-        // One that is interrupted is reset: the client learns it.
+        // An interrupted call's stream is reset, which tells the client.
         tokio::spawn(interruptible(self.client, call).instrument(self.span.clone()));
     }
 }
 
-/// Runs a connection; once stopped it finishes the requests that it is at and takes no more.
+/// Runs a connection. After `stop` is cancelled, it finishes the requests in flight and accepts no new ones.
 async fn drive<C: GracefulConnection>(connection: C, stop: &CancellationToken) -> Result<(), C::Error> {
     let mut connection = std::pin::pin!(connection);
     tokio::select! {

@@ -1,7 +1,8 @@
-//! Response bodies on their way out, in pieces.
+//! Splits response bodies into chunks, and applies backpressure when a connection has too many unwritten bytes.
 //!
-//! HTTP/2's library takes the next piece whether the client has room for it or not. So connections are given only so much that they have
-//! not written: beyond it, what a client does not take stays, but for a small piece, with the call that made it, and counts there.
+//! The HTTP/2 library takes the next chunk even if the client's flow-control window is full. Each connection is therefore given only a
+//! limited number of unwritten bytes. Beyond that limit, all but one small chunk of a response stays with the call that produced it, and
+//! counts against that call's budget.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,20 +16,20 @@ use hyper::body::{Body, Frame, SizeHint};
 
 use super::crowd::Busy;
 
-/// Each is a call to the kernel of its own: a hundred records of 1 KiB fit into one.
+/// The normal chunk size. Each chunk costs a system call, and a hundred records of 1 KiB fit in one.
 const PIECE: usize = 128 << 10;
-/// What a connection has unwritten before it takes one piece of each answer at a time, and what all of a port have.
+/// The unwritten bytes of one connection, and of all connections of a port, at which each response is throttled to one chunk at a time.
 const MUCH: usize = 4 << 20;
 const MUCH_OF_ALL: usize = 64 << 20;
-/// Such a piece, of a connection that has nothing unwritten, and of others.
+/// The chunk sizes while throttled: for a connection that has no unwritten bytes, and for any other connection.
 const SMALL_PIECE: usize = 32 << 10;
 const SMALLEST_PIECE: usize = 4 << 10;
-/// A piece keeps at most so many times its own length in memory: those of longer frames are copied.
+/// A chunk keeps at most this multiple of its own length allocated. The chunks of longer frames are copied.
 const KEPT: usize = 4;
-/// Response bytes that a connection queues for one call of HTTP/2.
+/// The most response bytes that a connection queues for one HTTP/2 stream.
 pub(super) const QUEUED: usize = 256 << 10;
 
-/// Counts the bytes of answers that a connection, and all of its port, were given and have not written yet.
+/// Counts the response bytes that are queued but not yet written, for one connection and for its whole port.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Unwritten {
     connection: Arc<AtomicUsize>,
@@ -38,17 +39,17 @@ pub(super) struct Unwritten {
 #[derive(Debug)]
 pub(super) struct Sending<B> {
     inner: B,
-    /// What is left of the last frame.
+    /// The unsent remainder of the current frame.
     rest: Bytes,
-    /// The length that it had.
+    /// The full length of the current frame.
     frame: usize,
     queue: Arc<Queue>,
-    /// Bytes of the answer that were not written when that was last looked at.
+    /// The unwritten bytes of this response at the last check.
     unwritten: usize,
     busy: Option<Busy>,
 }
 
-/// The pieces of one answer that are not written yet.
+/// Tracks the chunks of one response that are not written yet.
 #[derive(Debug)]
 struct Queue {
     connection: Unwritten,
@@ -56,19 +57,19 @@ struct Queue {
     written: AtomicWaker,
 }
 
-/// Counts until the connection lets it go.
+/// A chunk that counts as unwritten until the connection drops it.
 struct Piece {
     bytes: Bytes,
     queue: Arc<Queue>,
 }
 
 impl Unwritten {
-    /// Of another connection to the same port.
+    /// The counters for a new connection to the same port.
     pub(super) fn of_connection(&self) -> Self {
         Self { connection: Arc::default(), all: Arc::clone(&self.all) }
     }
 
-    /// The length of the next piece, and whether the one before it must be written first.
+    /// The size of the next chunk, and whether the previous chunk must be written first.
     fn next(&self) -> (usize, bool) {
         let unwritten = self.connection.load(Ordering::Relaxed);
         if unwritten < MUCH && self.all.load(Ordering::Relaxed) < MUCH_OF_ALL {
@@ -117,12 +118,12 @@ impl<B> Sending<B> {
         Self { inner, rest: Bytes::new(), frame: 0, queue: Arc::new(queue), unwritten: 0, busy: None }
     }
 
-    /// Keeps its connection busy, as long as the client takes something.
+    /// Marks the connection as active for as long as the client keeps reading this response.
     pub(super) fn of(self, busy: Busy) -> Self {
         Self { busy: Some(busy), ..self }
     }
 
-    /// Waits until the connection has written what it was given of this answer.
+    /// Waits until the connection has written all queued chunks of this response.
     fn poll_written(&mut self, context: &Context<'_>) -> Poll<()> {
         self.queue.written.register(context.waker());
         let unwritten = self.queue.bytes.load(Ordering::Acquire);
@@ -222,7 +223,7 @@ mod tests {
         assert_eq!(connection.all.load(Ordering::Relaxed), 0, "all is written");
     }
 
-    /// Takes what each of a thousand answers gives at once.
+    /// Starts a thousand responses, and takes every chunk that each yields without waiting.
     fn flood(
         connections: impl Iterator<Item = Unwritten>,
     ) -> (Vec<Sending<impl Body<Data = Bytes, Error = Infallible>>>, Vec<Bytes>) {
@@ -244,7 +245,7 @@ mod tests {
         let unwritten = connection.connection.load(Ordering::Relaxed);
         assert!(unwritten <= MUCH + PIECE + answers.len() * SMALLEST_PIECE, "{unwritten} bytes");
 
-        // The last one goes on when its piece is written, whatever becomes of the others.
+        // The last response continues when its own chunk is written, regardless of the others.
         let mut last = answers.pop().unwrap();
         let next =
             tokio::spawn(async move { last.frame().await.unwrap().unwrap().into_data().unwrap().len() });

@@ -1,4 +1,4 @@
-//! The admin port of a node that is up and can't start yet: it waits to join its cluster, or its files are corrupt.
+//! Serves the admin port while the node can't start, because it is waiting to join its cluster or its files are corrupt.
 
 use std::io;
 use std::sync::Arc;
@@ -23,7 +23,8 @@ use super::sending::Unwritten;
 use super::{Listeners, files};
 use crate::http::Failure;
 
-/// Connections wait in the kernel for so long. A node that bootstraps with its peers has started by then, and responds to them.
+/// How long connections are left in the kernel's backlog. A node that bootstraps with its peers has started by then, and serves them
+/// normally.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// No response needs the request's body.
 const BODY_BUDGET: usize = 1 << 20;
@@ -39,7 +40,7 @@ impl Listeners {
             status.blocked().await;
             tokio::time::sleep(GRACE_PERIOD).await;
             let socket = socket2::SockRef::from(&self.admin.0).try_clone()?;
-            // No token can be checked yet, and strangers get no details.
+            // Tokens can't be checked yet, so no details are disclosed if tokens are required.
             let status = (config.access.tokens != Some(Tokens::Require)).then(|| status.clone());
             let respond =
                 async move |uri: Uri| respond(uri.path(), status.as_ref().and_then(StartupStatus::reason));

@@ -1,4 +1,5 @@
-//! Where the memory was allocated that a stretch of time leaves behind. The C library's allocator has no such profile.
+//! A sampling heap profiler that shows where memory was allocated and not freed during an interval. The C library's allocator has no such
+//! profiler.
 
 #![expect(unsafe_code, reason = "a global allocator cannot be written without")]
 
@@ -11,13 +12,14 @@ use std::sync::{Mutex, PoisonError};
 
 use super::Stacks;
 
-/// One sample for so many bytes; a prime, so that it is not in step with any loop.
+/// The bytes allocated per sample. It is a prime, so that sampling doesn't fall into lockstep with a loop.
 const EVERY: usize = 131_071;
 const DEPTH: usize = 128;
 
 static IS_ON: AtomicBool = AtomicBool::new(false);
 static ALLOCATED: AtomicUsize = AtomicUsize::new(0);
-/// By address: the return addresses of its allocation, and the bytes that it stands for. This lock never allocates.
+/// The live samples by address, each with the return addresses of its allocation and the bytes that it represents. This lock never
+/// allocates.
 static LIVE: Mutex<Samples> = Mutex::new(BTreeMap::new());
 
 type Samples = BTreeMap<usize, (Vec<usize>, usize)>;
@@ -26,11 +28,11 @@ thread_local! {
     static IS_INSIDE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The system's allocator, sampled while a profile is taken. Otherwise it adds one load to each call.
+/// The system allocator, with sampling while a heap profile is recorded. At other times it adds one atomic load to each call.
 #[derive(Debug)]
 pub struct Allocator;
 
-/// What `work` itself allocates or frees is not looked at.
+/// Runs `work` on the samples. The allocations and frees that `work` itself makes are not sampled.
 #[cold]
 fn with_samples(work: impl FnOnce(&mut Samples)) {
     if !IS_INSIDE.replace(true) {
@@ -70,7 +72,7 @@ fn freed(at: *mut u8) -> *mut u8 {
     at
 }
 
-// SAFETY: each call goes to `System` with its arguments unchanged, and gives that result.
+// SAFETY: each method forwards its arguments unchanged to `System` and returns the result.
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         allocated(unsafe { System.alloc(layout) }, layout.size())

@@ -1,4 +1,4 @@
-//! Every metric that CloudWatch gets: its name, unit, where its value comes from, and meaning.
+//! Declares every CloudWatch metric with its name, unit, source and description.
 
 use super::super::names as prometheus;
 use super::super::names::Metric;
@@ -7,53 +7,53 @@ use super::super::names::Metric;
 #[derive(Debug, Clone, Copy)]
 pub(in super::super) struct CloudWatchMetric {
     pub(in super::super) name: &'static str,
-    /// As CloudWatch spells it.
+    /// The unit in CloudWatch's spelling.
     pub(in super::super) unit: &'static str,
     pub(super) source: Source,
     pub(in super::super) with: With,
     pub(in super::super) help: &'static str,
 }
 
-/// Which nodes have a metric.
+/// Which nodes report a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) enum With {
     Anything,
-    /// Those with an archive.
+    /// Nodes that have an archive.
     Archive,
-    /// Those with others.
+    /// Nodes that are part of a cluster.
     Cluster,
 }
 
-/// Where a value comes from. With values of a metric's label only those series count, without any all do.
+/// How a value is computed. A list of label values selects the matching series, and an empty list selects all series.
 #[derive(Debug, Clone, Copy)]
 pub(in super::super) enum Source {
-    /// What it is now.
+    /// The current value.
     Now(Metric),
-    /// How much it has grown since the last line.
+    /// The increase since the previous line.
     Growth(Metric, &'static [&'static str]),
-    /// The 99th percentile of what was observed since the last line, as Prometheus estimates it.
+    /// The 99th percentile of the observations since the previous line, estimated in the same way as in Prometheus.
     P99(Metric, &'static [&'static str]),
-    /// How long ago an instant is; none for 0, which is never.
+    /// The time elapsed since a timestamp. There is no value if the timestamp is 0, which means never.
     Age(Metric),
-    /// How long ago the archive was verified; one that never was, how long ago the node started.
+    /// The time since the archive was last verified, or since the node started if it has never been verified.
     Unverified,
-    /// The highest of its series.
+    /// The maximum of the metric's series.
     Longest(Metric),
-    /// By how much the first is less than the second.
+    /// How far the first metric falls short of the second.
     Missing(Metric, Metric),
-    /// Percent.
+    /// The used disk space in percent.
     DiskUsed,
-    /// 0, 1 or 2.
+    /// 0 for ok, 1 for degraded, and 2 for unhealthy.
     Health,
 }
 
-/// Codes by which the node says that it can't, not that the client was wrong.
+/// The error codes that indicate a server-side failure, as opposed to a client error.
 pub(super) const FAILURES: &[&str] =
     &["unavailable", "unknown_outcome", "resource_exhausted", "disk_full", "corruption", "internal"];
 
 macro_rules! metrics {
     ($($name:literal, $unit:literal, $source:expr, $with:expr, $help:literal;)+) => {
-        /// In the order of the page.
+        /// All metrics, in the order of the reference page.
         pub(in super::super) const ALL: &[CloudWatchMetric] = &[$(CloudWatchMetric {
             name: $name, unit: $unit, source: $source, with: $with, help: $help,
         }),+];

@@ -1,10 +1,10 @@
-//! The values of a moment, read from Prometheus' text format as the node itself writes it.
+//! A snapshot of metric values, parsed from the node's own Prometheus text output.
 
 use std::collections::BTreeMap;
 
 use super::super::names::{Kind, Metric};
 
-/// Every sample by its name: its labels as written, and its value.
+/// The samples by metric name, each with its unparsed labels and its value.
 #[derive(Debug, Default)]
 pub(super) struct Scrape(BTreeMap<String, Vec<(String, f64)>>);
 
@@ -21,25 +21,26 @@ impl Scrape {
         Self(samples)
     }
 
-    /// The sum of a metric's series: of those whose first label has one of `values`, or of all.
+    /// The sum of the series whose first label has one of `values`, or of all series if `values` is empty.
     pub(super) fn sum(&self, metric: Metric, values: &[&str]) -> f64 {
         self.add_up(metric.name, |labels| has(labels, metric, values))
     }
 
-    /// The highest value of a metric's series, none of which is below 0.
+    /// The maximum of a metric's series, which must not be negative.
     pub(super) fn max(&self, metric: Metric) -> f64 {
         self.0.get(metric.name).into_iter().flatten().fold(0.0, |highest, (_, value)| highest.max(*value))
     }
 
     fn add_up(&self, name: &str, wanted: impl Fn(&str) -> bool) -> f64 {
         let series = self.0.get(name).into_iter().flatten();
-        // From 0: the sum of nothing would be -0.
+        // Fold from 0.0, because the sum of an empty iterator is -0.0.
         series.filter(|(labels, _)| wanted(labels)).fold(0.0, |sum, (_, value)| sum + value)
     }
 
-    /// The 99th percentile of what a histogram observed after `before`; `None` where it observed nothing.
+    /// The 99th percentile of a histogram's observations after `before`, or `None` if there were none.
     ///
-    /// As Prometheus' `histogram_quantile` does it: linear within a bucket, and beyond the last one its lower bound.
+    /// Like Prometheus' `histogram_quantile`, it interpolates linearly within a bucket, and returns the highest finite bound for the
+    /// overflow bucket.
     pub(super) fn p99_since(&self, before: &Self, metric: Metric, values: &[&str]) -> Option<f64> {
         let Kind::Histogram(bounds) = metric.kind else { return None };
         let name = format!("{}_bucket", metric.name);
@@ -68,13 +69,13 @@ impl Scrape {
     }
 }
 
-/// Whether the metric's first label has one of the values; anything does if there are none.
+/// Whether the metric's first label has one of `values`. An empty list matches every series.
 fn has(labels: &str, metric: Metric, values: &[&str]) -> bool {
     let Some((name, _)) = metric.labels.first().filter(|_| !values.is_empty()) else { return true };
     label(labels, name).is_some_and(|value| values.contains(&value))
 }
 
-/// A label's value. Those that are asked for have neither commas nor quotes in them.
+/// The value of a label. It assumes that the value contains no commas or quotes, which holds for the labels used here.
 fn label<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
     let pairs = labels.split(',').filter_map(|pair| pair.split_once('='));
     pairs.into_iter().find(|(given, _)| *given == name).map(|(_, value)| value.trim_matches('"'))

@@ -6,7 +6,7 @@ use duramen_types::Acknowledgement;
 use super::*;
 use crate::{ArchiveUse, ClusterUse, Metrics, PeerUse};
 
-/// What a pipe takes in one piece, on any system.
+/// The largest write to a pipe that is atomic on Linux.
 const PIPE_BUF: usize = 4096;
 const NOW: Duration = Duration::from_millis(1_700_000_000_500);
 
@@ -54,9 +54,9 @@ fn a_percentile_is_of_what_happened_since_the_last_line_and_absent_if_nothing_di
     for _ in 0..100 {
         metrics.append_acknowledged(Acknowledgement::Local, 1, 1, 0.004);
     }
-    // Not one of those that the percentile is about.
+    // The percentile excludes `archived` appends.
     metrics.append_acknowledged(Acknowledgement::Archived, 1, 1, 8.0);
-    // The bucket of 2.5 ms to 5 ms, by 99 hundredths.
+    // 99% of the way through the bucket from 2.5 ms to 5 ms.
     close_to(&next(&mut lines, &metrics)["append_duration_p99"], 0.0025 + 0.0025 * 0.99);
     let quiet = next(&mut lines, &metrics);
     assert!(quiet.get("append_duration_p99").is_none(), "{quiet:#}");
@@ -129,7 +129,7 @@ fn health_is_a_number_that_grows_with_the_trouble() {
     assert_eq!(said.map(f64::to_bits), [0.0_f64, 1.0, 2.0].map(f64::to_bits));
 }
 
-/// So that a pipe which the log shares takes a line whole: nothing can come in between.
+/// If the server log shares the pipe, an atomic write keeps its lines from being interleaved with this one.
 #[test]
 fn the_longest_line_fits_into_a_pipes_atomic_write() {
     let metrics = Metrics::new();

@@ -19,7 +19,7 @@ fn framed<M: Message>(messages: &[M]) -> Bytes {
     outgoing.into_pieces().concat().into()
 }
 
-/// What comes of a body that arrives in pieces of a length.
+/// Decodes the messages of a body that arrives in chunks of `piece` bytes.
 async fn received<M: Message + Default>(body: &Bytes, piece: usize) -> Result<Vec<M>, Status> {
     let pieces: Vec<_> = body.chunks(piece).map(|piece| Ok::<_, Infallible>(body.slice_ref(piece))).collect();
     let request = http::Request::new(Body::from_stream(futures::stream::iter(pieces)));

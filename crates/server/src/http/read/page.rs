@@ -1,4 +1,4 @@
-//! A page of records, written as its client takes it.
+//! Streams a page of records as JSON, at the pace at which the client reads it.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,9 +16,10 @@ use super::RecordsJson;
 use crate::edge::{Edge, Pieces, size};
 use crate::http::json::{Encoding, RecordOut};
 
-/// The records from where the session is, until they have `bytes` bytes.
+/// Responds with the records from the session's position, up to `bytes` bytes.
 ///
-/// What goes wrong before the first of them is the answer. Later it ends the page early, and is the answer to the next one.
+/// An error before the first record fails the request. A later error ends the page early, and the client gets it when it requests the next
+/// page.
 pub(super) async fn answer(
     edge: Arc<Edge>,
     session: ReadSession,
@@ -53,18 +54,18 @@ struct Page {
     edge: Arc<Edge>,
     session: ReadSession,
     encoding: Encoding,
-    /// The stream's first readable offset and its tail, as they were last seen.
+    /// The stream's last known first readable offset and tail.
     bounds: (Offset, Offset),
-    /// None once the page is full.
+    /// `None` once the page is full.
     bytes_left: Option<u64>,
     /// The offset after the last record of the page.
     next: Option<u64>,
-    /// What the next records are in.
+    /// The batch that holds the next records, with its hybrid time.
     batch: Option<(HybridTime, Pieces)>,
 }
 
 impl Page {
-    /// Some more records; none at the end.
+    /// Returns the next chunk of records, which is empty at the end of the page.
     async fn next(&mut self) -> Result<Vec<RecordOut>> {
         while self.bytes_left.is_some() {
             if let Some((time, pieces)) = &mut self.batch {
@@ -86,7 +87,7 @@ impl Page {
         Ok(Vec::new())
     }
 
-    /// The record, if it is the first one or the page has room for it.
+    /// Returns the record if it is the first in the page or fits in the remaining bytes.
     fn take(&mut self, size: usize, record: RecordOut) -> Option<RecordOut> {
         let size = u64::try_from(size).unwrap_or(u64::MAX);
         let left = self.bytes_left.and_then(|left| left.checked_sub(size));
@@ -96,9 +97,9 @@ impl Page {
         Some(record)
     }
 
-    /// What is before the page's records, and what is after them.
+    /// The JSON text before and after the page's records.
     fn frame(&mut self) -> (String, String) {
-        // Of a stream that was deleted meanwhile, what was seen of it counts.
+        // If the stream has been deleted in the meantime, use its last known bounds.
         self.bounds = self.session.extent().bounds().unwrap_or(self.bounds);
         let (first, tail) = self.bounds;
         let page = json(&RecordsJson {

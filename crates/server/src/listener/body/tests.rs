@@ -10,7 +10,7 @@ const GRACE: Duration = Duration::from_secs(10);
 
 type Pieces = mpsc::Sender<Bytes>;
 
-/// A body whose pieces come when the test sends them.
+/// A body whose chunks arrive when the test sends them.
 fn body(
     is_grpc: bool,
     receiving: &Receiving,
@@ -62,7 +62,7 @@ async fn a_message_has_its_room_until_it_is_done_with_or_more_is_asked_for() {
             pieces.send(Bytes::copy_from_slice(piece)).await.unwrap();
             assert!(body.frame().await.unwrap().is_ok());
         }
-        // As an append does that waits for the log.
+        // Simulates an append that waits for the WAL.
         tokio::time::sleep(100 * GRACE).await;
         assert_eq!(receiving.budget.available_permits(), 2000, "all but the last piece has room");
         if is_done_with {
@@ -93,7 +93,7 @@ async fn a_call_may_be_silent_between_messages_and_not_within_one() {
     assert!(began.elapsed() >= GRACE && receiving.budget.available_permits() == 5000);
 }
 
-/// What a proxy makes of a stream of messages: each piece has the end of one and the beginning of the next.
+/// A proxy can rechunk a message stream so that each chunk has the end of one message and the start of the next.
 #[tokio::test(start_paused = true)]
 async fn each_message_has_its_own_time_and_room_however_they_are_cut_into_pieces() {
     let receiving = receiving(5000);
@@ -123,7 +123,7 @@ async fn each_message_has_its_own_time_and_room_however_they_are_cut_into_pieces
 async fn a_body_that_drips_is_cut_off() {
     let receiving = receiving(1 << 20);
     let (pieces, mut body) = body(false, &receiving);
-    // Each is in time by itself.
+    // No single pause exceeds the grace period.
     tokio::spawn(async move {
         while pieces.send(Bytes::from_static(b"a drop")).await.is_ok() {
             tokio::time::sleep(GRACE / 3).await;
@@ -145,19 +145,19 @@ async fn what_finds_no_room_waits_for_it_and_not_for_ever() {
     let (first, mut holder) = body(false, &receiving);
     first.send(vec![1; 900].into()).await.unwrap();
     assert!(holder.frame().await.unwrap().is_ok());
-    // Room comes when the other's request ends.
+    // The budget becomes available when the other request ends.
     let (second, mut waiter) = body(false, &receiving);
     second.send(vec![2; 200].into()).await.unwrap();
     assert!(tokio::time::timeout(GRACE / 2, waiter.frame()).await.is_err());
     drop(holder);
     assert!(waiter.frame().await.unwrap().is_ok());
-    // And does not come.
+    // This time it stays unavailable.
     let (third, mut refused) = body(true, &receiving);
     third.send(message(2000)[..900].to_vec().into()).await.unwrap();
     let error = refused.frame().await.unwrap().unwrap_err();
     let status = error.downcast_ref::<tonic::Status>().unwrap();
     assert_eq!(status.code(), tonic::Code::ResourceExhausted, "{status:?}");
-    // One that is larger than everything takes everything.
+    // A message that is larger than the whole budget reserves all of it.
     drop(waiter);
     let (fourth, mut large) = body(false, &receiving);
     fourth.send(vec![4; 5000].into()).await.unwrap();

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::*;
 
-/// Long enough for anything that should happen; short enough for a test that fails.
+/// Long enough for any expected event, and short enough for a failing test to end promptly.
 const SOON: Duration = Duration::from_secs(20);
 
 struct Running {
@@ -56,11 +56,11 @@ async fn send(address: SocketAddr, bytes: &[u8]) -> TcpStream {
     client
 }
 
-/// Everything until the server closes.
+/// Reads until the server closes the connection.
 async fn rest(client: &mut TcpStream) -> String {
     let mut bytes = Vec::new();
     let read = tokio::time::timeout(SOON, client.read_to_end(&mut bytes)).await.expect("the server closes");
-    // A reset is a way to close, too.
+    // A reset also counts as closing.
     let _ = read;
     String::from_utf8_lossy(&bytes).into_owned()
 }
