@@ -16,7 +16,7 @@ use tokio::task::{JoinError, JoinSet};
 use crate::config::{self, Layers, Loaded, Problem, Problems, Source};
 use crate::demo::DemoArgs;
 use crate::doctor::DoctorArgs;
-use crate::reload::Reload;
+use crate::reload::Reloader;
 use crate::server::{self, Listeners};
 use crate::telemetry::{self, LogLevel};
 use crate::{Node, StartupStatus, cloudwatch, service_manager};
@@ -30,7 +30,7 @@ Exit codes:
   2  wrong configuration or command line; nothing was started
   3  doctor: the data directory is damaged";
 /// The configuration file that is read if none is given.
-const USUAL_FILE: &str = "duramen.toml";
+const DEFAULT_CONFIG_FILE: &str = "duramen.toml";
 /// The variable that selects a branch for the other binaries.
 const BRANCH_VARIABLE: &str = "DURAMEN_BRANCH";
 /// The exit code for an invalid configuration or command line.
@@ -208,14 +208,14 @@ fn finish(result: anyhow::Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            telemetry::print_error(&format!("duramen: {}", said_once(&error)));
+            telemetry::print_error(&format!("duramen: {}", format_error_chain(&error)));
             ExitCode::FAILURE
         }
     }
 }
 
 /// Formats an error and its causes on one line, without repeating a cause that the text already contains.
-fn said_once(error: &anyhow::Error) -> String {
+fn format_error_chain(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain().map(ToString::to_string).filter(|cause| !cause.is_empty()) {
         if !text.contains(&cause) {
@@ -270,7 +270,7 @@ fn layers(
         .collect();
     let file = match &args.config {
         Some(path) => Some(path.as_path()),
-        None => Some(Path::new(USUAL_FILE)).filter(|path| path.exists()),
+        None => Some(Path::new(DEFAULT_CONFIG_FILE)).filter(|path| path.exists()),
     };
     let file = match file.map(|path| (path, duramen_text::encoding::read(path))) {
         None => None,
@@ -300,8 +300,8 @@ fn start(loaded: Loaded, reread: &dyn Fn() -> Result<Loaded, Problems>) -> anyho
         traces.finish();
     }
     match ended? {
-        Ending::Stopped => Ok(()),
-        Ending::Restart => {
+        ExitReason::Stopped => Ok(()),
+        ExitReason::Restart => {
             // `exec` keeps the process id and arguments, so no supervisor is needed. Like a crash, it releases the sockets and the lock.
             let mut arguments = std::env::args_os();
             let name = arguments.next().unwrap_or_default();
@@ -313,14 +313,14 @@ fn start(loaded: Loaded, reread: &dyn Fn() -> Result<Loaded, Problems>) -> anyho
 }
 
 /// Why a node exited without an error.
-enum Ending {
+enum ExitReason {
     Stopped,
     /// The node has found its files corrupt, and will rejoin its cluster after a restart.
     Restart,
 }
 
 /// Logs the ignored environment variables that may have been meant as settings.
-fn warn_of_unread(loaded: &Loaded) {
+fn warn_about_ignored_variables(loaded: &Loaded) {
     for unread in &loaded.unread {
         let (variable, instead) = (&unread.name, unread.instead());
         tracing::warn!(variable, instead, "a variable of the environment is no setting, and not read");
@@ -328,7 +328,7 @@ fn warn_of_unread(loaded: &Loaded) {
 }
 
 /// Logs the actual data directory if it is the default and an ignored variable was probably meant to set it.
-fn tell_where_data_is(loaded: &Loaded) {
+fn report_ignored_data_variable(loaded: &Loaded) {
     let Some(unread) = loaded.unread.iter().find(|unread| unread.is_for_data()) else { return };
     if *loaded.source("node.data") == Source::Default {
         let data = &loaded.config.node.data;
@@ -348,7 +348,7 @@ async fn run_node(
     loaded: Loaded,
     level: LogLevel,
     reread: &dyn Fn() -> Result<Loaded, Problems>,
-) -> anyhow::Result<Ending> {
+) -> anyhow::Result<ExitReason> {
     let config = Arc::new(loaded.config.clone());
     if !duramen_build_info::IS_OPTIMISED {
         tracing::warn!(
@@ -356,7 +356,7 @@ async fn run_node(
             "this binary is unoptimised and uses about ten times the CPU; for production, build it with `cargo build --release`"
         );
     }
-    warn_of_unread(&loaded);
+    warn_about_ignored_variables(&loaded);
     let mut terminate = signal(SignalKind::terminate()).context("the handler of SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("the handler of SIGINT")?;
     let mut hang_up = signal(SignalKind::hangup()).context("the handler of SIGHUP")?;
@@ -366,8 +366,8 @@ async fn run_node(
     let node = tokio::select! {
         node = Node::start_with_status(&config, &startup) => node?,
         Err(error) = listeners.report_startup(&config, &startup) => return Err(error).context("the admin port"),
-        _ = terminate.recv() => return Ok(Ending::Stopped),
-        _ = interrupt.recv() => return Ok(Ending::Stopped),
+        _ = terminate.recv() => return Ok(ExitReason::Stopped),
+        _ = interrupt.recv() => return Ok(ExitReason::Stopped),
     };
     let metrics = Arc::clone(node.metrics());
     let mut serving = listeners.serve(node.clone(), Arc::clone(&config), metrics).await?;
@@ -382,12 +382,12 @@ async fn run_node(
         branch,
         "the node is serving"
     );
-    tell_where_data_is(&loaded);
-    let of_restore = std::env::var(BRANCH_VARIABLE).unwrap_or_default();
-    if config.archive.branch.is_none() && !of_restore.is_empty() && of_restore != branch {
+    report_ignored_data_variable(&loaded);
+    let restore_branch = std::env::var(BRANCH_VARIABLE).unwrap_or_default();
+    if config.archive.branch.is_none() && !restore_branch.is_empty() && restore_branch != branch {
         tracing::warn!(
             branch,
-            named = of_restore,
+            named = restore_branch,
             "{BRANCH_VARIABLE} is for duramen-restore, and names another branch than this node's: a node takes --branch or archive.branch, and is told only when its directory is new"
         );
     }
@@ -398,7 +398,7 @@ async fn run_node(
         let (node, config) = (node.clone(), Arc::clone(&config));
         async move { cloudwatch::report(node, &config).await }
     });
-    let mut reload = Reload::new(loaded, node.clone(), level);
+    let mut reload = Reloader::new(loaded, node.clone(), level);
     let reloading = async {
         while hang_up.recv().await.is_some() {
             service_manager::reloading();
@@ -417,7 +417,7 @@ async fn run_node(
         failure = node.failed() => {
             anyhow::ensure!(node.rejoins_after_restart(), "{failure}");
             tracing::error!(%failure, "restarting");
-            return Ok(Ending::Restart);
+            return Ok(ExitReason::Restart);
         }
     }
     reporters.abort_all();
@@ -430,7 +430,7 @@ async fn run_node(
         node.shutdown(config.shutdown.timeout).await?;
         serving.close().await;
         tracing::info!("the node has stopped");
-        Ok(Ending::Stopped)
+        Ok(ExitReason::Stopped)
     };
     tokio::select! {
         stopped = stop => stopped,
@@ -459,12 +459,12 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_is_well_formed() {
+    fn cli_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn dedicated_flags_win_over_set_and_both_over_the_environment() {
+    fn dedicated_flags_override_set_and_the_environment() {
         let args = parse(&["--set", "node.id=3", "--node-id", "4", "--set", "wal.fsync=interval"]);
         let environment =
             [("DURAMEN_NODE__ID".into(), "2".into()), ("DURAMEN_WAL__FSYNC".into(), "always".into())];
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_read_and_a_bad_set_are_reported_together() {
+    fn unreadable_file_and_invalid_set_are_reported_together() {
         let args = parse(&["--config", "/nowhere/duramen.toml", "--set", "nonsense"]);
         let problems = layers(&args, std::iter::empty()).unwrap_err().to_string();
         assert!(problems.contains("--config: /nowhere/duramen.toml can't be read"), "{problems}");

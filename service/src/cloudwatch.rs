@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::telemetry::EmfLines;
 
 /// The most lines that are queued while standard output is blocked.
-const WAITING: usize = 4;
+const MAX_QUEUED_LINES: usize = 4;
 
 /// Writes one line every `cloudwatch.interval`. It returns immediately if `cloudwatch.emf` is off, and logs an error and returns if
 /// standard output becomes unwritable.
@@ -19,9 +19,9 @@ pub async fn report(node: Node, config: &Config) {
     if !config.cloudwatch.emf {
         return;
     }
-    let (lines, waiting) = sync_channel(WAITING);
+    let (lines, queued) = sync_channel(MAX_QUEUED_LINES);
     // The thread is detached, so a blocked standard output delays neither requests nor the exit of the process.
-    let writer = std::thread::Builder::new().name("cloudwatch".to_owned()).spawn(move || write(waiting));
+    let writer = std::thread::Builder::new().name("cloudwatch".to_owned()).spawn(move || write(queued));
     if let Err(error) = writer {
         tracing::error!(%error, "CloudWatch gets no metrics: there is no thread to write them");
         return;
@@ -37,14 +37,14 @@ pub async fn report(node: Node, config: &Config) {
         let now = Duration::from_micros(node.clock().wall().now().as_micros());
         let mut line = emf.next(&node.metrics().render(), health.condition, now);
         line.push('\n');
-        if !sent(&lines, line) {
+        if !enqueue(&lines, line) {
             return;
         }
     }
 }
 
 /// Queues a line, or drops it if the queue is full. Returns `false` if the writer thread has exited.
-fn sent(lines: &SyncSender<String>, line: String) -> bool {
+fn enqueue(lines: &SyncSender<String>, line: String) -> bool {
     match lines.try_send(line) {
         Ok(()) => true,
         Err(TrySendError::Full(_)) => {
@@ -71,14 +71,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_that_nobody_takes_is_dropped_and_a_closed_output_ends_it() {
-        let (lines, waiting) = sync_channel(1);
-        assert!(sent(&lines, "first".to_owned()));
-        assert!(sent(&lines, "dropped".to_owned()), "the next one may find a reader again");
-        assert_eq!(waiting.recv().unwrap(), "first");
-        assert!(sent(&lines, "second".to_owned()));
-        assert_eq!(waiting.recv().unwrap(), "second");
-        drop(waiting);
-        assert!(!sent(&lines, "third".to_owned()));
+    fn full_queue_drops_the_line_and_closed_queue_stops() {
+        let (lines, queued) = sync_channel(1);
+        assert!(enqueue(&lines, "first".to_owned()));
+        assert!(enqueue(&lines, "dropped".to_owned()), "the next one may find a reader again");
+        assert_eq!(queued.recv().unwrap(), "first");
+        assert!(enqueue(&lines, "second".to_owned()));
+        assert_eq!(queued.recv().unwrap(), "second");
+        drop(queued);
+        assert!(!enqueue(&lines, "third".to_owned()));
     }
 }

@@ -38,10 +38,10 @@ struct Diagnosis {
     /// The source of the restore that created the directory. `None` if a node created it.
     restored: Option<RestoredFrom>,
     segments: Vec<Segment>,
-    shards: Vec<ShardFound>,
+    shards: Vec<ShardDiagnosis>,
     /// Describes the tail that an unclean shutdown left after the last fsynced frame. It contains no acknowledged data.
     unsynced_end: Option<String>,
-    damage: Vec<Damage>,
+    damage: Vec<Corruption>,
     advice: Vec<String>,
 }
 
@@ -68,7 +68,7 @@ struct Segment {
 }
 
 #[derive(Debug, Serialize)]
-struct ShardFound {
+struct ShardDiagnosis {
     shard: ShardId,
     first: Index,
     end: Index,
@@ -78,7 +78,7 @@ struct ShardFound {
 }
 
 #[derive(Debug, Serialize)]
-struct Damage {
+struct Corruption {
     file: String,
     offset: u64,
     problem: String,
@@ -114,10 +114,10 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
     } else {
         duramen_wal::Report::default()
     };
-    let mut damage: Vec<Damage> = report
+    let mut damage: Vec<Corruption> = report
         .damage
         .iter()
-        .map(|found| Damage {
+        .map(|found| Corruption {
             file: found.file.display().to_string(),
             offset: found.offset,
             problem: found.reason.clone(),
@@ -125,18 +125,18 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
         .collect();
     let is_member = identity_problem.is_some() || directory.is_member()?;
     let file = args.data.join(NODE).display().to_string();
-    damage.extend(identity_problem.map(|problem| Damage { file, offset: 0, problem }));
+    damage.extend(identity_problem.map(|problem| Corruption { file, offset: 0, problem }));
     let marked = duramen_wal::marked_frame(&*disk, &directory.wal());
     let is_short = |last: &&SegmentReport| is_member && damage.is_empty() && last.frames.end <= marked;
     if let Some(last) = report.segments.last().filter(is_short) {
         let problem = format!("the WAL ends before frame {marked}, which was fsynced");
-        damage.push(Damage { file: last.path.display().to_string(), offset: last.good_through, problem });
+        damage.push(Corruption { file: last.path.display().to_string(), offset: last.good_through, problem });
     }
     if let Some((node, last)) = node.as_ref().zip(report.shards.keys().next_back())
         && last.get() > node.shards
     {
         let problem = format!("it names {} shards, and the WAL has {last}: correct that number", node.shards);
-        damage.push(Damage { file: args.data.join(NODE).display().to_string(), offset: 0, problem });
+        damage.push(Corruption { file: args.data.join(NODE).display().to_string(), offset: 0, problem });
     }
     let mut shards = Vec::new();
     let mut bad_checkpoints = Vec::new();
@@ -158,7 +158,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
                     if let Some(found) = ahead
                         && let Err(error) = check_recoverable(&found.state, log.purged, log.last)
                     {
-                        lost.push(Damage { file, offset: 0, problem: error.to_string() });
+                        lost.push(Corruption { file, offset: 0, problem: error.to_string() });
                         // The loss is already reported, so skip the archive check below.
                         archived = Index::ZERO;
                     }
@@ -166,7 +166,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
                 }
                 Err(error) => {
                     let problem = error.to_string();
-                    bad_checkpoints.push(Damage { file, offset: 0, problem: problem.clone() });
+                    bad_checkpoints.push(Corruption { file, offset: 0, problem: problem.clone() });
                     (None, Some(problem))
                 }
             };
@@ -176,12 +176,12 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
                  lost entries",
                 log.end
             );
-            lost.push(Damage { file: directory.wal().display().to_string(), offset: 0, problem });
+            lost.push(Corruption { file: directory.wal().display().to_string(), offset: 0, problem });
         }
         if !report.shards.contains_key(&shard) && checkpoint_end.is_none() && checkpoint_problem.is_none() {
             continue;
         }
-        shards.push(ShardFound {
+        shards.push(ShardDiagnosis {
             shard,
             first: log.first,
             end: log.end,
@@ -217,10 +217,10 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let hydrated = directory.hydrated();
         for (file, problem) in runtime.block_on(duramen_restore::damaged_hydrated(&hydrated, archive))? {
-            damage.push(Damage { file: file.display().to_string(), offset: 0, problem });
+            damage.push(Corruption { file: file.display().to_string(), offset: 0, problem });
         }
     }
-    let index = damaged_index_files(&*disk, &directory.index())?;
+    let index = corrupt_index_files(&*disk, &directory.index())?;
     if !lost.is_empty() && report.segments.is_empty() {
         advice.push(
             "the log is gone, and `repair` can't mend what isn't there: put the files of `wal` back, if \
@@ -254,9 +254,9 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
             "delete {}: the next start makes anew what it covered, or it is read from the archive",
             file.display()
         ));
-        damage.push(Damage { file: file.display().to_string(), offset: 0, problem });
+        damage.push(Corruption { file: file.display().to_string(), offset: 0, problem });
     }
-    let sound = advice.is_empty();
+    let can_start = advice.is_empty();
     if !bad_checkpoints.is_empty() {
         let of_single_node = "a damaged checkpoint is rebuilt at the next start from the WAL. If the WAL doesn't begin at its \
              first entry, the archive must be reachable then";
@@ -264,7 +264,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
         advice.dedup();
         damage.append(&mut bad_checkpoints);
     }
-    if sound {
+    if can_start {
         let nothing = if advice.is_empty() { "nothing" } else { "nothing more" };
         advice.push(format!("{nothing}: a node can start on it"));
     }
@@ -293,7 +293,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
     };
     let text =
         if args.json { serde_json::to_string_pretty(&diagnosis)? + "\n" } else { describe(&diagnosis)? };
-    Ok((text, sound))
+    Ok((text, can_start))
 }
 
 /// The shards that occur in the WAL or that the node's description implies, sorted.
@@ -303,7 +303,7 @@ fn shards_of(report: &duramen_wal::Report, node: Option<&NodeDescription>) -> BT
 }
 
 /// The unreadable index files, each with the reason. A node starts despite them, but can't read the ranges that they cover.
-fn damaged_index_files(disk: &dyn Disk, directory: &Path) -> anyhow::Result<Vec<(PathBuf, String)>> {
+fn corrupt_index_files(disk: &dyn Disk, directory: &Path) -> anyhow::Result<Vec<(PathBuf, String)>> {
     let mut damaged = Vec::new();
     if !directory.is_dir() {
         return Ok(damaged);

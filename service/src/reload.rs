@@ -9,14 +9,14 @@ const RELOADABLE: [&str; 3] = ["limits.", "telemetry.log_level", "archive.snapsh
 
 /// Applies new configurations to a running node.
 #[derive(Debug)]
-pub struct Reload {
+pub struct Reloader {
     /// The configuration in effect.
     running: Loaded,
     node: Node,
     level: LogLevel,
 }
 
-impl Reload {
+impl Reloader {
     /// Creates the reloader for a node that was started with `running`.
     pub fn new(running: Loaded, node: Node, level: LogLevel) -> Self {
         Self { running, node, level }
@@ -25,11 +25,11 @@ impl Reload {
     /// Applies the log level, limits and snapshot schedule of `newer`, and logs the other changed settings, which need a restart. An
     /// invalid configuration changes nothing.
     pub fn apply(&mut self, newer: Result<Loaded, Problems>) {
-        let is_taken = self.take(newer);
-        self.node.reload(is_taken.then_some(&self.running.config));
+        let is_adopted = self.adopt(newer);
+        self.node.reload(is_adopted.then_some(&self.running.config));
     }
 
-    fn take(&mut self, newer: Result<Loaded, Problems>) -> bool {
+    fn adopt(&mut self, newer: Result<Loaded, Problems>) -> bool {
         let newer = match newer {
             Ok(newer) => newer,
             Err(problems) => {

@@ -10,23 +10,23 @@ use crate::Node;
 use crate::status::{Check, Condition};
 
 /// How many keep-alive notifications are sent per watchdog timeout.
-const REPORTS: u32 = 3;
+const KEEPALIVES_PER_TIMEOUT: u32 = 3;
 
 /// Reports that the node is accepting requests.
 pub fn ready() {
-    tell(&[NotifyState::Ready, NotifyState::Status("serving")]);
+    notify(&[NotifyState::Ready, NotifyState::Status("serving")]);
 }
 
 /// Reports that the configuration is being reloaded. Call [`ready`] afterwards.
 pub fn reloading() {
     let mut states = vec![NotifyState::Reloading];
     states.extend(NotifyState::monotonic_usec_now());
-    tell(&states);
+    notify(&states);
 }
 
 /// Reports that a graceful shutdown has begun.
 pub fn stopping() {
-    tell(&[NotifyState::Stopping, NotifyState::Status("archiving what is not archived yet")]);
+    notify(&[NotifyState::Stopping, NotifyState::Status("archiving what is not archived yet")]);
 }
 
 /// Sends watchdog keep-alives, if the service manager asks for them, unless an unhealthy check could be fixed by a restart.
@@ -35,34 +35,34 @@ pub fn stopping() {
 /// A degraded node keeps running. So does a cluster member without a quorum, because only the other nodes can fix that.
 pub async fn watchdog(node: Node) {
     let Some(limit) = sd_notify::watchdog_enabled() else { return };
-    let mut interval = tokio::time::interval((limit / REPORTS).max(Duration::from_millis(1)));
+    let mut interval = tokio::time::interval((limit / KEEPALIVES_PER_TIMEOUT).max(Duration::from_millis(1)));
     loop {
         interval.tick().await;
         let health = node.health().await;
-        let details = mended_by_a_restart(&health.checks, node.cluster().nodes.len() > 1);
+        let details = fixable_by_restart(&health.checks, node.cluster().nodes.len() > 1);
         if !details.is_empty() {
             tracing::error!(
                 details = details.join("; "),
                 "the node is unhealthy and not reported to the service manager as alive"
             );
         } else {
-            tell(&[NotifyState::Watchdog]);
+            notify(&[NotifyState::Watchdog]);
         }
     }
 }
 
-fn tell(states: &[NotifyState<'_>]) {
+fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, "the service manager can't be told");
     }
 }
 
 /// The details of the unhealthy checks that a restart may fix.
-fn mended_by_a_restart(checks: &[Check], has_others: bool) -> Vec<&str> {
+fn fixable_by_restart(checks: &[Check], has_peers: bool) -> Vec<&str> {
     let depends_on_peers =
-        |check: &Check| check.name == "membership" || (has_others && check.name == "shards");
-    let is_one = |check: &&Check| check.condition == Condition::Unhealthy && !depends_on_peers(check);
-    checks.iter().filter(is_one).map(|check| check.detail.as_str()).collect()
+        |check: &Check| check.name == "membership" || (has_peers && check.name == "shards");
+    let is_fixable = |check: &&Check| check.condition == Condition::Unhealthy && !depends_on_peers(check);
+    checks.iter().filter(is_fixable).map(|check| check.detail.as_str()).collect()
 }
 
 #[cfg(test)]
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_waits_for_a_majority_is_not_restarted() {
+    fn node_without_a_quorum_is_not_restarted() {
         let check = |name, condition, detail: &str| Check {
             name,
             condition,
@@ -82,7 +82,7 @@ mod tests {
             check("archive", Condition::Degraded, "away"),
             check("disk", Condition::Unhealthy, "can't be written"),
         ];
-        assert_eq!(mended_by_a_restart(&checks, false), ["no leader", "can't be written"]);
-        assert_eq!(mended_by_a_restart(&checks, true), ["can't be written"]);
+        assert_eq!(fixable_by_restart(&checks, false), ["no leader", "can't be written"]);
+        assert_eq!(fixable_by_restart(&checks, true), ["can't be written"]);
     }
 }

@@ -15,7 +15,7 @@ use duramen::config::Config;
 use duramen_types::batch::{BatchBuilder, Limits, Options, Record};
 use duramen_types::{HybridTime, StreamConfig, StreamName, TenantName};
 
-struct Counting;
+struct CountingAllocator;
 
 static CALLS: AtomicU64 = AtomicU64::new(0);
 static BYTES: AtomicU64 = AtomicU64::new(0);
@@ -26,7 +26,7 @@ fn count(bytes: usize) {
 }
 
 // SAFETY: every call goes to the system's allocator unchanged.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size());
         // SAFETY: the caller keeps the contract of `alloc`.
@@ -52,19 +52,22 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// The number of allocations and the allocated bytes, averaged per operation.
 #[derive(Debug, Clone, Copy)]
-struct Taken {
+struct Allocations {
     calls: f64,
     bytes: f64,
 }
 
 #[expect(clippy::cast_precision_loss, reason = "the counts are small")]
-fn taken(before: (u64, u64), per: u64) -> Taken {
+fn allocations_since(before: (u64, u64), per: u64) -> Allocations {
     let (calls, bytes) = now();
-    Taken { calls: (calls - before.0) as f64 / per as f64, bytes: (bytes - before.1) as f64 / per as f64 }
+    Allocations {
+        calls: (calls - before.0) as f64 / per as f64,
+        bytes: (bytes - before.1) as f64 / per as f64,
+    }
 }
 
 fn now() -> (u64, u64) {
@@ -106,7 +109,7 @@ async fn read(node: &Node, stream: &StreamRef) -> u64 {
 
 /// The bounds leave some headroom above the measured values (in brackets) for the node's background work. Lower them after an improvement.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn appends_and_reads_take_no_more_from_the_allocator_than_they_need() {
+async fn append_and_read_allocations_stay_within_bounds() {
     let directory = tempfile::tempdir().unwrap();
     let mut config = Config::default();
     config.node.data = directory.path().to_owned();
@@ -131,7 +134,7 @@ async fn appends_and_reads_take_no_more_from_the_allocator_than_they_need() {
     for _ in 0..SMALL {
         append(&node, &small, one.clone()).await;
     }
-    let single = taken(before, SMALL);
+    let single = allocations_since(before, SMALL);
 
     let many = Bytes::from(batch(RECORDS, 1024));
     let bytes = many.len() as u64;
@@ -141,13 +144,13 @@ async fn appends_and_reads_take_no_more_from_the_allocator_than_they_need() {
     for _ in 0..LARGE {
         append(&node, &large, many.clone()).await;
     }
-    let batches = taken(before, LARGE);
-    let copies = taken(before, LARGE * bytes);
+    let batches = allocations_since(before, LARGE);
+    let copies = allocations_since(before, LARGE * bytes);
 
     let before = now();
     assert_eq!(read(&node, &large).await, bytes * (LARGE + 1));
-    let reads = taken(before, LARGE + 1);
-    let read_copies = taken(before, bytes * (LARGE + 1));
+    let reads = allocations_since(before, LARGE + 1);
+    let read_copies = allocations_since(before, bytes * (LARGE + 1));
 
     // Plain records, as HTTP and gRPC receive them from a client that doesn't encode batches.
     let plain = stream("plain");
@@ -160,8 +163,8 @@ async fn appends_and_reads_take_no_more_from_the_allocator_than_they_need() {
         let request = AppendRequest::new(plain.clone(), AppendPayload::Records(records()));
         node.append_and_wait(request).await.unwrap();
     }
-    let encoded = taken(before, LARGE);
-    let encoded_copies = taken(before, LARGE * RECORDS as u64 * 1024);
+    let encoded = allocations_since(before, LARGE);
+    let encoded_copies = allocations_since(before, LARGE * RECORDS as u64 * 1024);
 
     println!("an append of one record: {single:.1?}");
     println!("an append of {RECORDS} records: {batches:.1?}; for each byte {:.2}", copies.bytes);

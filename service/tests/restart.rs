@@ -20,7 +20,7 @@ const MIB: u64 = 1 << 20;
 
 /// The real disk, with a count of the bytes read from it.
 #[derive(Debug, Clone, Default)]
-struct Counting(Arc<AtomicU64>);
+struct CountingDisk(Arc<AtomicU64>);
 
 #[derive(Debug)]
 struct CountingFile {
@@ -28,13 +28,13 @@ struct CountingFile {
     read: Arc<AtomicU64>,
 }
 
-impl Counting {
+impl CountingDisk {
     fn wrap(&self, file: io::Result<File>) -> io::Result<File> {
         Ok(Arc::new(CountingFile { file: file?, read: Arc::clone(&self.0) }))
     }
 }
 
-impl Disk for Counting {
+impl Disk for CountingDisk {
     fn create(&self, path: &Path) -> io::Result<File> {
         self.wrap(RealDisk.create(path))
     }
@@ -108,7 +108,7 @@ impl DiskFile for CountingFile {
 
 /// Starts a node, and returns it with the number of bytes that its startup read.
 async fn start(config: &Config) -> (Node, u64) {
-    let disk = Counting::default();
+    let disk = CountingDisk::default();
     let environment = Environment { disk: Arc::new(disk.clone()), ..Environment::machine() };
     let node = Node::start_in(environment, config).await.unwrap();
     (node, disk.0.load(Ordering::Relaxed))
@@ -134,7 +134,7 @@ async fn append(node: &Node, mib: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_reads_footers_names_and_checkpoints_and_not_what_they_speak_of() {
+async fn restart_reads_only_metadata_regardless_of_wal_size() {
     let directory = tempfile::tempdir().unwrap();
     let mut config = Config::default();
     config.node.data = directory.path().to_owned();

@@ -35,7 +35,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_time_is_after_the_one_given() {
+    fn next_after_returns_the_following_occurrence() {
         // 2026-01-01 is a Thursday.
         for (expression, time, next) in [
             ("0 0 * * * *", "2026-01-01T00:00:00Z", "2026-01-01T01:00:00Z"),
@@ -53,13 +53,13 @@ mod tests {
     }
 
     #[test]
-    fn an_expression_may_have_no_time_left() {
+    fn next_after_is_none_for_a_past_schedule() {
         let past = Cron::parse("0 0 0 1 1 * 2020").unwrap();
         assert_eq!(past.next_after(micros("2026-01-01T00:00:00Z")), None);
     }
 
     #[test]
-    fn seconds_can_not_be_left_out() {
+    fn parse_rejects_malformed_or_five_field_expressions() {
         for wrong in ["", "hourly", "0 * * * *", "60 * * * * *", "0 0 0 1 1 * 2030 0"] {
             assert!(Cron::parse(wrong).is_none(), "{wrong:?}");
         }

@@ -14,9 +14,9 @@ mod reference;
 mod section;
 mod sections;
 pub mod tls;
-mod unread;
 mod validate;
 mod value;
+mod variables;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -33,8 +33,8 @@ pub use sections::{
     Access, Archive, CloudWatch, Cluster, DEFAULT_SHARDS, Limits, Listen, LocalRetention, Log, Node, Peers,
     Shutdown, Telemetry, Wal,
 };
-pub use unread::Unread;
 pub use value::{Fsync, LogFormat, Tokens};
+pub use variables::Unread;
 
 use section::Setting;
 
@@ -80,10 +80,10 @@ impl Config {
     /// Each setting's key and its value as display text, with credentials redacted.
     pub fn values(&self) -> BTreeMap<&'static str, Option<String>> {
         let value = |setting: &Setting<'_>| (setting.key, setting.value.show().as_deref().map(redacted));
-        self.without_logins().settings().iter().map(value).collect()
+        self.without_credentials().settings().iter().map(value).collect()
     }
 
-    fn without_logins(&self) -> Self {
+    fn without_credentials(&self) -> Self {
         let mut config = self.clone();
         for url in [&mut config.archive.endpoint, &mut config.telemetry.otlp_endpoint].into_iter().flatten() {
             *url = redacted_endpoint(url);
@@ -126,7 +126,7 @@ impl Loaded {
 
     /// Renders the effective configuration as a `duramen.toml`, with the source of each value and the memory that the settings permit.
     pub fn show(&self) -> String {
-        let mut config = self.config.without_logins();
+        let mut config = self.config.without_credentials();
         let mut lines = Vec::new();
         for setting in config.settings() {
             let (section, name) = split(setting.key);

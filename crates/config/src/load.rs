@@ -8,10 +8,10 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::Config;
-use super::unread::{Unread, unread, variable};
 use super::validate::validate;
+use super::variables::{Unread, unread, variable};
 
-pub(super) const PREFIX: &str = "DURAMEN_";
+pub(super) const VARIABLE_PREFIX: &str = "DURAMEN_";
 
 /// The inputs of a configuration, in increasing order of precedence.
 #[derive(Debug, Clone, Default)]
@@ -96,24 +96,25 @@ impl Loaded {
 
     /// Merges the layers and validates the result. Reports the errors of all layers at once.
     pub fn from_layers(layers: &Layers) -> Result<Self, Problems> {
-        let mut loading =
-            Loading { config: Config::default(), sources: BTreeMap::new(), problems: Vec::new() };
+        let mut loader = Loader { config: Config::default(), sources: BTreeMap::new(), problems: Vec::new() };
         if let Some((path, text)) = &layers.file {
-            loading.file(path, text);
+            loader.file(path, text);
         }
-        let (short, long): (Vec<_>, Vec<_>) =
-            layers.environment.iter().partition(|(name, _)| SHORT_VARIABLES.iter().any(|(of, _)| of == name));
+        let (short, long): (Vec<_>, Vec<_>) = layers
+            .environment
+            .iter()
+            .partition(|(name, _)| VARIABLE_ALIASES.iter().any(|(of, _)| of == name));
         // Apply the aliases first, so that the full `DURAMEN_SECTION__KEY` name takes precedence.
         for (name, value) in short.into_iter().chain(long) {
             match key_of_variable(name) {
-                Some(key) => loading.set(Source::Environment(name.clone()), &key, value),
-                None => loading.almost_a_setting(name),
+                Some(key) => loader.set(Source::Environment(name.clone()), &key, value),
+                None => loader.report_missing_underscore(name),
             }
         }
         for (flag, key, value) in &layers.flags {
-            loading.set(Source::Flag(flag.clone()), key, value);
+            loader.set(Source::Flag(flag.clone()), key, value);
         }
-        let mut loaded = loading.finish()?;
+        let mut loaded = loader.finish()?;
         loaded.unread = unread(&layers.environment);
         Ok(loaded)
     }
@@ -123,33 +124,33 @@ impl Loaded {
 ///
 /// `DURAMEN_BRANCH` is deliberately absent. After a restore it names the source branch of the next restore, and a node that is configured
 /// with a branch rejects a data directory that belongs to another branch.
-const SHORT_VARIABLES: [(&str, &str); 1] = [("DURAMEN_ARCHIVE", "archive.url")];
+const VARIABLE_ALIASES: [(&str, &str); 1] = [("DURAMEN_ARCHIVE", "archive.url")];
 
 /// Maps a variable to its setting's key: `DURAMEN_WAL__SEGMENT_SIZE` is `wal.segment_size`. Apart from the aliases, a variable without a
 /// double underscore is not a setting.
 fn key_of_variable(name: &str) -> Option<String> {
-    if let Some((_, key)) = SHORT_VARIABLES.iter().find(|(short, _)| *short == name) {
+    if let Some((_, key)) = VARIABLE_ALIASES.iter().find(|(short, _)| *short == name) {
         return Some((*key).to_owned());
     }
-    let (section, key) = name.strip_prefix(PREFIX)?.split_once("__")?;
+    let (section, key) = name.strip_prefix(VARIABLE_PREFIX)?.split_once("__")?;
     Some(format!("{}.{}", section.to_ascii_lowercase(), key.to_ascii_lowercase()))
 }
 
-struct Loading {
+struct Loader {
     config: Config,
     sources: BTreeMap<String, Source>,
     problems: Vec<Problem>,
 }
 
-impl Loading {
+impl Loader {
     fn report(&mut self, at: Source, key: &str, message: impl Into<String>) {
         self.problems.push(Problem { at, key: key.to_owned(), message: message.into() });
     }
 
     /// Reports a variable that would name a setting if it had a second underscore. The node must not start while ignoring a value that the
     /// operator meant to set.
-    fn almost_a_setting(&mut self, name: &str) {
-        let Some(rest) = name.strip_prefix(PREFIX) else { return };
+    fn report_missing_underscore(&mut self, name: &str) {
+        let Some(rest) = name.strip_prefix(VARIABLE_PREFIX) else { return };
         let meant = self.config.settings().into_iter().find_map(|setting| {
             let with_one = setting.key.replace('.', "_");
             rest.eq_ignore_ascii_case(&with_one).then(|| (setting.key, variable(setting.key)))
@@ -164,7 +165,7 @@ impl Loading {
     fn set(&mut self, at: Source, key: &str, text: &str) {
         match self.config.settings().into_iter().find(|setting| setting.key == key) {
             None => {
-                let message = unknown(key, &mut self.config);
+                let message = unknown_key_message(key, &mut self.config);
                 self.report(at, key, message);
             }
             Some(setting) => match setting.value.set(text) {
@@ -177,7 +178,7 @@ impl Loading {
     }
 
     fn file(&mut self, path: &Path, text: &str) {
-        let lines = Lines::of(text);
+        let lines = LineIndex::of(text);
         let at = |position: usize| Source::File(path.to_owned(), lines.line(position));
         let (table, errors) = DeTable::parse_recoverable(text);
         let mut broken = Vec::new();
@@ -188,7 +189,8 @@ impl Loading {
                 self.report(source, "", error.message());
                 let position = error.span().map_or(0, |span| span.start);
                 broken.extend(
-                    spoiled(text, lines.line(position)).map(|line| Source::File(path.to_owned(), line)),
+                    invalidated_lines(text, lines.line(position))
+                        .map(|line| Source::File(path.to_owned(), line)),
                 );
             }
         }
@@ -207,13 +209,13 @@ impl Loading {
                 }
                 _ if broken.contains(&source) => {}
                 DeValue::Table(_) => {
-                    let message = unavailable(name).unwrap_or_else(|| {
+                    let message = unavailable_feature_message(name).unwrap_or_else(|| {
                         format!("there is no section of this name; there are {}", section_names().join(", "))
                     });
                     self.report(source, name, message);
                 }
                 _ => {
-                    let message = unavailable(name)
+                    let message = unavailable_feature_message(name)
                         .unwrap_or_else(|| "belongs into a section, like [node] or [log]".to_owned());
                     self.report(source, name, message);
                 }
@@ -234,8 +236,12 @@ impl Loading {
             self.config.settings().into_iter().find(|setting| setting.key == key).map(|s| s.value.kind());
         match wanted {
             Some(kind) if kind.toml != value.type_str() => {
-                let message =
-                    format!("is {} {}, expected {}", article(value.type_str()), value.type_str(), kind.is);
+                let message = format!(
+                    "is {} {}, expected {}",
+                    article(value.type_str()),
+                    value.type_str(),
+                    kind.description
+                );
                 self.report(at, key, message);
             }
             _ => self.set(at, key, &text),
@@ -261,7 +267,7 @@ impl Loading {
 }
 
 /// The 1-based lines that a syntax error on line `broken` invalidates: that line and, if it is a section header, the rest of its section.
-fn spoiled(text: &str, broken: usize) -> impl Iterator<Item = usize> {
+fn invalidated_lines(text: &str, broken: usize) -> impl Iterator<Item = usize> {
     let is_header = |line: &str| line.trim_start().starts_with('[');
     let from_it = || text.lines().skip(broken.saturating_sub(1));
     let more = from_it().skip(1).take_while(|line| !is_header(line)).count();
@@ -282,7 +288,7 @@ fn known_section(name: &str) -> bool {
 }
 
 /// The error message for a key that names a planned feature. Setting such a key must not appear to enable the feature.
-fn unavailable(key: &str) -> Option<String> {
+fn unavailable_feature_message(key: &str) -> Option<String> {
     if key.starts_with("archive.") && key.contains("expir") {
         return Some("expiry is no setting of a node: `duramen-archiver expire` does it".to_owned());
     }
@@ -295,8 +301,8 @@ fn unavailable(key: &str) -> Option<String> {
     Some(format!("{feature} is not available in this version: take the setting out to start without it"))
 }
 
-fn unknown(key: &str, config: &mut Config) -> String {
-    if let Some(message) = unavailable(key) {
+fn unknown_key_message(key: &str, config: &mut Config) -> String {
+    if let Some(message) = unavailable_feature_message(key) {
         return message;
     }
     let (section, name) = super::split(key);
@@ -310,14 +316,14 @@ fn unknown(key: &str, config: &mut Config) -> String {
         .filter(|(of, _)| *of == section)
         .map(|(_, name)| name)
         .collect();
-    match names.iter().find(|known| alike(known, name)) {
+    match names.iter().find(|known| is_similar(known, name)) {
         Some(known) => format!("there is no such setting; did you mean {section}.{known}?"),
         None => format!("there is no such setting; [{section}] has {}", names.join(", ")),
     }
 }
 
 /// Whether two names differ only in case and separators, or in a run of at most two letters.
-pub(super) fn alike(known: &str, given: &str) -> bool {
+pub(super) fn is_similar(known: &str, given: &str) -> bool {
     let plain =
         |name: &str| name.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_lowercase();
     let (known, given) = (plain(known), plain(given));
@@ -328,9 +334,9 @@ pub(super) fn alike(known: &str, given: &str) -> bool {
 }
 
 /// Maps byte offsets to 1-based line numbers.
-struct Lines(Vec<usize>);
+struct LineIndex(Vec<usize>);
 
-impl Lines {
+impl LineIndex {
     fn of(text: &str) -> Self {
         Self(text.bytes().enumerate().filter(|(_, byte)| *byte == b'\n').map(|(at, _)| at).collect())
     }

@@ -5,12 +5,12 @@ use std::fmt::Write as _;
 use super::Config;
 
 /// The most bytes of records that one read holds in memory, unless its batches are larger.
-const READ: u64 = 4 << 20;
+const MAX_BYTES_PER_READ: u64 = 4 << 20;
 const MIB: u64 = 1 << 20;
 
 /// Renders the total and its parts as TOML comments.
 pub(super) fn memory(config: &Config) -> String {
-    let readers = u64::try_from(config.listen.readers).unwrap_or(u64::MAX).saturating_mul(READ);
+    let readers = u64::try_from(config.listen.readers).unwrap_or(u64::MAX).saturating_mul(MAX_BYTES_PER_READ);
     let uploads = u64::try_from(config.archive.uploads).unwrap_or(u64::MAX);
     let mut parts = vec![
         (config.wal.cache.as_u64(), "wal.cache"),

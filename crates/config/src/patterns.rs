@@ -27,18 +27,18 @@ impl Patterns {
         tenant: &TenantName,
         stream: &StreamName,
     ) -> Option<impl Fn(&CursorName) -> bool + use<'a>> {
-        let fitting = self.0.iter().filter(|[of_tenant, of_stream, _]| {
-            fits(of_tenant, tenant.as_str()) && fits(of_stream, stream.as_str())
+        let matching = self.0.iter().filter(|[of_tenant, of_stream, _]| {
+            glob_matches(of_tenant, tenant.as_str()) && glob_matches(of_stream, stream.as_str())
         });
-        let patterns: Vec<&str> = fitting.map(|[_, _, cursor]| cursor.as_str()).collect();
+        let patterns: Vec<&str> = matching.map(|[_, _, cursor]| cursor.as_str()).collect();
         (!patterns.is_empty()).then_some(move |cursor: &CursorName| {
-            patterns.iter().any(|pattern| fits(pattern, cursor.as_str()))
+            patterns.iter().any(|pattern| glob_matches(pattern, cursor.as_str()))
         })
     }
 }
 
 /// Whether `text` matches `pattern`, in which `*` matches any characters.
-fn fits(pattern: &str, text: &str) -> bool {
+fn glob_matches(pattern: &str, text: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
     let Some(mut text) = text.strip_prefix(first) else { return false };
     let mut parts = rest.split('*').peekable();
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_star_stands_for_anything() {
+    fn star_matches_any_characters() {
         for (pattern, text) in [
             ("*", ""),
             ("*", "a"),
@@ -68,12 +68,12 @@ mod tests {
             ("*a*", "bab"),
             ("a*a", "aa"),
         ] {
-            assert!(fits(pattern, text), "{pattern} {text}");
+            assert!(glob_matches(pattern, text), "{pattern} {text}");
         }
         for (pattern, text) in
             [("", "a"), ("a", "ab"), ("a*", "ba"), ("*b", "ba"), ("a*c*e", "aec"), ("a*a", "a")]
         {
-            assert!(!fits(pattern, text), "{pattern} {text}");
+            assert!(!glob_matches(pattern, text), "{pattern} {text}");
         }
         assert!(Patterns::parse("orders").is_err() && Patterns::parse("*/*/*, ").is_err());
     }

@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
-use super::unread::variable;
+use super::variables::variable;
 use super::{Config, SECTIONS, split};
 
-const HEAD: &str = "\
+const INTRODUCTION: &str = "\
 # Configuration
 
 A node reads its settings from four places; a later one wins:
@@ -32,7 +32,7 @@ This page is generated from the settings' declarations: `duramen config-referenc
 
 /// The page that documents every setting, as Markdown.
 pub fn reference() -> String {
-    let mut page = HEAD.to_owned();
+    let mut page = INTRODUCTION.to_owned();
     let mut config = Config::default();
     let mut current = "";
     let write = |page: &mut String, text: std::fmt::Arguments<'_>| {
@@ -42,12 +42,15 @@ pub fn reference() -> String {
         let (section, _) = split(setting.key);
         if section != current {
             let about = SECTIONS.iter().find(|(of, _)| *of == section).map_or("", |(_, about)| about);
-            write(&mut page, format_args!("\n## `[{section}]`\n\n{}\n", flow(about)));
+            write(&mut page, format_args!("\n## `[{section}]`\n\n{}\n", trim_lines(about)));
             current = section;
         }
         let default = setting.value.toml().map_or_else(|| "not set".to_owned(), |value| format!("`{value}`"));
-        write(&mut page, format_args!("\n### `{}`\n\n{}\n\n", setting.key, flow(setting.doc)));
-        write(&mut page, format_args!("- Value: {}\n- Default: {default}\n", setting.value.kind().is));
+        write(&mut page, format_args!("\n### `{}`\n\n{}\n\n", setting.key, trim_lines(setting.doc)));
+        write(
+            &mut page,
+            format_args!("- Value: {}\n- Default: {default}\n", setting.value.kind().description),
+        );
         if let Some(limits) = setting.limits {
             write(&mut page, format_args!("- Range: `{}` to `{}`\n", limits.lowest, limits.highest));
         }
@@ -57,6 +60,6 @@ pub fn reference() -> String {
 }
 
 /// Strips the leading space from each line of a doc comment.
-fn flow(doc: &str) -> String {
+fn trim_lines(doc: &str) -> String {
     doc.lines().map(str::trim).collect::<Vec<_>>().join("\n")
 }

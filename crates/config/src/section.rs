@@ -8,25 +8,25 @@ pub(super) struct Setting<'a> {
     pub(super) key: &'static str,
     /// The field's documentation, as written.
     pub(super) doc: &'static str,
-    pub(super) limits: Option<Limits>,
+    pub(super) limits: Option<ValidRange>,
     pub(super) value: &'a mut dyn Value,
 }
 
 /// The inclusive range of valid values.
-pub(super) struct Limits {
+pub(super) struct ValidRange {
     pub(super) lowest: String,
     pub(super) highest: String,
     /// Whether the current value is within the range.
-    pub(super) kept: bool,
+    pub(super) in_range: bool,
 }
 
-impl Limits {
+impl ValidRange {
     pub(super) fn of<T: Value + PartialOrd>(value: &T, lowest: &T, highest: &T) -> Self {
         Self {
             lowest: lowest.show().unwrap_or_default(),
             highest: highest.show().unwrap_or_default(),
             // An unset value is always in range.
-            kept: value.show().is_none() || (value >= lowest && value <= highest),
+            in_range: value.show().is_none() || (value >= lowest && value <= highest),
         }
     }
 }
@@ -76,7 +76,7 @@ macro_rules! limits {
         None
     };
     ($field:expr, $low:expr => $high:expr) => {
-        Some($crate::section::Limits::of(&$field, &$low, &$high))
+        Some($crate::section::ValidRange::of(&$field, &$low, &$high))
     };
 }
 

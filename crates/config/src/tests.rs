@@ -20,12 +20,12 @@ fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 #[test]
-fn the_defaults_are_valid() {
+fn defaults_are_valid() {
     assert_eq!(problems(&Layers::default()), Vec::<String>::new());
 }
 
 #[test]
-fn three_mistakes_are_three_reports_each_with_its_line() {
+fn each_error_is_reported_with_its_line() {
     let found = problems(&file(
         "[node]\n\
          id = \"one\"\n\
@@ -47,7 +47,7 @@ fn three_mistakes_are_three_reports_each_with_its_line() {
 }
 
 #[test]
-fn a_line_that_is_no_toml_does_not_hide_the_mistakes_after_it() {
+fn syntax_error_does_not_hide_later_errors() {
     let found = problems(&file("[node]\nid = = 3\n[log]\nrecord_limit = \"lots\"\n"));
     assert_eq!(found.len(), 2, "{found:?}");
     assert!(found[0].starts_with("duramen.toml:2: "), "{found:?}");
@@ -58,7 +58,7 @@ fn a_line_that_is_no_toml_does_not_hide_the_mistakes_after_it() {
 }
 
 #[test]
-fn a_broken_line_is_one_mistake() {
+fn syntax_error_is_reported_once() {
     for text in [
         "[node\ndata = \"/data\"\nid = 1\n",
         "[node\n\ndata = \"/data\"\n[log]\nrecord_limit = \"1MiB\"\n",
@@ -90,7 +90,7 @@ fn unknown_sections_and_values_outside_a_section_are_reported() {
 }
 
 #[test]
-fn a_later_layer_wins_and_its_origin_is_shown() {
+fn later_layer_wins_and_its_source_is_shown() {
     let mut layers = file("[wal]\nsegment_size = \"64MiB\"\nreserve = \"1GiB\"\ncache = \"32MiB\"\n");
     layers.environment = pairs(&[
         ("DURAMEN_WAL__RESERVE", "2GiB"),
@@ -118,7 +118,7 @@ fn a_later_layer_wins_and_its_origin_is_shown() {
 }
 
 #[test]
-fn the_variable_of_the_other_programs_sets_the_archive_and_not_the_branch() {
+fn archive_alias_is_read_and_branch_variable_is_ignored() {
     let environment = [("DURAMEN_BRANCH", "trial"), ("DURAMEN_ARCHIVE", "file:///there")];
     let mut layers = Layers { environment: pairs(&environment), ..Layers::default() };
     let loaded = Loaded::from_layers(&layers).unwrap();
@@ -137,7 +137,7 @@ fn the_variable_of_the_other_programs_sets_the_archive_and_not_the_branch() {
 }
 
 #[test]
-fn a_variable_that_lacks_an_underscore_is_not_passed_over() {
+fn variable_with_a_missing_underscore_is_an_error() {
     let environment = [("DURAMEN_ARCHIVE_URL", "file:///there"), ("DURAMEN_POWER_CUTS", "3")];
     let layers = Layers { environment: pairs(&environment), ..Layers::default() };
     let expected = "DURAMEN_ARCHIVE_URL: archive.url: is not read: the variable is DURAMEN_ARCHIVE__URL, with two underscores";
@@ -149,7 +149,7 @@ fn a_variable_that_lacks_an_underscore_is_not_passed_over() {
 }
 
 #[test]
-fn what_is_shown_can_be_read_back() {
+fn shown_configuration_round_trips() {
     let flags = vec![
         ("--archive".into(), "archive.url".into(), "s3://bucket/pre \"fix\"".into()),
         ("--set".into(), "local_retention.age".into(), "36h".into()),
@@ -163,7 +163,7 @@ fn what_is_shown_can_be_read_back() {
 }
 
 #[test]
-fn the_budgets_of_memory_are_added_up() {
+fn show_adds_up_the_memory_budgets() {
     let shown = |text: &str| Loaded::from_layers(&file(text)).unwrap().show();
     let without =
         shown("[wal]\ncache = \"100MiB\"\n[log]\nbyte_budget = \"50MiB\"\n[listen]\nreaders = 10\n");
@@ -176,7 +176,7 @@ fn the_budgets_of_memory_are_added_up() {
 }
 
 #[test]
-fn mistakes_in_the_environment_and_in_flags_name_their_variable_or_flag() {
+fn errors_name_their_variable_or_flag() {
     let layers = Layers {
         environment: pairs(&[("DURAMEN_LOG__RECORDLIMIT", "1MiB"), ("DURAMEN_ARCHIVE__SEGMENT_AGE", "soon")]),
         flags: vec![("--node-id".into(), "node.id".into(), "0".into())],
@@ -195,7 +195,7 @@ fn mistakes_in_the_environment_and_in_flags_name_their_variable_or_flag() {
 }
 
 #[test]
-fn an_address_that_others_can_reach_needs_an_explicit_word() {
+fn non_loopback_address_requires_allow_insecure() {
     let text = "[listen]\nclients = \"0.0.0.0:7700\"\n";
     let found = problems(&file(text));
     assert_eq!(found.len(), 1, "{found:?}");
@@ -206,7 +206,7 @@ fn an_address_that_others_can_reach_needs_an_explicit_word() {
 }
 
 #[test]
-fn features_that_do_not_exist_yet_are_refused_as_such() {
+fn planned_features_are_rejected_as_unavailable() {
     for text in [
         "[archive]\nencryption_key = \"x\"\n",
         "[encryption]\nkey = \"x\"\n",
@@ -220,7 +220,7 @@ fn features_that_do_not_exist_yet_are_refused_as_such() {
 }
 
 #[test]
-fn settings_that_contradict_each_other_are_reported() {
+fn conflicting_settings_are_reported() {
     let found = problems(&file(
         "[log]\nrecord_limit = \"20MiB\"\nbyte_budget = \"5MiB\"\ndefault_acknowledgement = \"archived\"\n\
          [wal]\nsegment_size = \"15MiB\"\n[listen]\nadmin = \"127.0.0.1:7700\"\n",
@@ -239,7 +239,7 @@ fn settings_that_contradict_each_other_are_reported() {
 }
 
 #[test]
-fn archive_urls_are_checked_and_never_repeated() {
+fn archive_url_is_validated_without_leaking_credentials() {
     let of = |url: &str| problems(&file(&format!("[archive]\nurl = \"{url}\"\n")));
     for good in ["s3://bucket", "s3://bucket/a/b", "gs://b/p", "az://c/p", "file:///srv/archive", "memory:"] {
         assert_eq!(of(good), Vec::<String>::new(), "{good}");
@@ -258,7 +258,7 @@ fn archive_urls_are_checked_and_never_repeated() {
 }
 
 #[test]
-fn an_endpoint_in_the_clear_is_for_this_machine_or_an_explicit_word() {
+fn plaintext_endpoint_requires_loopback_or_allow_http() {
     let of = |text: &str| problems(&file(&format!("[archive]\n{text}\n")));
     for good in [
         "endpoint = \"http://127.0.0.1:9000\"",
@@ -296,7 +296,7 @@ fn schedules_and_log_levels_are_checked() {
 }
 
 #[test]
-fn the_reference_page_is_the_committed_one() {
+fn committed_reference_page_is_up_to_date() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/CONFIGURATION.md");
     let committed = std::fs::read_to_string(path).unwrap_or_default();
     assert!(

@@ -28,13 +28,13 @@ pub type Connection = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 /// The certificate that a set of ports presents. For the peer port, it also holds the requirements for the other node's certificate.
 pub struct Certificate {
-    files: Files,
-    loaded: ArcSwap<Loaded>,
+    files: CertificateFiles,
+    loaded: ArcSwap<TlsConfigs>,
     signing: Semaphore,
 }
 
 #[derive(Debug)]
-struct Files {
+struct CertificateFiles {
     /// The configuration section that names these files.
     section: &'static str,
     ports: &'static [&'static str],
@@ -44,7 +44,7 @@ struct Files {
     mutual: Option<(PathBuf, ServerName<'static>)>,
 }
 
-struct Loaded {
+struct TlsConfigs {
     /// The contents of the certificate, key and CA files.
     bytes: [Vec<u8>; 3],
     server: Arc<ServerConfig>,
@@ -65,7 +65,13 @@ impl Certificate {
         let (Some(certificate), Some(key)) = (listen.certificate.clone(), listen.key.clone()) else {
             return Ok(None);
         };
-        Self::load(Files { section: "listen", ports: &["clients", "admin"], certificate, key, mutual: None })
+        Self::load(CertificateFiles {
+            section: "listen",
+            ports: &["clients", "admin"],
+            certificate,
+            key,
+            mutual: None,
+        })
     }
 
     /// Loads the certificate for mutual TLS between nodes, if one is configured.
@@ -75,10 +81,16 @@ impl Certificate {
             return Ok(None);
         };
         let name = name.try_into().map_err(|_| format!("peers.name: {:?} is not a DNS name", peers.name))?;
-        Self::load(Files { section: "peers", ports: &["peers"], certificate, key, mutual: Some((ca, name)) })
+        Self::load(CertificateFiles {
+            section: "peers",
+            ports: &["peers"],
+            certificate,
+            key,
+            mutual: Some((ca, name)),
+        })
     }
 
-    fn load(files: Files) -> Result<Option<Arc<Self>>, String> {
+    fn load(files: CertificateFiles) -> Result<Option<Arc<Self>>, String> {
         let loaded = ArcSwap::from_pointee(files.parse(files.read()?)?);
         let signing = Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from));
         Ok(Some(Arc::new(Self { files, loaded, signing })))
@@ -113,15 +125,17 @@ impl Certificate {
         let hello = LazyConfigAcceptor::new(Acceptor::default(), connection).await?;
         let handshake = {
             // The permit covers only the signing, so a stalled client can't hold one. Yielding lets ready requests run first.
-            let _turn = self.signing.acquire().await;
+            let _permit = self.signing.acquire().await;
             tokio::task::yield_now().await;
             hello.into_stream(Arc::clone(&self.loaded.load().server))
         };
         let mut stream = handshake.await?;
         if let Some((_, name)) = &self.files.mutual {
-            let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-            let shown = shown.ok_or(rustls::Error::NoCertificatesPresented);
-            shown.and_then(|shown| verify_server_name(&shown.try_into()?, name)).map_err(io::Error::other)?;
+            let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+            let presented = presented.ok_or(rustls::Error::NoCertificatesPresented);
+            presented
+                .and_then(|presented| verify_server_name(&presented.try_into()?, name))
+                .map_err(io::Error::other)?;
             // Confirm with one byte. In TLS 1.3 the peer would otherwise send requests before it knows that its certificate was accepted.
             stream.write_u8(0).await?;
             stream.flush().await?;
@@ -144,7 +158,7 @@ impl Certificate {
     }
 }
 
-impl Files {
+impl CertificateFiles {
     fn read(&self) -> Result<[Vec<u8>; 3], String> {
         let read = |setting, file: &PathBuf| match std::fs::read(file) {
             Ok(bytes) => Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec()),
@@ -161,7 +175,7 @@ impl Files {
     }
 
     /// Builds the rustls configurations. Errors never quote a file's contents, which could be the private key.
-    fn parse(&self, bytes: [Vec<u8>; 3]) -> Result<Loaded, String> {
+    fn parse(&self, bytes: [Vec<u8>; 3]) -> Result<TlsConfigs, String> {
         let (section, file, key_file) = (self.section, self.certificate.display(), self.key.display());
         let no_certificate = || format!("{section}.certificate: {file} is not a whole certificate in PEM");
         let chain = certificates(&bytes[0]).ok_or_else(no_certificate)?;
@@ -172,7 +186,7 @@ impl Files {
         let key = PrivateKeyDer::from_pem_slice(&bytes[1]).map_err(|_| {
             format!("{section}.key: {key_file} is not a private key in PEM without a password")
         })?;
-        let unfit = |error| match error {
+        let unusable = |error| match error {
             rustls::Error::InconsistentKeys(_) => {
                 format!("{section}.key: {key_file} is not the key of {file}")
             }
@@ -184,22 +198,24 @@ impl Files {
         let provider = || Arc::new(rustls::crypto::ring::default_provider());
         let server = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
-            .map_err(unfit)?;
+            .map_err(unusable)?;
         let Some((ca, name)) = &self.mutual else {
-            let mut server = server.with_no_client_auth().with_single_cert(chain, key).map_err(unfit)?;
+            let mut server = server.with_no_client_auth().with_single_cert(chain, key).map_err(unusable)?;
             server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-            return Ok(Loaded { bytes, server: Arc::new(server), client: None, valid });
+            return Ok(TlsConfigs { bytes, server: Arc::new(server), client: None, valid });
         };
         let no_authority = || format!("peers.ca: {} has no whole certificates in PEM", ca.display());
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates(&bytes[2]).ok_or_else(no_authority)?);
         let roots = Arc::new(roots);
-        let of_servers = WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider()).build();
-        let of_clients = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
-        let (of_servers, of_clients) = of_servers.ok().zip(of_clients.ok()).ok_or_else(no_authority)?;
-        of_servers
+        let server_verifier =
+            WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider()).build();
+        let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
+        let (server_verifier, client_verifier) =
+            server_verifier.ok().zip(client_verifier.ok()).ok_or_else(no_authority)?;
+        server_verifier
             .verify_server_cert(&chain[0], &chain[1..], name, &[], UnixTime::now())
-            .and_then(|_| of_clients.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()))
+            .and_then(|_| client_verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()))
             .map_err(|error| {
                 format!(
                     "peers.certificate: other nodes would refuse {file} ({error}). It must be signed by \
@@ -208,14 +224,14 @@ impl Files {
                 )
             })?;
         let server = server
-            .with_client_cert_verifier(of_clients)
+            .with_client_cert_verifier(client_verifier)
             .with_single_cert(chain.clone(), key.clone_key())
-            .map_err(unfit)?;
+            .map_err(unusable)?;
         let client = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
         let client = client
-            .and_then(|client| client.with_webpki_verifier(of_servers).with_client_auth_cert(chain, key))
-            .map_err(unfit)?;
-        Ok(Loaded { bytes, server: Arc::new(server), client: Some(Arc::new(client)), valid })
+            .and_then(|client| client.with_webpki_verifier(server_verifier).with_client_auth_cert(chain, key))
+            .map_err(unusable)?;
+        Ok(TlsConfigs { bytes, server: Arc::new(server), client: Some(Arc::new(client)), valid })
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{Cron, Patterns};
 pub(super) fn validate(config: &mut Config) -> Vec<(&'static str, String)> {
     let mut found = Vec::new();
     for setting in config.settings() {
-        if let Some(limits) = setting.limits.filter(|limits| !limits.kept) {
+        if let Some(limits) = setting.limits.filter(|limits| !limits.in_range) {
             let value = setting.value.show().unwrap_or_default();
             let message =
                 format!("{value} is out of range; it must be from {} to {}", limits.lowest, limits.highest);
@@ -176,11 +176,13 @@ fn archive(config: &Config, found: &mut Vec<(&'static str, String)>) {
     }
     if let Some(endpoint) = archive.endpoint.as_deref() {
         match Url::parse(endpoint) {
-            Ok(url) if url.scheme() == "http" && !archive.allow_http && !is_here(&url) => found.push((
-                "archive.endpoint",
-                "is not encrypted: use https://, or set archive.allow_http = true in a protected network"
-                    .to_owned(),
-            )),
+            Ok(url) if url.scheme() == "http" && !archive.allow_http && !is_loopback_url(&url) => {
+                found.push((
+                    "archive.endpoint",
+                    "is not encrypted: use https://, or set archive.allow_http = true in a protected network"
+                        .to_owned(),
+                ))
+            }
             Ok(url) if matches!(url.scheme(), "http" | "https") && has_valid_host(&url) => {}
             _ => found.push((
                 "archive.endpoint",
@@ -231,7 +233,7 @@ fn has_valid_host(url: &Url) -> bool {
 }
 
 /// Whether the URL's host is `localhost` or a loopback address.
-fn is_here(url: &Url) -> bool {
+fn is_loopback_url(url: &Url) -> bool {
     match url.host() {
         Some(Host::Domain(name)) => name == "localhost",
         Some(Host::Ipv4(address)) => address.is_loopback(),

@@ -10,16 +10,16 @@ use duramen_types::{Acknowledgement, BranchName, Choice as _};
 
 /// A value's TOML type, and its description for error messages and the reference page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Kind {
+pub(super) struct ValueType {
     /// The name of the TOML type.
     pub(super) toml: &'static str,
     /// A noun phrase with an example.
-    pub(super) is: &'static str,
+    pub(super) description: &'static str,
 }
 
 /// A setting's value. It has the same text form in the file, the environment and flags.
 pub(super) trait Value {
-    fn kind(&self) -> Kind;
+    fn kind(&self) -> ValueType;
 
     /// Parses `text` and stores the result. On an error the value is unchanged, and the message says what was expected.
     fn set(&mut self, text: &str) -> Result<(), String>;
@@ -35,19 +35,19 @@ pub(super) trait Value {
     }
 }
 
-fn unfit(kind: Kind, text: &str) -> String {
-    format!("{:?} is not {}", redacted(text), kind.is)
+fn invalid_value(kind: ValueType, text: &str) -> String {
+    format!("{:?} is not {}", redacted(text), kind.description)
 }
 
 macro_rules! parsed {
-    ($toml:literal, $is:literal: $($type:ty),+) => {$(
+    ($toml:literal, $description:literal: $($type:ty),+) => {$(
         impl Value for $type {
-            fn kind(&self) -> Kind {
-                Kind { toml: $toml, is: $is }
+            fn kind(&self) -> ValueType {
+                ValueType { toml: $toml, description: $description }
             }
 
             fn set(&mut self, text: &str) -> Result<(), String> {
-                *self = text.trim().parse().map_err(|_| unfit(self.kind(), text))?;
+                *self = text.trim().parse().map_err(|_| invalid_value(self.kind(), text))?;
                 Ok(())
             }
 
@@ -63,8 +63,8 @@ parsed!("boolean", "true or false": bool);
 parsed!("string", "an address and port like \"127.0.0.1:7700\" or \"[::1]:7700\"": SocketAddr);
 
 impl Value for String {
-    fn kind(&self) -> Kind {
-        Kind { toml: "string", is: "a text" }
+    fn kind(&self) -> ValueType {
+        ValueType { toml: "string", description: "a text" }
     }
 
     fn set(&mut self, text: &str) -> Result<(), String> {
@@ -78,8 +78,8 @@ impl Value for String {
 }
 
 impl Value for PathBuf {
-    fn kind(&self) -> Kind {
-        Kind { toml: "string", is: "a path" }
+    fn kind(&self) -> ValueType {
+        ValueType { toml: "string", description: "a path" }
     }
 
     fn set(&mut self, text: &str) -> Result<(), String> {
@@ -99,12 +99,12 @@ impl Value for PathBuf {
 }
 
 impl Value for Duration {
-    fn kind(&self) -> Kind {
-        Kind { toml: "string", is: "a duration like \"10s\", \"500ms\" or \"30d\"" }
+    fn kind(&self) -> ValueType {
+        ValueType { toml: "string", description: "a duration like \"10s\", \"500ms\" or \"30d\"" }
     }
 
     fn set(&mut self, text: &str) -> Result<(), String> {
-        *self = humantime::parse_duration(text.trim()).map_err(|_| unfit(self.kind(), text))?;
+        *self = humantime::parse_duration(text.trim()).map_err(|_| invalid_value(self.kind(), text))?;
         Ok(())
     }
 
@@ -124,12 +124,12 @@ impl Value for Duration {
 }
 
 impl Value for ByteSize {
-    fn kind(&self) -> Kind {
-        Kind { toml: "string", is: "a size like \"64MiB\" or \"10GiB\"" }
+    fn kind(&self) -> ValueType {
+        ValueType { toml: "string", description: "a size like \"64MiB\" or \"10GiB\"" }
     }
 
     fn set(&mut self, text: &str) -> Result<(), String> {
-        *self = text.trim().parse().map_err(|_| unfit(self.kind(), text))?;
+        *self = text.trim().parse().map_err(|_| invalid_value(self.kind(), text))?;
         Ok(())
     }
 
@@ -146,8 +146,8 @@ impl Value for ByteSize {
 }
 
 impl Value for BranchName {
-    fn kind(&self) -> Kind {
-        Kind { toml: "string", is: "a branch name" }
+    fn kind(&self) -> ValueType {
+        ValueType { toml: "string", description: "a branch name" }
     }
 
     fn set(&mut self, text: &str) -> Result<(), String> {
@@ -162,7 +162,7 @@ impl Value for BranchName {
 
 /// An optional value. An empty string unsets it.
 impl<T: Value + Default> Value for Option<T> {
-    fn kind(&self) -> Kind {
+    fn kind(&self) -> ValueType {
         T::default().kind()
     }
 
@@ -184,16 +184,16 @@ impl<T: Value + Default> Value for Option<T> {
 
 /// Implements [`Value`] for an enum from a single list of its spellings.
 macro_rules! choice {
-    ($type:ty, $is:literal, $($text:literal => $value:path),+) => {
+    ($type:ty, $description:literal, $($text:literal => $value:path),+) => {
         impl Value for $type {
-            fn kind(&self) -> Kind {
-                Kind { toml: "string", is: $is }
+            fn kind(&self) -> ValueType {
+                ValueType { toml: "string", description: $description }
             }
 
             fn set(&mut self, text: &str) -> Result<(), String> {
                 *self = match text.trim() {
                     $($text => $value,)+
-                    _ => return Err(unfit(self.kind(), text)),
+                    _ => return Err(invalid_value(self.kind(), text)),
                 };
                 Ok(())
             }
@@ -239,12 +239,12 @@ choice!(Fsync, "\"always\" or \"interval\"", "always" => Self::Always, "interval
 choice!(LogFormat, "\"text\" or \"json\"", "text" => Self::Text, "json" => Self::Json);
 
 impl Value for Acknowledgement {
-    fn kind(&self) -> Kind {
-        Kind { toml: "string", is: "\"local\", \"quorum\" or \"archived\"" }
+    fn kind(&self) -> ValueType {
+        ValueType { toml: "string", description: "\"local\", \"quorum\" or \"archived\"" }
     }
 
     fn set(&mut self, text: &str) -> Result<(), String> {
-        *self = Self::parse(text.trim()).ok_or_else(|| unfit(self.kind(), text))?;
+        *self = Self::parse(text.trim()).ok_or_else(|| invalid_value(self.kind(), text))?;
         Ok(())
     }
 

@@ -19,10 +19,10 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::edge::Edge;
-use crate::http::{Failure, Known, nothing_at, observe, only_known, unknown_method};
+use crate::http::{HttpError, RouteParameters, not_found, observe, unknown_method, validate_request};
 
 /// The content type of the Prometheus text format.
-const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+const PROMETHEUS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The router of the admin port.
 pub(crate) fn router(edge: &Arc<Edge>) -> Router {
@@ -48,21 +48,21 @@ pub(crate) fn router(edge: &Arc<Edge>) -> Router {
         .fallback(unknown_path)
         .method_not_allowed_fallback(unknown_method)
         // No admin route takes query parameters.
-        .layer(from_fn_with_state(Arc::new(Known::default()), only_known))
+        .layer(from_fn_with_state(Arc::new(RouteParameters::default()), validate_request))
         .layer(from_fn_with_state(Arc::clone(edge), observe))
         .with_state(Arc::clone(edge))
 }
 
 /// Responds with 404. The message points to the OpenAPI document, which the client port serves.
-async fn unknown_path(uri: axum::http::Uri) -> Failure {
-    nothing_at(
+async fn unknown_path(uri: axum::http::Uri) -> HttpError {
+    not_found(
         &uri,
         "this port is for operators, with /health, /ready, /live, /metrics, /status and more; /v1/openapi.json, on the port for \
          clients, lists what clients may ask",
     )
 }
 
-const fn verdict(condition: Condition) -> StatusCode {
+const fn http_status(condition: Condition) -> StatusCode {
     match condition {
         Condition::Ok | Condition::Degraded => StatusCode::OK,
         Condition::Unhealthy => StatusCode::SERVICE_UNAVAILABLE,
@@ -71,7 +71,7 @@ const fn verdict(condition: Condition) -> StatusCode {
 
 /// The body of a health response: the node's version and uptime, and the results of its checks.
 #[derive(Debug, Serialize)]
-struct Page {
+struct HealthResponse {
     /// The worst condition of all checks, under the field name that most monitoring tools expect.
     status: Condition,
     version: &'static str,
@@ -81,26 +81,31 @@ struct Page {
 }
 
 /// Builds a health response. A caller without the `observe` right gets only the overall condition.
-fn page(edge: &Edge, guard: &Guard, health: Option<Health>) -> Response {
+fn health_response(edge: &Edge, guard: &Guard, health: Option<Health>) -> Response {
     let status = health.as_ref().map_or(Condition::Ok, |health| health.condition);
     if !guard.observes() {
         return Json(Health { condition: status, checks: Vec::new() }).into_response();
     }
     let uptime_seconds = edge.uptime().as_secs_f64();
-    Json(Page { status, version: duramen_telemetry::Build::current().version, uptime_seconds, health })
-        .into_response()
+    Json(HealthResponse {
+        status,
+        version: duramen_telemetry::Build::current().version,
+        uptime_seconds,
+        health,
+    })
+    .into_response()
 }
 
 /// The liveness probe, which runs no checks. A problem that a restart can't fix, such as a full or read-only disk, must not get the process
 /// killed.
 async fn live(State(edge): State<Arc<Edge>>, Extension(guard): Extension<Guard>) -> Response {
-    page(&edge, &guard, None)
+    health_response(&edge, &guard, None)
 }
 
 /// Runs the node's health checks. Responds with 503 only if the node is unhealthy.
 async fn health(State(edge): State<Arc<Edge>>, Extension(guard): Extension<Guard>) -> (StatusCode, Response) {
     let health = guard.health().await;
-    (verdict(health.condition), page(&edge, &guard, Some(health)))
+    (http_status(health.condition), health_response(&edge, &guard, Some(health)))
 }
 
 /// Like [`health`], but also responds with 503 once shutdown has begun, so that the node gets no new requests.
@@ -109,58 +114,58 @@ async fn ready(State(edge): State<Arc<Edge>>, Extension(guard): Extension<Guard>
     let status = if edge.stopping.is_cancelled() {
         StatusCode::SERVICE_UNAVAILABLE
     } else {
-        verdict(health.condition)
+        http_status(health.condition)
     };
-    (status, page(&edge, &guard, Some(health)))
+    (status, health_response(&edge, &guard, Some(health)))
 }
 
-async fn metrics(Extension(guard): Extension<Guard>) -> Result<impl IntoResponse, Failure> {
-    Ok(([(header::CONTENT_TYPE, PROMETHEUS)], guard.metrics()?))
+async fn metrics(Extension(guard): Extension<Guard>) -> Result<impl IntoResponse, HttpError> {
+    Ok(([(header::CONTENT_TYPE, PROMETHEUS_CONTENT_TYPE)], guard.metrics()?))
 }
 
-async fn status(Extension(guard): Extension<Guard>) -> Result<Json<Status>, Failure> {
+async fn status(Extension(guard): Extension<Guard>) -> Result<Json<Status>, HttpError> {
     Ok(Json(guard.status().await?))
 }
 
-async fn cluster(Extension(guard): Extension<Guard>) -> Result<Json<ClusterReport>, Failure> {
+async fn cluster(Extension(guard): Extension<Guard>) -> Result<Json<ClusterReport>, HttpError> {
     Ok(Json(guard.cluster_report()?))
 }
 
-async fn accept_tail_loss(Extension(guard): Extension<Guard>) -> Result<Json<AcceptedTailLoss>, Failure> {
+async fn accept_tail_loss(Extension(guard): Extension<Guard>) -> Result<Json<AcceptedTailLoss>, HttpError> {
     Ok(Json(guard.accept_tail_loss().await?))
 }
 
-async fn config(Extension(guard): Extension<Guard>) -> Result<impl IntoResponse, Failure> {
+async fn config(Extension(guard): Extension<Guard>) -> Result<impl IntoResponse, HttpError> {
     Ok(Json(guard.config()?))
 }
 
 async fn profile(
     Extension(guard): Extension<Guard>,
     Path((kind, seconds)): Path<(String, u64)>,
-) -> Result<String, Failure> {
+) -> Result<String, HttpError> {
     Ok(guard.profile(crate::profile::take(&kind, seconds)).await?)
 }
 
 async fn leave(
     Extension(guard): Extension<Guard>,
     Path(node): Path<u64>,
-) -> Result<Json<ClusterStatus>, Failure> {
+) -> Result<Json<ClusterStatus>, HttpError> {
     Ok(Json(guard.remove_node(node).await?))
 }
 
-async fn rescued(Extension(guard): Extension<Guard>) -> Result<Json<Vec<WindowStatus>>, Failure> {
+async fn rescued(Extension(guard): Extension<Guard>) -> Result<Json<Vec<WindowStatus>>, HttpError> {
     Ok(Json(guard.rescued().await?))
 }
 
 async fn give_up(
     Extension(guard): Extension<Guard>,
     Path(node): Path<u64>,
-) -> Result<Json<Vec<WindowStatus>>, Failure> {
+) -> Result<Json<Vec<WindowStatus>>, HttpError> {
     Ok(Json(guard.give_up_on(node).await?))
 }
 
 /// Returns the metrics as a JSON object that maps each series to its value.
-async fn stats(Extension(guard): Extension<Guard>) -> Result<Json<BTreeMap<String, f64>>, Failure> {
+async fn stats(Extension(guard): Extension<Guard>) -> Result<Json<BTreeMap<String, f64>>, HttpError> {
     Ok(Json(series(&guard.metrics()?)))
 }
 
@@ -173,19 +178,19 @@ fn series(text: &str) -> BTreeMap<String, f64> {
         .collect()
 }
 
-async fn snapshot(Extension(guard): Extension<Guard>) -> Result<Json<Value>, Failure> {
+async fn snapshot(Extension(guard): Extension<Guard>) -> Result<Json<Value>, HttpError> {
     Ok(Json(guard.snapshot().await?))
 }
 
-async fn archive_status(Extension(guard): Extension<Guard>) -> Result<Json<ArchiveStatus>, Failure> {
+async fn archive_status(Extension(guard): Extension<Guard>) -> Result<Json<ArchiveStatus>, HttpError> {
     Ok(Json(guard.archive_status().await?))
 }
 
-async fn archive_flush(Extension(guard): Extension<Guard>) -> Result<Json<ArchiveStatus>, Failure> {
+async fn archive_flush(Extension(guard): Extension<Guard>) -> Result<Json<ArchiveStatus>, HttpError> {
     Ok(Json(guard.archive_flush().await?))
 }
 
-async fn archive_check(Extension(guard): Extension<Guard>) -> Result<Json<Value>, Failure> {
+async fn archive_check(Extension(guard): Extension<Guard>) -> Result<Json<Value>, HttpError> {
     Ok(Json(guard.archive_check().await?))
 }
 

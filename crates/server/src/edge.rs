@@ -17,12 +17,12 @@ use duramen_types::HybridTime;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use auth::{Origin, guarded};
-pub(crate) use records::{Decompressed, Pieces, size};
+pub(crate) use auth::{Origin, with_authentication};
+pub(crate) use records::{DecompressionCache, RecordChunks, size};
 
 /// The most rejected requests whose bodies are drained at once. No other limit applies to them, so further ones are cut off without
 /// draining.
-const STRANGERS: usize = 64;
+const MAX_REJECTED_DRAINS: usize = 64;
 
 /// The view of the node that request handlers have. Shared by all connections.
 #[derive(Debug)]
@@ -33,8 +33,8 @@ pub(crate) struct Edge {
     pub(crate) config: Arc<Config>,
     /// Cancelled when shutdown begins, which ends long-running calls.
     pub(crate) stopping: CancellationToken,
-    pub(crate) decompressed: Decompressed,
-    strangers: Semaphore,
+    pub(crate) decompressed: DecompressionCache,
+    rejected_drains: Semaphore,
     started: u64,
     requests: AtomicU64,
 }
@@ -53,8 +53,8 @@ impl Edge {
             metrics,
             config,
             stopping,
-            decompressed: Decompressed::default(),
-            strangers: Semaphore::new(STRANGERS),
+            decompressed: DecompressionCache::default(),
+            rejected_drains: Semaphore::new(MAX_REJECTED_DRAINS),
         }
     }
 
@@ -86,7 +86,7 @@ impl Edge {
 }
 
 /// Runs a mutation with an optional timeout. If the timeout expires, the outcome is unknown.
-pub(crate) async fn changing<T>(
+pub(crate) async fn mutation_with_timeout<T>(
     limit: Option<Duration>,
     operation: impl Future<Output = Result<T>>,
 ) -> Result<T> {
@@ -94,7 +94,7 @@ pub(crate) async fn changing<T>(
 }
 
 /// Runs a read-only operation with an optional timeout. If the timeout expires, nothing has changed.
-pub(crate) async fn looking<T>(
+pub(crate) async fn query_with_timeout<T>(
     limit: Option<Duration>,
     operation: impl Future<Output = Result<T>>,
 ) -> Result<T> {
@@ -165,25 +165,27 @@ pub(crate) fn retry_after(error: &Error) -> Option<Duration> {
 mod tests {
     use super::*;
 
-    const SHORT: Option<Duration> = Some(Duration::from_millis(1));
+    const SHORT_TIMEOUT: Option<Duration> = Some(Duration::from_millis(1));
 
     #[tokio::test]
-    async fn beyond_its_deadline_a_change_has_an_unknown_outcome() {
-        let error = changing(SHORT, std::future::pending::<Result<()>>()).await.unwrap_err();
+    async fn timed_out_mutation_has_an_unknown_outcome() {
+        let error =
+            mutation_with_timeout(SHORT_TIMEOUT, std::future::pending::<Result<()>>()).await.unwrap_err();
         assert_eq!(error.code, Code::UnknownOutcome);
         assert!(error.code.may_have_had_effect());
     }
 
     #[tokio::test]
-    async fn beyond_its_deadline_a_look_has_changed_nothing() {
-        let error = looking(SHORT, std::future::pending::<Result<()>>()).await.unwrap_err();
+    async fn timed_out_query_has_no_effect() {
+        let error =
+            query_with_timeout(SHORT_TIMEOUT, std::future::pending::<Result<()>>()).await.unwrap_err();
         assert_eq!(error.code, Code::Unavailable);
         assert!(!error.code.may_have_had_effect());
     }
 
     #[tokio::test]
-    async fn within_its_deadline_an_operation_keeps_its_answer() {
-        assert_eq!(changing(Some(Duration::from_secs(60)), async { Ok(7) }).await.ok(), Some(7));
-        assert_eq!(looking(None, async { Ok(7) }).await.ok(), Some(7));
+    async fn operation_within_its_deadline_returns_its_result() {
+        assert_eq!(mutation_with_timeout(Some(Duration::from_secs(60)), async { Ok(7) }).await.ok(), Some(7));
+        assert_eq!(query_with_timeout(None, async { Ok(7) }).await.ok(), Some(7));
     }
 }

@@ -29,7 +29,7 @@ use crate::edge::{Edge, retry_after};
 ///
 /// A batch that only exceeds this node's configured limits is therefore rejected with a specific error. A message that exceeds this size
 /// ends the call, and in a session that affects every append in flight.
-const MESSAGE_BYTES: usize = MAX_BATCH_BYTES + (1 << 20);
+const MAX_MESSAGE_BYTES: usize = MAX_BATCH_BYTES + (1 << 20);
 /// The service name with which a health request asks about the whole server.
 const WHOLE_SERVER: &str = "";
 
@@ -91,7 +91,7 @@ pub(crate) fn status(error: &Error) -> Status {
 }
 
 /// Counts a failed call and builds its status, with the error in the status details.
-fn refuse(edge: &Edge, guard: &Guard, error: Error) -> Status {
+fn error_status(edge: &Edge, guard: &Guard, error: Error) -> Status {
     let error = guard.disclose(error);
     edge.metrics.failed(&error);
     let mut status = status(&error);
@@ -105,7 +105,7 @@ fn refuse(edge: &Edge, guard: &Guard, error: Error) -> Status {
 /// The health service reports `SERVING` immediately, and `NOT_SERVING` once shutdown has begun.
 pub(crate) async fn router(edge: &Arc<Edge>) -> Result<Router, tonic_reflection::server::Error> {
     let service = Arc::new(LogService::new(Arc::clone(edge)));
-    let log = LogServer::from_arc(Arc::clone(&service)).max_decoding_message_size(MESSAGE_BYTES);
+    let log = LogServer::from_arc(Arc::clone(&service)).max_decoding_message_size(MAX_MESSAGE_BYTES);
 
     let (reporter, health) = tonic_health::server::health_reporter();
     reporter.set_serving::<LogServer<LogService>>().await;
@@ -131,18 +131,18 @@ pub(crate) async fn router(edge: &Arc<Edge>) -> Result<Router, tonic_reflection:
 fn streaming(service: &Arc<LogService>) -> Router {
     let (reads, sessions) = (Arc::clone(service), Arc::clone(service));
     let read = async move |request| {
-        let answer = match Incoming::request(request).await {
+        let result = match Incoming::request(request).await {
             Ok(request) => reads.read(request).await,
             Err(status) => Err(status),
         };
-        framing::answer(answer, read::write)
+        framing::streaming_response(result, read::write)
     };
     let append = async move |request| {
-        let answer = match Incoming::requests(request) {
+        let result = match Incoming::requests(request) {
             Ok(request) => sessions.append_session(request).await,
             Err(status) => Err(status),
         };
-        framing::answer(answer, |answer, outgoing| outgoing.message(&answer))
+        framing::streaming_response(result, |result, outgoing| outgoing.message(&result))
     };
     Router::new()
         .route(&format!("/{SERVICE_NAME}/Read"), post(read))

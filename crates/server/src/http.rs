@@ -2,20 +2,22 @@
 
 mod append;
 mod body;
-mod choices;
-mod cluster;
 mod coding;
 mod cursors;
+mod enum_schemas;
 mod error;
 mod json;
-mod known;
+mod json_errors;
 mod layer;
-mod mistakes;
+mod producers;
 mod query;
 mod read;
-mod receive;
+mod request_body;
+mod restore_points;
 mod streams;
+mod tenants;
 mod text;
+mod validation;
 
 use std::sync::{Arc, LazyLock};
 
@@ -44,10 +46,10 @@ impl IntoResponse for Committed {
     }
 }
 
-pub(crate) use error::{Failure, JsonBody};
-pub(crate) use known::{Known, only_known};
+pub(crate) use error::{HttpError, JsonBody};
+pub(crate) use json_errors::Example;
 pub(crate) use layer::observe;
-pub(crate) use mistakes::Example;
+pub(crate) use validation::{RouteParameters, validate_request};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -86,9 +88,9 @@ fn parts() -> (Router<Arc<Edge>>, utoipa::openapi::OpenApi) {
         .routes(routes!(streams::set_fencing_token))
         .routes(routes!(cursors::list_cursors))
         .routes(routes!(cursors::get_cursor, cursors::commit_cursor, cursors::delete_cursor))
-        .routes(routes!(cluster::create_tenant, cluster::list_tenants))
-        .routes(routes!(cluster::allocate_producer))
-        .routes(routes!(cluster::create_restore_point, cluster::list_restore_points))
+        .routes(routes!(tenants::create_tenant, tenants::list_tenants))
+        .routes(routes!(producers::allocate_producer))
+        .routes(routes!(restore_points::create_restore_point, restore_points::list_restore_points))
         .split_for_parts()
 }
 
@@ -101,36 +103,36 @@ pub fn openapi() -> String {
 }
 
 /// The document that the node serves. It is built on first use, because it takes half a megabyte and most nodes are never asked for it.
-static SERVED: LazyLock<utoipa::openapi::OpenApi> = LazyLock::new(|| parts().1);
+static SERVED_DOCUMENT: LazyLock<utoipa::openapi::OpenApi> = LazyLock::new(|| parts().1);
 
 /// The HTTP router of the client port.
 pub(crate) fn router(edge: &Arc<Edge>) -> Router {
     let (routes, document) = parts();
-    let known = Arc::new(Known::of(&document));
+    let known = Arc::new(RouteParameters::of(&document));
     routes
-        .route("/v1/openapi.json", axum::routing::get(async || Json(&*SERVED)))
+        .route("/v1/openapi.json", axum::routing::get(async || Json(&*SERVED_DOCUMENT)))
         .fallback(unknown_path)
         .method_not_allowed_fallback(unknown_method)
-        .layer(from_fn_with_state(known, only_known))
+        .layer(from_fn_with_state(known, validate_request))
         .layer(from_fn_with_state(Arc::clone(edge), observe))
         .with_state(Arc::clone(edge))
 }
 
 /// Responds with 404 in the standard error format.
-async fn unknown_path(uri: axum::http::Uri) -> Failure {
-    nothing_at(&uri, "/v1/openapi.json lists what there is")
+async fn unknown_path(uri: axum::http::Uri) -> HttpError {
+    not_found(&uri, "/v1/openapi.json lists what there is")
 }
 
 /// A 404 error for `uri`. `instead` tells the client where to look.
-pub(crate) fn nothing_at(uri: &axum::http::Uri, instead: &str) -> Failure {
+pub(crate) fn not_found(uri: &axum::http::Uri, instead: &str) -> HttpError {
     let message = format!("there is nothing at {}: {instead}", redacted(uri.path()));
-    Failure::from(Error::new(Code::Unimplemented, message)).with_status(StatusCode::NOT_FOUND)
+    HttpError::from(Error::new(Code::Unimplemented, message)).with_status(StatusCode::NOT_FOUND)
 }
 
 /// Responds with 405 in the standard error format.
-pub(crate) async fn unknown_method(method: axum::http::Method, uri: axum::http::Uri) -> Failure {
+pub(crate) async fn unknown_method(method: axum::http::Method, uri: axum::http::Uri) -> HttpError {
     let message = format!("{} does not take {method}", redacted(uri.path()));
-    Failure::from(Error::new(Code::Unimplemented, message)).with_status(StatusCode::METHOD_NOT_ALLOWED)
+    HttpError::from(Error::new(Code::Unimplemented, message)).with_status(StatusCode::METHOD_NOT_ALLOWED)
 }
 
 #[cfg(test)]

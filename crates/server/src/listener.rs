@@ -1,13 +1,13 @@
 //! The client and admin listeners. They are bound first at startup, served until shutdown, and then drained within a timeout.
 
 mod accept;
-mod body;
-mod counted;
-mod crowd;
+mod connections;
 mod files;
 mod http;
-mod sending;
-mod starting;
+mod request_body;
+mod request_metrics;
+mod response_body;
+mod startup;
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,16 +24,16 @@ use tokio::task::{JoinError, JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 use self::http::Routers;
-use crate::edge::{Edge, guarded};
+use crate::edge::{Edge, with_authentication};
 use accept::Acceptor;
-use body::Receiving;
-pub(crate) use body::{Cut, PREFIX, Room};
-use counted::counted;
 pub use files::raise_limit;
-use sending::Unwritten;
+use request_body::ReceiveBudget;
+pub(crate) use request_body::{BodyError, GRPC_PREFIX_BYTES, Reservation};
+use request_metrics::with_request_metrics;
+use response_body::UnwrittenBytes;
 
 /// How often buffered histogram samples are aggregated.
-const UPKEEP: Duration = Duration::from_secs(5);
+const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Why the listeners could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -110,14 +110,15 @@ impl Listeners {
             let span = tracing::error_span!("node", node = node.number());
             self.certificate.iter().for_each(|certificate| node.watch_certificate(Arc::clone(certificate)));
             let edge = Arc::new(Edge::new(node, Arc::clone(&config), Arc::clone(&metrics), stopping.clone()));
-            let receiving = Receiving::new(
+            let receive_budget = ReceiveBudget::new(
                 usize::try_from(config.log.byte_budget.as_u64()).unwrap_or(usize::MAX),
                 config.listen.header_timeout,
                 Arc::clone(&metrics),
             );
             let [clients_limits, admin_limits] = files::fit(&config.listen);
-            let served =
-                |router, port, protocol| counted(guarded(router, port, protocol, &edge), protocol, &metrics);
+            let served = |router, port, protocol| {
+                with_request_metrics(with_authentication(router, port, protocol, &edge), protocol, &metrics)
+            };
             let acceptor = |listener, port, limits, stop: &CancellationToken| Acceptor {
                 listener,
                 port,
@@ -130,14 +131,14 @@ impl Listeners {
             let client_routers = Routers {
                 http: served(crate::http::router(&edge), Port::Clients, Protocol::Http),
                 grpc: Some(served(crate::grpc::router(&edge).await?, Port::Clients, Protocol::Grpc)),
-                receiving: receiving.clone(),
-                unwritten: Unwritten::default(),
+                receive_budget: receive_budget.clone(),
+                unwritten: UnwrittenBytes::default(),
             };
             let admin_routers = Routers {
                 http: served(crate::admin::router(&edge), Port::Admin, Protocol::Http),
                 grpc: None,
-                receiving,
-                unwritten: Unwritten::default(),
+                receive_budget,
+                unwritten: UnwrittenBytes::default(),
             };
             let clients = acceptor(self.clients.0, Port::Clients, clients_limits, &stopping);
             let admin = acceptor(self.admin.0, Port::Admin, admin_limits, &closing);
@@ -172,7 +173,7 @@ async fn bind(
 }
 
 async fn upkeep(metrics: Arc<Metrics>) {
-    let mut interval = tokio::time::interval(UPKEEP);
+    let mut interval = tokio::time::interval(METRICS_UPKEEP_INTERVAL);
     loop {
         interval.tick().await;
         metrics.upkeep();

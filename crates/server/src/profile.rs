@@ -10,11 +10,11 @@ use duramen_api::{Code, Error, Result};
 pub use heap::Allocator;
 use parking_lot::Mutex;
 
-const LONGEST: u64 = 3600;
+const MAX_PROFILE_SECONDS: u64 = 3600;
 /// Samples per second of CPU time. The odd number avoids running in lockstep with timers.
-const FREQUENCY: i32 = 199;
+const SAMPLES_PER_SECOND: i32 = 199;
 
-static ALONE: Mutex<()> = Mutex::new(());
+static PROFILER_LOCK: Mutex<()> = Mutex::new(());
 
 /// Call stacks, innermost function first, each with its weight.
 type Stacks = Vec<(Vec<String>, usize)>;
@@ -22,19 +22,19 @@ type Stacks = Vec<(Vec<String>, usize)>;
 /// Records a profile for `seconds`. Dropping the future stops the profiling early.
 pub(crate) async fn take(kind: &str, seconds: u64) -> Result<String> {
     let watch = match (kind, seconds) {
-        ("cpu", 1..=LONGEST) => cpu,
-        ("heap", 1..=LONGEST) => heap::watch,
+        ("cpu", 1..=MAX_PROFILE_SECONDS) => cpu,
+        ("heap", 1..=MAX_PROFILE_SECONDS) => heap::watch,
         _ => {
             return Err(Error::new(
                 Code::InvalidArgument,
-                format!("a profile is of cpu or heap, for 1 to {LONGEST} seconds"),
+                format!("a profile is of cpu or heap, for 1 to {MAX_PROFILE_SECONDS} seconds"),
             ));
         }
     };
-    let (_waiting, given_up) = mpsc::channel::<()>();
+    let (_waiting, cancelled) = mpsc::channel::<()>();
     let taken = tokio::task::spawn_blocking(move || {
-        let _alone = ALONE.try_lock().ok_or("another one is being taken")?;
-        let stacks = watch(&|| _ = given_up.recv_timeout(Duration::from_secs(seconds)));
+        let _exclusive = PROFILER_LOCK.try_lock().ok_or("another one is being taken")?;
+        let stacks = watch(&|| _ = cancelled.recv_timeout(Duration::from_secs(seconds)));
         backtrace::clear_symbol_cache();
         stacks.map(folded)
     });
@@ -45,7 +45,7 @@ pub(crate) async fn take(kind: &str, seconds: u64) -> Result<String> {
 fn cpu(wait: &dyn Fn()) -> std::result::Result<Stacks, String> {
     // Unwinding from inside these can deadlock, so time in the C library and in system calls is left out.
     let builder = pprof::ProfilerGuardBuilder::default()
-        .frequency(FREQUENCY)
+        .frequency(SAMPLES_PER_SECOND)
         .blocklist(&["libc", "libgcc", "pthread", "vdso", "ld-linux"]);
     let sampling = builder.build().map_err(|error| error.to_string())?;
     wait();

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
+use super::exposition;
 use super::names::{
     AUDIT_FAILURES, CERTIFICATE_EXPIRES, CERTIFICATE_FAILURES, Metric, TENANT_LIMITED, TOKEN_EXPIRES,
     WOULD_REFUSE,
 };
-use super::written;
 
 /// The maximum number of series per metric. It bounds the cardinality, because clients choose the values of some labels.
-const SERIES: usize = 250;
+const MAX_SERIES_PER_METRIC: usize = 250;
 
 /// The series of one metric, keyed by their label values.
 type Series = BTreeMap<Vec<String>, f64>;
@@ -30,7 +30,7 @@ impl AccessMetrics {
         let mut labels: Vec<_> = labels.iter().map(|label| (*label).to_owned()).collect();
         let mut all = self.0.lock();
         let series = all.entry(metric.name).or_default();
-        if series.len() >= SERIES && !series.contains_key(&labels) {
+        if series.len() >= MAX_SERIES_PER_METRIC && !series.contains_key(&labels) {
             labels.fill("other".to_owned());
         }
         let value = series.entry(labels).or_default();
@@ -76,7 +76,7 @@ impl AccessMetrics {
             AUDIT_FAILURES,
         ] {
             let series = all.get(metric.name).into_iter().flatten();
-            written::write(
+            exposition::write(
                 text,
                 metric,
                 series.map(|(labels, value)| (labels.iter().map(String::as_str).collect(), *value)),

@@ -23,7 +23,7 @@ use duramen_config::CloudWatch;
 use serde_json::{Map, Value, json};
 
 use super::names as prometheus;
-pub(super) use names::{ALL, Source, With};
+pub(super) use names::{ALL, Scope, Source};
 use scrape::Scrape;
 
 /// Produces the EMF lines of one node. Each line covers the time since the previous one.
@@ -51,12 +51,12 @@ impl EmfLines {
         let mut metrics = Vec::new();
         let archives = scrape.sum(prometheus::ARCHIVE_SEGMENT_AGE, &[]) > 0.0;
         let has_others = scrape.sum(prometheus::CLUSTER_VOTERS, &[]) > 0.0;
-        let is_of_this_node = |with: With| match with {
-            With::Anything => true,
-            With::Archive => archives,
-            With::Cluster => has_others,
+        let is_of_this_node = |scope: Scope| match scope {
+            Scope::AllNodes => true,
+            Scope::Archive => archives,
+            Scope::Cluster => has_others,
         };
-        for metric in ALL.iter().filter(|metric| is_of_this_node(metric.with)) {
+        for metric in ALL.iter().filter(|metric| is_of_this_node(metric.scope)) {
             let value = read.value(metric.source).and_then(serde_json::Number::from_f64);
             let Some(value) = value else { continue };
             values.insert(metric.name.to_owned(), Value::Number(value));
@@ -86,20 +86,20 @@ impl Reading<'_> {
     fn value(&self, source: Source) -> Option<f64> {
         match source {
             Source::Now(metric) => Some(self.scrape.sum(metric, &[])),
-            Source::Growth(metric, labels) => {
+            Source::Increase(metric, labels) => {
                 Some(self.scrape.sum(metric, labels) - self.before.sum(metric, labels))
             }
             Source::P99(metric, labels) => self.scrape.p99_since(self.before, metric, labels),
             Source::Age(metric) => {
                 Some(self.scrape.sum(metric, &[])).filter(|at| *at > 0.0).map(|at| self.age(at))
             }
-            Source::Unverified => {
+            Source::VerificationAge => {
                 let verified = self.scrape.sum(prometheus::ARCHIVE_VERIFIED, &[]);
                 let started = self.scrape.sum(prometheus::PROCESS_START, &[]);
                 Some(self.age(if verified > 0.0 { verified } else { started }))
             }
-            Source::Longest(metric) => Some(self.scrape.max(metric)),
-            Source::Missing(there, wanted) => {
+            Source::Max(metric) => Some(self.scrape.max(metric)),
+            Source::Shortfall(there, wanted) => {
                 Some((self.scrape.sum(wanted, &[]) - self.scrape.sum(there, &[])).max(0.0))
             }
             Source::DiskUsed => {

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BinaryHeap};
 use duramen_config::Patterns;
 use duramen_types::{CursorName, StreamName, TenantName};
 
-/// A cursor replaces a selected one only if `lag > 2 * selected_lag + MARGIN`, in records.
-const MARGIN: u64 = 1000;
+/// A cursor replaces a selected one only if `lag > 2 * selected_lag + REPLACEMENT_MARGIN`, in records.
+const REPLACEMENT_MARGIN: u64 = 1000;
 
 /// Identifies a cursor among all cursors of a node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,7 +74,7 @@ impl ShownCursors {
         nearest.sort_unstable();
         self.shown.extend(fitting.into_iter().map(|(behind, id)| (id, behind)));
         for ((behind, id), (least, other)) in new.zip(nearest) {
-            if behind <= least.saturating_mul(2).saturating_add(MARGIN) {
+            if behind <= least.saturating_mul(2).saturating_add(REPLACEMENT_MARGIN) {
                 break;
             }
             self.shown.remove(&other);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     /// Scans the cursors of one stream, and returns the names that are selected afterwards.
-    fn looked(shown: &mut ShownCursors, lags: &[(&str, u64)]) -> Vec<String> {
+    fn scan(shown: &mut ShownCursors, lags: &[(&str, u64)]) -> Vec<String> {
         let all: BTreeMap<_, _> = lags.iter().map(|(name, lag)| (cursor(name), *lag)).collect();
         let of = id("any");
         let mut look = shown.look();
@@ -156,25 +156,25 @@ mod tests {
     }
 
     #[test]
-    fn those_furthest_behind_are_shown_and_keep_their_places() {
+    fn largest_lags_are_selected_without_flapping() {
         let mut shown = ShownCursors::new(2, Patterns::parse("*/*/*").unwrap());
-        assert_eq!(looked(&mut shown, &[("a", 0)]), ["a"]);
-        assert_eq!(looked(&mut shown, &[("a", 0), ("b", 5), ("c", 9)]), ["a", "c"]);
+        assert_eq!(scan(&mut shown, &[("a", 0)]), ["a"]);
+        assert_eq!(scan(&mut shown, &[("a", 0), ("b", 5), ("c", 9)]), ["a", "c"]);
         // A slightly larger lag is not enough, or the selection would flap.
-        assert_eq!(looked(&mut shown, &[("a", 0), ("b", 900), ("c", 9)]), ["a", "c"]);
-        assert_eq!(looked(&mut shown, &[("a", 7), ("b", 5000), ("c", 9)]), ["b", "c"]);
+        assert_eq!(scan(&mut shown, &[("a", 0), ("b", 900), ("c", 9)]), ["a", "c"]);
+        assert_eq!(scan(&mut shown, &[("a", 7), ("b", 5000), ("c", 9)]), ["b", "c"]);
         assert_eq!(shown.shown()[&id("b")], 5000);
         // Deleting a cursor frees its slot.
-        assert_eq!(looked(&mut shown, &[("a", 7), ("c", 9)]), ["a", "c"]);
+        assert_eq!(scan(&mut shown, &[("a", 7), ("c", 9)]), ["a", "c"]);
     }
 
     #[test]
-    fn an_operator_chooses_by_name() {
+    fn patterns_restrict_the_selection() {
         let of = |patterns: &str| ShownCursors::new(1, Patterns::parse(patterns).unwrap());
         let lags = [("billing-1", 1), ("search", 50)];
-        assert_eq!(looked(&mut of("*/*/billing-*"), &lags), ["billing-1"]);
-        assert_eq!(looked(&mut of("x/*/*, t/s*/*"), &lags), ["search"]);
-        assert!(looked(&mut of("x/*/*"), &lags).is_empty());
-        assert!(looked(&mut ShownCursors::new(0, Patterns::parse("*/*/*").unwrap()), &lags).is_empty());
+        assert_eq!(scan(&mut of("*/*/billing-*"), &lags), ["billing-1"]);
+        assert_eq!(scan(&mut of("x/*/*, t/s*/*"), &lags), ["search"]);
+        assert!(scan(&mut of("x/*/*"), &lags).is_empty());
+        assert!(scan(&mut ShownCursors::new(0, Patterns::parse("*/*/*").unwrap()), &lags).is_empty());
     }
 }

@@ -15,7 +15,7 @@ use tracing_subscriber::fmt::{FmtContext, FormattedFields};
 use tracing_subscriber::registry::LookupSpan;
 
 /// The source location fields that events from the `log` facade carry. They are dropped.
-const OF_THE_FACADE: [&str; 3] = ["log.module_path", "log.file", "log.line"];
+const LOG_FACADE_FIELDS: [&str; 3] = ["log.module_path", "log.file", "log.line"];
 
 /// Writes one object per line: `timestamp`, `level`, `message`, the other fields sorted by name, and `target`.
 ///
@@ -58,7 +58,7 @@ where
         SystemTime.format_time(&mut Writer::new(&mut timestamp))?;
         let mut fields = object(event)?;
         let target = fields.remove("log.target");
-        for name in OF_THE_FACADE {
+        for name in LOG_FACADE_FIELDS {
             fields.remove(name);
         }
         for span in context.event_scope().into_iter().flatten() {
@@ -80,8 +80,8 @@ where
             if let Some(message) = &message {
                 map.serialize_entry("message", message)?;
             }
-            let of_the_line = ["timestamp", "level", "target"];
-            for (name, value) in fields.iter().filter(|(name, _)| !of_the_line.contains(&name.as_str())) {
+            let reserved = ["timestamp", "level", "target"];
+            for (name, value) in fields.iter().filter(|(name, _)| !reserved.contains(&name.as_str())) {
                 map.serialize_entry(name, value)?;
             }
             match &target {
@@ -107,9 +107,9 @@ mod tests {
     use super::*;
 
     #[derive(Debug, Clone, Default)]
-    struct Kept(Arc<Mutex<Vec<u8>>>);
+    struct CapturedOutput(Arc<Mutex<Vec<u8>>>);
 
-    impl io::Write for Kept {
+    impl io::Write for CapturedOutput {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().extend_from_slice(bytes);
             Ok(bytes.len())
@@ -120,7 +120,7 @@ mod tests {
         }
     }
 
-    impl<'a> MakeWriter<'a> for Kept {
+    impl<'a> MakeWriter<'a> for CapturedOutput {
         type Writer = Self;
 
         fn make_writer(&'a self) -> Self {
@@ -130,18 +130,18 @@ mod tests {
 
     /// The lines that are logged while `run` executes.
     fn lines(run: impl FnOnce()) -> Vec<String> {
-        let kept = Kept::default();
+        let captured = CapturedOutput::default();
         let layer = tracing_subscriber::fmt::layer()
             .json()
             .event_format(JsonLines::of_node(7))
-            .with_writer(kept.clone());
+            .with_writer(captured.clone());
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), run);
-        let text = String::from_utf8(kept.0.lock().clone()).unwrap();
+        let text = String::from_utf8(captured.0.lock().clone()).unwrap();
         text.lines().map(str::to_owned).collect()
     }
 
     #[test]
-    fn fields_of_all_spans_are_at_the_top_and_the_innermost_wins() {
+    fn span_fields_are_flattened_and_the_innermost_wins() {
         let lines = lines(|| {
             let _outer = tracing::info_span!("node", node = 1, tenant = "outer").entered();
             let inner = tracing::info_span!(
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_of_no_span_has_the_node_and_nothing_can_take_the_place_of_its_level() {
+    fn line_always_has_the_node_and_its_real_level() {
         let lines = lines(|| tracing::info!(level = "none", timestamp = 0, "a\nline"));
         let [line] = lines.as_slice() else { unreachable!("one line was logged: {lines:?}") };
         let value: Value = serde_json::from_str(line).unwrap();

@@ -4,18 +4,18 @@ mod access;
 mod build;
 mod cloudwatch;
 mod cursors;
+mod exposition;
 mod journal;
 mod json_lines;
 mod logs;
 mod metrics;
 mod moved_targets;
 mod names;
-mod observed;
 mod process;
 mod reference;
 mod requests;
+mod sampling;
 mod traces;
-mod written;
 
 pub use access::AccessMetrics;
 pub use build::Build;
@@ -26,9 +26,9 @@ pub use duramen_config::Patterns;
 pub use journal::print_error;
 pub use logs::{Error as LogsError, LogLevel, Started, start};
 pub use metrics::{Gauged, Metrics, Port, ReadSource};
-pub use observed::{ArchiveUse, ClusterUse, Observed, PeerUse, TenantUse};
 pub use reference::metrics_reference;
 pub use requests::{Asked, Ended, Endpoint, Protocol};
+pub use sampling::{ArchiveUse, ClusterUse, Observed, PeerUse, TenantUse};
 pub use traces::{Traces, continue_trace, number};
 
 /// The version of this library.

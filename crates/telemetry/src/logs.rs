@@ -11,7 +11,7 @@ use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
-use super::journal::Lines;
+use super::journal::StderrWriters;
 use super::json_lines::JsonLines;
 use super::moved_targets::with_moved_targets;
 use super::traces::Traces;
@@ -66,7 +66,7 @@ pub fn start(config: &Config) -> Result<Started, Error> {
     let (filter, level) = reload::Layer::new(filter(&config.telemetry.log_level)?);
     let traces = Traces::start(config)?;
     let lines = tracing_subscriber::fmt::layer()
-        .with_writer(Lines)
+        .with_writer(StderrWriters)
         // Use colours only on a terminal.
         .with_ansi(std::io::stderr().is_terminal());
     let lines = match config.telemetry.log_format {

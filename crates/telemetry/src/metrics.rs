@@ -9,9 +9,9 @@ use metrics::{Counter, Gauge, Histogram, Label, Recorder as _, SharedString, Uni
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 
 use super::access::AccessMetrics;
-use super::names::{self, Kind, Metric};
-use super::observed::Observed;
+use super::names::{self, Metric, MetricType};
 use super::requests::Requests;
+use super::sampling::Observed;
 
 /// The listener that accepted a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,7 +107,7 @@ impl Metrics {
             followers: registry.gauge(names::FOLLOWERS, &[]),
             connections: ports.map(|port| registry.gauge(names::CONNECTIONS, &[port])),
             connections_accepted: ports.map(|port| registry.counter(names::CONNECTIONS_ACCEPTED, &[port])),
-            connections_failed: ports.map(|port| registry.counter(names::CONNECTIONS_REFUSED, &[port])),
+            connections_failed: ports.map(|port| registry.counter(names::CONNECTIONS_FAILED, &[port])),
             streams: registry.gauge(names::STREAMS, &[]),
             budget_used: registry.gauge(names::BUDGET_USED, &[]),
             fsync_duration: registry.histogram(names::WAL_FSYNC_DURATION, &[]),
@@ -314,7 +314,7 @@ impl Registry {
     fn new() -> Self {
         let mut builder = PrometheusBuilder::new();
         for metric in names::ALL {
-            if let Kind::Histogram(buckets) = metric.kind {
+            if let MetricType::Histogram(buckets) = metric.kind {
                 builder = builder
                     .set_buckets_for_metric(Matcher::Full(metric.name.to_owned()), buckets)
                     .expect("every histogram is declared with at least one bucket");
@@ -325,9 +325,9 @@ impl Registry {
             let (name, help) = (metric.name.into(), SharedString::const_str(metric.help));
             let unit = Unit::from_string(metric.unit);
             match metric.kind {
-                Kind::Counter => recorder.describe_counter(name, unit, help),
-                Kind::Gauge => recorder.describe_gauge(name, unit, help),
-                Kind::Histogram(_) => recorder.describe_histogram(name, unit, help),
+                MetricType::Counter => recorder.describe_counter(name, unit, help),
+                MetricType::Gauge => recorder.describe_gauge(name, unit, help),
+                MetricType::Histogram(_) => recorder.describe_histogram(name, unit, help),
             }
         }
         Self { recorder }

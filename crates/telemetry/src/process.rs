@@ -12,10 +12,10 @@ pub(super) fn resident_bytes() -> Option<u64> {
 
 /// The user and kernel CPU time of all threads, in seconds.
 pub(super) fn cpu_seconds() -> Option<f64> {
-    seconds_of(&std::fs::read_to_string("/proc/self/stat").ok()?)
+    parse_cpu_seconds(&std::fs::read_to_string("/proc/self/stat").ok()?)
 }
 
-fn seconds_of(stat: &str) -> Option<f64> {
+fn parse_cpu_seconds(stat: &str) -> Option<f64> {
     // The process name is in parentheses, and may itself contain spaces and parentheses.
     let (_, fields) = stat.rsplit_once(") ")?;
     let mut times = fields.split(' ').skip(11).take(2).map(str::parse::<u64>);
@@ -41,16 +41,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_has_memory_open_files_and_a_limit_of_them() {
+    fn reads_memory_open_files_and_their_limit() {
         assert!(resident_bytes().unwrap() > 1 << 20);
         assert!((1..=open_files_limit().unwrap()).contains(&open_files().unwrap()));
         assert!(cpu_seconds().is_some());
     }
 
     #[test]
-    fn processor_time_is_that_of_user_and_kernel() {
+    fn cpu_time_is_user_plus_kernel_time() {
         let stat = "7 (a (b) c) S 1 7 7 0 -1 4194560 1 0 0 0 250 50 9 9 20 0 1 0 1 1 1 18446744073709551615";
-        assert_eq!(seconds_of(stat), Some(3.0));
-        assert_eq!(seconds_of("nonsense"), None);
+        assert_eq!(parse_cpu_seconds(stat), Some(3.0));
+        assert_eq!(parse_cpu_seconds("nonsense"), None);
     }
 }

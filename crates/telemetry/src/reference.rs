@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 
 use super::cloudwatch;
-use super::names::{ALL, Kind};
+use super::names::{ALL, MetricType};
 
-const HEAD: &str = "\
+const INTRODUCTION: &str = "\
 # Metrics
 
 `GET /metrics` on the operators' port (7702) gives these in Prometheus' text format. Units are base units; counters
@@ -18,7 +18,7 @@ This page is generated from the declarations: `duramen metrics-reference > docs/
 | --- | --- | --- | --- | --- |
 ";
 
-const CLOUDWATCH: &str = "
+const CLOUDWATCH_INTRODUCTION: &str = "
 ## CloudWatch
 
 With `cloudwatch.emf = true` the node writes one line of CloudWatch's Embedded Metric Format on standard output each
@@ -32,12 +32,12 @@ the metrics below, which terraform/modules/monitoring watches. Counts and bytes 
 
 /// The page that documents every metric, as Markdown.
 pub fn metrics_reference() -> String {
-    let mut page = HEAD.to_owned();
+    let mut page = INTRODUCTION.to_owned();
     for metric in ALL {
         let kind = match metric.kind {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Histogram(_) => "histogram",
+            MetricType::Counter => "counter",
+            MetricType::Gauge => "gauge",
+            MetricType::Histogram(_) => "histogram",
         };
         let labels: Vec<_> =
             metric.labels.iter().map(|(label, about)| format!("`{label}`: {about}")).collect();
@@ -51,14 +51,14 @@ pub fn metrics_reference() -> String {
         )
         .expect("writing to a String can't fail");
     }
-    page.push_str(CLOUDWATCH);
+    page.push_str(CLOUDWATCH_INTRODUCTION);
     for metric in cloudwatch::ALL {
-        let with = match metric.with {
-            cloudwatch::With::Anything => "",
-            cloudwatch::With::Archive => "an archive",
-            cloudwatch::With::Cluster => "other nodes",
+        let scope = match metric.scope {
+            cloudwatch::Scope::AllNodes => "",
+            cloudwatch::Scope::Archive => "an archive",
+            cloudwatch::Scope::Cluster => "other nodes",
         };
-        writeln!(page, "| `{}` | {} | {with} | {} |", metric.name, metric.unit, metric.help)
+        writeln!(page, "| `{}` | {} | {scope} | {} |", metric.name, metric.unit, metric.help)
             .expect("writing to a String can't fail");
     }
     page

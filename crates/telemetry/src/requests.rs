@@ -169,7 +169,7 @@ mod tests {
     use crate::Metrics;
 
     #[test]
-    fn requests_are_in_flight_and_then_counted_by_what_they_ended_with() {
+    fn request_is_in_flight_and_then_counted_by_status() {
         let metrics = Metrics::new();
         let read = Endpoint::Http("GET", "/v1/x/{x}");
         let (mut one, two) = (metrics.requests().begin(read), metrics.requests().begin(read));

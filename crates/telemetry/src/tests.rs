@@ -3,11 +3,11 @@ use std::collections::BTreeSet;
 use duramen_api::{Code, Error};
 use duramen_types::Acknowledgement;
 
-use super::names::{ALL, Kind};
+use super::names::{ALL, MetricType};
 use super::*;
 
 #[test]
-fn the_metrics_page_is_the_committed_one() {
+fn committed_metrics_page_is_up_to_date() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/METRICS.md");
     let committed = std::fs::read_to_string(path).unwrap_or_default();
     assert!(
@@ -26,7 +26,7 @@ fn families(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_declared_metric_is_shown_and_no_other() {
+fn rendered_metrics_match_the_declarations() {
     let metrics = Metrics::new();
     metrics.append_acknowledged(Acknowledgement::Local, 3, 100, 0.01);
     metrics.wal_synced(0.001, 4, 4096);
@@ -44,7 +44,7 @@ fn names_end_in_their_unit_and_counters_in_total() {
     for metric in ALL {
         let name = metric.name;
         assert!(name.starts_with("duramen_"), "{name}");
-        assert_eq!(name.ends_with("_total"), metric.kind == Kind::Counter, "{name}");
+        assert_eq!(name.ends_with("_total"), metric.kind == MetricType::Counter, "{name}");
         let stem = name.trim_end_matches("_total");
         assert!(metric.unit.is_empty() || stem.ends_with(metric.unit), "{name} is in {}", metric.unit);
         assert!(metric.help.ends_with('.'), "{name}");
@@ -52,7 +52,7 @@ fn names_end_in_their_unit_and_counters_in_total() {
 }
 
 #[test]
-fn nodes_of_one_process_do_not_mix() {
+fn nodes_in_one_process_have_separate_metrics() {
     let (one, other) = (Metrics::new(), Metrics::new());
     one.failed(&Error::new(Code::DiskFull, ""));
     let series = "duramen_errors_total{code=\"disk_full\"}";
@@ -61,7 +61,7 @@ fn nodes_of_one_process_do_not_mix() {
 }
 
 #[test]
-fn a_follower_counts_while_it_lives() {
+fn tailing_reader_is_counted_until_dropped() {
     let metrics = Metrics::new();
     let follower = metrics.follower();
     assert!(metrics.render().contains("duramen_followers 1"));
@@ -70,7 +70,7 @@ fn a_follower_counts_while_it_lives() {
 }
 
 #[test]
-fn an_append_is_counted_under_its_level() {
+fn append_is_counted_by_acknowledgement_level() {
     let metrics = Metrics::new();
     metrics.append_acknowledged(Acknowledgement::Quorum, 5, 700, 0.004);
     let text = metrics.render();

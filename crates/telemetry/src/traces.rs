@@ -26,9 +26,9 @@ use tracing_subscriber::registry::LookupSpan;
 use super::logs::Error;
 
 /// The name of request spans, which are exported in addition to the spans with the trace target.
-const REQUEST: &str = "request";
+const REQUEST_SPAN_NAME: &str = "request";
 /// The target of the spans that exist only for traces.
-const TARGET: &str = "duramen::trace";
+const TRACE_TARGET: &str = "duramen::trace";
 /// The timeout of each export, including the final one at shutdown.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -92,7 +92,8 @@ impl Traces {
 
 fn is_traced(metadata: &Metadata<'_>) -> bool {
     let target = metadata.target();
-    metadata.is_span() && (target == TARGET || (metadata.name() == REQUEST && target.starts_with("duramen")))
+    metadata.is_span()
+        && (target == TRACE_TARGET || (metadata.name() == REQUEST_SPAN_NAME && target.starts_with("duramen")))
 }
 
 /// Creates a span that exists only for traces. It is disabled if traces are not exported.

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sum_is_that_of_the_program_cksum() {
+    fn cksum_matches_the_posix_tool() {
         // The expected values are the output of `printf '' | cksum` and `seq 1 100000 | cksum`.
         assert_eq!(cksum(b""), "4294967295 0");
         let lines: String = (1..=100_000).map(|n| format!("{n}\n")).collect();

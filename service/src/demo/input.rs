@@ -17,9 +17,9 @@ use crate::NO_TIMESTAMP;
 /// 1,707 earthquakes; `service/data/README.md` says where they come from.
 pub const EARTHQUAKES: &str = include_str!("../../data/earthquakes.jsonl");
 /// The stream that all records go to if there is no stream field.
-const STREAM: &str = "records";
+const DEFAULT_STREAM: &str = "records";
 /// The field names of the bundled records. For another file, each is used if every record has that field.
-const USUAL: Fields<&str> = Fields { stream: "net", key: "id", timestamp: "time" };
+const DEFAULT_FIELDS: Fields<&str> = Fields { stream: "net", key: "id", timestamp: "time" };
 
 /// The name of the field for each part of a record.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -51,15 +51,15 @@ pub fn read(args: &DemoArgs) -> anyhow::Result<Input> {
         Some(path) => duramen_client::text::read(path).with_context(|| format!("{}", path.display()))?,
         None => EARTHQUAKES.to_owned(),
     };
-    let asked = Fields {
+    let requested = Fields {
         stream: args.stream_field.clone(),
         key: args.key_field.clone(),
         timestamp: args.timestamp_field.clone(),
     };
-    parse(&text, path, asked)
+    parse(&text, path, requested)
 }
 
-fn parse(text: &str, path: Option<&Path>, asked: Fields<Option<String>>) -> anyhow::Result<Input> {
+fn parse(text: &str, path: Option<&Path>, requested: Fields<Option<String>>) -> anyhow::Result<Input> {
     let at = |number: u64| match path {
         Some(path) => format!("{}, line {number}", path.display()),
         None => format!("line {number} of the demo's own records"),
@@ -72,24 +72,27 @@ fn parse(text: &str, path: Option<&Path>, asked: Fields<Option<String>>) -> anyh
         let members: Map<String, Value> = serde_json::from_str(line).with_context(|| at(number))?;
         lines.push((number, line, members));
     }
-    let choose = |asked: Option<String>, usual: &str, check: Check| -> anyhow::Result<Option<String>> {
-        let wrong = |name: &str| {
-            let all = lines.iter();
-            all.filter_map(|(number, _, members)| Some((*number, check(name, members.get(name)).err()?)))
-                .next()
+    let choose =
+        |requested: Option<String>, usual: &str, check: FieldCheck| -> anyhow::Result<Option<String>> {
+            let wrong = |name: &str| {
+                let all = lines.iter();
+                all.filter_map(|(number, _, members)| Some((*number, check(name, members.get(name)).err()?)))
+                    .next()
+            };
+            match requested {
+                Some(name) => match wrong(&name) {
+                    Some((number, reason)) => anyhow::bail!("{}: {reason}", at(number)),
+                    None => Ok(Some(name)),
+                },
+                None => Ok(Some(usual.to_owned()).filter(|name| wrong(name).is_none())),
+            }
         };
-        match asked {
-            Some(name) => match wrong(&name) {
-                Some((number, reason)) => anyhow::bail!("{}: {reason}", at(number)),
-                None => Ok(Some(name)),
-            },
-            None => Ok(Some(usual.to_owned()).filter(|name| wrong(name).is_none())),
-        }
-    };
     let fields = Fields {
-        stream: choose(asked.stream, USUAL.stream, |name, value| stream(name, value).map(drop))?,
-        key: choose(asked.key, USUAL.key, |name, value| key(name, value).map(drop))?,
-        timestamp: choose(asked.timestamp, USUAL.timestamp, |name, value| timestamp(name, value).map(drop))?,
+        stream: choose(requested.stream, DEFAULT_FIELDS.stream, |name, value| stream(name, value).map(drop))?,
+        key: choose(requested.key, DEFAULT_FIELDS.key, |name, value| key(name, value).map(drop))?,
+        timestamp: choose(requested.timestamp, DEFAULT_FIELDS.timestamp, |name, value| {
+            timestamp(name, value).map(drop)
+        })?,
     };
     // If no fields are used, `duramenctl append` would store a blank line as an empty record, so blank lines are rejected below.
     anyhow::ensure!(!lines.is_empty(), "the input has no records");
@@ -105,7 +108,7 @@ fn parse(text: &str, path: Option<&Path>, asked: Fields<Option<String>>) -> anyh
         let with = |reason: String| anyhow::anyhow!("{}: {reason}", at(*number));
         let name = match &fields.stream {
             Some(name) => stream(name, members.get(name)).map_err(with)?,
-            None => StreamName::parse(STREAM)?,
+            None => StreamName::parse(DEFAULT_STREAM)?,
         };
         let record = Record {
             key: match &fields.key {
@@ -125,7 +128,7 @@ fn parse(text: &str, path: Option<&Path>, asked: Fields<Option<String>>) -> anyh
 }
 
 /// Checks that a record has a valid value for the named field.
-type Check = fn(&str, Option<&Value>) -> Result<(), String>;
+type FieldCheck = fn(&str, Option<&Value>) -> Result<(), String>;
 
 fn stream(name: &str, value: Option<&Value>) -> Result<StreamName, String> {
     let Some(Value::String(text)) = value else {
@@ -138,8 +141,8 @@ fn stream(name: &str, value: Option<&Value>) -> Result<StreamName, String> {
 mod tests {
     use super::*;
 
-    fn parsed(text: &str, asked: Fields<Option<String>>) -> anyhow::Result<Input> {
-        parse(text, None, asked)
+    fn parsed(text: &str, requested: Fields<Option<String>>) -> anyhow::Result<Input> {
+        parse(text, None, requested)
     }
 
     fn some(text: &str) -> Option<String> {
@@ -147,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_usual_field_is_used_where_every_record_has_it() {
+    fn default_field_is_used_if_every_record_has_it() {
         let input =
             parsed("{\"net\":\"a\",\"id\":1}\n\n{\"net\":\"b\",\"time\":5}\n", Fields::default()).unwrap();
         assert_eq!(input.fields, Fields { stream: some("net"), key: None, timestamp: None });
@@ -162,30 +165,30 @@ mod tests {
     }
 
     #[test]
-    fn a_line_from_windows_is_the_same_record() {
+    fn crlf_and_lf_lines_give_the_same_record() {
         let [unix, windows] = ["{\"id\":\"a\"}\n", "{\"id\":\"a\"}\r\n"]
             .map(|text| parsed(text, Fields::default()).unwrap().streams);
         assert_eq!(unix, windows);
     }
 
     #[test]
-    fn a_field_that_was_asked_for_must_be_in_every_record() {
+    fn requested_field_must_be_in_every_record() {
         let text = "{\"a\":\"x\"}\n{\"b\":\"x\"}\n";
-        for asked in [
+        for requested in [
             Fields { stream: some("a"), ..Fields::default() },
             Fields { key: some("a"), ..Fields::default() },
             Fields { timestamp: some("b"), ..Fields::default() },
         ] {
-            let said = format!("{:#}", parsed(text, asked.clone()).unwrap_err());
-            let line = if asked.timestamp.is_some() { "line 1" } else { "line 2" };
-            assert!(said.contains(line) && said.contains("field"), "{said}");
+            let message = format!("{:#}", parsed(text, requested.clone()).unwrap_err());
+            let line = if requested.timestamp.is_some() { "line 1" } else { "line 2" };
+            assert!(message.contains(line) && message.contains("field"), "{message}");
         }
     }
 
     #[test]
-    fn where_a_line_is_a_record_as_it_stands_none_is_blank() {
-        let said = parsed("{\"x\":1}\n\n{\"x\":2}\n", Fields::default()).unwrap_err().to_string();
-        assert!(said.contains("line 2") && said.contains("blank"), "{said}");
+    fn blank_line_is_rejected_if_no_fields_are_used() {
+        let message = parsed("{\"x\":1}\n\n{\"x\":2}\n", Fields::default()).unwrap_err().to_string();
+        assert!(message.contains("line 2") && message.contains("blank"), "{message}");
         assert!(parsed("{\"x\":1}\n{\"x\":2}\n", Fields::default()).is_ok());
         assert!(parsed("\n", Fields::default()).unwrap_err().to_string().contains("no records"));
         assert!(parsed("[1]\n", Fields::default()).is_err());

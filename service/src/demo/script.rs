@@ -14,19 +14,19 @@ use duramen_restore::{BranchOptions, HydrateOptions, Reach, Target, VerifyOption
 use duramen_types::batch::Record;
 use duramen_types::{BranchName, Clock, CursorName, NodeId, Offset, StreamName, SystemClock, counted};
 
-use super::cluster::Running;
 use super::content::Content;
 use super::input::Input;
-use super::typed::{self, Typed};
+use super::node::DemoNode;
+use super::shell::{self, ShellCommands};
 use super::{DemoArgs, input};
 use crate::NO_TIMESTAMP;
 
 /// The number of records per append.
-const BATCH: usize = 100;
+const RECORDS_PER_APPEND: usize = 100;
 /// The branch that the demo creates for its point-in-time recovery.
 const BRANCH: &str = "before-the-mishap";
 /// The first record that is appended after the disaster recovery.
-const GOES_ON: &str = "it goes on";
+const RECORD_AFTER_RECOVERY: &str = "it goes on";
 
 /// Prints a line and ignores errors. If standard output is closed, the demo still finishes and its exit code reports the result.
 fn say(line: &str) {
@@ -72,7 +72,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     let url = url::Url::from_file_path(directory.join("archive"))
         .map_err(|()| anyhow::anyhow!("{} is no absolute path", directory.display()))?
         .to_string();
-    let typed = Typed { data: data.clone(), other: other.clone(), url: url.clone() };
+    let shell = ShellCommands { data: data.clone(), other: other.clone(), url: url.clone() };
     let branch = BranchName::parse(BRANCH)?;
     let store =
         Store::open(&url, &StoreOptions::default(), Arc::clone(&clock), Random::from_system()).await?;
@@ -90,9 +90,9 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     let node = narrator
         .step(
             "Start a node that archives to a directory",
-            vec![typed::OWN_TERMINAL.to_owned(), typed.serve()],
+            vec![shell::OWN_TERMINAL.to_owned(), shell.serve()],
             async {
-                let node = Running::start(&data, &url, None).await?;
+                let node = DemoNode::start(&data, &url, None).await?;
                 let address = node.client.endpoint().to_owned();
                 Ok((node, format!("ready at {address}")))
             },
@@ -109,7 +109,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     narrator
         .step(
             &format!("Append every record to {whose}"),
-            vec![typed::append(&input.fields, &first, &file)],
+            vec![shell::append(&input.fields, &first, &file)],
             append_all(&node, &input),
         )
         .await?;
@@ -120,8 +120,8 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
         .step(
             "Read everything back, and remember it; a consumer commits its position",
             vec![
-                typed::read_all(input.streams.keys(), None),
-                format!("duramenctl cursor commit {} {cursor} {half}", typed::operand(&first)),
+                shell::read_all(input.streams.keys(), None),
+                format!("duramenctl cursor commit {} {cursor} {half}", shell::operand(&first)),
             ],
             async {
                 node.client.commit_cursor(&first, &cursor, half).await?;
@@ -143,26 +143,26 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
             },
         )
         .await?;
-    let instant = node.client.seen();
-    let instant_shown = when::format(instant);
+    let restore_time = node.client.seen();
+    let restore_time_text = when::format(restore_time);
 
-    let (deleted, spoiled) = {
+    let (deleted, polluted) = {
         let mut by_size: Vec<_> =
             input.streams.iter().map(|(name, records)| (records.len(), name.clone())).collect();
         by_size.sort_unstable_by(|a, b| b.cmp(a));
         let deleted = by_size.first().context("no streams")?.1.clone();
-        let spoiled = by_size.get(1).unwrap_or(by_size.first().context("no streams")?).1.clone();
-        (deleted, spoiled)
+        let polluted = by_size.get(1).unwrap_or(by_size.first().context("no streams")?).1.clone();
+        (deleted, polluted)
     };
     let wrong: Vec<String> = (1..=3).map(|n| format!("wrong record {n}")).collect();
     narrator
         .step(
             "The mishap: somebody deletes a stream, and a program appends wrong records",
             vec![
-                format!("duramenctl stream delete {}", typed::operand(&deleted)),
-                typed::append_lines(&spoiled, &wrong),
+                format!("duramenctl stream delete {}", shell::operand(&deleted)),
+                shell::append_lines(&polluted, &wrong),
             ],
-            mishap(&node, &deleted, &spoiled, &wrong),
+            cause_incident(&node, &deleted, &polluted, &wrong),
         )
         .await?;
 
@@ -183,14 +183,14 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     narrator
         .step(
             "Look at the past without restoring anything",
-            vec![typed::read_all(original.names(), Some(instant))],
+            vec![shell::read_all(original.names(), Some(restore_time))],
             async {
-                let past = original.as_of(&node.client, instant).await?;
+                let past = original.as_of(&node.client, restore_time).await?;
                 past.must_equal(&original, "the read as of the instant before")?;
                 Ok((
                     (),
                     format!(
-                        "as of {instant_shown}: {}, equal byte for byte; cksum: {}",
+                        "as of {restore_time_text}: {}, equal byte for byte; cksum: {}",
                         counted(past.records, "record"),
                         past.cksum()
                     ),
@@ -203,11 +203,11 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
         .step(
             "Branch at the instant before; nothing is copied",
             vec![format!(
-                "{} --target-time {instant_shown}",
-                typed.restore(&format!("branch {branch} --branch main"))
+                "{} --target-time {restore_time_text}",
+                shell.restore(&format!("branch {branch} --branch main"))
             )],
             async {
-                let (parent, target) = (main_branch()?, Target::Time(instant));
+                let (parent, target) = (main_branch()?, Target::Time(restore_time));
                 let report = duramen_restore::branch(
                     &store,
                     &parent,
@@ -225,13 +225,13 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
         .step(
             "Open the branch in a second node, beside the first, and compare",
             vec![
-                typed::OWN_TERMINAL.to_owned(),
-                typed.serve_branch(&branch),
-                typed::read_all_of_branch(original.names()),
-                typed::cursor_of_branch(&first, &cursor),
+                shell::OWN_TERMINAL.to_owned(),
+                shell.serve_branch(&branch),
+                shell::read_all_of_branch(original.names()),
+                shell::cursor_of_branch(&first, &cursor),
             ],
             async {
-                let node = Running::start(&other, &url, Some(&branch)).await?;
+                let node = DemoNode::start(&other, &url, Some(&branch)).await?;
                 let content = Content::of(&node.client).await?;
                 content.must_equal(&original, "the branch")?;
                 let position = node.client.get_cursor(&first, &cursor).await?.offset;
@@ -255,7 +255,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     narrator
         .step(
             "The disaster: the node's disk is gone",
-            vec![typed::STOP_FIRST.to_owned(), typed.lose_disk()],
+            vec![shell::STOP_FIRST.to_owned(), shell.lose_disk()],
             async {
                 std::fs::remove_dir_all(&data)?;
                 Ok(((), format!("{} is deleted", data.display())))
@@ -264,7 +264,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
         .await?;
 
     narrator
-        .step("Rebuild the node from the archive alone", vec![typed.hydrate()], async {
+        .step("Rebuild the node from the archive alone", vec![shell.hydrate()], async {
             let options = HydrateOptions::new(NodeId::new(1));
             let report =
                 duramen_restore::hydrate(&store, &main_branch()?, &Target::Latest, &data, &options).await?;
@@ -285,17 +285,19 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
         .step(
             "Start it again and compare with what it held",
             vec![
-                typed::OWN_TERMINAL.to_owned(),
-                typed.serve(),
-                typed::read_all(present.names(), None),
-                typed::append_lines(&spoiled, &[GOES_ON.to_owned()]),
+                shell::OWN_TERMINAL.to_owned(),
+                shell.serve(),
+                shell::read_all(present.names(), None),
+                shell::append_lines(&polluted, &[RECORD_AFTER_RECOVERY.to_owned()]),
             ],
             async {
-                let node = Running::start(&data, &url, None).await?;
+                let node = DemoNode::start(&data, &url, None).await?;
                 let content = Content::of(&node.client).await?;
                 content.must_equal(&present, "the rebuilt node")?;
-                let appended =
-                    node.client.append(&spoiled, &[record(GOES_ON)], &AppendOptions::default()).await?;
+                let appended = node
+                    .client
+                    .append(&polluted, &[record(RECORD_AFTER_RECOVERY)], &AppendOptions::default())
+                    .await?;
                 node.stop().await?;
                 Ok((
                     (),
@@ -314,7 +316,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
         narrator
             .step(
                 &format!("Verify every byte of branch {name}"),
-                vec![format!("{} --branch {name} --full", typed.restore("verify"))],
+                vec![format!("{} --branch {name} --full", shell.restore("verify"))],
                 async {
                     let report =
                         duramen_restore::verify(&store, &name, &VerifyOptions::new(Depth::Full)).await?;
@@ -365,10 +367,10 @@ fn record(text: &str) -> Record {
     }
 }
 
-async fn append_all(node: &Running, input: &Input) -> anyhow::Result<((), String)> {
+async fn append_all(node: &DemoNode, input: &Input) -> anyhow::Result<((), String)> {
     let (mut count, mut batches) = (0u64, 0u64);
     for (stream, records) in &input.streams {
-        for batch in records.chunks(BATCH) {
+        for batch in records.chunks(RECORDS_PER_APPEND) {
             let appended = node.client.append(stream, batch, &AppendOptions::default()).await?;
             count += appended.offsets.end.since(appended.offsets.start);
             batches += 1;
@@ -385,17 +387,17 @@ async fn append_all(node: &Running, input: &Input) -> anyhow::Result<((), String
     ))
 }
 
-async fn mishap(
-    node: &Running,
+async fn cause_incident(
+    node: &DemoNode,
     deleted: &StreamName,
-    spoiled: &StreamName,
+    polluted: &StreamName,
     wrong: &[String],
 ) -> anyhow::Result<((), String)> {
     node.client.delete_stream(deleted).await?;
     let wrong: Vec<Record> = wrong.iter().map(|text| record(text)).collect();
-    let appended = node.client.append(spoiled, &wrong, &AppendOptions::default()).await?;
+    let appended = node.client.append(polluted, &wrong, &AppendOptions::default()).await?;
     Ok((
         (),
-        format!("{deleted} is deleted; {spoiled} has wrong records from offset {}", appended.offsets.start),
+        format!("{deleted} is deleted; {polluted} has wrong records from offset {}", appended.offsets.start),
     ))
 }

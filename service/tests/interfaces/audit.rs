@@ -8,12 +8,12 @@ use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use tracing_subscriber::fmt::MakeWriter;
 
-use super::{TestNode, expect, refused};
+use super::{TestNode, expect, expect_error};
 
 #[derive(Debug, Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
+struct CapturedLog(Arc<Mutex<Vec<u8>>>);
 
-impl io::Write for Log {
+impl io::Write for CapturedLog {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().unwrap().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -24,7 +24,7 @@ impl io::Write for Log {
     }
 }
 
-impl<'a> MakeWriter<'a> for Log {
+impl<'a> MakeWriter<'a> for CapturedLog {
     type Writer = Self;
 
     fn make_writer(&'a self) -> Self {
@@ -32,40 +32,40 @@ impl<'a> MakeWriter<'a> for Log {
     }
 }
 
-impl Log {
+impl CapturedLog {
     /// Returns the audit lines that were written since the last call. Each has its own fields and those of its request span.
-    fn acts(&self) -> Vec<Value> {
+    fn actions(&self) -> Vec<Value> {
         let text = String::from_utf8(std::mem::take(&mut *self.0.lock().unwrap())).unwrap();
         let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-        let mut acts = Vec::new();
+        let mut actions = Vec::new();
         for line in lines.filter(|line| line["target"] == "audit") {
             let spans = line["spans"].as_array().unwrap();
             let request = spans.iter().find(|span| span["name"] == "request").unwrap();
             let mut fields = request.as_object().unwrap().clone();
             fields.extend(line["fields"].as_object().unwrap().clone());
-            acts.push(fields.into());
+            actions.push(fields.into());
         }
-        acts
+        actions
     }
 }
 
 /// The name, target and outcome of each action.
-fn told(acts: &[Value]) -> Vec<[&str; 3]> {
-    let text = |act: &'_ Value, field: &str| act[field].as_str().unwrap_or_default().to_owned();
-    acts.iter()
-        .map(|act| {
-            assert!(text(act, "from").starts_with("127.0.0.1:"), "{act}");
-            assert_eq!(act["request_id"], "of-an-administrator", "{act}");
+fn summarise(actions: &[Value]) -> Vec<[&str; 3]> {
+    let text = |action: &'_ Value, field: &str| action[field].as_str().unwrap_or_default().to_owned();
+    actions.iter()
+        .map(|action| {
+            assert!(text(action, "from").starts_with("127.0.0.1:"), "{action}");
+            assert_eq!(action["request_id"], "of-an-administrator", "{action}");
             let on = ["restore_point", "cursor", "stream", "tenant"];
-            let on = on.iter().find_map(|field| act[*field].as_str()).unwrap_or_default();
-            [act["act"].as_str().unwrap(), on, act["outcome"].as_str().unwrap()]
+            let on = on.iter().find_map(|field| action[*field].as_str()).unwrap_or_default();
+            [action["act"].as_str().unwrap(), on, action["outcome"].as_str().unwrap()]
         })
         .collect()
 }
 
 #[tokio::test]
-async fn each_administrative_act_leaves_a_line_and_daily_work_none() {
-    let log = Log::default();
+async fn only_administrative_actions_are_audited() {
+    let log = CapturedLog::default();
     // The node's tasks run on this thread.
     let subscriber =
         tracing_subscriber::fmt().json().with_writer(log.clone()).with_max_level(tracing::Level::WARN);
@@ -81,7 +81,7 @@ async fn each_administrative_act_leaves_a_line_and_daily_work_none() {
     let (done, made) = (StatusCode::OK, StatusCode::CREATED);
     expect(ask(Method::POST, node.url("/v1/tenants"), json!({"name": "t"})), made).await;
     expect(ask(Method::PUT, node.stream("s"), Value::Null), made).await;
-    refused(ask(Method::PUT, node.stream("s"), Value::Null), 409, "stream_exists").await;
+    expect_error(ask(Method::PUT, node.stream("s"), Value::Null), 409, "stream_exists").await;
     expect(ask(Method::PATCH, node.stream("s"), json!({"retention_bytes": 5})), done).await;
     expect(
         ask(Method::PUT, node.stream("s/fencing-token"), json!({"token": "secret"})),
@@ -96,10 +96,10 @@ async fn each_administrative_act_leaves_a_line_and_daily_work_none() {
     expect(ask(Method::POST, node.admin("/admin/archive/flush"), Value::Null), done).await;
     expect(ask(Method::POST, node.admin("/admin/archive/check"), Value::Null), done).await;
     expect(ask(Method::POST, node.admin("/admin/snapshot"), Value::Null), done).await;
-    let acts = log.acts();
-    assert!(!Value::from(acts.clone()).to_string().contains("secret"), "{acts:?}");
+    let actions = log.actions();
+    assert!(!Value::from(actions.clone()).to_string().contains("secret"), "{actions:?}");
     assert_eq!(
-        told(&acts),
+        summarise(&actions),
         [
             ["create_tenant", "t", "ok"],
             ["create_stream", "s", "ok"],
@@ -119,7 +119,7 @@ async fn each_administrative_act_leaves_a_line_and_daily_work_none() {
     // Ordinary appends and reads are not audited, even if they create a stream.
     node.append("daily", &["a"]).await;
     node.get(node.stream("daily/records")).await;
-    assert_eq!(told(&log.acts()), Vec::<[&str; 3]>::new());
+    assert_eq!(summarise(&log.actions()), Vec::<[&str; 3]>::new());
 
     let mut request = tonic::Request::new(v1::DeleteStreamRequest {
         tenant: "default".to_owned(),
@@ -127,7 +127,7 @@ async fn each_administrative_act_leaves_a_line_and_daily_work_none() {
     });
     request.metadata_mut().insert("x-request-id", "of-an-administrator".parse().unwrap());
     node.log.delete_stream(request).await.unwrap();
-    assert_eq!(told(&log.acts()), [["delete_stream", "daily", "ok"]]);
+    assert_eq!(summarise(&log.actions()), [["delete_stream", "daily", "ok"]]);
 
     // An overlong request id is replaced, because a call keeps its id for as long as it is open.
     for (length, is_taken) in [(128, true), (129, false)] {
@@ -136,8 +136,8 @@ async fn each_administrative_act_leaves_a_line_and_daily_work_none() {
         let mut request = tonic::Request::new(gone);
         request.metadata_mut().insert("x-request-id", id.parse().unwrap());
         node.log.delete_stream(request).await.unwrap_err();
-        let acts = log.acts();
-        assert_eq!(acts[0]["request_id"] == id, is_taken, "{acts:?}");
+        let actions = log.actions();
+        assert_eq!(actions[0]["request_id"] == id, is_taken, "{actions:?}");
     }
     node.stop().await;
 }

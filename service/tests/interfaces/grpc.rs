@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Streaming};
 
-use super::{SOON, TestNode};
+use super::{TIMEOUT, TestNode};
 
 fn append(stream: &str, values: &[&str]) -> v1::AppendRequest {
     let record =
@@ -31,14 +31,14 @@ fn append(stream: &str, values: &[&str]) -> v1::AppendRequest {
 }
 
 async fn next<T>(stream: &mut Streaming<T>) -> Option<Result<T, tonic::Status>> {
-    tokio::time::timeout(SOON, stream.next()).await.expect("a message in time")
+    tokio::time::timeout(TIMEOUT, stream.next()).await.expect("a message in time")
 }
 
 #[tokio::test]
-async fn a_session_answers_in_order_and_survives_a_failed_append() {
+async fn session_responds_in_order_and_survives_a_failed_append() {
     let mut node = TestNode::start().await;
     let (sender, requests) = mpsc::channel(16);
-    let mut answers = node.log.append_session(ReceiverStream::new(requests)).await.unwrap().into_inner();
+    let mut responses = node.log.append_session(ReceiverStream::new(requests)).await.unwrap().into_inner();
     for number in 0..50_u64 {
         let mut request = append("s", &["a", "b"]);
         if number == 20 {
@@ -50,12 +50,12 @@ async fn a_session_answers_in_order_and_survives_a_failed_append() {
     drop(sender);
     let mut offset = 0;
     for number in 0..50_u64 {
-        let answer = next(&mut answers).await.unwrap().unwrap();
-        assert_eq!(answer.request, number);
-        match answer.outcome.unwrap() {
+        let response = next(&mut responses).await.unwrap().unwrap();
+        assert_eq!(response.request, number);
+        match response.outcome.unwrap() {
             Outcome::Ack(ack) => {
                 assert_eq!((ack.first_offset, ack.next_offset), (offset, offset + 2));
-                assert!(answer.time >= ack.time);
+                assert!(response.time >= ack.time);
                 offset += 2;
             }
             Outcome::Error(error) => {
@@ -65,25 +65,25 @@ async fn a_session_answers_in_order_and_survives_a_failed_append() {
         }
     }
     assert_eq!(offset, 98);
-    assert!(next(&mut answers).await.is_none(), "a half-closed session ends");
+    assert!(next(&mut responses).await.is_none(), "a half-closed session ends");
     node.stop().await;
 }
 
 #[tokio::test]
-async fn a_session_holds_a_client_back_that_is_far_ahead_and_answers_all() {
+async fn session_applies_backpressure_and_responds_to_every_append() {
     let mut node = TestNode::start_with(|config| config.listen.session_appends = 2).await;
     let requests = tokio_stream::iter(
         (0..300_u64).map(|request| v1::AppendSessionRequest { request, append: Some(append("s", &["x"])) }),
     );
-    let mut answers = node.log.append_session(requests).await.unwrap().into_inner();
+    let mut responses = node.log.append_session(requests).await.unwrap().into_inner();
     for number in 0..300_u64 {
-        assert_eq!(next(&mut answers).await.unwrap().unwrap().request, number);
+        assert_eq!(next(&mut responses).await.unwrap().unwrap().request, number);
     }
     node.stop().await;
 }
 
 #[tokio::test]
-async fn a_session_whose_answers_nobody_reads_takes_no_room_from_others() {
+async fn stalled_session_does_not_hold_the_receive_budget() {
     let mut node = TestNode::start_with(|config| {
         config.listen.session_appends = 1;
         config.listen.header_timeout = Duration::from_secs(1);
@@ -108,25 +108,25 @@ async fn a_session_whose_answers_nobody_reads_takes_no_room_from_others() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(SOON, begun).await.expect("its appends are carried out");
-    let mut answers = node.log.append_session(appends("other")).await.unwrap().into_inner();
+    tokio::time::timeout(TIMEOUT, begun).await.expect("its appends are carried out");
+    let mut responses = node.log.append_session(appends("other")).await.unwrap().into_inner();
     for number in 0..20 {
-        let answer = next(&mut answers).await.unwrap().unwrap();
-        assert!(matches!(answer.outcome, Some(Outcome::Ack(_))), "{number}: {answer:?}");
+        let response = next(&mut responses).await.unwrap().unwrap();
+        assert!(matches!(response.outcome, Some(Outcome::Ack(_))), "{number}: {response:?}");
     }
 }
 
 #[tokio::test]
-async fn a_stopping_node_ends_sessions_and_followers_with_a_status() {
+async fn drain_ends_sessions_and_tailing_reads_with_unavailable() {
     let mut node = TestNode::start().await;
     node.log.append(append("s", &["a"])).await.unwrap();
     let (sender, requests) = mpsc::channel(1);
-    let mut answers = node.log.append_session(ReceiverStream::new(requests)).await.unwrap().into_inner();
+    let mut responses = node.log.append_session(ReceiverStream::new(requests)).await.unwrap().into_inner();
     let read = v1::ReadRequest { stream: "s".to_owned(), follow: true, ..v1::ReadRequest::default() };
     let mut follower = node.log.read(read).await.unwrap().into_inner();
     next(&mut follower).await.unwrap().unwrap();
-    assert!(node.serving.drain(SOON).await, "neither holds the end up");
-    let status = next(&mut answers).await.unwrap().unwrap_err();
+    assert!(node.serving.drain(TIMEOUT).await, "neither holds the end up");
+    let status = next(&mut responses).await.unwrap().unwrap_err();
     assert_eq!(error_of(&status).unwrap().known_code(), Some(ErrorCode::Unavailable));
     let status = loop {
         match next(&mut follower).await.unwrap() {
@@ -136,11 +136,11 @@ async fn a_stopping_node_ends_sessions_and_followers_with_a_status() {
     };
     assert_eq!(status.code(), Code::Unavailable);
     drop(sender);
-    node.node.shutdown(SOON).await.unwrap();
+    node.node.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_read_says_where_it_starts_and_gives_records_or_batches() {
+async fn read_sends_its_position_and_then_records_or_batches() {
     let mut node = TestNode::start().await;
     node.log.append(append("s", &["a", "b", "c"])).await.unwrap();
     let request = |format: v1::ReadFormat| v1::ReadRequest {
@@ -170,7 +170,7 @@ async fn a_read_says_where_it_starts_and_gives_records_or_batches() {
 }
 
 #[tokio::test]
-async fn small_batches_come_together_in_order_and_within_the_limits_of_the_read() {
+async fn small_batches_are_coalesced_in_order_within_read_limits() {
     const BATCHES: u64 = 40;
     let mut node = TestNode::start().await;
     for _ in 0..BATCHES {
@@ -185,10 +185,10 @@ async fn small_batches_come_together_in_order_and_within_the_limits_of_the_read(
             format: v1::ReadFormat::Batches.into(),
             ..v1::ReadRequest::default()
         };
-        let mut answers = node.log.clone().read(request).await.unwrap().into_inner();
+        let mut responses = node.log.clone().read(request).await.unwrap().into_inner();
         let (mut messages, mut bytes) = (0, Vec::new());
-        next(&mut answers).await.unwrap().unwrap();
-        while let Some(message) = next(&mut answers).await {
+        next(&mut responses).await.unwrap().unwrap();
+        while let Some(message) = next(&mut responses).await {
             let message = message.unwrap();
             messages += 1;
             for stored in &message.batches {
@@ -209,7 +209,7 @@ async fn small_batches_come_together_in_order_and_within_the_limits_of_the_read(
 }
 
 #[tokio::test]
-async fn a_follower_gets_what_is_appended_later() {
+async fn tailing_read_receives_later_appends() {
     let mut node = TestNode::start().await;
     node.log.append(append("s", &["a"])).await.unwrap();
     let request = v1::ReadRequest {
@@ -229,7 +229,7 @@ async fn a_follower_gets_what_is_appended_later() {
 }
 
 #[tokio::test]
-async fn a_failed_call_carries_its_error_and_the_hybrid_time() {
+async fn failed_call_carries_its_error_and_the_hybrid_time() {
     let mut node = TestNode::start().await;
     let describe =
         v1::DescribeStreamRequest { stream: "none".to_owned(), ..v1::DescribeStreamRequest::default() };
@@ -250,7 +250,7 @@ async fn a_failed_call_carries_its_error_and_the_hybrid_time() {
 }
 
 #[tokio::test]
-async fn management_calls_do_what_they_say() {
+async fn stream_cursor_producer_and_tenant_calls_take_effect() {
     let mut node = TestNode::start().await;
     let named = |name: &str| v1::CreateStreamRequest {
         stream: name.to_owned(),
@@ -297,7 +297,7 @@ async fn management_calls_do_what_they_say() {
 }
 
 #[tokio::test]
-async fn users_neither_create_nor_append_to_the_systems_streams() {
+async fn system_streams_reject_client_creates_and_appends() {
     let mut node = TestNode::start().await;
     for name in ["a~rescued", "a~7"] {
         let create =
@@ -318,7 +318,7 @@ async fn users_neither_create_nor_append_to_the_systems_streams() {
 }
 
 #[tokio::test]
-async fn a_streams_rescue_policy_is_set_and_shown() {
+async fn rescue_policy_can_be_set_and_reset() {
     let mut node = TestNode::start().await;
     let append = v1::RescuePolicy::Append;
     let config = v1::StreamConfig { rescue: append.into(), ..v1::StreamConfig::default() };
@@ -370,13 +370,13 @@ async fn health_and_reflection_are_served() {
         host: String::new(),
         message_request: Some(MessageRequest::ListServices(String::new())),
     };
-    let mut answers = ServerReflectionClient::new(channel.clone())
+    let mut responses = ServerReflectionClient::new(channel.clone())
         .server_reflection_info(tokio_stream::once(request))
         .await
         .unwrap()
         .into_inner();
     let Some(MessageResponse::ListServicesResponse(list)) =
-        next(&mut answers).await.unwrap().unwrap().message_response
+        next(&mut responses).await.unwrap().unwrap().message_response
     else {
         panic!("reflection lists services");
     };
@@ -389,19 +389,19 @@ async fn health_and_reflection_are_served() {
             "duramen.v1.Log".to_owned(),
         )),
     };
-    let mut answers = v1alpha::server_reflection_client::ServerReflectionClient::new(channel)
+    let mut responses = v1alpha::server_reflection_client::ServerReflectionClient::new(channel)
         .server_reflection_info(tokio_stream::once(request))
         .await
         .unwrap()
         .into_inner();
-    let answer = next(&mut answers).await.unwrap().unwrap().message_response;
+    let response = next(&mut responses).await.unwrap().unwrap().message_response;
     use v1alpha::server_reflection_response::MessageResponse as Older;
-    assert!(matches!(answer, Some(Older::FileDescriptorResponse(_))), "{answer:?}");
+    assert!(matches!(response, Some(Older::FileDescriptorResponse(_))), "{response:?}");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_method_of_the_contract_is_served() {
+async fn every_method_in_the_proto_files_is_served() {
     let node = TestNode::start().await;
     let channel =
         tonic::transport::Endpoint::from_shared(format!("http://{}", node.serving.clients())).unwrap();
@@ -416,8 +416,8 @@ async fn every_method_of_the_contract_is_served() {
             client.ready().await.unwrap();
             // An empty message is a valid encoding of every message type.
             let codec = tonic_prost::ProstCodec::<(), ()>::default();
-            let answer = client.unary(tonic::Request::new(()), path.parse().unwrap(), codec).await;
-            let code = answer.map_or_else(|status| status.code(), |_| tonic::Code::Ok);
+            let response = client.unary(tonic::Request::new(()), path.parse().unwrap(), codec).await;
+            let code = response.map_or_else(|status| status.code(), |_| tonic::Code::Ok);
             assert!(!matches!(code, tonic::Code::Unimplemented | tonic::Code::Internal), "{path}: {code:?}");
             methods += 1;
         }

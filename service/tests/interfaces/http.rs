@@ -5,14 +5,14 @@ use duramen_types::batch::{BatchBuilder, Codec, Limits, Options};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-use super::{SOON, TestNode, expect, refused};
+use super::{TIMEOUT, TestNode, expect, expect_error};
 
 fn values(page: &Value) -> Vec<&str> {
     page["records"].as_array().unwrap().iter().map(|record| record["value"].as_str().unwrap()).collect()
 }
 
 #[tokio::test]
-async fn records_come_back_as_they_were_appended() {
+async fn appended_records_round_trip() {
     let node = TestNode::start().await;
     let url = node.stream("s/records");
     let body = json!({"records": [
@@ -47,7 +47,7 @@ async fn records_come_back_as_they_were_appended() {
 }
 
 #[tokio::test]
-async fn a_page_ends_at_its_bytes_however_little_its_batches_are_stored_in() {
+async fn page_limit_counts_decompressed_bytes() {
     let mut node = TestNode::start().await;
     let mut batch = BatchBuilder::new(Limits::default());
     for _ in 0..5 {
@@ -81,7 +81,7 @@ async fn a_page_ends_at_its_bytes_however_little_its_batches_are_stored_in() {
 
 /// A cross-site page can make a browser send these requests, because `mode: 'no-cors'` needs no preflight.
 #[tokio::test]
-async fn pages_of_other_sites_change_nothing() {
+async fn cross_site_mutations_are_rejected() {
     let node = TestNode::start().await;
     node.append("s", &["a", "b"]).await;
     let paths = [node.stream("s/trim"), node.stream("s/records"), node.admin("/admin/archive/flush")];
@@ -94,7 +94,7 @@ async fn pages_of_other_sites_change_nothing() {
     ] {
         for path in &paths {
             let request = node.client.post(path).header(header, value).body("{\"to\":1}");
-            let error = refused(request, 403, "invalid_argument").await;
+            let error = expect_error(request, 403, "invalid_argument").await;
             assert!(error["message"].as_str().unwrap().contains("page of another site"), "{error}");
         }
         // A GET is allowed, because it may come from a link.
@@ -104,7 +104,7 @@ async fn pages_of_other_sites_change_nothing() {
     for path in &paths {
         let request =
             node.client.post(path).header("host", "example.org").header("origin", "http://example.org");
-        refused(request.body("{\"to\":1}"), 403, "invalid_argument").await;
+        expect_error(request.body("{\"to\":1}"), 403, "invalid_argument").await;
     }
     // A page can send the gRPC content type, but not over HTTP/2.
     let call = node.client.post(node.url("/duramen.v1.Log/AllocateProducer")).body(vec![0; 5]);
@@ -124,7 +124,7 @@ async fn pages_of_other_sites_change_nothing() {
 }
 
 #[tokio::test]
-async fn a_read_starts_where_it_is_told() {
+async fn read_starts_at_the_from_position() {
     let node = TestNode::start().await;
     node.append("s", &["a", "b", "c"]).await;
     let from = async |from: &str| node.get(node.stream(&format!("s/records?from={from}"))).await;
@@ -140,39 +140,39 @@ async fn a_read_starts_where_it_is_told() {
 }
 
 #[tokio::test]
-async fn failures_have_one_shape_and_the_position_that_helps() {
+async fn errors_have_the_standard_format_and_positions() {
     let node = TestNode::start().await;
     let client = &node.client;
     node.append("s", &["a", "b"]).await;
     let records = node.stream("s/records");
 
     let error =
-        refused(client.post(format!("{records}?match_offset=0")).body("x"), 412, "offset_mismatch").await;
+        expect_error(client.post(format!("{records}?match_offset=0")).body("x"), 412, "offset_mismatch").await;
     assert_eq!(error["tail"], 2);
-    let error = refused(client.get(format!("{records}?from=9")), 416, "out_of_range").await;
+    let error = expect_error(client.get(format!("{records}?from=9")), 416, "out_of_range").await;
     assert_eq!(error["tail"], 2);
     let trim = client.post(node.stream("s/trim")).json(&json!({"to": 1}));
     assert_eq!(expect(trim, StatusCode::OK).await["first_readable"], 1);
-    let error = refused(client.get(format!("{records}?from=0")), 416, "out_of_range").await;
+    let error = expect_error(client.get(format!("{records}?from=0")), 416, "out_of_range").await;
     assert_eq!(error["first_readable"], 1);
 
-    refused(client.get(node.stream("none")), 404, "unknown_stream").await;
-    refused(client.get(node.url("/v1/tenants/nobody/streams/s")), 404, "unknown_tenant").await;
-    refused(client.get(node.stream("s/cursors/none")), 404, "unknown_cursor").await;
-    refused(client.get(node.stream("a~b")), 400, "invalid_argument").await;
-    refused(client.put(node.stream("s")), 409, "stream_exists").await;
-    refused(client.get(format!("{records}?form=0")), 400, "invalid_argument").await;
-    refused(client.get(format!("{records}?limit=0")), 400, "invalid_argument").await;
-    refused(client.get(format!("{records}?as_of=2100-01-01T00:00:00Z")), 400, "future_time").await;
-    refused(client.patch(node.stream("s")).body("{"), 400, "invalid_argument").await;
-    refused(client.get(node.url("/v2")), 404, "unimplemented").await;
-    refused(client.put(records.clone()), 405, "unimplemented").await;
+    expect_error(client.get(node.stream("none")), 404, "unknown_stream").await;
+    expect_error(client.get(node.url("/v1/tenants/nobody/streams/s")), 404, "unknown_tenant").await;
+    expect_error(client.get(node.stream("s/cursors/none")), 404, "unknown_cursor").await;
+    expect_error(client.get(node.stream("a~b")), 400, "invalid_argument").await;
+    expect_error(client.put(node.stream("s")), 409, "stream_exists").await;
+    expect_error(client.get(format!("{records}?form=0")), 400, "invalid_argument").await;
+    expect_error(client.get(format!("{records}?limit=0")), 400, "invalid_argument").await;
+    expect_error(client.get(format!("{records}?as_of=2100-01-01T00:00:00Z")), 400, "future_time").await;
+    expect_error(client.patch(node.stream("s")).body("{"), 400, "invalid_argument").await;
+    expect_error(client.get(node.url("/v2")), 404, "unimplemented").await;
+    expect_error(client.put(records.clone()), 405, "unimplemented").await;
     let empty = client.post(&records).header("content-type", "application/json").body("{\"records\":[]}");
-    refused(empty, 400, "empty_batch").await;
-    refused(client.post(&records).body(vec![b'x'; 2 << 20]), 413, "record_too_large").await;
-    refused(client.post(&records).body(vec![b'x'; 21 << 20]), 413, "batch_too_large").await;
-    refused(client.get(&records).header("duramen-seen", "soon"), 400, "invalid_argument").await;
-    refused(client.get(&records).header("duramen-seen", "9000000000000000"), 400, "future_time").await;
+    expect_error(empty, 400, "empty_batch").await;
+    expect_error(client.post(&records).body(vec![b'x'; 2 << 20]), 413, "record_too_large").await;
+    expect_error(client.post(&records).body(vec![b'x'; 21 << 20]), 413, "batch_too_large").await;
+    expect_error(client.get(&records).header("duramen-seen", "soon"), 400, "invalid_argument").await;
+    expect_error(client.get(&records).header("duramen-seen", "9000000000000000"), 400, "future_time").await;
     node.stop().await;
 }
 
@@ -205,12 +205,12 @@ async fn streams_are_created_changed_listed_and_deleted() {
     assert_eq!((names(&page), &page["next_page"]), (vec!["ac".to_owned()], &Value::Null));
 
     expect(client.delete(node.stream("a")), StatusCode::NO_CONTENT).await;
-    refused(client.get(node.stream("a")), 404, "unknown_stream").await;
+    expect_error(client.get(node.stream("a")), 404, "unknown_stream").await;
     node.stop().await;
 }
 
 #[tokio::test]
-async fn the_past_of_a_deleted_stream_can_be_read() {
+async fn as_of_reads_a_deleted_stream() {
     let node = TestNode::start().await;
     let ack = node.append("s", &["a", "b"]).await;
     let time = jiff::Timestamp::from_microsecond(ack["time"].as_i64().unwrap()).unwrap();
@@ -221,12 +221,12 @@ async fn the_past_of_a_deleted_stream_can_be_read() {
 }
 
 #[tokio::test]
-async fn tenants_producers_and_restore_points_have_their_places() {
+async fn tenants_producers_and_restore_points_can_be_created() {
     let node = TestNode::start().await;
     let client = &node.client;
     let tenants = node.url("/v1/tenants");
     expect(client.post(&tenants).json(&json!({"name": "acme"})), StatusCode::CREATED).await;
-    refused(client.post(&tenants).json(&json!({"name": "acme"})), 409, "tenant_exists").await;
+    expect_error(client.post(&tenants).json(&json!({"name": "acme"})), 409, "tenant_exists").await;
     let names: Vec<_> =
         node.get(tenants).await["tenants"].as_array().unwrap().iter().map(|t| t["name"].clone()).collect();
     assert_eq!(names, ["acme", "default"]);
@@ -250,17 +250,17 @@ async fn tenants_producers_and_restore_points_have_their_places() {
 }
 
 #[tokio::test]
-async fn a_fenced_stream_takes_appends_with_its_token_only() {
+async fn fenced_stream_requires_its_token() {
     let node = TestNode::start().await;
     node.append("s", &["a"]).await;
     let set = node.client.put(node.stream("s/fencing-token")).json(&json!({"token": "mine"}));
     expect(set, StatusCode::NO_CONTENT).await;
     let append = || node.client.post(node.stream("s/records")).body("x");
-    refused(append(), 412, "fenced").await;
+    expect_error(append(), 412, "fenced").await;
     expect(append().header("duramen-fencing-token", "mine"), StatusCode::OK).await;
     let set =
         node.client.put(node.stream("s/fencing-token")).json(&json!({"expected": "other", "token": "new"}));
-    refused(set, 412, "fenced").await;
+    expect_error(set, 412, "fenced").await;
     node.stop().await;
 }
 
@@ -269,7 +269,7 @@ async fn events(mut response: reqwest::Response, count: usize) -> Vec<(String, S
     let (mut text, mut found) = (String::new(), Vec::new());
     let mut records = 0;
     while records < count {
-        let chunk = tokio::time::timeout(SOON, response.chunk()).await.expect("an event in time").unwrap();
+        let chunk = tokio::time::timeout(TIMEOUT, response.chunk()).await.expect("an event in time").unwrap();
         text.push_str(std::str::from_utf8(&chunk.expect("the stream of events goes on")).unwrap());
         while let Some((event, rest)) = text.split_once("\n\n") {
             let field = |name: &str| {
@@ -285,7 +285,7 @@ async fn events(mut response: reqwest::Response, count: usize) -> Vec<(String, S
 }
 
 #[tokio::test]
-async fn a_followed_stream_sends_events_and_goes_on_after_the_last_one() {
+async fn event_stream_tails_and_resumes_from_last_event_id() {
     let node = TestNode::start().await;
     node.append("s", &["a", "b"]).await;
     let follow = node.stream("s/records?follow=true&from=1");
@@ -307,7 +307,7 @@ async fn a_followed_stream_sends_events_and_goes_on_after_the_last_one() {
 }
 
 #[tokio::test]
-async fn answers_carry_the_request_id_and_the_hybrid_time() {
+async fn responses_carry_the_request_id_and_the_hybrid_time() {
     let node = TestNode::start().await;
     let ack = node.append("s", &["a"]).await;
     let response = node.client.get(node.stream("s")).header("x-request-id", "mine-1").send().await.unwrap();
@@ -323,7 +323,7 @@ async fn answers_carry_the_request_id_and_the_hybrid_time() {
 }
 
 #[tokio::test]
-async fn the_openapi_document_is_served() {
+async fn openapi_document_is_served() {
     let node = TestNode::start().await;
     let document = node.get(node.url("/v1/openapi.json")).await;
     assert!(document["paths"]["/v1/tenants/{tenant}/streams/{stream}/records"]["post"].is_object());

@@ -4,9 +4,9 @@
 
 mod audit;
 mod grpc;
-mod habits;
+mod client_quirks;
 mod http;
-mod operators;
+mod admin;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 
 /// Long enough for any expected event. A test that waits longer fails.
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node on its own ports, with a local directory as its archive.
 struct TestNode {
@@ -85,15 +85,15 @@ impl TestNode {
     }
 
     async fn stop(mut self) {
-        assert!(self.serving.drain(SOON).await, "requests under way finish");
-        self.node.shutdown(SOON).await.unwrap();
+        assert!(self.serving.drain(TIMEOUT).await, "requests under way finish");
+        self.node.shutdown(TIMEOUT).await.unwrap();
         self.serving.close().await;
     }
 }
 
 /// Sends a request, checks its status, and returns its JSON body (null if it is empty).
 async fn expect(request: RequestBuilder, status: StatusCode) -> Value {
-    let response = tokio::time::timeout(SOON, request.send()).await.expect("an answer in time").unwrap();
+    let response = tokio::time::timeout(TIMEOUT, request.send()).await.expect("an answer in time").unwrap();
     let found = response.status();
     let body = response.text().await.unwrap();
     assert_eq!(found, status, "{body}");
@@ -101,7 +101,7 @@ async fn expect(request: RequestBuilder, status: StatusCode) -> Value {
 }
 
 /// Sends a request that must fail, checks its status and error code, and returns the error object.
-async fn refused(request: RequestBuilder, status: u16, code: &str) -> Value {
+async fn expect_error(request: RequestBuilder, status: u16, code: &str) -> Value {
     let body = expect(request, StatusCode::from_u16(status).unwrap()).await;
     let error = &body["error"];
     assert_eq!(error["code"], code, "{body}");

@@ -11,17 +11,17 @@ use duramen_types::{TenantName, TokenName};
 use serde_json::Value;
 
 use crate::edge::Edge;
-use crate::http::{Example, Failure, JsonBody};
+use crate::http::{Example, HttpError, JsonBody};
 
-type Answer = Result<Json<Value>, Failure>;
-type Changes = BTreeMap<Limit, LimitChange>;
+type JsonResult = Result<Json<Value>, HttpError>;
+type LimitChanges = BTreeMap<Limit, LimitChange>;
 
 impl Example for NewToken {
     const EXAMPLE: &'static str =
         r#"{"name":"shop","hash":"BLAKE3 of the token","allow":["read"],"tenant":"acme"}"#;
 }
 
-impl Example for Changes {
+impl Example for LimitChanges {
     const EXAMPLE: &'static str = r#"{"append_rate":10485760,"streams":"none","calls":"default"}"#;
 }
 
@@ -35,38 +35,38 @@ pub(super) fn routes() -> Router<Arc<Edge>> {
         .route("/admin/tenants/{tenant}/limits", get(limits).post(limit))
 }
 
-async fn whoami(Extension(guard): Extension<Guard>) -> Answer {
+async fn whoami(Extension(guard): Extension<Guard>) -> JsonResult {
     Ok(Json(guard.whoami()?))
 }
 
-async fn list(Extension(guard): Extension<Guard>) -> Answer {
+async fn list(Extension(guard): Extension<Guard>) -> JsonResult {
     Ok(Json(guard.tokens().await?))
 }
 
-async fn create(Extension(guard): Extension<Guard>, JsonBody(new): JsonBody<NewToken>) -> Answer {
+async fn create(Extension(guard): Extension<Guard>, JsonBody(new): JsonBody<NewToken>) -> JsonResult {
     Ok(Json(guard.create_token(new).await?))
 }
 
-async fn revoke(Extension(guard): Extension<Guard>, Path(name): Path<String>) -> Answer {
+async fn revoke(Extension(guard): Extension<Guard>, Path(name): Path<String>) -> JsonResult {
     Ok(Json(guard.revoke_token(&TokenName::parse(&name)?).await?))
 }
 
-async fn missing(Extension(guard): Extension<Guard>) -> Answer {
+async fn missing(Extension(guard): Extension<Guard>) -> JsonResult {
     Ok(Json(guard.missing()?))
 }
 
-async fn accept_restored(Extension(guard): Extension<Guard>) -> Answer {
+async fn accept_restored(Extension(guard): Extension<Guard>) -> JsonResult {
     Ok(Json(guard.accept_restored().await?))
 }
 
-async fn limits(Extension(guard): Extension<Guard>, Path(tenant): Path<String>) -> Answer {
+async fn limits(Extension(guard): Extension<Guard>, Path(tenant): Path<String>) -> JsonResult {
     Ok(Json(guard.limits(&TenantName::parse(&tenant)?).await?))
 }
 
 async fn limit(
     Extension(guard): Extension<Guard>,
     Path(tenant): Path<String>,
-    JsonBody(changes): JsonBody<Changes>,
-) -> Answer {
+    JsonBody(changes): JsonBody<LimitChanges>,
+) -> JsonResult {
     Ok(Json(guard.limit_tenant(&TenantName::parse(&tenant)?, changes).await?))
 }

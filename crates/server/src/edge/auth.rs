@@ -15,12 +15,12 @@ use duramen_telemetry::{Port, Protocol};
 use http_body_util::BodyExt as _;
 
 use super::Edge;
-use super::linger::Rest;
-use crate::http::Failure;
+use super::linger::UnreadBody;
+use crate::http::HttpError;
 
-const REQUEST_ID: &str = "x-request-id";
+const REQUEST_ID_HEADER: &str = "x-request-id";
 /// The maximum length of a client-supplied request id. A longer id is replaced, because a session keeps its id for as long as it is open.
-const LONGEST_REQUEST_ID: usize = 128;
+const MAX_REQUEST_ID_BYTES: usize = 128;
 
 /// The connection on which a request arrived.
 #[derive(Debug, Clone, Copy)]
@@ -31,7 +31,12 @@ pub(crate) struct Origin {
 }
 
 /// Adds authentication to all routes of `router`, including its fallbacks.
-pub(crate) fn guarded(router: Router, port: Port, protocol: Protocol, edge: &Arc<Edge>) -> Router {
+pub(crate) fn with_authentication(
+    router: Router,
+    port: Port,
+    protocol: Protocol,
+    edge: &Arc<Edge>,
+) -> Router {
     router.layer(from_fn_with_state((port, protocol, Arc::clone(edge)), enter))
 }
 
@@ -51,14 +56,15 @@ async fn enter(
         // Probes need no token, so their bodies must not use up the receive budget that clients need.
         request = request.map(|body| Body::new(http_body_util::Limited::new(body, 256)));
     }
-    let id = request.headers().get(REQUEST_ID).and_then(|id| id.to_str().ok());
+    let id = request.headers().get(REQUEST_ID_HEADER).and_then(|id| id.to_str().ok());
     let request_id =
-        id.filter(|id| id.len() <= LONGEST_REQUEST_ID).map_or_else(|| edge.request_id(), str::to_owned);
+        id.filter(|id| id.len() <= MAX_REQUEST_ID_BYTES).map_or_else(|| edge.request_id(), str::to_owned);
     let echoed = HeaderValue::from_str(&request_id).ok().filter(|_| protocol == Protocol::Http);
     // Remove the header, so that no later layer can log the token.
     let authorization = request.headers_mut().remove(header::AUTHORIZATION);
     let caller = Caller { from: client, request_id, entrance, lacks_tls };
-    let rest = (protocol == Protocol::Http && entrance != Entrance::Probe).then(|| Rest::of(&mut request));
+    let rest =
+        (protocol == Protocol::Http && entrance != Entrance::Probe).then(|| UnreadBody::of(&mut request));
     let mut response = match edge.node.enter(caller, authorization.as_ref().map(HeaderValue::as_bytes)).await
     {
         Ok(guard) => {
@@ -77,17 +83,17 @@ async fn enter(
         Err(error) => {
             edge.metrics.failed(&error);
             drop(request);
-            if let (Some(rest), Ok(_place)) = (rest, edge.strangers.try_acquire()) {
+            if let (Some(rest), Ok(_permit)) = (rest, edge.rejected_drains.try_acquire()) {
                 rest.discard(&edge.stopping).await;
             }
             match protocol {
                 Protocol::Grpc => crate::grpc::status(&error).into_http(),
-                Protocol::Http => Failure::from(error).into_response(),
+                Protocol::Http => HttpError::from(error).into_response(),
             }
         }
     };
     if let Some(id) = echoed {
-        response.headers_mut().insert(REQUEST_ID, id);
+        response.headers_mut().insert(REQUEST_ID_HEADER, id);
     }
     response
 }

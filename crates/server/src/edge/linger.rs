@@ -16,47 +16,48 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::listener::Room;
+use crate::listener::Reservation;
 
 /// The longest time spent draining one body.
-const LONGEST: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Draining stops if no data arrives for this long.
-const PAUSE: Duration = Duration::from_secs(2);
+const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The part of a request body that the handler did not read.
-pub(super) struct Rest {
+pub(super) struct UnreadBody {
     body: oneshot::Receiver<Body>,
-    room: Option<Room>,
+    reservation: Option<Reservation>,
 }
 
-/// A request body that is handed back to its [`Rest`] if it is dropped while the client is still sending.
-struct Lent {
+/// A request body that is handed back to its [`UnreadBody`] if it is dropped while the client is still sending.
+struct ReturnableBody {
     body: Body,
-    is_coming: bool,
+    is_sending: bool,
     back: Option<oneshot::Sender<Body>>,
 }
 
-impl Rest {
+impl UnreadBody {
     pub(super) fn of(request: &mut Request) -> Self {
         // A client that sends `Expect: 100-continue` (RFC 9110, 10.1.1) sends no body until the body is first read.
         let asks = request.headers().get(header::EXPECT);
-        let is_coming = !asks.is_some_and(|asks| asks.as_bytes().eq_ignore_ascii_case(b"100-continue"));
+        let is_sending = !asks.is_some_and(|asks| asks.as_bytes().eq_ignore_ascii_case(b"100-continue"));
         let (back, body) = oneshot::channel();
-        let lent = Lent { body: std::mem::take(request.body_mut()), is_coming, back: Some(back) };
+        let lent = ReturnableBody { body: std::mem::take(request.body_mut()), is_sending, back: Some(back) };
         *request.body_mut() = Body::new(lent);
-        Self { body, room: request.extensions().get().cloned() }
+        Self { body, reservation: request.extensions().get().cloned() }
     }
 
     /// Drains the body until it ends, fails or times out, or the node stops. The response is the same in every case.
     pub(super) async fn discard(mut self, stopping: &CancellationToken) {
         let Ok(mut body) = self.body.try_recv() else { return };
-        self.room.iter().for_each(Room::waive);
-        let discard = async { while let Ok(Some(Ok(_))) = timeout(PAUSE, body.frame()).await {} };
-        let _ = timeout(LONGEST, stopping.run_until_cancelled(discard)).await;
+        self.reservation.iter().for_each(Reservation::waive);
+        let discard =
+            async { while let Ok(Some(Ok(_))) = timeout(DRAIN_IDLE_TIMEOUT, body.frame()).await {} };
+        let _ = timeout(DRAIN_TIMEOUT, stopping.run_until_cancelled(discard)).await;
     }
 }
 
-impl HttpBody for Lent {
+impl HttpBody for ReturnableBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -65,7 +66,7 @@ impl HttpBody for Lent {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        self.is_coming = matches!(frame, Some(Ok(_)));
+        self.is_sending = matches!(frame, Some(Ok(_)));
         Poll::Ready(frame)
     }
 
@@ -78,9 +79,9 @@ impl HttpBody for Lent {
     }
 }
 
-impl Drop for Lent {
+impl Drop for ReturnableBody {
     fn drop(&mut self) {
-        if let Some(back) = self.back.take().filter(|_| self.is_coming && !self.body.is_end_stream()) {
+        if let Some(back) = self.back.take().filter(|_| self.is_sending && !self.body.is_end_stream()) {
             // The receiver is gone if the request was cancelled.
             let _ = back.send(std::mem::take(&mut self.body));
         }

@@ -14,60 +14,64 @@ use duramen_types::batch::{Batch, Codec, Iter, Place, RecordRef, Records, normal
 use parking_lot::Mutex;
 
 /// The initial limits of a chunk, in bytes and in records. A chunk with a single record may be larger.
-const PIECE_BYTES: usize = 256 << 10;
-const PIECE_RECORDS: usize = 2000;
+const INITIAL_CHUNK_BYTES: usize = 256 << 10;
+const INITIAL_CHUNK_RECORDS: usize = 2000;
 /// The largest factor by which the chunk limits grow. It keeps a message below the 4 MiB that gRPC clients accept by default.
-const MOST_GROWTH: usize = 8;
+const MAX_CHUNK_GROWTH: usize = 8;
 /// The capacity of the cache in bytes. A single batch may exceed it.
-const KEPT_BYTES: usize = 64 << 20;
+const CACHE_BYTES: usize = 64 << 20;
 /// The memory that a record header takes in addition to its encoded bytes.
-const HEADER: usize = 64;
+const HEADER_OVERHEAD_BYTES: usize = 64;
 
 /// A cache of recently decompressed batches, for readers that continue in one of them and for other readers of the same batch.
 #[derive(Debug, Default)]
-pub(crate) struct Decompressed(Mutex<VecDeque<Kept>>);
+pub(crate) struct DecompressionCache(Mutex<VecDeque<CacheEntry>>);
 
 #[derive(Debug)]
-struct Kept {
+struct CacheEntry {
     /// The batch in its stored form.
     batch: Bytes,
     base: Offset,
     records: Arc<Records>,
 }
 
-impl Kept {
+impl CacheEntry {
     fn bytes(&self) -> usize {
         self.batch.len().saturating_add(self.records.size())
     }
 }
 
-impl Decompressed {
+impl DecompressionCache {
     fn find(&self, served: &ReadBatch) -> Option<Arc<Records>> {
-        let kept = self.0.lock();
-        let found = kept.iter().find(|kept| kept.base == served.base && kept.batch == served.batch);
-        found.map(|kept| Arc::clone(&kept.records))
+        let cache = self.0.lock();
+        let found = cache.iter().find(|cache| cache.base == served.base && cache.batch == served.batch);
+        found.map(|cache| Arc::clone(&cache.records))
     }
 
-    fn keep(&self, served: &ReadBatch, records: &Arc<Records>) {
-        let mut kept = self.0.lock();
+    fn insert(&self, served: &ReadBatch, records: &Arc<Records>) {
+        let mut cache = self.0.lock();
         // Evict the batches whose readers have all finished or disconnected.
-        kept.retain(|kept| Arc::weak_count(&kept.records) > 0);
-        kept.push_back(Kept { batch: served.batch.clone(), base: served.base, records: Arc::clone(records) });
-        let mut bytes: usize = kept.iter().map(Kept::bytes).sum();
-        while bytes > KEPT_BYTES && kept.len() > 1 {
-            bytes = bytes.saturating_sub(kept.pop_front().map_or(0, |kept| kept.bytes()));
+        cache.retain(|cache| Arc::weak_count(&cache.records) > 0);
+        cache.push_back(CacheEntry {
+            batch: served.batch.clone(),
+            base: served.base,
+            records: Arc::clone(records),
+        });
+        let mut bytes: usize = cache.iter().map(CacheEntry::bytes).sum();
+        while bytes > CACHE_BYTES && cache.len() > 1 {
+            bytes = bytes.saturating_sub(cache.pop_front().map_or(0, |cache| cache.bytes()));
         }
     }
 
     #[cfg(test)]
     fn bytes(&self) -> usize {
-        self.0.lock().iter().map(Kept::bytes).sum()
+        self.0.lock().iter().map(CacheEntry::bytes).sum()
     }
 }
 
 /// The requested records of one batch that have not been returned yet.
 #[derive(Debug)]
-pub(crate) struct Pieces {
+pub(crate) struct RecordChunks {
     served: ReadBatch,
     place: Place,
     decompressed: Weak<Records>,
@@ -76,11 +80,11 @@ pub(crate) struct Pieces {
     ended: bool,
 }
 
-impl Pieces {
+impl RecordChunks {
     pub(crate) fn of(mut served: ReadBatch) -> Result<Self> {
         // Normalise once, in place, so that reopening the batch doesn't copy it again.
         let (_, batch) =
-            normalise(std::mem::take(&mut served.batch)).map_err(|error| damaged(&served, &error))?;
+            normalise(std::mem::take(&mut served.batch)).map_err(|error| corruption(&served, &error))?;
         served.batch = batch;
         Ok(Self { served, place: Place::default(), decompressed: Weak::new(), growth: 1, ended: false })
     }
@@ -88,41 +92,43 @@ impl Pieces {
     /// Returns the next chunk of records, each converted by `make`. The chunk is empty at the end.
     pub(crate) fn next<T>(
         &mut self,
-        kept: &Decompressed,
+        cache: &DecompressionCache,
         make: impl Fn(&RecordRef<'_>) -> T,
     ) -> Result<Vec<T>> {
         if self.ended {
             return Ok(Vec::new());
         }
-        let found = self.decompressed.upgrade().or_else(|| kept.find(&self.served));
+        let found = self.decompressed.upgrade().or_else(|| cache.find(&self.served));
         // An uncompressed batch is cheap to reopen, so it is not cached.
-        let to_keep = found.is_none() && is_compressed(&self.served);
-        if to_keep && self.place != Place::default() {
+        let should_cache = found.is_none() && is_compressed(&self.served);
+        if should_cache && self.place != Place::default() {
             // Only a client that is reading gets here. Give it larger chunks, so that the batch is decompressed less often.
-            self.growth = self.growth.saturating_mul(2).min(MOST_GROWTH);
+            self.growth = self.growth.saturating_mul(2).min(MAX_CHUNK_GROWTH);
         }
         let records = match found {
             Some(records) => records,
             None => Arc::new(open_batch(&self.served)?),
         };
-        let (most_bytes, most_records) =
-            (PIECE_BYTES.saturating_mul(self.growth), PIECE_RECORDS.saturating_mul(self.growth));
+        let (max_bytes, max_records) = (
+            INITIAL_CHUNK_BYTES.saturating_mul(self.growth),
+            INITIAL_CHUNK_RECORDS.saturating_mul(self.growth),
+        );
         let mut walk = records.iter_from(self.place);
-        let (mut piece, mut bytes) = (Vec::new(), 0_usize);
-        while let Some(record) = next_asked_for(&mut walk, &self.served)? {
+        let (mut chunk, mut bytes) = (Vec::new(), 0_usize);
+        while let Some(record) = next_requested(&mut walk, &self.served)? {
             bytes = bytes.saturating_add(size(&record));
-            if !piece.is_empty() && (bytes > most_bytes || piece.len() == most_records) {
+            if !chunk.is_empty() && (bytes > max_bytes || chunk.len() == max_records) {
                 self.decompressed = Arc::downgrade(&records);
-                if to_keep {
-                    kept.keep(&self.served, &records);
+                if should_cache {
+                    cache.insert(&self.served, &records);
                 }
-                return Ok(piece);
+                return Ok(chunk);
             }
-            piece.push(make(&record));
+            chunk.push(make(&record));
             self.place = walk.place();
         }
         self.ended = true;
-        Ok(piece)
+        Ok(chunk)
     }
 }
 
@@ -130,17 +136,17 @@ fn is_compressed(served: &ReadBatch) -> bool {
     Batch::from_trusted(served.batch.clone()).is_ok_and(|batch| batch.compression() != Codec::None)
 }
 
-/// Decompresses a batch. [`next_asked_for`] selects the requested records from the result.
+/// Decompresses a batch. [`next_requested`] selects the requested records from the result.
 fn open_batch(served: &ReadBatch) -> Result<Records> {
-    let corrupt = |error| damaged(served, &error);
+    let corrupt = |error| corruption(served, &error);
     let (_, bytes) = normalise(served.batch.clone()).map_err(corrupt)?;
     Batch::from_trusted(bytes).and_then(|batch| batch.records(served.base)).map_err(corrupt)
 }
 
 /// The next record within the requested offset range.
-fn next_asked_for<'r>(walk: &mut Iter<'r>, served: &ReadBatch) -> Result<Option<RecordRef<'r>>> {
+fn next_requested<'r>(walk: &mut Iter<'r>, served: &ReadBatch) -> Result<Option<RecordRef<'r>>> {
     for record in walk {
-        let record = record.map_err(|error| damaged(served, &error))?;
+        let record = record.map_err(|error| corruption(served, &error))?;
         if record.offset >= served.end {
             break;
         }
@@ -154,10 +160,10 @@ fn next_asked_for<'r>(walk: &mut Iter<'r>, served: &ReadBatch) -> Result<Option<
 /// The memory that a record takes, including its headers, in bytes.
 pub(crate) fn size(record: &RecordRef<'_>) -> usize {
     let headers = usize::try_from(record.headers().count_left()).unwrap_or(usize::MAX);
-    record.encoded_len().saturating_add(headers.saturating_mul(HEADER))
+    record.encoded_len().saturating_add(headers.saturating_mul(HEADER_OVERHEAD_BYTES))
 }
 
-fn damaged(served: &ReadBatch, error: &duramen_types::batch::Error) -> Error {
+fn corruption(served: &ReadBatch, error: &duramen_types::batch::Error) -> Error {
     Error::new(Code::Corruption, format!("the batch at offset {} can't be decoded: {error}", served.base))
 }
 
@@ -189,102 +195,104 @@ mod tests {
         }
     }
 
-    fn next(pieces: &mut Pieces, kept: &Decompressed) -> Vec<u64> {
-        pieces.next(kept, |record| record.offset.get()).unwrap()
+    fn next(chunks: &mut RecordChunks, cache: &DecompressionCache) -> Vec<u64> {
+        chunks.next(cache, |record| record.offset.get()).unwrap()
     }
 
     #[test]
-    fn the_pieces_of_a_batch_are_small_and_together_what_was_asked_for() {
+    fn chunks_are_bounded_and_cover_the_requested_range() {
         for codec in [Codec::None, Codec::Zstd] {
             for (count, value, longest) in
                 [(5000, &b""[..], 2000), (300, &[7; 10_000], 26), (5, &[7; 1_000_000], 1)]
             {
-                let kept = Decompressed::default();
-                let mut pieces = Pieces::of(served(codec, count, value)).unwrap();
+                let cache = DecompressionCache::default();
+                let mut chunks = RecordChunks::of(served(codec, count, value)).unwrap();
                 let mut offsets = Vec::new();
                 loop {
-                    let piece = next(&mut pieces, &kept);
-                    if piece.is_empty() {
+                    let chunk = next(&mut chunks, &cache);
+                    if chunk.is_empty() {
                         break;
                     }
-                    assert!(piece.len() <= longest, "{} records", piece.len());
-                    offsets.extend(piece);
+                    assert!(chunk.len() <= longest, "{} records", chunk.len());
+                    offsets.extend(chunk);
                 }
-                let asked_for: Vec<u64> = (101..100 + u64::from(count) - 1).collect();
-                assert_eq!(offsets, asked_for, "{codec} {count}");
+                let requested: Vec<u64> = (101..100 + u64::from(count) - 1).collect();
+                assert_eq!(offsets, requested, "{codec} {count}");
             }
         }
     }
 
     #[test]
-    fn readers_that_stop_reading_hold_no_more_than_is_kept_and_go_on_where_they_were() {
-        let kept = Decompressed::default();
-        let batch = |byte: u8| Pieces::of(served(Codec::Zstd, 30, &[byte; 1_000_000])).unwrap();
-        let mut readers: Vec<Pieces> = (0..10).map(batch).collect();
-        for piece in 101..129 {
+    fn stalled_readers_keep_the_cache_bounded_and_others_resume() {
+        let cache = DecompressionCache::default();
+        let batch = |byte: u8| RecordChunks::of(served(Codec::Zstd, 30, &[byte; 1_000_000])).unwrap();
+        let mut readers: Vec<RecordChunks> = (0..10).map(batch).collect();
+        for chunk in 101..129 {
             for reader in &mut readers {
-                assert_eq!(next(reader, &kept), [piece]);
-                assert!(kept.bytes() <= KEPT_BYTES);
+                assert_eq!(next(reader, &cache), [chunk]);
+                assert!(cache.bytes() <= CACHE_BYTES);
             }
             // Most readers stop after the first chunk.
             readers.truncate(2);
         }
-        assert!(readers.iter_mut().all(|reader| next(reader, &kept).is_empty()));
+        assert!(readers.iter_mut().all(|reader| next(reader, &cache).is_empty()));
     }
 
     #[test]
-    fn pieces_grow_where_the_batch_must_be_decompressed_for_each() {
+    fn chunks_grow_after_each_cache_miss() {
         for (codec, expected) in [(Codec::Zstd, &[2, 5, 10, 20, 20, 20, 20, 1][..]), (Codec::None, &[2; 49])]
         {
-            let mut pieces = Pieces::of(served(codec, 100, &[7; 100_000])).unwrap();
+            let mut chunks = RecordChunks::of(served(codec, 100, &[7; 100_000])).unwrap();
             // A new cache for each chunk simulates eviction by other readers.
-            let piece = || Some(next(&mut pieces, &Decompressed::default()).len()).filter(|count| *count > 0);
-            assert_eq!(std::iter::from_fn(piece).collect::<Vec<_>>(), expected, "{codec}");
+            let chunk =
+                || Some(next(&mut chunks, &DecompressionCache::default()).len()).filter(|count| *count > 0);
+            assert_eq!(std::iter::from_fn(chunk).collect::<Vec<_>>(), expected, "{codec}");
         }
     }
 
     #[test]
-    fn a_batch_is_kept_between_pieces_if_it_is_compressed_however_little_that_saved() {
+    fn compressed_batch_is_cached_even_if_incompressible() {
         let mut value = [0; 100_000];
         StdRng::seed_from_u64(1).fill_bytes(&mut value);
-        for (codec, is_kept) in [(Codec::Snappy, true), (Codec::None, false)] {
-            let kept = Decompressed::default();
+        for (codec, is_cached) in [(Codec::Snappy, true), (Codec::None, false)] {
+            let cache = DecompressionCache::default();
             let batch = served(codec, 10, &value);
             assert!(batch.batch.len() > 10 * value.len());
-            next(&mut Pieces::of(batch).unwrap(), &kept);
-            assert_eq!(kept.bytes() > 0, is_kept, "{codec}");
+            next(&mut RecordChunks::of(batch).unwrap(), &cache);
+            assert_eq!(cache.bytes() > 0, is_cached, "{codec}");
         }
     }
 
     #[test]
-    fn a_batch_is_not_opened_to_find_that_nothing_is_left() {
-        let kept = Decompressed::default();
-        let mut pieces = Pieces::of(served(Codec::Zstd, 5, b"value")).unwrap();
-        assert_eq!(next(&mut pieces, &kept), [101, 102, 103]);
-        pieces.served.batch = Bytes::from_static(b"it would fail");
-        assert!(next(&mut pieces, &kept).is_empty());
+    fn finished_batch_is_not_reopened() {
+        let cache = DecompressionCache::default();
+        let mut chunks = RecordChunks::of(served(Codec::Zstd, 5, b"value")).unwrap();
+        assert_eq!(next(&mut chunks, &cache), [101, 102, 103]);
+        chunks.served.batch = Bytes::from_static(b"it would fail");
+        assert!(next(&mut chunks, &cache).is_empty());
     }
 
     #[test]
     fn readers_of_the_same_batch_share_it() {
-        let kept = Decompressed::default();
+        let cache = DecompressionCache::default();
         let reader = |base: u64| {
             let mut served = served(Codec::Zstd, 30, &[7; 1_000_000]);
             (served.base, served.from, served.end) =
                 (Offset::new(base), Offset::new(base), Offset::new(base + 30));
-            Pieces::of(served).unwrap()
+            RecordChunks::of(served).unwrap()
         };
         let (mut one, mut same, mut equal) = (reader(100), reader(100), reader(500));
-        assert_eq!((next(&mut one, &kept), next(&mut same, &kept)), (vec![100], vec![100]));
-        assert!(kept.bytes() < 31_000_000);
-        assert_eq!(next(&mut equal, &kept), [500], "its records have other offsets");
+        assert_eq!((next(&mut one, &cache), next(&mut same, &cache)), (vec![100], vec![100]));
+        assert!(cache.bytes() < 31_000_000);
+        assert_eq!(next(&mut equal, &cache), [500], "its records have other offsets");
     }
 
     #[test]
-    fn a_batch_that_is_damaged_is_told_by_its_offset() {
+    fn corrupt_batch_error_names_its_offset() {
         let mut batch = served(Codec::Zstd, 3, b"value");
         batch.batch = Bytes::copy_from_slice(&batch.batch[..batch.batch.len() - 1]);
-        let error = Pieces::of(batch).unwrap().next(&Decompressed::default(), |_| ()).unwrap_err();
+        let error =
+            RecordChunks::of(batch).unwrap().next(&DecompressionCache::default(), |_| ()).unwrap_err();
         assert!(error.code == Code::Corruption && error.message.contains("at offset 100"), "{error:?}");
     }
 }

@@ -9,7 +9,7 @@ use tracing::Span;
 use super::{convert, page};
 
 /// Parses the stream name of a call and records it in the current span.
-pub(super) fn on(tenant: &str, stream: &str) -> Result<StreamRef> {
+pub(super) fn traced_stream(tenant: &str, stream: &str) -> Result<StreamRef> {
     let named = convert::stream_ref(tenant, stream)?;
     let span = Span::current();
     span.record("tenant", named.tenant.as_str()).record("stream", named.name.as_str());
@@ -17,13 +17,13 @@ pub(super) fn on(tenant: &str, stream: &str) -> Result<StreamRef> {
 }
 
 pub(super) async fn append(guard: Guard, message: v1::AppendRequest) -> Result<v1::AppendAck> {
-    on(&message.tenant, &message.stream)?;
+    traced_stream(&message.tenant, &message.stream)?;
     let appended = guard.append(convert::append(message, |stream| guard.encoder(stream))?).await?;
     Ok(convert::ack(&appended))
 }
 
 pub(super) async fn create_stream(guard: Guard, message: v1::CreateStreamRequest) -> Result<v1::StreamInfo> {
-    let stream = on(&message.tenant, &message.stream)?;
+    let stream = traced_stream(&message.tenant, &message.stream)?;
     let config = convert::stream_config(message.config.unwrap_or_default())?;
     Ok(convert::stream_info(&guard.create_stream(&stream, config).await?))
 }
@@ -32,7 +32,7 @@ pub(super) async fn describe_stream(
     guard: Guard,
     message: v1::DescribeStreamRequest,
 ) -> Result<v1::StreamInfo> {
-    let stream = on(&message.tenant, &message.stream)?;
+    let stream = traced_stream(&message.tenant, &message.stream)?;
     let info = guard.describe_stream(&stream, message.as_of.map(HybridTime::from_micros)).await?;
     Ok(convert::stream_info(&info))
 }
@@ -60,7 +60,7 @@ pub(super) async fn configure_stream(
     guard: Guard,
     message: v1::ConfigureStreamRequest,
 ) -> Result<v1::StreamInfo> {
-    let stream = on(&message.tenant, &message.stream)?;
+    let stream = traced_stream(&message.tenant, &message.stream)?;
     let patch = message.patch.ok_or_else(|| convert::invalid("a change needs its patch"))?;
     let patch = convert::config_patch(&patch)?;
     Ok(convert::stream_info(&guard.configure_stream(&stream, patch).await?))
@@ -70,7 +70,7 @@ pub(super) async fn trim_stream(
     guard: Guard,
     message: v1::TrimStreamRequest,
 ) -> Result<v1::TrimStreamResponse> {
-    let stream = on(&message.tenant, &message.stream)?;
+    let stream = traced_stream(&message.tenant, &message.stream)?;
     let (first, time) = guard.trim_stream(&stream, Offset::new(message.to)).await?;
     Ok(v1::TrimStreamResponse { first_readable: first.get(), time: time.as_micros() })
 }
@@ -79,19 +79,19 @@ pub(super) async fn delete_stream(
     guard: Guard,
     message: v1::DeleteStreamRequest,
 ) -> Result<v1::DeleteStreamResponse> {
-    let time = guard.delete_stream(&on(&message.tenant, &message.stream)?).await?;
+    let time = guard.delete_stream(&traced_stream(&message.tenant, &message.stream)?).await?;
     Ok(v1::DeleteStreamResponse { time: time.as_micros() })
 }
 
 pub(super) async fn commit_cursor(guard: Guard, message: v1::CommitCursorRequest) -> Result<v1::CursorInfo> {
-    let stream = on(&message.tenant, &message.stream)?;
+    let stream = traced_stream(&message.tenant, &message.stream)?;
     let cursor = convert::name(CursorName::parse(&message.cursor))?;
     let committed = guard.commit_cursor(&stream, &cursor, Offset::new(message.offset)).await?;
     Ok(convert::cursor_info(&committed))
 }
 
 pub(super) async fn get_cursor(guard: Guard, message: v1::GetCursorRequest) -> Result<v1::CursorInfo> {
-    let stream = on(&message.tenant, &message.stream)?;
+    let stream = traced_stream(&message.tenant, &message.stream)?;
     let cursor = convert::name(CursorName::parse(&message.cursor))?;
     let info = guard.cursor(&stream, &cursor, message.as_of.map(HybridTime::from_micros)).await?;
     Ok(convert::cursor_info(&info))
@@ -101,7 +101,7 @@ pub(super) async fn list_cursors(
     guard: Guard,
     message: v1::ListCursorsRequest,
 ) -> Result<v1::ListCursorsResponse> {
-    let stream = on(&message.tenant, &message.stream)?;
+    let stream = traced_stream(&message.tenant, &message.stream)?;
     // Fetch one extra item to find out whether there is another page.
     let limit = page::size(message.page_size).saturating_add(1);
     let found = guard
@@ -117,7 +117,7 @@ pub(super) async fn delete_cursor(
     guard: Guard,
     message: v1::DeleteCursorRequest,
 ) -> Result<v1::DeleteCursorResponse> {
-    let stream = on(&message.tenant, &message.stream)?;
+    let stream = traced_stream(&message.tenant, &message.stream)?;
     let cursor = convert::name(CursorName::parse(&message.cursor))?;
     let time = guard.delete_cursor(&stream, &cursor).await?;
     Ok(v1::DeleteCursorResponse { time: time.as_micros() })
@@ -127,7 +127,7 @@ pub(super) async fn set_fencing_token(
     guard: Guard,
     message: v1::SetFencingTokenRequest,
 ) -> Result<v1::SetFencingTokenResponse> {
-    let stream = on(&message.tenant, &message.stream)?;
+    let stream = traced_stream(&message.tenant, &message.stream)?;
     let expected = convert::token(message.expected.as_ref())?;
     let token = convert::token(message.token.as_ref())?;
     let time = guard.set_fencing_token(&stream, expected, token).await?;

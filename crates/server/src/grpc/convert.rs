@@ -14,9 +14,9 @@ use duramen_types::{
 use prost::Message as _;
 
 /// Kafka's epochs are signed.
-const LARGEST_EPOCH: u16 = 32_767;
+const MAX_PRODUCER_EPOCH: u16 = 32_767;
 /// The largest ratio of a record's protobuf size to its size in a batch. A record that consists of short headers comes closest.
-const MOST_OVERHEAD: usize = 3;
+const MAX_PROTOBUF_OVERHEAD: usize = 3;
 /// The tenant that is used if the name is empty.
 const DEFAULT_TENANT: &str = "default";
 
@@ -41,7 +41,7 @@ pub(super) fn token(text: Option<&String>) -> Result<Option<FencingToken>> {
 }
 
 /// Converts a protobuf enum value. Returns `None` if it is unspecified.
-fn chosen<M: TryFrom<i32>, T>(number: i32, of: &str) -> Result<Option<T>>
+fn optional_enum<M: TryFrom<i32>, T>(number: i32, of: &str) -> Result<Option<T>>
 where
     Option<T>: From<M>,
 {
@@ -51,19 +51,19 @@ where
 }
 
 fn acknowledgement(number: i32) -> Result<Option<Acknowledgement>> {
-    chosen::<v1::Acknowledgement, _>(number, "acknowledgement level")
+    optional_enum::<v1::Acknowledgement, _>(number, "acknowledgement level")
 }
 
 fn compression(number: i32) -> Result<Option<Compression>> {
-    chosen::<v1::Compression, _>(number, "archive compression")
+    optional_enum::<v1::Compression, _>(number, "archive compression")
 }
 
 fn timestamps(number: i32) -> Result<Option<TimestampPolicy>> {
-    chosen::<v1::TimestampPolicy, _>(number, "timestamp policy")
+    optional_enum::<v1::TimestampPolicy, _>(number, "timestamp policy")
 }
 
 fn rescue(number: i32) -> Result<Option<RescuePolicy>> {
-    chosen::<v1::RescuePolicy, _>(number, "rescue policy")
+    optional_enum::<v1::RescuePolicy, _>(number, "rescue policy")
 }
 
 pub(super) fn stream_config(config: v1::StreamConfig) -> Result<StreamConfig> {
@@ -141,7 +141,7 @@ pub(super) fn restore_point(info: &RestorePointInfo) -> v1::RestorePoint {
 
 /// Decodes one protobuf record and adds it to the batch.
 fn add(encoder: &mut Encoder, encoded: Bytes) -> Result<()> {
-    encoder.check_size(encoded.len(), encoded.len() / MOST_OVERHEAD)?;
+    encoder.check_size(encoded.len(), encoded.len() / MAX_PROTOBUF_OVERHEAD)?;
     let record = v1::Record::decode(encoded)
         .map_err(|error| invalid(format!("a record can't be decoded as a duramen.v1.Record: {error}")))?;
     encoder.push(Record {
@@ -155,7 +155,7 @@ fn add(encoder: &mut Encoder, encoded: Bytes) -> Result<()> {
 fn producer(producer: v1::Producer) -> Result<Producer> {
     let epoch = u16::try_from(producer.epoch)
         .ok()
-        .filter(|epoch| *epoch <= LARGEST_EPOCH)
+        .filter(|epoch| *epoch <= MAX_PRODUCER_EPOCH)
         .ok_or_else(|| invalid(format!("the producer epoch {} is beyond 32767", producer.epoch)))?;
     Ok(Producer { id: ProducerId::new(producer.id), epoch, sequence: producer.sequence })
 }

@@ -19,17 +19,17 @@ use prost::Message;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
 
-use super::MESSAGE_BYTES;
-use crate::listener::PREFIX;
+use super::MAX_MESSAGE_BYTES;
+use crate::listener::GRPC_PREFIX_BYTES;
 
 /// Byte strings of at least this length are sent without copying. Shorter ones are cheaper to copy than to send separately.
-pub(super) const APART: usize = 16 << 10;
+pub(super) const ZERO_COPY_MIN_BYTES: usize = 16 << 10;
 /// Once this many bytes are buffered, they are sent without adding further messages.
-const TOGETHER: usize = 32 << 10;
+const COALESCE_BYTES: usize = 32 << 10;
 /// The most memory that is allocated for a message up front, whatever length it declares. The buffer then grows as data arrives.
-const AHEAD: usize = 1 << 20;
+const MAX_PREALLOCATION_BYTES: usize = 1 << 20;
 /// The `grpc-encoding` of uncompressed messages.
-const PLAIN: &str = "identity";
+const IDENTITY_ENCODING: &str = "identity";
 
 /// The messages that a client sends.
 #[derive(Debug)]
@@ -43,10 +43,12 @@ pub(super) struct Incoming<M> {
 impl<M: Message + Default> Incoming<M> {
     /// Opens the request stream of a client-streaming call.
     pub(super) fn requests(request: http::Request<Body>) -> Result<Request<Self>, Status> {
-        if request.headers().get("grpc-encoding").is_some_and(|encoding| encoding != PLAIN) {
+        if request.headers().get("grpc-encoding").is_some_and(|encoding| encoding != IDENTITY_ENCODING) {
             let what = "compressed messages are not taken: send them as they are (a batch may be compressed in itself)";
             let mut status = Status::unimplemented(what);
-            status.metadata_mut().insert("grpc-accept-encoding", MetadataValue::from_static(PLAIN));
+            status
+                .metadata_mut()
+                .insert("grpc-accept-encoding", MetadataValue::from_static(IDENTITY_ENCODING));
             return Err(status);
         }
         Ok(Request::from_http(request.map(|body| Self { body, rest: Bytes::new(), message: PhantomData })))
@@ -72,20 +74,20 @@ impl<M: Message + Default> Incoming<M> {
     }
 
     async fn receive(&mut self) -> Result<Option<M>, Status> {
-        let Some(mut prefix) = self.take(PREFIX).await? else { return Ok(None) };
+        let Some(mut prefix) = self.take(GRPC_PREFIX_BYTES).await? else { return Ok(None) };
         if prefix.get_u8() != 0 {
             return Err(Status::internal(
                 "a message is marked as compressed, and the call names no encoding",
             ));
         }
         let length = usize::try_from(prefix.get_u32()).unwrap_or(usize::MAX);
-        if length > MESSAGE_BYTES {
+        if length > MAX_MESSAGE_BYTES {
             let what = format!(
-                "a message has {length} bytes, where {MESSAGE_BYTES} are the most: send less at once"
+                "a message has {length} bytes, where {MAX_MESSAGE_BYTES} are the most: send less at once"
             );
             return Err(Status::out_of_range(what));
         }
-        let message = self.take(length).await?.ok_or_else(broken_off)?;
+        let message = self.take(length).await?.ok_or_else(truncated_message)?;
         M::decode(message).map(Some).map_err(|error| Status::internal(error.to_string()))
     }
 
@@ -94,7 +96,7 @@ impl<M: Message + Default> Incoming<M> {
         if self.rest.len() >= length {
             return Ok(Some(self.rest.split_to(length)));
         }
-        let mut whole = BytesMut::with_capacity(length.min(AHEAD));
+        let mut whole = BytesMut::with_capacity(length.min(MAX_PREALLOCATION_BYTES));
         loop {
             let missing = length.saturating_sub(whole.len());
             whole.extend_from_slice(&self.rest.split_to(missing.min(self.rest.len())));
@@ -106,20 +108,20 @@ impl<M: Message + Default> Incoming<M> {
                 Some(Ok(frame)) => self.rest = frame.into_data().unwrap_or_default(),
                 Some(Err(error)) => return Err(Status::from_error(error.into())),
                 None if whole.is_empty() => return Ok(None),
-                None => return Err(broken_off()),
+                None => return Err(truncated_message()),
             }
         }
     }
 }
 
-fn broken_off() -> Status {
+fn truncated_message() -> Status {
     Status::internal("the call ended in the middle of a message")
 }
 
 /// Framed response messages, split into the chunks in which they are sent.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
-    pieces: Vec<Bytes>,
+    chunks: Vec<Bytes>,
     /// The chunk that is being written.
     open: BytesMut,
 }
@@ -139,46 +141,46 @@ impl Outgoing {
 
     /// Appends existing bytes, without copying them if they are long.
     pub(super) fn put(&mut self, bytes: Bytes) {
-        if bytes.len() < APART {
+        if bytes.len() < ZERO_COPY_MIN_BYTES {
             return self.open.extend_from_slice(&bytes);
         }
         self.close();
-        self.pieces.push(bytes);
+        self.chunks.push(bytes);
     }
 
     /// Appends a complete message with its prefix.
     pub(super) fn message(&mut self, message: &impl Message) {
         let length = message.encoded_len();
-        self.open.reserve(PREFIX.saturating_add(length));
+        self.open.reserve(GRPC_PREFIX_BYTES.saturating_add(length));
         self.begin(length);
         message.encode_raw(&mut self.open);
     }
 
     fn close(&mut self) {
         if !self.open.is_empty() {
-            self.pieces.push(std::mem::take(&mut self.open).freeze());
+            self.chunks.push(std::mem::take(&mut self.open).freeze());
         }
     }
 
     /// Whether enough is buffered to be worth a system call.
-    fn is_enough(&self) -> bool {
-        !self.pieces.is_empty() || self.open.len() >= TOGETHER
+    fn should_flush(&self) -> bool {
+        !self.chunks.is_empty() || self.open.len() >= COALESCE_BYTES
     }
 
     /// Returns all chunks in order.
-    pub(super) fn into_pieces(mut self) -> Vec<Bytes> {
+    pub(super) fn into_chunks(mut self) -> Vec<Bytes> {
         self.close();
-        self.pieces
+        self.chunks
     }
 }
 
 /// Builds a streaming response that sends each message when it is ready, and then the status. Small messages that are ready at the same
 /// time share a frame.
-pub(super) fn answer<M: Send + 'static>(
-    answer: Result<Response<impl Stream<Item = Result<M, Status>> + Send + 'static>, Status>,
+pub(super) fn streaming_response<M: Send + 'static>(
+    result: Result<Response<impl Stream<Item = Result<M, Status>> + Send + 'static>, Status>,
     write: fn(M, &mut Outgoing),
 ) -> http::Response<Body> {
-    let (metadata, messages, _) = match answer {
+    let (metadata, messages, _) = match result {
         Ok(response) => response.into_parts(),
         Err(status) => return status.into_http(),
     };
@@ -194,12 +196,12 @@ pub(super) fn answer<M: Send + 'static>(
                     Some(Err(status)) => end = Some(status),
                     None => end = Some(Status::ok("")),
                 }
-                if end.is_none() && !outgoing.is_enough() {
+                if end.is_none() && !outgoing.should_flush() {
                     next = messages.next().now_or_never();
                 }
             }
-            for piece in outgoing.into_pieces() {
-                yield Ok::<_, Infallible>(Frame::data(piece));
+            for chunk in outgoing.into_chunks() {
+                yield Ok::<_, Infallible>(Frame::data(chunk));
             }
         }
         let mut trailers = HeaderMap::new();

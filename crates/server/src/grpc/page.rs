@@ -5,15 +5,15 @@ use duramen_api::Result;
 use super::convert::invalid;
 
 /// The page size if the request doesn't set one.
-const USUAL: usize = 100;
+const DEFAULT_PAGE_SIZE: usize = 100;
 /// The largest page size.
-const MOST: usize = 1000;
+const MAX_PAGE_SIZE: usize = 1000;
 
 /// The effective page size for a requested size.
-pub(super) fn size(asked: u32) -> usize {
-    match usize::try_from(asked).unwrap_or(MOST) {
-        0 => USUAL,
-        asked => asked.min(MOST),
+pub(super) fn size(requested: u32) -> usize {
+    match usize::try_from(requested).unwrap_or(MAX_PAGE_SIZE) {
+        0 => DEFAULT_PAGE_SIZE,
+        requested => requested.min(MAX_PAGE_SIZE),
     }
 }
 
@@ -21,7 +21,7 @@ pub(super) fn size(asked: u32) -> usize {
 pub(super) fn page<T>(
     mut items: Vec<T>,
     name: impl Fn(&T) -> &str,
-    asked: u32,
+    requested: u32,
     token: &str,
 ) -> Result<(Vec<T>, String)> {
     if token.len() > 255 {
@@ -29,8 +29,8 @@ pub(super) fn page<T>(
     }
     items.sort_by(|a, b| name(a).cmp(name(b)));
     let mut rest = items.split_off(items.partition_point(|item| name(item) <= token));
-    let more = rest.len() > size(asked);
-    rest.truncate(size(asked));
+    let more = rest.len() > size(requested);
+    rest.truncate(size(requested));
     let next = rest.last().filter(|_| more).map(|item| name(item).to_owned()).unwrap_or_default();
     Ok((rest, next))
 }

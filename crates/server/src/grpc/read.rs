@@ -14,14 +14,14 @@ use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::Status;
 
-use super::framing::{APART, Outgoing};
-use super::refuse;
-use crate::edge::{Edge, Pieces};
+use super::error_status;
+use super::framing::{Outgoing, ZERO_COPY_MIN_BYTES};
+use crate::edge::{Edge, RecordChunks};
 
 /// How often a read without new records sends a heartbeat.
-const HEARTBEAT: Duration = Duration::from_secs(5);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// Available batches are combined into one message up to this size, because a message costs more than a small batch.
-const TOGETHER_BYTES: usize = 256 << 10;
+const COALESCE_BYTES: usize = 256 << 10;
 
 /// The messages of a read. The stream ends when the read does or the client disconnects, and a tailing read also ends at shutdown.
 pub(super) fn messages(
@@ -31,10 +31,10 @@ pub(super) fn messages(
     format: ReadFormat,
     follow: bool,
 ) -> impl Stream<Item = std::result::Result<v1::ReadResponse, Status>> + Send {
-    let refusing = Arc::clone(&edge);
+    let edge_for_errors = Arc::clone(&edge);
     let messages = async_stream::try_stream! {
         let together = match format {
-            ReadFormat::Batches => TOGETHER_BYTES,
+            ReadFormat::Batches => COALESCE_BYTES,
             ReadFormat::Records => 0,
         };
         let _follower = follow.then(|| edge.metrics.follower());
@@ -53,7 +53,7 @@ pub(super) fn messages(
                             let what = "the node is stopping: go on from the last next_offset";
                             Ok(Some(Err(Error::new(Code::Unavailable, what))))
                         }
-                        news = tokio::time::timeout(HEARTBEAT, next.as_mut()) => news,
+                        news = tokio::time::timeout(HEARTBEAT_INTERVAL, next.as_mut()) => news,
                     };
                     if let Ok(news) = news {
                         break news;
@@ -69,9 +69,9 @@ pub(super) fn messages(
                 ReadFormat::Batches => yield stored(batches, here),
                 ReadFormat::Records => for batch in batches {
                     let time = batch.time;
-                    let mut pieces = Pieces::of(batch)?;
+                    let mut chunks = RecordChunks::of(batch)?;
                     loop {
-                        let records = pieces.next(&edge.decompressed, |record| plain(record, time))?;
+                        let records = chunks.next(&edge.decompressed, |record| plain(record, time))?;
                         let Some(last) = records.last() else { break };
                         let next_offset = last.offset.saturating_add(1);
                         yield v1::ReadResponse { records, next_offset, ..here.clone() };
@@ -80,7 +80,7 @@ pub(super) fn messages(
             }
         }
     };
-    messages.map_err(move |error: Error| refuse(&refusing, &guard, error))
+    messages.map_err(move |error: Error| error_status(&edge_for_errors, &guard, error))
 }
 
 /// A message that has only the read position and the stream's bounds.
@@ -104,7 +104,8 @@ pub(super) fn write(mut message: v1::ReadResponse, outgoing: &mut Outgoing) {
 
     outgoing.begin(message.encoded_len());
     let batches = std::mem::take(&mut message.batches);
-    let copied = batches.iter().map(v1::StoredBatch::encoded_len).filter(|bytes| *bytes < APART);
+    let copied =
+        batches.iter().map(v1::StoredBatch::encoded_len).filter(|bytes| *bytes < ZERO_COPY_MIN_BYTES);
     outgoing.buffer().reserve(copied.sum::<usize>().saturating_add(message.encoded_len()));
     message.encode_raw(outgoing.buffer());
     for mut batch in batches {

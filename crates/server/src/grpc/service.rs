@@ -19,10 +19,10 @@ use tonic::{Request, Response, Status};
 use tracing::{Instrument as _, Span, field};
 
 use super::framing::Incoming;
-use super::{calls, convert, read, refuse, session};
-use crate::edge::{Edge, changing, looking};
+use super::{calls, convert, error_status, read, session};
+use crate::edge::{Edge, mutation_with_timeout, query_with_timeout};
 
-type Answer<T> = std::result::Result<Response<T>, Status>;
+type CallResult<T> = std::result::Result<Response<T>, Status>;
 
 /// Serves `duramen.v1.Log` from a node. The generated trait is implemented only for the unary methods.
 pub(super) struct LogService {
@@ -32,8 +32,8 @@ pub(super) struct LogService {
 /// Whether a call changes state. If a mutation exceeds its deadline, its outcome is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Effect {
-    Changes,
-    Looks,
+    Mutation,
+    ReadOnly,
 }
 
 /// Writes the node's latest hybrid time into a response's headers or an error's trailers.
@@ -94,7 +94,7 @@ async fn unary<M, T, F>(
     effect: Effect,
     request: Request<M>,
     operation: impl FnOnce(Guard, M) -> F + Send,
-) -> Answer<T>
+) -> CallResult<T>
 where
     M: Send,
     F: Future<Output = Result<T>> + Send,
@@ -109,10 +109,10 @@ where
     };
     async {
         let result = match effect {
-            Effect::Changes => changing(limit, run).await,
-            Effect::Looks => looking(limit, run).await,
+            Effect::Mutation => mutation_with_timeout(limit, run).await,
+            Effect::ReadOnly => query_with_timeout(limit, run).await,
         };
-        let mut response = Response::new(result.map_err(|error| refuse(&edge, &guard, error))?);
+        let mut response = Response::new(result.map_err(|error| error_status(&edge, &guard, error))?);
         stamp(&edge, response.metadata_mut());
         Ok(response)
     }
@@ -129,7 +129,7 @@ impl LogService {
     pub(super) async fn append_session(
         &self,
         request: Request<Incoming<v1::AppendSessionRequest>>,
-    ) -> Answer<impl Stream<Item = std::result::Result<v1::AppendSessionResponse, Status>> + Send + use<>>
+    ) -> CallResult<impl Stream<Item = std::result::Result<v1::AppendSessionResponse, Status>> + Send + use<>>
     {
         let guard = guard_of(&request);
         let span = span(guard.request_id(), "AppendSession", request.metadata());
@@ -137,13 +137,14 @@ impl LogService {
             Ok(seen) => self.edge.observe_time(seen).await,
             Err(error) => Err(error),
         };
-        let session =
-            observed.and_then(|()| guard.session()).map_err(|error| refuse(&self.edge, &guard, error))?;
-        let room = request.extensions().get().cloned().unwrap_or_default();
-        let answers = span.in_scope(|| {
-            session::answers(Arc::clone(&self.edge), guard, session, request.into_inner(), room)
+        let session = observed
+            .and_then(|()| guard.session())
+            .map_err(|error| error_status(&self.edge, &guard, error))?;
+        let reservation = request.extensions().get().cloned().unwrap_or_default();
+        let responses = span.in_scope(|| {
+            session::responses(Arc::clone(&self.edge), guard, session, request.into_inner(), reservation)
         });
-        let mut response = Response::new(answers);
+        let mut response = Response::new(responses);
         stamp(&self.edge, response.metadata_mut());
         Ok(response)
     }
@@ -152,13 +153,13 @@ impl LogService {
     pub(super) async fn read(
         &self,
         request: Request<v1::ReadRequest>,
-    ) -> Answer<impl Stream<Item = std::result::Result<v1::ReadResponse, Status>> + Send + use<>> {
+    ) -> CallResult<impl Stream<Item = std::result::Result<v1::ReadResponse, Status>> + Send + use<>> {
         let edge = Arc::clone(&self.edge);
         let follow = request.get_ref().follow;
         let seen =
-            seen(request.metadata()).map_err(|error| refuse(&self.edge, &guard_of(&request), error))?;
-        unary(Arc::clone(&self.edge), "Read", Effect::Looks, request, |guard, message| async move {
-            calls::on(&message.tenant, &message.stream)?;
+            seen(request.metadata()).map_err(|error| error_status(&self.edge, &guard_of(&request), error))?;
+        unary(Arc::clone(&self.edge), "Read", Effect::ReadOnly, request, |guard, message| async move {
+            calls::traced_stream(&message.tenant, &message.stream)?;
             let (read, format) = convert::read(message, seen)?;
             let session = guard.read(read).await?;
             Ok(read::messages(edge, guard, session, format, follow))
@@ -168,7 +169,7 @@ impl LogService {
 }
 
 /// Returns a function that adds [`LEADS_HEADER`] to the response if this node leads the stream's shard.
-fn say_who_leads<T>(
+fn add_leader_header<T>(
     edge: &Arc<Edge>,
     request: &v1::DescribeStreamRequest,
 ) -> impl FnOnce(Response<T>) -> Response<T> + use<T> {
@@ -187,17 +188,17 @@ fn say_who_leads<T>(
 /// The methods are written in the expanded form of `async_trait`, and each future is built in a separate function. If the compiler sees a
 /// method's lifetimes, it analyses the whole future again for each of them, which takes a tenth of the time to check this crate.
 macro_rules! calls {
-    ($($call:ident: $name:ident($request:ty) -> $answer:ty, $effect:ident $(, $through:ident)?;)*) => {
+    ($($call:ident: $name:ident($request:ty) -> $result:ty, $effect:ident $(, $through:ident)?;)*) => {
         impl Log for LogService {
-            $(fn $name<'a, 'f>(&'a self, request: Request<$request>) -> Pin<Box<dyn Future<Output = Answer<$answer>> + Send + 'f>>
+            $(fn $name<'a, 'f>(&'a self, request: Request<$request>) -> Pin<Box<dyn Future<Output = CallResult<$result>> + Send + 'f>>
             where
                 'a: 'f,
                 Self: 'f,
             {
-                fn run(edge: Arc<Edge>, request: Request<$request>) -> BoxFuture<'static, Answer<$answer>> {
+                fn run(edge: Arc<Edge>, request: Request<$request>) -> BoxFuture<'static, CallResult<$result>> {
                     $(let $through = $through(&edge, request.get_ref());)?
-                    let answer = unary(edge, stringify!($call), Effect::$effect, request, calls::$name);
-                    Box::pin(answer$(.map_ok($through))?)
+                    let result = unary(edge, stringify!($call), Effect::$effect, request, calls::$name);
+                    Box::pin(result$(.map_ok($through))?)
                 }
                 run(Arc::clone(&self.edge), request)
             })*
@@ -206,23 +207,23 @@ macro_rules! calls {
 }
 
 calls! {
-    Append: append(v1::AppendRequest) -> v1::AppendAck, Changes;
-    CreateStream: create_stream(v1::CreateStreamRequest) -> v1::StreamInfo, Changes;
-    DescribeStream: describe_stream(v1::DescribeStreamRequest) -> v1::StreamInfo, Looks, say_who_leads;
-    ListStreams: list_streams(v1::ListStreamsRequest) -> v1::ListStreamsResponse, Looks;
-    ConfigureStream: configure_stream(v1::ConfigureStreamRequest) -> v1::StreamInfo, Changes;
-    TrimStream: trim_stream(v1::TrimStreamRequest) -> v1::TrimStreamResponse, Changes;
-    DeleteStream: delete_stream(v1::DeleteStreamRequest) -> v1::DeleteStreamResponse, Changes;
-    CommitCursor: commit_cursor(v1::CommitCursorRequest) -> v1::CursorInfo, Changes;
-    GetCursor: get_cursor(v1::GetCursorRequest) -> v1::CursorInfo, Looks;
-    ListCursors: list_cursors(v1::ListCursorsRequest) -> v1::ListCursorsResponse, Looks;
-    DeleteCursor: delete_cursor(v1::DeleteCursorRequest) -> v1::DeleteCursorResponse, Changes;
-    SetFencingToken: set_fencing_token(v1::SetFencingTokenRequest) -> v1::SetFencingTokenResponse, Changes;
-    AllocateProducer: allocate_producer(v1::AllocateProducerRequest) -> v1::AllocateProducerResponse, Changes;
-    CreateTenant: create_tenant(v1::CreateTenantRequest) -> v1::TenantInfo, Changes;
-    ListTenants: list_tenants(v1::ListTenantsRequest) -> v1::ListTenantsResponse, Looks;
-    CreateRestorePoint: create_restore_point(v1::CreateRestorePointRequest) -> v1::RestorePoint, Changes;
-    ListRestorePoints: list_restore_points(v1::ListRestorePointsRequest) -> v1::ListRestorePointsResponse, Looks;
+    Append: append(v1::AppendRequest) -> v1::AppendAck, Mutation;
+    CreateStream: create_stream(v1::CreateStreamRequest) -> v1::StreamInfo, Mutation;
+    DescribeStream: describe_stream(v1::DescribeStreamRequest) -> v1::StreamInfo, ReadOnly, add_leader_header;
+    ListStreams: list_streams(v1::ListStreamsRequest) -> v1::ListStreamsResponse, ReadOnly;
+    ConfigureStream: configure_stream(v1::ConfigureStreamRequest) -> v1::StreamInfo, Mutation;
+    TrimStream: trim_stream(v1::TrimStreamRequest) -> v1::TrimStreamResponse, Mutation;
+    DeleteStream: delete_stream(v1::DeleteStreamRequest) -> v1::DeleteStreamResponse, Mutation;
+    CommitCursor: commit_cursor(v1::CommitCursorRequest) -> v1::CursorInfo, Mutation;
+    GetCursor: get_cursor(v1::GetCursorRequest) -> v1::CursorInfo, ReadOnly;
+    ListCursors: list_cursors(v1::ListCursorsRequest) -> v1::ListCursorsResponse, ReadOnly;
+    DeleteCursor: delete_cursor(v1::DeleteCursorRequest) -> v1::DeleteCursorResponse, Mutation;
+    SetFencingToken: set_fencing_token(v1::SetFencingTokenRequest) -> v1::SetFencingTokenResponse, Mutation;
+    AllocateProducer: allocate_producer(v1::AllocateProducerRequest) -> v1::AllocateProducerResponse, Mutation;
+    CreateTenant: create_tenant(v1::CreateTenantRequest) -> v1::TenantInfo, Mutation;
+    ListTenants: list_tenants(v1::ListTenantsRequest) -> v1::ListTenantsResponse, ReadOnly;
+    CreateRestorePoint: create_restore_point(v1::CreateRestorePointRequest) -> v1::RestorePoint, Mutation;
+    ListRestorePoints: list_restore_points(v1::ListRestorePointsRequest) -> v1::ListRestorePointsResponse, ReadOnly;
 }
 
 #[cfg(test)]
@@ -230,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_is_digits_and_a_unit() {
+    fn grpc_timeout_parses_digits_and_a_unit() {
         let of = |text: &str| {
             let mut metadata = MetadataMap::new();
             metadata.insert("grpc-timeout", text.parse().unwrap());

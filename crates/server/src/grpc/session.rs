@@ -14,16 +14,16 @@ use tonic::Status;
 use tracing::Instrument as _;
 
 use super::framing::Incoming;
-use super::{convert, refuse, wire_error};
+use super::{convert, error_status, wire_error};
 use crate::edge::Edge;
-use crate::listener::Room;
+use crate::listener::Reservation;
 
-type Answer = Pin<Box<dyn Future<Output = Result<Appended>> + Send>>;
+type PendingAck = Pin<Box<dyn Future<Output = Result<Appended>> + Send>>;
 
 /// An entry in the ordered queue of what the session has yet to send to its client.
-enum Owed {
+enum Pending {
     /// The pending result of the append with this client-chosen request number.
-    Answer(u64, Answer),
+    Response(u64, PendingAck),
     /// The end of the call, with the status of a client error or of the node's shutdown.
     End(Status),
 }
@@ -33,22 +33,24 @@ enum Owed {
 /// A task admits up to `listen.session_appends` requests ahead of their responses. At that limit, or while the node's byte budget or the
 /// tenant's rate is exhausted, the task stops reading, and HTTP/2 flow control applies backpressure to the client. Dropping the stream
 /// aborts the task, but the appends that it has admitted still run.
-pub(super) fn answers(
+pub(super) fn responses(
     edge: Arc<Edge>,
     guard: Guard,
     session: Session,
     requests: Incoming<v1::AppendSessionRequest>,
-    room: Room,
+    reservation: Reservation,
 ) -> impl Stream<Item = std::result::Result<v1::AppendSessionResponse, Status>> + Send {
-    let (owe, mut owed) = mpsc::channel(edge.config.listen.session_appends);
+    let (queue, mut pending) = mpsc::channel(edge.config.listen.session_appends);
     // Aborts its task when it is dropped.
     let mut admitting = JoinSet::new();
-    admitting.spawn(admit(Arc::clone(&edge), guard.clone(), session, requests, room, owe).in_current_span());
+    admitting.spawn(
+        admit(Arc::clone(&edge), guard.clone(), session, requests, reservation, queue).in_current_span(),
+    );
     async_stream::stream! {
-        while let Some(next) = owed.recv().await {
+        while let Some(next) = pending.recv().await {
             match next {
-                Owed::Answer(request, answer) => yield Ok(respond(&edge, request, answer.await.map_err(|error| guard.disclose(error)))),
-                Owed::End(status) => {
+                Pending::Response(request, result) => yield Ok(respond(&edge, request, result.await.map_err(|error| guard.disclose(error)))),
+                Pending::End(status) => {
                     yield Err(status);
                     break;
                 }
@@ -76,38 +78,38 @@ async fn admit(
     guard: Guard,
     mut session: Session,
     mut requests: Incoming<v1::AppendSessionRequest>,
-    room: Room,
-    owe: mpsc::Sender<Owed>,
+    reservation: Reservation,
+    queue: mpsc::Sender<Pending>,
 ) {
     loop {
         let message = tokio::select! {
             () = edge.stopping.cancelled() => {
                 let error = Error::new(Code::Unavailable, "the node is stopping: go on in a new session");
                 // Sending fails only if the client has disconnected.
-                let _ = owe.send(Owed::End(refuse(&edge, &guard, error))).await;
+                let _ = queue.send(Pending::End(error_status(&edge, &guard, error))).await;
                 return;
             }
             message = session.ready().then(|()| requests.next()) => message,
         };
-        let owed = match message {
+        let pending = match message {
             Ok(None) => return,
-            Err(status) => Owed::End(status),
+            Err(status) => Pending::End(status),
             Ok(Some(v1::AppendSessionRequest { request, append })) => {
-                let answer = start(&guard, &mut session, append).await;
+                let result = start(&guard, &mut session, append).await;
                 // Release the receive budget now, because the next request may not be read until the client has read responses.
-                room.release();
-                Owed::Answer(request, answer)
+                reservation.release();
+                Pending::Response(request, result)
             }
         };
-        let last = matches!(owed, Owed::End(_));
-        if owe.send(owed).await.is_err() || last {
+        let last = matches!(pending, Pending::End(_));
+        if queue.send(pending).await.is_err() || last {
             return;
         }
     }
 }
 
 /// Admits an append, which fixes its order in its stream. Returns a future that waits for the acknowledgement.
-async fn start(guard: &Guard, session: &mut Session, append: Option<v1::AppendRequest>) -> Answer {
+async fn start(guard: &Guard, session: &mut Session, append: Option<v1::AppendRequest>) -> PendingAck {
     let admitted = async {
         let append = append.ok_or_else(|| convert::invalid("a request of a session needs its append"))?;
         let append = convert::append(append, |stream| guard.encoder(stream))?;

@@ -7,7 +7,7 @@ use super::page::page;
 use super::*;
 
 #[test]
-fn an_error_travels_with_its_positions_and_its_codes_flags() {
+fn wire_error_carries_positions_and_retry_flags() {
     let mut error = Error::new(Code::OutOfRange, "below the trim point").with_first_readable(Offset::new(10));
     error.tail = Some(Offset::new(20));
     let status = status_of(&wire_error(&error));
@@ -42,7 +42,7 @@ fn pages_cover_a_list_once_and_in_order() {
 }
 
 #[test]
-fn a_request_with_a_bad_part_is_refused_with_its_rule() {
+fn invalid_append_field_is_rejected_with_its_rule() {
     let append = |change: fn(&mut v1::AppendRequest)| {
         let mut request = v1::AppendRequest {
             stream: "s".to_owned(),
@@ -68,7 +68,7 @@ fn a_request_with_a_bad_part_is_refused_with_its_rule() {
 }
 
 #[test]
-fn a_record_that_is_not_even_decoded_is_refused_with_its_size() {
+fn oversized_record_is_rejected_before_decoding() {
     let record = v1::Record { value: Some(vec![7; 5_000_000].into()), ..v1::Record::default() };
     let request = v1::AppendRequest {
         stream: "s".to_owned(),
@@ -80,7 +80,7 @@ fn a_record_that_is_not_even_decoded_is_refused_with_its_size() {
 }
 
 #[test]
-fn every_call_of_the_services_is_known_by_its_name_and_no_other() {
+fn known_calls_match_the_service_descriptors() {
     use prost::Message as _;
     let mut calls = Vec::new();
     let health = tonic_health::pb::FILE_DESCRIPTOR_SET;

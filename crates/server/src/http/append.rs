@@ -12,12 +12,12 @@ use duramen_types::{Acknowledgement, Choice as _, FencingToken, HybridTime, Offs
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::body::{Beside, Form};
-use super::choices::Ack;
-use super::error::{ErrorBody, Failure, Path, shown};
+use super::body::{BodyFormat, RawOptions};
+use super::enum_schemas::Ack;
+use super::error::{ErrorBody, HttpError, Path, quote_truncated};
 use super::json::{RecordIn, RecordsIn};
 use super::query::Query;
-use super::receive::{Limit, receive};
+use super::request_body::{BodyLimit, receive};
 use super::streams::stream_ref;
 use crate::edge::Edge;
 
@@ -111,21 +111,21 @@ pub(super) async fn append_records(
     Path((tenant, stream)): Path<(String, String)>,
     Query(query): Query<AppendQuery>,
     request: Request,
-) -> Result<Json<AppendedJson>, Failure> {
+) -> Result<Json<AppendedJson>, HttpError> {
     let stream = stream_ref(&tenant, &stream)?;
     guard.may_append(&stream)?;
     let (head, body) = request.into_parts();
-    let options = Options::of(&query, &head.headers)?;
-    let body = receive(&head, body, Limit::of_appends(&edge)).await?;
+    let options = AppendOptions::of(&query, &head.headers)?;
+    let body = receive(&head, body, BodyLimit::for_appends(&edge)).await?;
     let mut encoder = guard.encoder(stream.clone());
     let key = query.key.as_deref().or(text(&head.headers, KEY)?);
-    let beside = Beside {
+    let raw_options = RawOptions {
         key,
         timestamp: query.timestamp,
         key_field: query.key_field.as_deref(),
         timestamp_field: query.timestamp_field.as_deref(),
     };
-    let form = Form::of(&head.headers, query.raw, beside)?;
+    let form = BodyFormat::of(&head.headers, query.raw, raw_options)?;
     form.for_each_record(body, |record| Ok(encoder.push(record)?))?;
     let request = AppendRequest {
         stream,
@@ -141,42 +141,45 @@ pub(super) async fn append_records(
 }
 
 /// The append options that can be given in the query or in headers. The query takes precedence.
-struct Options {
+struct AppendOptions {
     acknowledgement: Option<Acknowledgement>,
     match_offset: Option<Offset>,
     fencing_token: Option<FencingToken>,
     producer: Option<Producer>,
 }
 
-fn text<'h>(headers: &'h HeaderMap, name: &str) -> Result<Option<&'h str>, Failure> {
+fn text<'h>(headers: &'h HeaderMap, name: &str) -> Result<Option<&'h str>, HttpError> {
     let Some(value) = headers.get(name) else { return Ok(None) };
     // Header values are bytes; names and tokens are UTF-8.
     std::str::from_utf8(value.as_bytes())
         .map(Some)
-        .map_err(|_| Failure::invalid(format!("the header {name} is not UTF-8")))
+        .map_err(|_| HttpError::invalid(format!("the header {name} is not UTF-8")))
 }
 
 /// Rejects an unknown `duramen-` header. Otherwise a misspelled condition or fencing token would be silently ignored.
-fn check_names(headers: &HeaderMap) -> Result<(), Failure> {
-    const TAKEN: [&str; 5] = [ACK, MATCH_OFFSET, FENCING_TOKEN, PRODUCER, KEY];
+fn check_header_names(headers: &HeaderMap) -> Result<(), HttpError> {
+    const APPEND_HEADERS: [&str; 5] = [ACK, MATCH_OFFSET, FENCING_TOKEN, PRODUCER, KEY];
     // The header that any request may have, and the response headers, which some clients echo.
-    const OTHERS: [&str; 3] = [SEEN_HEADER, TIME_HEADER, COMMITTED_HEADER];
+    const OTHER_HEADERS: [&str; 3] = [SEEN_HEADER, TIME_HEADER, COMMITTED_HEADER];
     let mut ours = headers.keys().map(HeaderName::as_str).filter(|name| name.starts_with("duramen-"));
-    match ours.find(|name| !TAKEN.contains(name) && !OTHERS.contains(name)) {
+    match ours.find(|name| !APPEND_HEADERS.contains(name) && !OTHER_HEADERS.contains(name)) {
         None => Ok(()),
         Some(name) => {
-            let taken = TAKEN.join(", ");
-            Err(Failure::invalid(format!("there is no header {}: an append takes {taken}", shown(name))))
+            let taken = APPEND_HEADERS.join(", ");
+            Err(HttpError::invalid(format!(
+                "there is no header {}: an append takes {taken}",
+                quote_truncated(name)
+            )))
         }
     }
 }
 
-impl Options {
-    fn of(query: &AppendQuery, headers: &HeaderMap) -> Result<Self, Failure> {
-        check_names(headers)?;
+impl AppendOptions {
+    fn of(query: &AppendQuery, headers: &HeaderMap) -> Result<Self, HttpError> {
+        check_header_names(headers)?;
         let acknowledgement = match (query.ack, text(headers, ACK)?) {
             (None, Some(name)) => Some(Acknowledgement::parse(name).ok_or_else(|| {
-                Failure::invalid(format!("{ACK} is {name:?}: write local, quorum or archived"))
+                HttpError::invalid(format!("{ACK} is {name:?}: write local, quorum or archived"))
             })?),
             (ack, _) => ack,
         };
@@ -184,7 +187,7 @@ impl Options {
             match (query.match_offset, text(headers, MATCH_OFFSET)?) {
                 (Some(offset), _) => Some(Offset::new(offset)),
                 (None, Some(offset)) => Some(offset.parse().map_err(|_| {
-                    Failure::invalid(format!("{MATCH_OFFSET} is {offset:?}: write an offset"))
+                    HttpError::invalid(format!("{MATCH_OFFSET} is {offset:?}: write an offset"))
                 })?),
                 (None, None) => None,
             };
@@ -199,7 +202,7 @@ impl Options {
     }
 }
 
-fn parse_producer(text: &str) -> Result<Producer, Failure> {
+fn parse_producer(text: &str) -> Result<Producer, HttpError> {
     let mut parts = text.split(':');
     let producer = (|| {
         let id: ProducerId = parts.next()?.parse().ok()?;
@@ -208,7 +211,7 @@ fn parse_producer(text: &str) -> Result<Producer, Failure> {
         parts.next().is_none().then_some(Producer { id, epoch, sequence })
     })();
     producer.ok_or_else(|| {
-        Failure::invalid(format!("the producer {text:?} is not id:epoch:sequence, like 17:0:42"))
+        HttpError::invalid(format!("the producer {text:?} is not id:epoch:sequence, like 17:0:42"))
     })
 }
 
@@ -226,14 +229,14 @@ mod tests {
     }
 
     #[test]
-    fn options_come_from_the_query_or_from_headers_and_the_query_wins() {
+    fn query_options_override_header_options() {
         let from_headers = headers(&[
             ("duramen-ack", "archived"),
             ("duramen-match-offset", "7"),
             ("duramen-fencing-token", "t"),
             ("duramen-producer", "1:2:3"),
         ]);
-        let options = Options::of(&AppendQuery::default(), &from_headers).ok().unwrap();
+        let options = AppendOptions::of(&AppendQuery::default(), &from_headers).ok().unwrap();
         assert_eq!(options.acknowledgement, Some(Acknowledgement::Archived));
         assert_eq!(options.match_offset, Some(Offset::new(7)));
         assert_eq!(options.fencing_token, Some(FencingToken::parse("t").unwrap()));
@@ -243,7 +246,7 @@ mod tests {
             match_offset: Some(9),
             ..AppendQuery::default()
         };
-        let options = Options::of(&query, &from_headers).ok().unwrap();
+        let options = AppendOptions::of(&query, &from_headers).ok().unwrap();
         assert_eq!(options.acknowledgement, Some(Acknowledgement::Quorum));
         assert_eq!(options.match_offset, Some(Offset::new(9)));
         for bad in [
@@ -252,7 +255,7 @@ mod tests {
             ("duramen-match-ofset", "1"),
             ("duramen-producer", "1:2"),
         ] {
-            assert!(Options::of(&AppendQuery::default(), &headers(&[bad])).is_err(), "{bad:?}");
+            assert!(AppendOptions::of(&AppendQuery::default(), &headers(&[bad])).is_err(), "{bad:?}");
         }
     }
 }

@@ -11,14 +11,14 @@ use duramen_types::batch::Record;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-use super::error::{Failure, shown};
+use super::error::{HttpError, quote_truncated};
 use super::json::{RecordIn, RecordsIn};
-use super::mistakes::{Example, explain};
+use super::json_errors::{Example, explain};
 use super::text;
 
 /// The media type of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum MediaType {
     Json,
     Lines,
     /// The content type that `curl -d` and many libraries send by default.
@@ -28,17 +28,17 @@ enum Kind {
 
 /// Describes how a body is split into records.
 #[derive(Debug)]
-pub(super) struct Form<'r> {
+pub(super) struct BodyFormat<'r> {
     headers: &'r HeaderMap,
-    kind: Kind,
+    kind: MediaType,
     /// Whether each line, or the whole document, is a record value verbatim.
     raw: bool,
-    beside: Beside<'r>,
+    raw_options: RawOptions<'r>,
 }
 
 /// The key and timestamp of raw records, or the fields that they come from.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Beside<'r> {
+pub(super) struct RawOptions<'r> {
     pub(super) key: Option<&'r str>,
     pub(super) timestamp: Option<i64>,
     /// The JSON fields of each line that hold its key and its timestamp.
@@ -46,74 +46,81 @@ pub(super) struct Beside<'r> {
     pub(super) timestamp_field: Option<&'r str>,
 }
 
-impl<'r> Form<'r> {
+impl<'r> BodyFormat<'r> {
     /// Determines the format from the content type. Fails if the key and timestamp options conflict with each other or with the format.
-    pub(super) fn of(headers: &'r HeaderMap, raw: bool, beside: Beside<'r>) -> Result<Self, Failure> {
+    pub(super) fn of(
+        headers: &'r HeaderMap,
+        raw: bool,
+        raw_options: RawOptions<'r>,
+    ) -> Result<Self, HttpError> {
         let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
         let kind = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
         let kind = match kind.as_str() {
-            "application/json" => Kind::Json,
+            "application/json" => MediaType::Json,
             "application/x-ndjson"
             | "application/ndjson"
             | "application/jsonl"
-            | "application/x-jsonlines" => Kind::Lines,
-            "application/x-www-form-urlencoded" => Kind::WebForm,
-            _ => Kind::Bytes,
+            | "application/x-jsonlines" => MediaType::Lines,
+            "application/x-www-form-urlencoded" => MediaType::WebForm,
+            _ => MediaType::Bytes,
         };
-        let Beside { key, timestamp, key_field, timestamp_field } = beside;
+        let RawOptions { key, timestamp, key_field, timestamp_field } = raw_options;
         let has_fields = key_field.is_some() || timestamp_field.is_some();
-        if has_fields && !(raw && kind == Kind::Lines) {
-            return Err(Failure::invalid(
+        if has_fields && !(raw && kind == MediaType::Lines) {
+            return Err(HttpError::invalid(
                 "key_field and timestamp_field are for lines of JSON: send them as application/x-ndjson, \
                  with raw=true",
             ));
         }
         if (key.is_some() && key_field.is_some()) || (timestamp.is_some() && timestamp_field.is_some()) {
-            return Err(Failure::invalid(
+            return Err(HttpError::invalid(
                 "a record has one key and one timestamp: write key or key_field, timestamp or \
                  timestamp_field",
             ));
         }
-        if !raw && matches!(kind, Kind::Json | Kind::Lines) && (key.is_some() || timestamp.is_some()) {
-            return Err(Failure::invalid(
+        if !raw
+            && matches!(kind, MediaType::Json | MediaType::Lines)
+            && (key.is_some() || timestamp.is_some())
+        {
+            return Err(HttpError::invalid(
                 "key and timestamp are for raw records: write them into the records themselves",
             ));
         }
-        Ok(Self { headers, kind, raw, beside })
+        Ok(Self { headers, kind, raw, raw_options })
     }
 
     /// Calls `take` with each record of the body, and stops at the first error. Fails if the body has no records.
     pub(super) fn for_each_record(
         &self,
         body: Bytes,
-        mut take: impl FnMut(Record) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        if self.kind == Kind::WebForm
+        mut take: impl FnMut(Record) -> Result<(), HttpError>,
+    ) -> Result<(), HttpError> {
+        if self.kind == MediaType::WebForm
             && !self.raw
-            && text::plain(body.clone(), self.headers).is_ok_and(|body| has_records(&body))
+            && text::to_utf8(body.clone(), self.headers).is_ok_and(|body| has_records(&body))
         {
-            return Err(Failure::invalid(
+            return Err(HttpError::invalid(
                 "the body is JSON with records, and its Content-Type says that it is a form, which would \
                  be one record: send it as application/json, as curl --json does (or with raw=true, to \
                  append it as it stands)",
             ));
         }
-        if matches!(self.kind, Kind::WebForm | Kind::Bytes) {
+        if matches!(self.kind, MediaType::WebForm | MediaType::Bytes) {
             return take(self.record(body));
         }
-        let body = text::plain(body, self.headers)?;
+        let body = text::to_utf8(body, self.headers)?;
         match self.kind {
             _ if !self.raw => self.parse(&body, take),
-            Kind::Lines => {
+            MediaType::Lines => {
                 // If lines are parsed as JSON, a whitespace-only line is skipped. Otherwise it is a value.
                 let is_blank = |line: &Bytes| match self.has_fields() {
                     true => line.trim_ascii().is_empty(),
                     false => line.is_empty(),
                 };
                 let filled = (1..).zip(lines(&body)).filter(|(_, line)| !is_blank(line));
-                some(filled, |(number, line)| {
+                for_each_nonempty(filled, |(number, line)| {
                     let record = self.record_of_line(line);
-                    take(record.map_err(|what| Failure::invalid(format!("line {number}: {what}")))?)
+                    take(record.map_err(|what| HttpError::invalid(format!("line {number}: {what}")))?)
                 })
             }
             _ => take(self.record(body)),
@@ -124,20 +131,20 @@ impl<'r> Form<'r> {
     fn parse(
         &self,
         body: &Bytes,
-        mut take: impl FnMut(Record) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        let refuse = |text: &[u8], what: String| {
-            text::not_utf8(text, self.headers).unwrap_or_else(|| Failure::invalid(what))
+        mut take: impl FnMut(Record) -> Result<(), HttpError>,
+    ) -> Result<(), HttpError> {
+        let reject = |text: &[u8], what: String| {
+            text::not_utf8(text, self.headers).unwrap_or_else(|| HttpError::invalid(what))
         };
-        if self.kind == Kind::Json {
+        if self.kind == MediaType::Json {
             return document(body, take)
-                .unwrap_or_else(|_| Err(refuse(body, explain::<Document>(body, None))));
+                .unwrap_or_else(|_| Err(reject(body, explain::<Document>(body, None))));
         }
         let filled = (1..).zip(lines(body)).filter(|(_, line)| !line.trim_ascii().is_empty());
-        some(filled, |(number, line)| {
+        for_each_nonempty(filled, |(number, line)| {
             let record: RecordIn = serde_json::from_slice(&line).map_err(|_| {
                 let what = explain::<RecordIn>(&line, Some(number));
-                refuse(
+                reject(
                     body,
                     format!(
                         "{what} (each line is a record of its own, or with raw=true a value as it stands)"
@@ -150,20 +157,20 @@ impl<'r> Form<'r> {
 
     fn record(&self, value: Bytes) -> Record {
         Record {
-            key: self.beside.key.map(|key| Bytes::copy_from_slice(key.as_bytes())),
+            key: self.raw_options.key.map(|key| Bytes::copy_from_slice(key.as_bytes())),
             value: Some(value),
             headers: Vec::new(),
-            timestamp: self.beside.timestamp.unwrap_or(NO_TIMESTAMP),
+            timestamp: self.raw_options.timestamp.unwrap_or(NO_TIMESTAMP),
         }
     }
 
     const fn has_fields(&self) -> bool {
-        self.beside.key_field.is_some() || self.beside.timestamp_field.is_some()
+        self.raw_options.key_field.is_some() || self.raw_options.timestamp_field.is_some()
     }
 
     /// Builds a record whose value is `line`, with the key and timestamp from the requested fields.
     fn record_of_line(&self, line: Bytes) -> Result<Record, String> {
-        let Beside { key_field, timestamp_field, .. } = self.beside;
+        let RawOptions { key_field, timestamp_field, .. } = self.raw_options;
         let mut record = self.record(line.clone());
         if self.has_fields() {
             let fields = Fields::parse(&line)?;
@@ -199,13 +206,13 @@ fn timestamp(name: &str, field: Option<Field<'_>>) -> Result<i64, String> {
             format!(
                 "its field {name:?} is {}: write milliseconds since 1970, or a time like \
                  2026-11-21T14:29:59Z",
-                shown(text)
+                quote_truncated(text)
             )
         }),
     }
 }
 
-fn no_records() -> Failure {
+fn no_records() -> HttpError {
     Error::new(Code::EmptyBatch, "the body holds no record: an append has at least one").into()
 }
 
@@ -215,10 +222,10 @@ fn lines(body: &Bytes) -> impl Iterator<Item = Bytes> {
 }
 
 /// Calls `take` with each item. Fails if there are no items.
-fn some<T>(
+fn for_each_nonempty<T>(
     each: impl Iterator<Item = T>,
-    mut take: impl FnMut(T) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    mut take: impl FnMut(T) -> Result<(), HttpError>,
+) -> Result<(), HttpError> {
     let mut is_empty = true;
     for one in each {
         is_empty = false;
@@ -230,17 +237,17 @@ fn some<T>(
 /// Calls `take` with each record of a [`RecordsIn`] document. The outer error is a JSON error.
 fn document(
     body: &[u8],
-    mut take: impl FnMut(Record) -> Result<(), Failure>,
-) -> serde_json::Result<Result<(), Failure>> {
-    let (mut count, mut refused) = (0, None);
+    mut take: impl FnMut(Record) -> Result<(), HttpError>,
+) -> serde_json::Result<Result<(), HttpError>> {
+    let (mut count, mut rejected) = (0, None);
     let each = |record: RecordIn| {
         count += 1;
         let taken = record.into_record(format_args!("record {count}")).and_then(&mut take);
-        taken.map_err(|failure| refused = Some(failure))
+        taken.map_err(|failure| rejected = Some(failure))
     };
     let mut deserializer = serde_json::Deserializer::from_slice(body);
-    let read = deserializer.deserialize_map(Members(each)).and_then(|()| deserializer.end());
-    match refused {
+    let read = deserializer.deserialize_map(DocumentVisitor(each)).and_then(|()| deserializer.end());
+    match rejected {
         Some(failure) => Ok(Err(failure)),
         None => read.map(|()| if count == 0 { Err(no_records()) } else { Ok(()) }),
     }
@@ -248,9 +255,9 @@ fn document(
 
 /// Whether a body is a JSON object with a `records` field. Parsing stops at that field's name.
 fn has_records(body: &[u8]) -> bool {
-    struct Looking<'f>(&'f mut bool);
+    struct RecordsProbe<'f>(&'f mut bool);
 
-    impl<'de> Visitor<'de> for Looking<'_> {
+    impl<'de> Visitor<'de> for RecordsProbe<'_> {
         type Value = ();
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -261,7 +268,7 @@ fn has_records(body: &[u8]) -> bool {
             while !*self.0
                 && let Some(member) = map.next_key::<String>()?
             {
-                *self.0 = member == RECORDS;
+                *self.0 = member == RECORDS_FIELD;
                 if !*self.0 {
                     map.next_value::<IgnoredAny>()?;
                 }
@@ -272,7 +279,7 @@ fn has_records(body: &[u8]) -> bool {
 
     let mut found = false;
     // Anything may follow the field name, so the parse result is irrelevant.
-    let _ = serde_json::Deserializer::from_slice(body).deserialize_map(Looking(&mut found));
+    let _ = serde_json::Deserializer::from_slice(body).deserialize_map(RecordsProbe(&mut found));
     found
 }
 
@@ -285,17 +292,17 @@ impl Example for Document {
 
 impl<'de> Deserialize<'de> for Document {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Members(|_| Ok(()))).map(|()| Self)
+        deserializer.deserialize_map(DocumentVisitor(|_| Ok(()))).map(|()| Self)
     }
 }
 
 /// The only field of an append's JSON document.
-const RECORDS: &str = "records";
+const RECORDS_FIELD: &str = "records";
 
 /// Visits an object with a `records` field, and calls the function with each record.
-struct Members<F>(F);
+struct DocumentVisitor<F>(F);
 
-impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> Visitor<'de> for Members<F> {
+impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> Visitor<'de> for DocumentVisitor<F> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -305,22 +312,22 @@ impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> Visitor<'de> for Members<F> {
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<(), A::Error> {
         let mut is_there = false;
         while let Some(field) = map.next_key::<String>()? {
-            if field != RECORDS {
-                return Err(A::Error::unknown_field(&field, &[RECORDS]));
+            if field != RECORDS_FIELD {
+                return Err(A::Error::unknown_field(&field, &[RECORDS_FIELD]));
             }
             if std::mem::replace(&mut is_there, true) {
-                return Err(A::Error::duplicate_field(RECORDS));
+                return Err(A::Error::duplicate_field(RECORDS_FIELD));
             }
-            map.next_value_seed(List(&mut self.0))?;
+            map.next_value_seed(RecordsVisitor(&mut self.0))?;
         }
-        if is_there { Ok(()) } else { Err(A::Error::missing_field(RECORDS)) }
+        if is_there { Ok(()) } else { Err(A::Error::missing_field(RECORDS_FIELD)) }
     }
 }
 
 /// Visits the list of records.
-struct List<'f, F>(&'f mut F);
+struct RecordsVisitor<'f, F>(&'f mut F);
 
-impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> DeserializeSeed<'de> for List<'_, F> {
+impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> DeserializeSeed<'de> for RecordsVisitor<'_, F> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -328,7 +335,7 @@ impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> DeserializeSeed<'de> for List<'_
     }
 }
 
-impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> Visitor<'de> for List<'_, F> {
+impl<'de, F: FnMut(RecordIn) -> Result<(), ()>> Visitor<'de> for RecordsVisitor<'_, F> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -353,7 +360,7 @@ mod tests {
     fn of(kind: &'static str, raw: bool, body: &'static str) -> Result<Vec<Record>, String> {
         let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(kind))]);
         let mut records = Vec::new();
-        Form::of(&headers, raw, Beside::default())
+        BodyFormat::of(&headers, raw, RawOptions::default())
             .and_then(|form| {
                 form.for_each_record(Bytes::from_static(body.as_bytes()), |record| {
                     records.push(record);
@@ -387,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn ndjson_is_a_record_or_with_raw_a_value_a_line() {
+    fn ndjson_line_is_a_record_or_a_raw_value() {
         let records =
             of("application/x-ndjson", false, "{\"value\":\"a\"}\r\n\n{\"value\":\"b\"}\n").unwrap();
         assert_eq!(values(&records), [b"a", b"b"]);
@@ -403,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_body_names_the_record_or_line_and_what_to_write() {
+    fn invalid_body_error_names_the_location_and_the_fix() {
         let (json, lines) = ("application/json", "application/x-ndjson");
         for (kind, body, parts) in [
             (
@@ -455,13 +462,14 @@ mod tests {
     }
 
     #[test]
-    fn a_raw_line_can_have_its_key_and_timestamp_among_its_members() {
+    fn raw_line_takes_key_and_timestamp_from_its_fields() {
         let headers =
             HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"))]);
         let read = |body: &'static str| {
-            let beside = Beside { key_field: Some("id"), timestamp_field: Some("t"), ..Beside::default() };
+            let raw_options =
+                RawOptions { key_field: Some("id"), timestamp_field: Some("t"), ..RawOptions::default() };
             let mut records = Vec::new();
-            let read = Form::of(&headers, true, beside)?.for_each_record(
+            let read = BodyFormat::of(&headers, true, raw_options)?.for_each_record(
                 Bytes::from_static(body.as_bytes()),
                 |record| {
                     records.push(record);
@@ -491,19 +499,19 @@ mod tests {
             let message = read(body).unwrap_err().error.message;
             assert!(message.contains(part), "{body}: {message}");
         }
-        let beside = Beside { key_field: Some("id"), ..Beside::default() };
-        assert!(Form::of(&headers, false, beside).is_err());
+        let raw_options = RawOptions { key_field: Some("id"), ..RawOptions::default() };
+        assert!(BodyFormat::of(&headers, false, raw_options).is_err());
     }
 
     #[test]
-    fn nothing_is_read_behind_a_record_that_is_refused() {
+    fn parsing_stops_at_the_first_rejected_record() {
         for (kind, body) in [
             ("application/json", "{\"records\":[{},{},{},nonsense"),
             ("application/x-ndjson", "{}\n{}\n{}\nnonsense"),
         ] {
             let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(kind))]);
             let mut left = 2;
-            let failure = Form::of(&headers, false, Beside::default())
+            let failure = BodyFormat::of(&headers, false, RawOptions::default())
                 .and_then(|form| {
                     form.for_each_record(Bytes::from_static(body.as_bytes()), |_| match left {
                         0 => Err(Error::new(Code::BatchTooLarge, "no more").into()),

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
 use flate2::{Decompress, FlushDecompress, Status};
 
-use super::error::{Failure, shown};
+use super::error::{HttpError, quote_truncated};
 
 /// The supported content codings, as the value of an `Accept-Encoding` header.
-pub(super) const TAKEN: &str = "gzip, deflate, zstd";
+pub(super) const SUPPORTED_CODINGS: &str = "gzip, deflate, zstd";
 /// The minimum output space that is reserved for each inflate step, in bytes.
-const STEP: usize = 64 << 10;
+const INFLATE_STEP_BYTES: usize = 64 << 10;
 /// The base-2 logarithm of the largest zstd window that a client may use: the 8 MiB of RFC 9659.
-const ZSTD_WINDOW: u32 = 23;
+const MAX_ZSTD_WINDOW_LOG: u32 = 23;
 
 /// The compression of a request body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,52 +26,52 @@ pub(super) enum Coding {
 
 /// Why a body could not be decompressed.
 #[derive(Debug)]
-pub(super) enum Unpacking {
+pub(super) enum DecompressError {
     TooLarge,
-    Damaged(Failure),
+    Corrupt(HttpError),
 }
 
 impl Coding {
     /// Returns the coding that the headers name. Fails if it is unsupported, or if they name more than one.
-    pub(super) fn of(headers: &HeaderMap) -> Result<Option<Self>, Failure> {
-        let on_the_way = named(headers, header::TRANSFER_ENCODING);
-        if on_the_way.split(',').any(|coding| !matches!(coding.trim(), "" | "identity" | "chunked")) {
-            return Err(Failure::invalid(format!(
+    pub(super) fn of(headers: &HeaderMap) -> Result<Option<Self>, HttpError> {
+        let transfer_codings = named(headers, header::TRANSFER_ENCODING);
+        if transfer_codings.split(',').any(|coding| !matches!(coding.trim(), "" | "identity" | "chunked")) {
+            return Err(HttpError::invalid(format!(
                 "the body's Transfer-Encoding is {}: send it as it is or in chunks, and name a coding in Content-Encoding",
-                shown(&on_the_way)
+                quote_truncated(&transfer_codings)
             )));
         }
         let named = named(headers, header::CONTENT_ENCODING);
         // Some clients put the charset here, which means no compression.
-        let is_packed = |coding: &&str| !matches!(*coding, "" | "identity" | "utf-8" | "utf8");
-        let mut codings = named.split(',').map(str::trim).filter(is_packed);
+        let is_compression = |coding: &&str| !matches!(*coding, "" | "identity" | "utf-8" | "utf8");
+        let mut codings = named.split(',').map(str::trim).filter(is_compression);
         match (codings.next(), codings.next()) {
             (None, _) => Ok(None),
             (Some("gzip" | "x-gzip"), None) => Ok(Some(Self::Gzip)),
             (Some("deflate"), None) => Ok(Some(Self::Deflate)),
             (Some("zstd"), None) => Ok(Some(Self::Zstd)),
-            _ => Err(Failure::invalid(format!(
-                "the body's Content-Encoding is {}, which is not unpacked here: send one of {TAKEN}, or the body as it is \
+            _ => Err(HttpError::invalid(format!(
+                "the body's Content-Encoding is {}, which is not unpacked here: send one of {SUPPORTED_CODINGS}, or the body as it is \
                  without this header",
-                shown(&named)
+                quote_truncated(&named)
             ))),
         }
     }
 
     /// Decompresses a whole body of at most `limit` decompressed bytes. Memory use is bounded by `limit` plus the decoder's window.
-    pub(super) fn unpack(self, packed: &[u8], limit: usize) -> Result<Bytes, Unpacking> {
-        let unpacked = match self {
-            Self::Gzip => read(MultiGzDecoder::new(packed), limit),
-            Self::Deflate => inflate(packed, limit),
-            Self::Zstd => zstd::stream::read::Decoder::with_buffer(packed).and_then(|mut decoder| {
-                decoder.window_log_max(ZSTD_WINDOW)?;
+    pub(super) fn decompress(self, compressed: &[u8], limit: usize) -> Result<Bytes, DecompressError> {
+        let decompressed = match self {
+            Self::Gzip => read(MultiGzDecoder::new(compressed), limit),
+            Self::Deflate => inflate(compressed, limit),
+            Self::Zstd => zstd::stream::read::Decoder::with_buffer(compressed).and_then(|mut decoder| {
+                decoder.window_log_max(MAX_ZSTD_WINDOW_LOG)?;
                 read(decoder, limit)
             }),
         };
-        match unpacked {
-            Ok(Some(unpacked)) => Ok(unpacked.into()),
-            Ok(None) => Err(Unpacking::TooLarge),
-            Err(error) => Err(Unpacking::Damaged(Failure::invalid(format!(
+        match decompressed {
+            Ok(Some(decompressed)) => Ok(decompressed.into()),
+            Ok(None) => Err(DecompressError::TooLarge),
+            Err(error) => Err(DecompressError::Corrupt(HttpError::invalid(format!(
                 "the body is not the {self:?} that its header Content-Encoding says, or is damaged ({error}): pack it anew, or \
                  leave the header out"
             )))),
@@ -89,41 +89,41 @@ fn named(headers: &HeaderMap, name: HeaderName) -> String {
 /// Reads a decoder to its end. Returns `None` if it yields more than `limit` bytes.
 fn read(decoder: impl Read, limit: usize) -> io::Result<Option<Vec<u8>>> {
     let most = u64::try_from(limit).unwrap_or(u64::MAX).saturating_add(1);
-    let mut unpacked = Vec::new();
-    decoder.take(most).read_to_end(&mut unpacked)?;
-    Ok((unpacked.len() <= limit).then_some(unpacked))
+    let mut decompressed = Vec::new();
+    decoder.take(most).read_to_end(&mut decompressed)?;
+    Ok((decompressed.len() <= limit).then_some(decompressed))
 }
 
 /// Like [`read`], for the `deflate` coding. flate2's readers are not used, because they accept a truncated body and ignore trailing bytes.
-fn inflate(packed: &[u8], limit: usize) -> io::Result<Option<Vec<u8>>> {
-    let mut inflater = Decompress::new(is_zlib(packed));
-    let mut unpacked = Vec::new();
+fn inflate(compressed: &[u8], limit: usize) -> io::Result<Option<Vec<u8>>> {
+    let mut inflater = Decompress::new(is_zlib(compressed));
+    let mut decompressed = Vec::new();
     loop {
-        let (before, had) = (inflater.total_in(), unpacked.len());
-        let rest = usize::try_from(before).ok().and_then(|at| packed.get(at..)).unwrap_or_default();
-        unpacked.reserve(STEP);
-        let status = inflater.decompress_vec(rest, &mut unpacked, FlushDecompress::None)?;
-        if unpacked.len() > limit {
+        let (before, had) = (inflater.total_in(), decompressed.len());
+        let rest = usize::try_from(before).ok().and_then(|at| compressed.get(at..)).unwrap_or_default();
+        decompressed.reserve(INFLATE_STEP_BYTES);
+        let status = inflater.decompress_vec(rest, &mut decompressed, FlushDecompress::None)?;
+        if decompressed.len() > limit {
             return Ok(None);
         }
         let taken = inflater.total_in();
         if status == Status::StreamEnd {
-            let is_all = usize::try_from(taken).is_ok_and(|taken| taken == packed.len());
+            let is_all = usize::try_from(taken).is_ok_and(|taken| taken == compressed.len());
             return if is_all {
-                Ok(Some(unpacked))
+                Ok(Some(decompressed))
             } else {
                 Err(io::Error::other("more bytes follow its end"))
             };
         }
-        if (taken, unpacked.len()) == (before, had) {
+        if (taken, decompressed.len()) == (before, had) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
 }
 
 /// Whether a body has the zlib header of RFC 1950. The `deflate` coding requires it, but some clients omit it.
-fn is_zlib(packed: &[u8]) -> bool {
-    matches!(packed, [first, second, ..] if first & 0x0f == 8 && u16::from_be_bytes([*first, *second]) % 31 == 0)
+fn is_zlib(compressed: &[u8]) -> bool {
+    matches!(compressed, [first, second, ..] if first & 0x0f == 8 && u16::from_be_bytes([*first, *second]) % 31 == 0)
 }
 
 #[cfg(test)]
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_coding_is_known_or_refused_by_name() {
+    fn unsupported_coding_is_rejected_by_name() {
         for (values, coding) in [
             (&[][..], None),
             (&["identity"], None),
@@ -162,7 +162,7 @@ mod tests {
         {
             let message = of(values).unwrap_err();
             assert!(message.contains("Content-Encoding") && message.contains(part), "{message}");
-            assert!(message.contains(TAKEN), "{message}");
+            assert!(message.contains(SUPPORTED_CODINGS), "{message}");
         }
         for (coding, is_taken) in [("chunked", true), ("gzip, chunked", false)] {
             let headers =
@@ -171,7 +171,7 @@ mod tests {
         }
     }
 
-    fn packed(text: &[u8]) -> Vec<(Coding, Vec<u8>)> {
+    fn compressed(text: &[u8]) -> Vec<(Coding, Vec<u8>)> {
         let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
         let mut zlib = ZlibEncoder::new(Vec::new(), Compression::default());
         let mut deflate = DeflateEncoder::new(Vec::new(), Compression::default());
@@ -187,33 +187,40 @@ mod tests {
     }
 
     #[test]
-    fn what_is_packed_comes_out_up_to_the_limit() {
+    fn body_decompresses_up_to_the_limit() {
         let text = b"a line\n".repeat(1000);
-        for (coding, packed) in packed(&text) {
-            assert_eq!(coding.unpack(&packed, text.len()).unwrap(), text, "{coding:?}");
-            assert!(matches!(coding.unpack(&packed, text.len() - 1), Err(Unpacking::TooLarge)), "{coding:?}");
+        for (coding, compressed) in compressed(&text) {
+            assert_eq!(coding.decompress(&compressed, text.len()).unwrap(), text, "{coding:?}");
+            assert!(
+                matches!(coding.decompress(&compressed, text.len() - 1), Err(DecompressError::TooLarge)),
+                "{coding:?}"
+            );
         }
     }
 
     #[test]
-    fn what_is_cut_short_or_goes_on_behind_its_end_is_refused() {
+    fn truncated_body_or_trailing_bytes_are_rejected() {
         let text = b"a line\n".repeat(1000);
-        for (coding, packed) in packed(&text) {
-            let cut = &packed[..packed.len() - 1];
-            let longer = [&packed[..], b"rest"].concat();
+        for (coding, compressed) in compressed(&text) {
+            let cut = &compressed[..compressed.len() - 1];
+            let longer = [&compressed[..], b"rest"].concat();
             for bytes in [cut, &longer, b"a line"] {
-                let refused = coding.unpack(bytes, 10_000);
-                assert!(matches!(refused, Err(Unpacking::Damaged(_))), "{coding:?}: {refused:?}");
+                let rejected = coding.decompress(bytes, 10_000);
+                assert!(matches!(rejected, Err(DecompressError::Corrupt(_))), "{coding:?}: {rejected:?}");
             }
         }
     }
 
     /// Running `cat` on several compressed files produces such a body.
     #[test]
-    fn members_and_frames_in_a_row_are_one_body() {
-        for (coding, packed) in packed(b"one\n") {
+    fn concatenated_gzip_members_and_zstd_frames_are_one_body() {
+        for (coding, compressed) in compressed(b"one\n") {
             if coding != Coding::Deflate {
-                assert_eq!(coding.unpack(&packed.repeat(2), 100).unwrap(), b"one\none\n"[..], "{coding:?}");
+                assert_eq!(
+                    coding.decompress(&compressed.repeat(2), 100).unwrap(),
+                    b"one\none\n"[..],
+                    "{coding:?}"
+                );
             }
         }
     }

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Committed;
-use super::error::{ErrorBody, Failure, JsonBody, Path};
-use super::mistakes::{Example, example};
+use super::error::{ErrorBody, HttpError, JsonBody, Path};
+use super::json_errors::{Example, example};
 use super::query::Query;
 use super::streams::{WhenQuery, stream_ref};
 use crate::edge::Edge;
@@ -76,7 +76,7 @@ pub(super) async fn list_cursors(
     Extension(guard): Extension<Guard>,
     Path((tenant, stream)): Path<(String, String)>,
     Query(when): Query<WhenQuery>,
-) -> Result<Json<CursorsJson>, Failure> {
+) -> Result<Json<CursorsJson>, HttpError> {
     let stream = stream_ref(&tenant, &stream)?;
     let cursors = guard.cursors(&stream, "", usize::MAX, when.time(&edge)?).await?;
     Ok(Json(CursorsJson { cursors: cursors.into_iter().map(Into::into).collect() }))
@@ -97,7 +97,7 @@ pub(super) async fn get_cursor(
     Extension(guard): Extension<Guard>,
     Path((tenant, stream, cursor)): Path<(String, String, String)>,
     Query(when): Query<WhenQuery>,
-) -> Result<Json<CursorJson>, Failure> {
+) -> Result<Json<CursorJson>, HttpError> {
     let (stream, cursor) = (stream_ref(&tenant, &stream)?, CursorName::parse(&cursor)?);
     let info = guard.cursor(&stream, &cursor, when.time(&edge)?).await?;
     Ok(Json(info.into()))
@@ -118,7 +118,7 @@ pub(super) async fn commit_cursor(
     Extension(guard): Extension<Guard>,
     Path((tenant, stream, cursor)): Path<(String, String, String)>,
     JsonBody(position): JsonBody<PositionJson>,
-) -> Result<Json<CursorJson>, Failure> {
+) -> Result<Json<CursorJson>, HttpError> {
     let (stream, cursor) = (stream_ref(&tenant, &stream)?, CursorName::parse(&cursor)?);
     Ok(Json(guard.commit_cursor(&stream, &cursor, Offset::new(position.offset)).await?.into()))
 }
@@ -136,7 +136,7 @@ pub(super) async fn commit_cursor(
 pub(super) async fn delete_cursor(
     Extension(guard): Extension<Guard>,
     Path((tenant, stream, cursor)): Path<(String, String, String)>,
-) -> Result<Committed, Failure> {
+) -> Result<Committed, HttpError> {
     let (stream, cursor) = (stream_ref(&tenant, &stream)?, CursorName::parse(&cursor)?);
     Ok(Committed(guard.delete_cursor(&stream, &cursor).await?))
 }

@@ -11,15 +11,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use utoipa::ToSchema;
 
-use super::mistakes::{Example, explain};
-use super::receive::{Limit, receive};
+use super::json_errors::{Example, explain};
+use super::request_body::{BodyLimit, receive};
 use super::text;
 use crate::edge::{Edge, retry_after};
-use crate::listener::Cut;
+use crate::listener::BodyError;
 
 /// The error of a failed request, which converts into its response.
 #[derive(Debug, Clone)]
-pub(crate) struct Failure {
+pub(crate) struct HttpError {
     pub(crate) error: Error,
     /// Overrides the status that the error's code maps to.
     status: Option<StatusCode>,
@@ -27,7 +27,7 @@ pub(crate) struct Failure {
 
 /// A response extension that lets the middleware count and log the error.
 #[derive(Debug, Clone)]
-pub(super) struct Failed(pub(super) Error);
+pub(super) struct ErrorExtension(pub(super) Error);
 
 /// An error as JSON.
 #[derive(Debug, Serialize, ToSchema)]
@@ -136,21 +136,23 @@ pub(crate) const fn status_of(code: Code) -> StatusCode {
     }
 }
 
-impl Failure {
+impl HttpError {
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Error::new(Code::InvalidArgument, message).into()
     }
 
-    pub(super) fn body_too_large(limit: Limit) -> Self {
-        let Limit { bytes, of } = limit;
+    pub(super) fn body_too_large(limit: BodyLimit) -> Self {
+        let BodyLimit { bytes, of } = limit;
         Error::new(Code::BatchTooLarge, format!("the body is larger than the {bytes} bytes that {of}")).into()
     }
 
     /// The error for a body that could not be received completely.
     pub(super) fn body_ended(error: &(dyn std::error::Error + 'static)) -> Self {
-        match Cut::of(error) {
-            Some(cut @ Cut::TooSlow) => Self::from(Error::from(cut)).with_status(StatusCode::REQUEST_TIMEOUT),
-            Some(cut @ Cut::NoRoom) => Error::from(cut).into(),
+        match BodyError::of(error) {
+            Some(cause @ BodyError::TooSlow) => {
+                Self::from(Error::from(cause)).with_status(StatusCode::REQUEST_TIMEOUT)
+            }
+            Some(cause @ BodyError::OverBudget) => Error::from(cause).into(),
             None => Self::invalid(format!("the body could not be read: {error}")),
         }
     }
@@ -162,19 +164,19 @@ impl Failure {
     }
 }
 
-impl From<Error> for Failure {
+impl From<Error> for HttpError {
     fn from(error: Error) -> Self {
         Self { error, status: None }
     }
 }
 
-impl From<duramen_types::NameError> for Failure {
+impl From<duramen_types::NameError> for HttpError {
     fn from(error: duramen_types::NameError) -> Self {
         Self::invalid(error.to_string())
     }
 }
 
-impl IntoResponse for Failure {
+impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         let status = self.status.unwrap_or(status_of(self.error.code));
         let mut response = (status, axum::Json(ErrorBody::of(&self.error))).into_response();
@@ -189,12 +191,12 @@ impl IntoResponse for Failure {
         } else if status == StatusCode::UNAUTHORIZED {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
-        response.extensions_mut().insert(Failed(self.error));
+        response.extensions_mut().insert(ErrorExtension(self.error));
         response
     }
 }
 
-impl From<PathRejection> for Failure {
+impl From<PathRejection> for HttpError {
     fn from(_: PathRejection) -> Self {
         Self::invalid(
             "the path has a name that is not UTF-8: write it in UTF-8 and escape that, as in caf%C3%A9",
@@ -204,7 +206,7 @@ impl From<PathRejection> for Failure {
 
 /// Extracts path parameters, and fails in the standard error format.
 #[derive(Debug, FromRequestParts)]
-#[from_request(via(axum::extract::Path), rejection(Failure))]
+#[from_request(via(axum::extract::Path), rejection(HttpError))]
 pub(super) struct Path<T>(pub(super) T);
 
 /// Extracts a JSON body, regardless of the content type. An empty body is treated as `null`.
@@ -212,32 +214,32 @@ pub(super) struct Path<T>(pub(super) T);
 pub(crate) struct JsonBody<T>(pub(crate) T);
 
 impl<T: DeserializeOwned + Example> FromRequest<Arc<Edge>> for JsonBody<T> {
-    type Rejection = Failure;
+    type Rejection = HttpError;
 
-    async fn from_request(request: Request, _: &Arc<Edge>) -> Result<Self, Failure> {
+    async fn from_request(request: Request, _: &Arc<Edge>) -> Result<Self, HttpError> {
         let (head, body) = request.into_parts();
-        let body = text::plain(receive(&head, body, Limit::SMALL).await?, &head.headers)?;
+        let body = text::to_utf8(receive(&head, body, BodyLimit::SMALL).await?, &head.headers)?;
         if body.trim_ascii().is_empty() {
             return serde_json::from_slice(b"null").map(Self).map_err(|_| {
-                Failure::invalid(format!("the request has no body: send JSON like {}", T::EXAMPLE))
+                HttpError::invalid(format!("the request has no body: send JSON like {}", T::EXAMPLE))
             });
         }
         // Serde would otherwise accept a list and assign its elements to the struct's fields in order.
         if body.trim_ascii_start().starts_with(b"[") {
             let what = format!("the body is a list: write an object, as in {}", T::EXAMPLE);
-            return Err(Failure::invalid(what));
+            return Err(HttpError::invalid(what));
         }
         serde_json::from_slice(&body).map(Self).map_err(|_| {
-            let wrong = || Failure::invalid(explain::<T>(&body, None));
+            let wrong = || HttpError::invalid(explain::<T>(&body, None));
             text::not_utf8(&body, &head.headers).unwrap_or_else(wrong)
         })
     }
 }
 
 /// Quotes client-supplied text for an error message, and truncates it if it is long.
-pub(super) fn shown(text: &str) -> String {
-    const MOST: usize = 80;
-    match text.char_indices().nth(MOST) {
+pub(super) fn quote_truncated(text: &str) -> String {
+    const MAX_CHARS: usize = 80;
+    match text.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{:?}…", text.get(..end).unwrap_or_default()),
         None => format!("{text:?}"),
     }

@@ -14,8 +14,8 @@ use serde::de::{Error as _, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visito
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
-use super::error::Failure;
-use super::mistakes::{Example, example};
+use super::error::HttpError;
+use super::json_errors::{Example, example};
 
 /// Bytes: a string for UTF-8 text, or an object with their Base64 form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
@@ -124,11 +124,11 @@ struct HeadersIn(Vec<HeaderJson>);
 
 /// The maximum number of headers in one record, which is how many minimal headers fit in 1 MiB. A parsed header takes many times its
 /// encoded size.
-const MOST_HEADERS: usize = 1 << 19;
+const MAX_HEADERS: usize = 1 << 19;
 
 fn add<E: serde::de::Error>(headers: &mut Vec<HeaderJson>, header: HeaderJson) -> Result<(), E> {
-    if headers.len() == MOST_HEADERS {
-        return Err(E::custom(format_args!("a record has more than {MOST_HEADERS} headers")));
+    if headers.len() == MAX_HEADERS {
+        return Err(E::custom(format_args!("a record has more than {MAX_HEADERS} headers")));
     }
     headers.push(header);
     Ok(())
@@ -201,7 +201,7 @@ impl<'de> Deserialize<'de> for Millis {
             }
 
             fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Millis, E> {
-                let time = instant(text).map_err(|_| E::invalid_value(Unexpected::Str(text), &self))?;
+                let time = parse_rfc3339(text).map_err(|_| E::invalid_value(Unexpected::Str(text), &self))?;
                 Ok(Millis(time.as_millisecond()))
             }
         }
@@ -210,26 +210,27 @@ impl<'de> Deserialize<'de> for Millis {
 }
 
 /// Parses an RFC 3339 timestamp.
-pub(super) fn instant(text: &str) -> Result<jiff::Timestamp, String> {
+pub(super) fn parse_rfc3339(text: &str) -> Result<jiff::Timestamp, String> {
     text.parse()
-        .or_else(|error| unescaped(text).ok_or(error)?.parse())
+        .or_else(|error| restore_plus_sign(text).ok_or(error)?.parse())
         .map_err(|_| format!("{text:?} is not a time like 2026-11-21T14:29:59Z"))
 }
 
 /// Parses a point in time in any supported form, including the microseconds that responses contain. Relative times count from `now`.
-pub(super) fn hybrid(name: &str, text: &str, now: HybridTime) -> Result<HybridTime, Failure> {
-    let found = when::parse(text, now).or_else(|error| when::parse(&unescaped(text).ok_or(error)?, now));
-    found.map_err(|error| Failure::invalid(format!("{name}: {error}")))
+pub(super) fn parse_point_in_time(name: &str, text: &str, now: HybridTime) -> Result<HybridTime, HttpError> {
+    let found =
+        when::parse(text, now).or_else(|error| when::parse(&restore_plus_sign(text).ok_or(error)?, now));
+    found.map_err(|error| HttpError::invalid(format!("{name}: {error}")))
 }
 
 /// Parses a time relative to `now`, such as `-15m` or `now` itself.
-pub(super) fn relative(text: &str, now: HybridTime) -> Option<jiff::Timestamp> {
+pub(super) fn parse_relative(text: &str, now: HybridTime) -> Option<jiff::Timestamp> {
     let time = when::parse(text, now).ok()?;
     jiff::Timestamp::from_microsecond(i64::try_from(time.as_micros()).ok()?).ok()
 }
 
 /// Restores the plus sign of a UTC offset such as +02:00, which becomes a space if it is not escaped in a query.
-fn unescaped(text: &str) -> Option<String> {
+fn restore_plus_sign(text: &str) -> Option<String> {
     text.rsplit_once(' ').map(|(time, zone)| format!("{time}+{zone}"))
 }
 
@@ -259,11 +260,11 @@ impl Example for RecordIn {
 
 impl RecordIn {
     /// Converts to a record. `place` is its position in the body, for error messages.
-    pub(super) fn into_record(self, place: fmt::Arguments<'_>) -> Result<Record, Failure> {
+    pub(super) fn into_record(self, place: fmt::Arguments<'_>) -> Result<Record, HttpError> {
         let bytes = |what: &str, blob: Option<Blob>| {
             blob.map(Blob::into_bytes)
                 .transpose()
-                .map_err(|error| Failure::invalid(format!("{place}: its {what} {error}")))
+                .map_err(|error| HttpError::invalid(format!("{place}: its {what} {error}")))
         };
         let mut headers = Vec::with_capacity(self.headers.0.len());
         for HeaderJson { name, value } in self.headers.0 {

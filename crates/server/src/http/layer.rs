@@ -15,11 +15,11 @@ use duramen_telemetry::continue_trace;
 use duramen_types::HybridTime;
 use tracing::{Instrument as _, field};
 
-use super::error::{Failed, Failure};
+use super::error::{ErrorExtension, HttpError};
 use crate::edge::Edge;
 
 /// The header in which a browser says how the requesting page is related to this origin.
-const SITE: &str = "sec-fetch-site";
+const FETCH_SITE_HEADER: &str = "sec-fetch-site";
 
 /// Runs a request and adds `duramen-time` to the response.
 pub(crate) async fn observe(
@@ -46,20 +46,20 @@ pub(crate) async fn observe(
         }
     }
     let mut response = async {
-        let admitted = match of_this_site(&request).and_then(|()| seen(&request)) {
-            Ok(seen) => edge.observe_time(seen).await.map_err(Failure::from),
+        let admitted = match reject_cross_site(&request).and_then(|()| seen(&request)) {
+            Ok(seen) => edge.observe_time(seen).await.map_err(HttpError::from),
             Err(failure) => Err(failure),
         };
         let response = match admitted {
             Ok(()) => next.run(request).await,
             Err(failure) => failure.into_response(),
         };
-        if let Some(Failed(error)) = response.extensions().get() {
+        if let Some(ErrorExtension(error)) = response.extensions().get() {
             edge.metrics.failed(error);
             let code = error.code;
             if response.status().is_server_error() {
                 tracing::warn!(code = code.as_str(), status = response.status().as_u16(), "a request failed");
-                return Failure::from(guard.disclose(error.clone()))
+                return HttpError::from(guard.disclose(error.clone()))
                     .with_status(response.status())
                     .into_response();
             } else {
@@ -82,9 +82,9 @@ pub(crate) async fn observe(
 /// node without tokens has no other way to recognise them.
 ///
 /// Safe methods are allowed. They may come from a link, and the browser hides their responses from a cross-site page.
-fn of_this_site(request: &Request) -> Result<(), Failure> {
+fn reject_cross_site(request: &Request) -> Result<(), HttpError> {
     let header = |name| request.headers().get(name).map(HeaderValue::as_bytes);
-    let is_ours = match (header(SITE), header(header::ORIGIN.as_str())) {
+    let is_ours = match (header(FETCH_SITE_HEADER), header(header::ORIGIN.as_str())) {
         _ if request.method().is_safe() => true,
         // Trust the browser's own comparison, which also works behind a proxy. Browsers send this header only over TLS or to a loopback
         // name, which can't be rebound.
@@ -93,8 +93,9 @@ fn of_this_site(request: &Request) -> Result<(), Failure> {
             let host = header(header::HOST.as_str())
                 .or(request.uri().authority().map(|host| host.as_str().as_bytes()));
             let origin = origin.split(|byte| *byte == b'/').nth(2);
-            host.zip(origin)
-                .is_some_and(|(host, origin)| host.eq_ignore_ascii_case(origin) && leads_here_only(host))
+            host.zip(origin).is_some_and(|(host, origin)| {
+                host.eq_ignore_ascii_case(origin) && is_safe_from_rebinding(host)
+            })
         }
         // Clients other than browsers send neither header.
         (None, None) => true,
@@ -105,22 +106,22 @@ fn of_this_site(request: &Request) -> Result<(), Failure> {
     let what = "a browser sent this request for a page of another site, or of a name that may be made to lead here, which may not \
                 change anything: send it from a program, or through a proxy that decides who may ask and then strips the \
                 headers Origin and Sec-Fetch-Site";
-    Err(Failure::invalid(what).with_status(StatusCode::FORBIDDEN))
+    Err(HttpError::invalid(what).with_status(StatusCode::FORBIDDEN))
 }
 
 /// Whether a host is an IP address or `localhost`. Any other name may belong to an attacker, who can point it first at their own page and
 /// then at this node (DNS rebinding).
-fn leads_here_only(host: &[u8]) -> bool {
+fn is_safe_from_rebinding(host: &[u8]) -> bool {
     Authority::try_from(host).is_ok_and(|authority| {
         let host = authority.host();
         host.eq_ignore_ascii_case("localhost") || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
     })
 }
 
-fn seen(request: &Request) -> Result<HybridTime, Failure> {
+fn seen(request: &Request) -> Result<HybridTime, HttpError> {
     let Some(value) = request.headers().get(SEEN_HEADER) else { return Ok(HybridTime::ZERO) };
     let micros = value.to_str().ok().and_then(|text| text.parse().ok()).ok_or_else(|| {
-        Failure::invalid(format!("{SEEN_HEADER} is not a hybrid time: send back what {TIME_HEADER} gave"))
+        HttpError::invalid(format!("{SEEN_HEADER} is not a hybrid time: send back what {TIME_HEADER} gave"))
     })?;
     Ok(HybridTime::from_micros(micros))
 }

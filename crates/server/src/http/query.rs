@@ -11,21 +11,23 @@ use serde::de::{DeserializeOwned, Deserializer, IntoDeserializer, Visitor};
 use serde::forward_to_deserialize_any;
 use url::form_urlencoded;
 
-use super::error::{Failure, shown};
+use super::error::{HttpError, quote_truncated};
 
 /// Extracts query parameters, and fails in the standard error format.
 #[derive(Debug)]
 pub(super) struct Query<T>(pub(super) T);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
-    type Rejection = Failure;
+    type Rejection = HttpError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Failure> {
-        parse(parts.uri.query().unwrap_or_default()).map(Self).map_err(|Wrong(what)| Failure::invalid(what))
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, HttpError> {
+        parse(parts.uri.query().unwrap_or_default())
+            .map(Self)
+            .map_err(|QueryError(what)| HttpError::invalid(what))
     }
 }
 
-fn parse<T: DeserializeOwned>(query: &str) -> Result<T, Wrong> {
+fn parse<T: DeserializeOwned>(query: &str) -> Result<T, QueryError> {
     let each = form_urlencoded::parse(query.as_bytes());
     let each = each.map(|(name, text)| (name.clone().into_owned(), Parameter { name, text }));
     T::deserialize(MapDeserializer::new(each))
@@ -33,17 +35,17 @@ fn parse<T: DeserializeOwned>(query: &str) -> Result<T, Wrong> {
 
 /// The error message for an invalid query.
 #[derive(Debug, PartialEq, Eq)]
-struct Wrong(String);
+struct QueryError(String);
 
-impl fmt::Display for Wrong {
+impl fmt::Display for QueryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Wrong {}
+impl std::error::Error for QueryError {}
 
-impl serde::de::Error for Wrong {
+impl serde::de::Error for QueryError {
     fn custom<T: fmt::Display>(what: T) -> Self {
         Self(what.to_string())
     }
@@ -68,17 +70,17 @@ struct Parameter<'q> {
 }
 
 impl Parameter<'_> {
-    fn wrong(&self, what: impl fmt::Display) -> Wrong {
-        Wrong(format!("{} is {}: {what}", self.name, shown(&self.text)))
+    fn invalid(&self, what: impl fmt::Display) -> QueryError {
+        QueryError(format!("{} is {}: {what}", self.name, quote_truncated(&self.text)))
     }
 
-    fn number<T: std::str::FromStr>(&self) -> Result<T, Wrong> {
+    fn number<T: std::str::FromStr>(&self) -> Result<T, QueryError> {
         let what = "write a whole number in digits, like";
-        self.text.trim().parse().map_err(|_| self.wrong(format_args!("{what} {}=10", self.name)))
+        self.text.trim().parse().map_err(|_| self.invalid(format_args!("{what} {}=10", self.name)))
     }
 }
 
-impl IntoDeserializer<'_, Wrong> for Parameter<'_> {
+impl IntoDeserializer<'_, QueryError> for Parameter<'_> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -87,30 +89,30 @@ impl IntoDeserializer<'_, Wrong> for Parameter<'_> {
 }
 
 impl<'de> Deserializer<'de> for Parameter<'_> {
-    type Error = Wrong;
+    type Error = QueryError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, QueryError> {
         visitor.visit_string(self.text.into_owned())
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, QueryError> {
         visitor.visit_some(self)
     }
 
     /// Accepts the spellings that people and common client libraries use. A parameter without a value is true.
-    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, QueryError> {
         match self.text.to_ascii_lowercase().as_str() {
             "true" | "1" | "" => visitor.visit_bool(true),
             "false" | "0" => visitor.visit_bool(false),
-            _ => Err(self.wrong(format_args!("write {0}=true, or {0}=false", self.name))),
+            _ => Err(self.invalid(format_args!("write {0}=true, or {0}=false", self.name))),
         }
     }
 
-    fn deserialize_u64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
+    fn deserialize_u64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, QueryError> {
         visitor.visit_u64(self.number()?)
     }
 
-    fn deserialize_i64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
+    fn deserialize_i64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, QueryError> {
         visitor.visit_i64(self.number()?)
     }
 
@@ -119,9 +121,9 @@ impl<'de> Deserializer<'de> for Parameter<'_> {
         _: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Wrong> {
-        let word: StringDeserializer<Wrong> = self.text.clone().into_owned().into_deserializer();
-        visitor.visit_enum(word).map_err(|what| self.wrong(what))
+    ) -> Result<V::Value, QueryError> {
+        let word: StringDeserializer<QueryError> = self.text.clone().into_owned().into_deserializer();
+        visitor.visit_enum(word).map_err(|what| self.invalid(what))
     }
 
     forward_to_deserialize_any! {
@@ -146,7 +148,7 @@ mod tests {
 
     #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
     #[serde(default)]
-    struct Asked {
+    struct TestQuery {
         text: Option<String>,
         limit: Option<u64>,
         at: Option<i64>,
@@ -155,8 +157,8 @@ mod tests {
     }
 
     #[test]
-    fn parameters_are_read_as_people_and_libraries_write_them() {
-        let all = Asked {
+    fn parameters_parse_in_common_spellings() {
+        let all = TestQuery {
             text: Some("a b+c é".to_owned()),
             limit: Some(7),
             at: Some(-7),
@@ -164,7 +166,7 @@ mod tests {
             follow: true,
         };
         assert_eq!(parse("text=a+b%2Bc%20%C3%A9&limit=7&at=-7&size=large&follow=true"), Ok(all));
-        assert_eq!(parse(""), Ok(Asked::default()));
+        assert_eq!(parse(""), Ok(TestQuery::default()));
         for (query, follow) in [
             ("follow", true),
             ("follow=", true),
@@ -172,13 +174,13 @@ mod tests {
             ("follow=True", true),
             ("follow=0", false),
         ] {
-            assert_eq!(parse(query), Ok(Asked { follow, ..Asked::default() }), "{query}");
+            assert_eq!(parse(query), Ok(TestQuery { follow, ..TestQuery::default() }), "{query}");
         }
     }
 
     #[test]
-    fn what_is_not_understood_is_named_with_what_to_write() {
-        for (query, said) in [
+    fn invalid_parameter_error_names_it_and_the_fix() {
+        for (query, message) in [
             ("limit=ten", "limit is \"ten\": write a whole number in digits, like limit=10"),
             ("limit=-1", "limit is \"-1\": write a whole number in digits, like limit=10"),
             ("limit=", "limit is \"\": write a whole number in digits, like limit=10"),
@@ -186,7 +188,7 @@ mod tests {
             ("follow=yes", "follow is \"yes\": write follow=true, or follow=false"),
             ("limit=1&limit=2", "the query has limit twice: write it once"),
         ] {
-            assert_eq!(parse::<Asked>(query), Err(Wrong(said.to_owned())), "{query}");
+            assert_eq!(parse::<TestQuery>(query), Err(QueryError(message.to_owned())), "{query}");
         }
     }
 }

@@ -21,24 +21,24 @@ use futures::{Stream, StreamExt as _};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::error::{ErrorBody, Failure, Path, shown};
-use super::json::{Encoding, RecordOut, instant, relative};
+use super::error::{ErrorBody, HttpError, Path, quote_truncated};
+use super::json::{Encoding, RecordOut, parse_relative, parse_rfc3339};
 use super::query::Query;
-use super::streams::{past, stream_ref};
-use crate::edge::{Edge, Pieces};
+use super::streams::{parse_as_of, stream_ref};
+use crate::edge::{Edge, RecordChunks};
 
 /// The number of records in a page if the request doesn't set a limit.
-const RECORDS: u64 = 100;
+const DEFAULT_PAGE_RECORDS: u64 = 100;
 /// The maximum number of records in a page.
-const MOST_RECORDS: u64 = 10_000;
+const MAX_PAGE_RECORDS: u64 = 10_000;
 /// The size of a page's records if the request doesn't set a limit.
-const BYTES: u64 = 1 << 20;
+const DEFAULT_PAGE_BYTES: u64 = 1 << 20;
 /// The maximum size of a page's records.
-const MOST_BYTES: u64 = 16 << 20;
+const MAX_PAGE_BYTES: u64 = 16 << 20;
 /// The year 2001 in seconds since the Unix epoch. Few streams have this many records, so a larger offset may be a mistaken timestamp.
-const EARLIEST_SECOND: u64 = 1_000_000_000;
+const MIN_TIMESTAMP_LIKE_OFFSET: u64 = 1_000_000_000;
 /// How often an idle event stream sends a heartbeat.
-const HEARTBEAT: Duration = Duration::from_secs(10);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What to read of a stream.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -113,12 +113,12 @@ pub(super) async fn read_records(
     Path((tenant, stream)): Path<(String, String)>,
     Query(query): Query<ReadQuery>,
     headers: HeaderMap,
-) -> Result<Response, Failure> {
+) -> Result<Response, HttpError> {
     if query.limit == Some(0) || query.max_bytes == Some(0) {
-        return Err(Failure::invalid("limit and max_bytes must be at least 1"));
+        return Err(HttpError::invalid("limit and max_bytes must be at least 1"));
     }
     if query.follow && query.as_of.is_some() {
-        return Err(Failure::invalid("follow and as_of exclude each other: the past gets no new records"));
+        return Err(HttpError::invalid("follow and as_of exclude each other: the past gets no new records"));
     }
     let last_event = headers.get("last-event-id").filter(|_| query.follow);
     let from = match last_event {
@@ -132,23 +132,23 @@ pub(super) async fn read_records(
     let request = ReadRequest {
         stream: stream_ref(&tenant, &stream)?,
         from,
-        max_records: page(query.limit, RECORDS, MOST_RECORDS),
-        max_bytes: page(query.max_bytes, BYTES, MOST_BYTES),
+        max_records: page(query.limit, DEFAULT_PAGE_RECORDS, MAX_PAGE_RECORDS),
+        max_bytes: page(query.max_bytes, DEFAULT_PAGE_BYTES, MAX_PAGE_BYTES),
         follow: query.follow,
-        as_of: past(&edge, query.as_of.as_deref())?,
+        as_of: parse_as_of(&edge, query.as_of.as_deref())?,
         // The middleware has already merged the client's hybrid time.
         seen: HybridTime::ZERO,
     };
     let from = request.from.clone();
-    let session = guard.read(request).await.map_err(|error| not_a_time(&from, error))?;
+    let session = guard.read(request).await.map_err(|error| add_timestamp_hint(&from, error))?;
     if query.follow {
-        let heartbeat = KeepAlive::new().interval(HEARTBEAT).text("");
+        let heartbeat = KeepAlive::new().interval(HEARTBEAT_INTERVAL).text("");
         return Ok(Sse::new(events(edge, guard, session, query.encoding))
             .keep_alive(heartbeat)
             .into_response());
     }
-    let bytes = query.max_bytes.unwrap_or(BYTES).min(MOST_BYTES);
-    Ok(page::answer(edge, session, query.encoding, bytes).await?)
+    let bytes = query.max_bytes.unwrap_or(DEFAULT_PAGE_BYTES).min(MAX_PAGE_BYTES);
+    Ok(page::respond(edge, session, query.encoding, bytes).await?)
 }
 
 fn event(kind: &str, id: Option<u64>, data: &impl Serialize) -> Event {
@@ -182,10 +182,10 @@ fn events(
             let Some(batch) = next else { return };
             let batch = batch?;
             let time = batch.time;
-            let mut pieces = Pieces::of(batch)?;
+            let mut chunks = RecordChunks::of(batch)?;
             loop {
                 let make = |record: &RecordRef<'_>| RecordOut::of(record, time, encoding);
-                let records = pieces.next(&edge.decompressed, make)?;
+                let records = chunks.next(&edge.decompressed, make)?;
                 if records.is_empty() {
                     break;
                 }
@@ -203,13 +203,13 @@ fn events(
     })
 }
 
-fn parse_last_event(id: &[u8]) -> Result<Offset, Failure> {
+fn parse_last_event(id: &[u8]) -> Result<Offset, HttpError> {
     std::str::from_utf8(id).ok().and_then(|id| id.trim().parse().ok()).ok_or_else(|| {
-        Failure::invalid("Last-Event-ID is not an offset: send the id of the last event, or none")
+        HttpError::invalid("Last-Event-ID is not an offset: send the id of the last event, or none")
     })
 }
 
-fn parse_from(text: &str, now: HybridTime) -> Result<ReadFrom, Failure> {
+fn parse_from(text: &str, now: HybridTime) -> Result<ReadFrom, HttpError> {
     if let Some(name) = text.strip_prefix("cursor:") {
         return Ok(ReadFrom::Cursor(CursorName::parse(name)?));
     }
@@ -222,22 +222,22 @@ fn parse_from(text: &str, now: HybridTime) -> Result<ReadFrom, Failure> {
         ("tail", ..) if !explicit => Ok(ReadFrom::Tail),
         (_, Ok(millis), _) if explicit => Ok(ReadFrom::Timestamp(millis)),
         (_, _, Ok(offset)) if !explicit => Ok(ReadFrom::Offset(Offset::new(offset))),
-        _ => match instant(time).ok().or_else(|| relative(time, now)) {
+        _ => match parse_rfc3339(time).ok().or_else(|| parse_relative(time, now)) {
             Some(time) => Ok(ReadFrom::Timestamp(time.as_millisecond())),
-            None => Err(Failure::invalid(format!(
+            None => Err(HttpError::invalid(format!(
                 "from is {}: write an offset, earliest, tail, cursor:NAME, or a time: 2026-11-21T14:29:59Z, -15m, or \
                  timestamp:1795271399000 in milliseconds since 1970",
-                shown(text)
+                quote_truncated(text)
             ))),
         },
     }
 }
 
 /// Adds a hint to the error if an out-of-range offset looks like a timestamp.
-fn not_a_time(from: &ReadFrom, mut error: Error) -> Error {
+fn add_timestamp_hint(from: &ReadFrom, mut error: Error) -> Error {
     if let ReadFrom::Offset(offset) = from
         && error.code == Code::OutOfRange
-        && offset.get() >= EARLIEST_SECOND
+        && offset.get() >= MIN_TIMESTAMP_LIKE_OFFSET
     {
         error.message.push_str(
             ". If it is a time, write from=2026-11-21T14:29:59Z, or from=timestamp:1795271399000 in milliseconds since 1970",
@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_is_an_offset_a_word_a_time_or_a_cursor() {
+    fn from_parses_offsets_keywords_times_and_cursors() {
         for (text, expected) in [
             ("0", ReadFrom::Offset(Offset::ZERO)),
             ("18446744073709551615", ReadFrom::Offset(Offset::MAX)),
@@ -279,18 +279,21 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_is_taken_for_an_offset_is_told_how_to_be_one() {
-        let said = |offset, code| {
-            not_a_time(&ReadFrom::Offset(Offset::new(offset)), Error::new(code, "it is beyond the tail"))
-                .message
+    fn offset_that_looks_like_a_timestamp_gets_a_hint() {
+        let hinted = |offset, code| {
+            add_timestamp_hint(
+                &ReadFrom::Offset(Offset::new(offset)),
+                Error::new(code, "it is beyond the tail"),
+            )
+            .message
         };
-        assert!(said(1_795_271_399_000_000, Code::OutOfRange).contains("from=timestamp:"));
-        assert_eq!(said(12, Code::OutOfRange), "it is beyond the tail");
-        assert_eq!(said(1_795_271_399_000_000, Code::UnknownStream), "it is beyond the tail");
+        assert!(hinted(1_795_271_399_000_000, Code::OutOfRange).contains("from=timestamp:"));
+        assert_eq!(hinted(12, Code::OutOfRange), "it is beyond the tail");
+        assert_eq!(hinted(1_795_271_399_000_000, Code::UnknownStream), "it is beyond the tail");
     }
 
     #[test]
-    fn the_id_of_the_last_event_is_an_offset() {
+    fn last_event_id_parses_as_an_offset() {
         assert_eq!(parse_last_event(b"12").ok(), Some(Offset::new(12)));
         assert!(parse_last_event(b"x").is_err());
     }

@@ -16,20 +16,20 @@ use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::Committed;
-use super::choices::{Ack, CompressionJson, RescueJson, TimestampsJson};
-use super::error::{ErrorBody, Failure, JsonBody, Path};
-use super::json::hybrid;
-use super::mistakes::{Example, example};
+use super::enum_schemas::{Ack, CompressionJson, RescueJson, TimestampsJson};
+use super::error::{ErrorBody, HttpError, JsonBody, Path};
+use super::json::parse_point_in_time;
+use super::json_errors::{Example, example};
 use super::query::Query;
 use crate::edge::Edge;
 
 /// The number of streams in a page if the request doesn't set a limit.
-const PAGE: usize = 100;
+const DEFAULT_PAGE_SIZE: usize = 100;
 /// The maximum number of streams in a page.
-const LARGEST_PAGE: usize = 1000;
+const MAX_PAGE_SIZE: usize = 1000;
 
 /// Parses the tenant and stream names of a request path.
-pub(super) fn stream_ref(tenant: &str, stream: &str) -> Result<StreamRef, Failure> {
+pub(super) fn stream_ref(tenant: &str, stream: &str) -> Result<StreamRef, HttpError> {
     Ok(StreamRef { tenant: TenantName::parse(tenant)?, name: StreamName::parse(stream)? })
 }
 
@@ -43,14 +43,14 @@ pub(super) struct WhenQuery {
 }
 
 impl WhenQuery {
-    pub(super) fn time(&self, edge: &Edge) -> Result<Option<HybridTime>, Failure> {
-        past(edge, self.as_of.as_deref())
+    pub(super) fn time(&self, edge: &Edge) -> Result<Option<HybridTime>, HttpError> {
+        parse_as_of(edge, self.as_of.as_deref())
     }
 }
 
 /// Parses the point in time of an `as_of` parameter.
-pub(super) fn past(edge: &Edge, as_of: Option<&str>) -> Result<Option<HybridTime>, Failure> {
-    as_of.map(|text| hybrid("as_of", text, edge.wall_time())).transpose()
+pub(super) fn parse_as_of(edge: &Edge, as_of: Option<&str>) -> Result<Option<HybridTime>, HttpError> {
+    as_of.map(|text| parse_point_in_time("as_of", text, edge.wall_time())).transpose()
 }
 
 /// A stream's configuration; what is absent or null follows the cluster's default.
@@ -222,7 +222,7 @@ pub(super) async fn create_stream(
     Extension(guard): Extension<Guard>,
     Path((tenant, stream)): Path<(String, String)>,
     JsonBody(config): JsonBody<Option<ConfigJson>>,
-) -> Result<impl IntoResponse, Failure> {
+) -> Result<impl IntoResponse, HttpError> {
     let stream = stream_ref(&tenant, &stream)?;
     let info = guard.create_stream(&stream, config.unwrap_or_default().into()).await?;
     Ok((StatusCode::CREATED, Json(StreamJson::from(info))))
@@ -243,7 +243,7 @@ pub(super) async fn describe_stream(
     Extension(guard): Extension<Guard>,
     Path((tenant, stream)): Path<(String, String)>,
     Query(when): Query<WhenQuery>,
-) -> Result<Json<StreamJson>, Failure> {
+) -> Result<Json<StreamJson>, HttpError> {
     let stream = stream_ref(&tenant, &stream)?;
     let info = guard.describe_stream(&stream, when.time(&edge)?).await?;
     Ok(Json(info.into()))
@@ -264,7 +264,7 @@ pub(super) async fn configure_stream(
     Extension(guard): Extension<Guard>,
     Path((tenant, stream)): Path<(String, String)>,
     JsonBody(patch): JsonBody<ConfigPatchJson>,
-) -> Result<Json<StreamJson>, Failure> {
+) -> Result<Json<StreamJson>, HttpError> {
     let stream = stream_ref(&tenant, &stream)?;
     Ok(Json(guard.configure_stream(&stream, patch.into()).await?.into()))
 }
@@ -281,7 +281,7 @@ pub(super) async fn configure_stream(
 pub(super) async fn delete_stream(
     Extension(guard): Extension<Guard>,
     Path((tenant, stream)): Path<(String, String)>,
-) -> Result<Committed, Failure> {
+) -> Result<Committed, HttpError> {
     let stream = stream_ref(&tenant, &stream)?;
     Ok(Committed(guard.delete_stream(&stream).await?))
 }
@@ -324,16 +324,17 @@ pub(super) async fn list_streams(
     Extension(guard): Extension<Guard>,
     Path(tenant): Path<String>,
     Query(query): Query<ListQuery>,
-) -> Result<Json<StreamsJson>, Failure> {
+) -> Result<Json<StreamsJson>, HttpError> {
     let tenant = TenantName::parse(&tenant)?;
     let after = query.page.as_deref().map(StreamName::parse).transpose()?;
     let limit = match query.limit {
-        Some(0) => return Err(Failure::invalid("limit is 0: ask for at least one stream")),
-        limit => limit.unwrap_or(PAGE).min(LARGEST_PAGE),
+        Some(0) => return Err(HttpError::invalid("limit is 0: ask for at least one stream")),
+        limit => limit.unwrap_or(DEFAULT_PAGE_SIZE).min(MAX_PAGE_SIZE),
     };
     let (prefix, after) = (&*query.prefix, after.as_ref());
-    let page =
-        guard.list_streams(&tenant, prefix, after, limit, past(&edge, query.as_of.as_deref())?).await?;
+    let page = guard
+        .list_streams(&tenant, prefix, after, limit, parse_as_of(&edge, query.as_of.as_deref())?)
+        .await?;
     Ok(Json(StreamsJson {
         streams: page.streams.into_iter().map(Into::into).collect(),
         next_page: page.next.map(|name| name.to_string()),
@@ -376,7 +377,7 @@ pub(super) async fn trim_stream(
     Extension(guard): Extension<Guard>,
     Path((tenant, stream)): Path<(String, String)>,
     JsonBody(trim): JsonBody<TrimJson>,
-) -> Result<Json<TrimmedJson>, Failure> {
+) -> Result<Json<TrimmedJson>, HttpError> {
     let stream = stream_ref(&tenant, &stream)?;
     let (first, time) = guard.trim_stream(&stream, Offset::new(trim.to)).await?;
     Ok(Json(TrimmedJson { first_readable: first.get(), time: time.as_micros() }))
@@ -414,7 +415,7 @@ pub(super) async fn set_fencing_token(
     Extension(guard): Extension<Guard>,
     Path((tenant, stream)): Path<(String, String)>,
     JsonBody(fence): JsonBody<FenceJson>,
-) -> Result<Committed, Failure> {
+) -> Result<Committed, HttpError> {
     let stream = stream_ref(&tenant, &stream)?;
     let expected = fence.expected.as_deref().map(FencingToken::parse).transpose()?;
     let token = fence.token.as_deref().map(FencingToken::parse).transpose()?;

@@ -8,7 +8,7 @@ use super::error::{ErrorBody, status_of};
 use super::*;
 
 #[test]
-fn the_openapi_document_is_the_committed_one() {
+fn committed_openapi_document_is_up_to_date() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
     let committed = std::fs::read_to_string(path).unwrap_or_default();
     assert!(
@@ -18,7 +18,7 @@ fn the_openapi_document_is_the_committed_one() {
 }
 
 #[test]
-fn every_operation_documents_its_errors_in_the_one_shape() {
+fn every_operation_documents_the_standard_error_body() {
     let document: serde_json::Value = serde_json::from_str(&openapi()).unwrap();
     let mut operations = BTreeSet::new();
     for (path, item) in document["paths"].as_object().unwrap() {
@@ -32,7 +32,7 @@ fn every_operation_documents_its_errors_in_the_one_shape() {
 }
 
 #[test]
-fn an_error_has_a_stable_shape() {
+fn error_body_has_a_stable_format() {
     let error = Error::new(Code::OffsetMismatch, "the tail is elsewhere").with_tail(Offset::new(7));
     assert_eq!(
         serde_json::to_value(ErrorBody::of(&error)).unwrap(),
@@ -47,7 +47,7 @@ fn an_error_has_a_stable_shape() {
 }
 
 #[test]
-fn codes_have_the_status_that_http_clients_act_on() {
+fn error_codes_map_to_http_statuses() {
     for (code, status) in [
         (Code::InvalidArgument, 400),
         (Code::UnknownStream, 404),
@@ -67,7 +67,7 @@ fn codes_have_the_status_that_http_clients_act_on() {
 }
 
 #[test]
-fn the_page_for_developers_has_each_code_with_its_status_and_its_flags() {
+fn developer_guide_lists_each_code_with_status_and_flags() {
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/USING.md");
     let page = std::fs::read_to_string(page).unwrap();
     for code in Code::ALL {
@@ -79,8 +79,8 @@ fn the_page_for_developers_has_each_code_with_its_status_and_its_flags() {
 }
 
 #[test]
-fn a_client_that_should_wait_is_told_how_long() {
-    let response = Failure::from(Error::new(Code::ResourceExhausted, "busy")).into_response();
+fn resource_exhausted_response_has_retry_after() {
+    let response = HttpError::from(Error::new(Code::ResourceExhausted, "busy")).into_response();
     assert_eq!(response.status(), StatusCode::TOO_MANY_REQUESTS);
     assert_eq!(response.headers()["retry-after"], "1");
     assert_eq!(response.headers()["content-type"], "application/json");

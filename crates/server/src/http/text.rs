@@ -3,20 +3,20 @@
 use axum::http::{HeaderMap, header};
 use bytes::Bytes;
 
-use super::error::{Failure, shown};
+use super::error::{HttpError, quote_truncated};
 
-const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
+const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// Returns the body as UTF-8 without a byte order mark. The body is unchanged unless a byte order mark, its first bytes or its charset
 /// indicate another encoding.
-pub(super) fn plain(body: Bytes, headers: &HeaderMap) -> Result<Bytes, Failure> {
-    if body.starts_with(UTF8_MARK) {
-        return Ok(body.slice(UTF8_MARK.len()..));
+pub(super) fn to_utf8(body: Bytes, headers: &HeaderMap) -> Result<Bytes, HttpError> {
+    if body.starts_with(UTF8_BOM) {
+        return Ok(body.slice(UTF8_BOM.len()..));
     }
     let [little, big]: [fn([u8; 2]) -> u16; 2] = [u16::from_le_bytes, u16::from_be_bytes];
     let (unit, mark) = match &*body {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-            return Err(Failure::invalid("the body is written in UTF-32: send it in UTF-8"));
+            return Err(HttpError::invalid("the body is written in UTF-32: send it in UTF-8"));
         }
         [0xff, 0xfe, ..] => (little, 2),
         [0xfe, 0xff, ..] => (big, 2),
@@ -31,8 +31,8 @@ pub(super) fn plain(body: Bytes, headers: &HeaderMap) -> Result<Bytes, Failure> 
         },
     };
     let text = duramen_text::encoding::utf16(body.get(mark..).unwrap_or_default(), unit);
-    let text =
-        text.ok_or_else(|| Failure::invalid("the body is written in UTF-16, and damaged: send it in UTF-8"))?;
+    let text = text
+        .ok_or_else(|| HttpError::invalid("the body is written in UTF-16, and damaged: send it in UTF-8"))?;
     Ok(text.into())
 }
 
@@ -48,14 +48,14 @@ fn charset(headers: &HeaderMap) -> Option<String> {
 }
 
 /// The error for a text that failed to parse as JSON because it is not UTF-8. `None` if the text is valid UTF-8.
-pub(super) fn not_utf8(text: &[u8], headers: &HeaderMap) -> Option<Failure> {
+pub(super) fn not_utf8(text: &[u8], headers: &HeaderMap) -> Option<HttpError> {
     let at = std::str::from_utf8(text).err()?.valid_up_to();
     let byte = text.get(at).copied().unwrap_or_default();
     let line = text.get(..at).unwrap_or_default().split(|byte| *byte == b'\n').count();
     let named = charset(headers)
         .filter(|named| named != "utf-8")
-        .map(|named| format!(" (its Content-Type says charset={})", shown(&named)));
-    Some(Failure::invalid(format!(
+        .map(|named| format!(" (its Content-Type says charset={})", quote_truncated(&named)));
+    Some(HttpError::invalid(format!(
         "the body is not UTF-8{}: line {line} has the byte 0x{byte:02x}, as Latin-1 or Windows-1252 write letters with accents. \
          Send it in UTF-8",
         named.unwrap_or_default()
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_the_same_however_it_is_written() {
+    fn supported_encodings_decode_to_the_same_text() {
         let text = "{\"value\":\"Grüße, 東京 🚀\"}\r\n";
         let none = HeaderMap::new();
         let marked = format!("\u{feff}{text}");
@@ -91,23 +91,23 @@ mod tests {
             // Declared as UTF-16, but actually UTF-8.
             (text.as_bytes().to_vec(), &named("application/json; charset=UTF-16")),
         ] {
-            assert_eq!(plain(body.clone().into(), headers).unwrap(), text, "{body:?}");
+            assert_eq!(to_utf8(body.clone().into(), headers).unwrap(), text, "{body:?}");
         }
         let lines = "é\nè\n";
         let headers = named("application/x-ndjson; charset=\"utf-16LE\"");
-        assert_eq!(plain(utf16(lines, u16::to_le_bytes).into(), &headers).unwrap(), lines);
+        assert_eq!(to_utf8(utf16(lines, u16::to_le_bytes).into(), &headers).unwrap(), lines);
     }
 
     #[test]
-    fn what_can_not_be_read_is_refused_with_the_cause() {
+    fn unsupported_encoding_is_rejected_with_the_cause() {
         let cut = Bytes::from_static(b"\xff\xfe{");
         for (body, part) in [(cut, "UTF-16"), (Bytes::from_static(b"\xff\xfe\0\0{\0\0\0"), "UTF-32")] {
-            let message = plain(body, &HeaderMap::new()).unwrap_err().error.message;
+            let message = to_utf8(body, &HeaderMap::new()).unwrap_err().error.message;
             assert!(message.contains(part) && message.contains("UTF-8"), "{message}");
         }
-        let refused = not_utf8(b"{}\n\"caf\xe9\"", &named("application/json;charset=iso-8859-1")).unwrap();
+        let rejected = not_utf8(b"{}\n\"caf\xe9\"", &named("application/json;charset=iso-8859-1")).unwrap();
         for part in ["not UTF-8", "iso-8859-1", "line 2", "0xe9"] {
-            assert!(refused.error.message.contains(part), "{part}: {}", refused.error.message);
+            assert!(rejected.error.message.contains(part), "{part}: {}", rejected.error.message);
         }
         assert!(not_utf8("café".as_bytes(), &HeaderMap::new()).is_none());
     }

@@ -15,15 +15,15 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, Span};
 
-use super::crowd::{Activity, Crowd};
+use super::connections::{Activity, ConnectionTable};
 
 /// The first byte of a TLS handshake.
-const HANDSHAKE: u8 = 0x16;
+const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 /// The most unsent response bytes that the kernel buffers for a connection (`TCP_NOTSENT_LOWAT`).
 #[cfg(target_os = "linux")]
-const UNSENT: u32 = 256 << 10;
+const MAX_UNSENT_BYTES: u32 = 256 << 10;
 /// The delay before `accept` is retried after an error, such as running out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Why a connection ended early. It is only logged.
 pub(super) type ConnectionError = Box<dyn std::error::Error + Send + Sync>;
@@ -61,25 +61,25 @@ impl Acceptor {
         F: Future<Output = Result<(), ConnectionError>> + Send,
     {
         let Self { listener, port, limits, certificate, metrics, stop, span } = self;
-        let mut crowd = Crowd::new(limits.connections, limits.header_timeout);
+        let mut table = ConnectionTable::new(limits.connections, limits.header_timeout);
         let shared = Arc::new((Handshake { limits, certificate, stop: stop.clone() }, protocol));
         let mut connections = JoinSet::new();
         loop {
             while connections.try_join_next().is_some() {}
             let accepted = async {
                 let (stream, client) = listener.accept().await?;
-                io::Result::Ok((stream, client, crowd.admit(client.ip()).await))
+                io::Result::Ok((stream, client, table.admit(client.ip()).await))
             };
-            let (stream, client, place) = match stop.run_until_cancelled(accepted).await {
+            let (stream, client, slot) = match stop.run_until_cancelled(accepted).await {
                 None => break,
-                Some(Ok((stream, client, Some(place)))) => (stream, client, place),
+                Some(Ok((stream, client, Some(slot)))) => (stream, client, slot),
                 Some(Ok((.., None))) => {
                     metrics.connection_failed(port);
                     continue;
                 }
                 Some(Err(error)) => {
                     tracing::warn!(%error, "a connection could not be accepted");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
@@ -87,14 +87,14 @@ impl Acceptor {
             let connection = async move {
                 let (_open, (handshake, protocol)) = (metrics.connection(port), &*shared);
                 let serve = async {
-                    match handshake.run(stream, client, Arc::clone(&place.activity)).await? {
+                    match handshake.run(stream, client, Arc::clone(&slot.activity)).await? {
                         Some(accepted) => protocol(accepted).await,
                         None => Ok(()),
                     }
                 };
                 let ended = tokio::select! {
                     ended = serve => ended,
-                    () = place.taken() => Err("another one needs its place".into()),
+                    () = slot.evicted() => Err("another one needs its place".into()),
                 };
                 if let Err(error) = ended {
                     metrics.connection_failed(port);
@@ -132,14 +132,14 @@ impl Handshake {
         )?;
         // A small send buffer makes the progress of a slow client visible, and lets a stalled client hold less kernel memory.
         #[cfg(target_os = "linux")]
-        SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT)?;
+        SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES)?;
 
         let deadline = Instant::now() + limits.header_timeout;
         let secure = async {
             let mut byte = [0];
             stream.peek(&mut byte).await?;
             io::Result::Ok(match certificate {
-                Some(certificate) if byte == [HANDSHAKE] => {
+                Some(certificate) if byte == [TLS_HANDSHAKE_BYTE] => {
                     (Box::pin(certificate.accept(stream)).await?, false)
                 }
                 _ => (Connection::Left(stream), certificate.is_some()),

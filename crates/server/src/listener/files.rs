@@ -4,9 +4,9 @@ use duramen_config::Listen;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// File descriptors reserved for the WAL, its readers and object store requests. The WAL stops if it can't open its next file.
-const KEPT: u64 = 500;
+const RESERVED_FILES: u64 = 500;
 /// The minimum connection limit of each port.
-const LEAST: u64 = 16;
+const MIN_CONNECTIONS: u64 = 16;
 
 /// Raises the soft limit on open files to the hard limit. Shells and service managers often set a much lower soft limit.
 pub fn raise_limit() {
@@ -38,8 +38,8 @@ pub(super) fn fit(listen: &Listen) -> [Listen; 2] {
 
 /// Splits an open file limit into the connection limits of the client port, which gets three quarters, and the admin port.
 fn shares(open: u64) -> [u64; 2] {
-    let free = open.saturating_sub(KEPT);
-    [free - free / 4, free / 4].map(|share| share.max(LEAST))
+    let free = open.saturating_sub(RESERVED_FILES);
+    [free - free / 4, free / 4].map(|share| share.max(MIN_CONNECTIONS))
 }
 
 #[cfg(test)]
@@ -47,16 +47,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_leave_files_to_the_log() {
+    fn connection_limits_reserve_files_for_the_wal() {
         assert_eq!(shares(1024), [393, 131]);
-        assert_eq!(shares(300), [LEAST; 2]);
+        assert_eq!(shares(300), [MIN_CONNECTIONS; 2]);
         let [clients, operators] = shares(65_536);
-        assert!(clients + operators + KEPT == 65_536 && operators > 4096);
+        assert!(clients + operators + RESERVED_FILES == 65_536 && operators > 4096);
         assert!(shares(u64::MAX).iter().all(|share| *share > 1 << 60));
     }
 
     #[test]
-    fn the_process_may_open_as_many_files_as_its_hard_limit_allows() {
+    fn raise_limit_reaches_the_hard_limit() {
         raise_limit();
         let limit = getrlimit(Resource::Nofile);
         assert_eq!(limit.current, limit.maximum);

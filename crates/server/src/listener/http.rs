@@ -21,9 +21,9 @@ use tower::ServiceExt as _;
 use tracing::{Instrument as _, Span};
 
 use super::accept::{Accepted, Acceptor, ConnectionError, before_deadline};
-use super::body::{Received, Receiving};
-use super::crowd::Activity;
-use super::sending::{QUEUED, Sending, Unwritten};
+use super::connections::Activity;
+use super::request_body::{BudgetedBody, ReceiveBudget};
+use super::response_body::{ChunkedBody, MAX_SEND_BUFFER_BYTES, UnwrittenBytes};
 use crate::edge::Origin;
 
 /// The connection preface that an HTTP/2 client sends first.
@@ -36,17 +36,17 @@ const CONNECTION_WINDOW: u32 = 4 << 20;
 const TRUSTED_WINDOW: u32 = 64 * STREAM_WINDOW + CONNECTION_WINDOW;
 /// The largest HTTP/2 frame that a client may send. With the default of 16 KiB, a batch is processed in many small steps. The cost is that
 /// each connection may buffer one incomplete frame.
-const FRAME: u32 = 256 << 10;
+const MAX_FRAME_BYTES: u32 = 256 << 10;
 /// The maximum number of concurrent calls on one HTTP/2 connection.
-const STREAMS: u32 = 1024;
+const MAX_CONCURRENT_STREAMS: u32 = 1024;
 
 /// The handlers of a port's requests.
 #[derive(Clone)]
 pub(super) struct Routers {
     pub(super) http: Router,
     pub(super) grpc: Option<Router>,
-    pub(super) receiving: Receiving,
-    pub(super) unwritten: Unwritten,
+    pub(super) receive_budget: ReceiveBudget,
+    pub(super) unwritten: UnwrittenBytes,
 }
 
 /// Whether a request is for gRPC rather than for HTTP/JSON.
@@ -78,7 +78,7 @@ struct Http {
 
 /// What the requests of one connection share.
 #[derive(Clone)]
-struct Link {
+struct ConnectionContext {
     routers: Routers,
     origin: Origin,
     activity: Arc<Activity>,
@@ -88,15 +88,15 @@ async fn connection(http: Arc<Http>, accepted: Accepted) -> Result<(), Connectio
     let Accepted { mut stream, client, lacks_tls, activity, deadline, stop } = accepted;
     let first = before_deadline(&stop, deadline, first_bytes(&mut stream)).await?;
     let Some(first) = first.filter(|first| !first.is_empty()) else { return Ok(()) };
-    let routers = Routers { unwritten: http.routers.unwritten.of_connection(), ..http.routers.clone() };
-    let link = Link { routers, origin: Origin { client, lacks_tls }, activity };
+    let routers = Routers { unwritten: http.routers.unwritten.for_new_connection(), ..http.routers.clone() };
+    let context = ConnectionContext { routers, origin: Origin { client, lacks_tls }, activity };
     let is_http2 = first == PREFACE;
     let (read, write) = tokio::io::split(stream);
     let io = TokioIo::new(tokio::io::join(io::Cursor::new(first).chain(read), write));
     if is_http2 {
-        http2_connection(io, link, &http, &stop).await
+        http2_connection(io, context, &http, &stop).await
     } else {
-        http1_connection(io, link, &http.limits, &stop).await
+        http1_connection(io, context, &http.limits, &stop).await
     }
 }
 
@@ -114,21 +114,24 @@ async fn first_bytes(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8
     Ok(bytes)
 }
 
-async fn answer(link: Link, request: Request<Incoming>) -> Result<Response<Sending<Body>>, Infallible> {
-    let Link { routers, origin, activity } = link;
+async fn handle_request(
+    context: ConnectionContext,
+    request: Request<Incoming>,
+) -> Result<Response<ChunkedBody<Body>>, Infallible> {
+    let ConnectionContext { routers, origin, activity } = context;
     let busy = activity.begin();
     let (router, is_grpc) = routers.route(request.headers());
     let (mut parts, body) = request.into_parts();
-    let body = Received::new(body, is_grpc, routers.receiving.clone());
-    parts.extensions.insert(body.room());
+    let body = BudgetedBody::new(body, is_grpc, routers.receive_budget.clone());
+    parts.extensions.insert(body.reservation());
     parts.extensions.insert(origin);
     let response = router.oneshot(Request::from_parts(parts, Body::new(body))).await?;
-    Ok(response.map(|body| Sending::new(body, routers.unwritten).of(busy)))
+    Ok(response.map(|body| ChunkedBody::new(body, routers.unwritten).with_call(busy)))
 }
 
 async fn http1_connection<T>(
     io: TokioIo<T>,
-    mut link: Link,
+    mut context: ConnectionContext,
     limits: &Listen,
     stop: &CancellationToken,
 ) -> Result<(), ConnectionError>
@@ -137,13 +140,13 @@ where
 {
     let headers = usize::try_from(limits.header_limit.as_u64()).unwrap_or(usize::MAX);
     // gRPC requires HTTP/2. A gRPC request over HTTP/1 comes from a web page, and only the HTTP/JSON router checks its origin.
-    link.routers.grpc = None;
-    let client = link.origin.client;
+    context.routers.grpc = None;
+    let client = context.origin.client;
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(limits.header_timeout)
         .max_buf_size(headers)
-        .serve_connection(io, service_fn(move |request| answer(link.clone(), request)));
+        .serve_connection(io, service_fn(move |request| handle_request(context.clone(), request)));
     interruptible(client, drive(connection, stop))
         .await
         .map_err(|_| "the client takes nothing of its answer")??;
@@ -152,36 +155,36 @@ where
 
 async fn http2_connection<T>(
     io: TokioIo<T>,
-    link: Link,
+    context: ConnectionContext,
     http: &Http,
     stop: &CancellationToken,
 ) -> Result<(), ConnectionError>
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (limits, client) = (&http.limits, link.origin.client);
-    let connection = http2::Builder::new(Calls { client, span: Span::current() })
+    let (limits, client) = (&http.limits, context.origin.client);
+    let connection = http2::Builder::new(CallExecutor { client, span: Span::current() })
         .timer(TokioTimer::new())
         .max_header_list_size(u32::try_from(limits.header_limit.as_u64()).unwrap_or(u32::MAX))
-        .max_concurrent_streams(STREAMS)
+        .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(if http.has_tokens { TRUSTED_WINDOW } else { CONNECTION_WINDOW })
-        .max_frame_size(FRAME)
-        .max_send_buf_size(QUEUED)
+        .max_frame_size(MAX_FRAME_BYTES)
+        .max_send_buf_size(MAX_SEND_BUFFER_BYTES)
         .keep_alive_interval(limits.keep_alive)
         .keep_alive_timeout(limits.keep_alive)
-        .serve_connection(io, service_fn(move |request| answer(link.clone(), request)));
+        .serve_connection(io, service_fn(move |request| handle_request(context.clone(), request)));
     Ok(drive(connection, stop).await?)
 }
 
 /// Spawns each HTTP/2 call as a task in the span of its connection, so that its log lines name the node.
 #[derive(Debug, Clone)]
-struct Calls {
+struct CallExecutor {
     client: SocketAddr,
     span: Span,
 }
 
-impl<F> hyper::rt::Executor<F> for Calls
+impl<F> hyper::rt::Executor<F> for CallExecutor
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,

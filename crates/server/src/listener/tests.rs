@@ -3,7 +3,7 @@ use duramen_config::Listen;
 use super::*;
 
 #[tokio::test]
-async fn a_port_in_use_is_named_with_what_to_do() {
+async fn port_in_use_error_names_the_address_and_flag() {
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = taken.local_addr().unwrap();
     let free = "127.0.0.1:0".parse().unwrap();
@@ -21,7 +21,7 @@ async fn a_port_in_use_is_named_with_what_to_do() {
 }
 
 #[tokio::test]
-async fn port_zero_takes_a_free_port_and_says_which() {
+async fn port_zero_binds_and_reports_a_free_port() {
     let free = "127.0.0.1:0".parse().unwrap();
     let listeners =
         Listeners::bind(&Listen { clients: free, admin: free, ..Listen::default() }).await.unwrap();

@@ -13,10 +13,10 @@ use std::sync::{Mutex, PoisonError};
 use super::Stacks;
 
 /// The bytes allocated per sample. It is a prime, so that sampling doesn't fall into lockstep with a loop.
-const EVERY: usize = 131_071;
-const DEPTH: usize = 128;
+const BYTES_PER_SAMPLE: usize = 131_071;
+const MAX_STACK_DEPTH: usize = 128;
 
-static IS_ON: AtomicBool = AtomicBool::new(false);
+static IS_SAMPLING: AtomicBool = AtomicBool::new(false);
 static ALLOCATED: AtomicUsize = AtomicUsize::new(0);
 /// The live samples by address, each with the return addresses of its allocation and the bytes that it represents. This lock never
 /// allocates.
@@ -25,7 +25,7 @@ static LIVE: Mutex<Samples> = Mutex::new(BTreeMap::new());
 type Samples = BTreeMap<usize, (Vec<usize>, usize)>;
 
 thread_local! {
-    static IS_INSIDE: Cell<bool> = const { Cell::new(false) };
+    static IS_IN_PROFILER: Cell<bool> = const { Cell::new(false) };
 }
 
 /// The system allocator, with sampling while a heap profile is recorded. At other times it adds one atomic load to each call.
@@ -35,15 +35,15 @@ pub struct Allocator;
 /// Runs `work` on the samples. The allocations and frees that `work` itself makes are not sampled.
 #[cold]
 fn with_samples(work: impl FnOnce(&mut Samples)) {
-    if !IS_INSIDE.replace(true) {
+    if !IS_IN_PROFILER.replace(true) {
         work(&mut LIVE.lock().unwrap_or_else(PoisonError::into_inner));
-        IS_INSIDE.set(false);
+        IS_IN_PROFILER.set(false);
     }
 }
 
 #[inline]
 fn allocated(at: *mut u8, size: usize) -> *mut u8 {
-    if IS_ON.load(Relaxed) && !at.is_null() {
+    if IS_SAMPLING.load(Relaxed) && !at.is_null() {
         sample(at.addr(), size);
     }
     at
@@ -51,22 +51,22 @@ fn allocated(at: *mut u8, size: usize) -> *mut u8 {
 
 #[cold]
 fn sample(at: usize, size: usize) {
-    let count = (ALLOCATED.fetch_add(size, Relaxed) % EVERY + size) / EVERY;
+    let count = (ALLOCATED.fetch_add(size, Relaxed) % BYTES_PER_SAMPLE + size) / BYTES_PER_SAMPLE;
     if count > 0 {
         with_samples(|samples| {
             let mut stack = Vec::new();
             backtrace::trace(|frame| {
                 stack.push(frame.ip().addr());
-                stack.len() < DEPTH
+                stack.len() < MAX_STACK_DEPTH
             });
-            samples.insert(at, (stack, count * EVERY));
+            samples.insert(at, (stack, count * BYTES_PER_SAMPLE));
         });
     }
 }
 
 #[inline]
 fn freed(at: *mut u8) -> *mut u8 {
-    if IS_ON.load(Relaxed) {
+    if IS_SAMPLING.load(Relaxed) {
         with_samples(|samples| drop(samples.remove(&at.addr())));
     }
     at
@@ -93,10 +93,10 @@ unsafe impl GlobalAlloc for Allocator {
 
 pub(super) fn watch(wait: &dyn Fn()) -> Result<Stacks, String> {
     with_samples(Samples::clear);
-    IS_ON.store(true, Relaxed);
+    IS_SAMPLING.store(true, Relaxed);
     drop(std::hint::black_box(Box::new(0)));
     wait();
-    IS_ON.store(false, Relaxed);
+    IS_SAMPLING.store(false, Relaxed);
     if ALLOCATED.load(Relaxed) == 0 {
         return Err("this program does not use duramen::profile::Allocator".to_owned());
     }

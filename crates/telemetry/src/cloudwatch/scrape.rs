@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::super::names::{Kind, Metric};
+use super::super::names::{Metric, MetricType};
 
 /// The samples by metric name, each with its unparsed labels and its value.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ impl Scrape {
     /// Like Prometheus' `histogram_quantile`, it interpolates linearly within a bucket, and returns the highest finite bound for the
     /// overflow bucket.
     pub(super) fn p99_since(&self, before: &Self, metric: Metric, values: &[&str]) -> Option<f64> {
-        let Kind::Histogram(bounds) = metric.kind else { return None };
+        let MetricType::Histogram(bounds) = metric.kind else { return None };
         let name = format!("{}_bucket", metric.name);
         let until = |scrape: &Self, bound: f64| {
             let of_the_bound = |labels: &str| {

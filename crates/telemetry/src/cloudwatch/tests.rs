@@ -30,7 +30,7 @@ fn close_to(value: &Value, expected: f64) {
 }
 
 #[test]
-fn a_line_says_what_happened_since_the_one_before() {
+fn line_reports_increases_since_the_previous_line() {
     let (metrics, mut lines) = (Metrics::new(), lines());
     metrics.append_acknowledged(Acknowledgement::Local, 2, 100, 0.004);
     metrics.append_acknowledged(Acknowledgement::Archived, 1, 50, 5.0);
@@ -49,7 +49,7 @@ fn a_line_says_what_happened_since_the_one_before() {
 }
 
 #[test]
-fn a_percentile_is_of_what_happened_since_the_last_line_and_absent_if_nothing_did() {
+fn percentile_covers_one_interval_and_is_absent_if_idle() {
     let (metrics, mut lines) = (Metrics::new(), lines());
     for _ in 0..100 {
         metrics.append_acknowledged(Acknowledgement::Local, 1, 1, 0.004);
@@ -66,7 +66,7 @@ fn a_percentile_is_of_what_happened_since_the_last_line_and_absent_if_nothing_di
 }
 
 #[test]
-fn ages_and_shares_are_worked_out_and_never_is_no_age() {
+fn ages_and_percentages_are_derived_and_zero_has_no_age() {
     let (metrics, mut lines) = (Metrics::new(), lines());
     metrics.observed().disk_size(1000);
     metrics.disk(150, false);
@@ -91,7 +91,7 @@ fn ages_and_shares_are_worked_out_and_never_is_no_age() {
 }
 
 #[test]
-fn a_node_without_an_archive_has_no_metrics_of_one() {
+fn archive_metrics_are_absent_without_an_archive() {
     let (metrics, mut lines) = (Metrics::new(), lines());
     let line = next(&mut lines, &metrics);
     assert!(line.get("archive_lag_age").is_none() && line.get("verification_age").is_none(), "{line:#}");
@@ -100,7 +100,7 @@ fn a_node_without_an_archive_has_no_metrics_of_one() {
 }
 
 #[test]
-fn a_node_with_others_says_what_is_wrong_with_them_and_a_lone_one_nothing() {
+fn cluster_metrics_are_reported_only_in_a_cluster() {
     let (metrics, mut lines) = (Metrics::new(), lines());
     let line = next(&mut lines, &metrics);
     assert!(line.get("peer_silence").is_none() && line.get("voters_missing").is_none(), "{line:#}");
@@ -114,24 +114,24 @@ fn a_node_with_others_says_what_is_wrong_with_them_and_a_lone_one_nothing() {
         possibly_lost: 1,
     });
     let line = next(&mut lines, &metrics);
-    let said = ["shards_without_leader", "peer_silence", "peers_behind_entries", "voters_missing"]
+    let values = ["shards_without_leader", "peer_silence", "peers_behind_entries", "voters_missing"]
         .map(|name| line[name].clone());
-    assert_eq!(said, [2.0, 7.0, 42.0, 1.0].map(Value::from), "{line:#}");
+    assert_eq!(values, [2.0, 7.0, 42.0, 1.0].map(Value::from), "{line:#}");
 }
 
 #[test]
-fn health_is_a_number_that_grows_with_the_trouble() {
+fn health_value_increases_with_severity() {
     let (metrics, mut lines) = (Metrics::new(), lines());
-    let said = [Condition::Ok, Condition::Degraded, Condition::Unhealthy].map(|condition| {
+    let values = [Condition::Ok, Condition::Degraded, Condition::Unhealthy].map(|condition| {
         let line: Value = serde_json::from_str(&lines.next(&metrics.render(), condition, NOW)).unwrap();
         line["health"].as_f64().unwrap()
     });
-    assert_eq!(said.map(f64::to_bits), [0.0_f64, 1.0, 2.0].map(f64::to_bits));
+    assert_eq!(values.map(f64::to_bits), [0.0_f64, 1.0, 2.0].map(f64::to_bits));
 }
 
 /// If the server log shares the pipe, an atomic write keeps its lines from being interleaved with this one.
 #[test]
-fn the_longest_line_fits_into_a_pipes_atomic_write() {
+fn longest_line_fits_in_one_atomic_pipe_write() {
     let metrics = Metrics::new();
     let long = CloudWatch { namespace: "n".repeat(255), cluster: "c".repeat(255), ..CloudWatch::default() };
     let mut lines = EmfLines::new(long, (1 << 48) - 1);
@@ -177,17 +177,17 @@ fn names_are_unique_and_their_sources_exist() {
         assert!(metric.help.ends_with('.'), "{}", metric.name);
         assert!(["None", "Count", "Bytes", "Seconds", "Percent"].contains(&metric.unit), "{}", metric.name);
         if let Source::P99(of, _) = metric.source {
-            assert!(matches!(of.kind, prometheus::Kind::Histogram(_)), "{}", metric.name);
+            assert!(matches!(of.kind, prometheus::MetricType::Histogram(_)), "{}", metric.name);
         }
     }
     let text = Metrics::new().render();
-    for code in names::FAILURES {
+    for code in names::SERVER_ERROR_CODES {
         assert!(text.contains(&format!("duramen_errors_total{{code=\"{code}\"}}")), "{code} is no code");
     }
 }
 
 #[test]
-fn labels_and_values_are_read_as_they_are_written() {
+fn scrape_parses_labels_and_values() {
     let text = "# HELP x y\nx{tenant=\"a,b}\"} 1\nduramen_errors_total{code=\"internal\"} 2\n\
                 duramen_errors_total{code=\"fenced\"} 40\nduramen_disk_full 1\n";
     let scrape = Scrape::of(text);

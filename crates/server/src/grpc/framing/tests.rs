@@ -3,12 +3,12 @@ use duramen_proto::v1;
 use super::*;
 use crate::grpc::read;
 
-type Asked = v1::AppendSessionRequest;
+type SessionRequest = v1::AppendSessionRequest;
 
-fn asked(request: u64, bytes: usize) -> Asked {
+fn session_request(request: u64, bytes: usize) -> SessionRequest {
     let batch = (0..bytes).map(|at| at.to_le_bytes()[0]).collect::<Vec<_>>();
     let payload = Some(v1::append_request::Payload::EncodedBatch(batch.into()));
-    Asked { request, append: Some(v1::AppendRequest { payload, ..v1::AppendRequest::default() }) }
+    SessionRequest { request, append: Some(v1::AppendRequest { payload, ..v1::AppendRequest::default() }) }
 }
 
 fn framed<M: Message>(messages: &[M]) -> Bytes {
@@ -16,13 +16,13 @@ fn framed<M: Message>(messages: &[M]) -> Bytes {
     for message in messages {
         outgoing.message(message);
     }
-    outgoing.into_pieces().concat().into()
+    outgoing.into_chunks().concat().into()
 }
 
-/// Decodes the messages of a body that arrives in chunks of `piece` bytes.
-async fn received<M: Message + Default>(body: &Bytes, piece: usize) -> Result<Vec<M>, Status> {
-    let pieces: Vec<_> = body.chunks(piece).map(|piece| Ok::<_, Infallible>(body.slice_ref(piece))).collect();
-    let request = http::Request::new(Body::from_stream(futures::stream::iter(pieces)));
+/// Decodes the messages of a body that arrives in chunks of `chunk` bytes.
+async fn received<M: Message + Default>(body: &Bytes, chunk: usize) -> Result<Vec<M>, Status> {
+    let chunks: Vec<_> = body.chunks(chunk).map(|chunk| Ok::<_, Infallible>(body.slice_ref(chunk))).collect();
+    let request = http::Request::new(Body::from_stream(futures::stream::iter(chunks)));
     let mut incoming = Incoming::requests(request)?.into_inner();
     let mut all = Vec::new();
     while let Some(message) = incoming.next().await? {
@@ -32,75 +32,86 @@ async fn received<M: Message + Default>(body: &Bytes, piece: usize) -> Result<Ve
 }
 
 #[tokio::test]
-async fn messages_come_whole_however_they_are_cut() {
-    let sent = [asked(1, 3), Asked::default(), asked(2, 300), asked(3, 0)];
+async fn messages_are_reassembled_from_any_chunk_size() {
+    let sent =
+        [session_request(1, 3), SessionRequest::default(), session_request(2, 300), session_request(3, 0)];
     let body = framed(&sent);
-    for piece in 1..=body.len() {
-        assert_eq!(received::<Asked>(&body, piece).await.unwrap(), sent, "in pieces of {piece}");
+    for chunk in 1..=body.len() {
+        assert_eq!(received::<SessionRequest>(&body, chunk).await.unwrap(), sent, "in pieces of {chunk}");
     }
 }
 
 #[tokio::test]
-async fn what_is_no_whole_message_ends_the_call() {
-    let body = framed(&[asked(1, 300)]);
+async fn truncated_or_malformed_message_ends_the_call() {
+    let body = framed(&[session_request(1, 300)]);
     for end in 1..body.len() {
-        let status = received::<Asked>(&body.slice(..end), 100).await.unwrap_err();
+        let status = received::<SessionRequest>(&body.slice(..end), 100).await.unwrap_err();
         assert_eq!(status.code(), Code::Internal, "{end} bytes: {status}");
     }
-    let of = async |body: &'static [u8]| received::<Asked>(&Bytes::from_static(body), 100).await.unwrap_err();
+    let of = async |body: &'static [u8]| {
+        received::<SessionRequest>(&Bytes::from_static(body), 100).await.unwrap_err()
+    };
     assert_eq!(of(&[1, 0, 0, 0, 0]).await.code(), Code::Internal);
     assert_eq!(of(&[0, 255, 255, 255, 255]).await.code(), Code::OutOfRange);
     assert_eq!(of(&[0, 0, 0, 0, 1, 7]).await.code(), Code::Internal);
 }
 
 #[tokio::test]
-async fn a_call_with_one_request_has_exactly_one() {
+async fn single_request_call_rejects_zero_or_two_messages() {
     let request = async |count| {
-        let body = framed(&vec![asked(7, 10); count]);
-        Incoming::<Asked>::request(http::Request::new(Body::from(body))).await
+        let body = framed(&vec![session_request(7, 10); count]);
+        Incoming::<SessionRequest>::request(http::Request::new(Body::from(body))).await
     };
-    assert_eq!(request(1).await.unwrap().into_inner(), asked(7, 10));
+    assert_eq!(request(1).await.unwrap().into_inner(), session_request(7, 10));
     for wrong in [0, 2] {
         assert_eq!(request(wrong).await.unwrap_err().code(), Code::Unimplemented);
     }
 }
 
 #[tokio::test]
-async fn batches_are_sent_as_they_are_and_read_as_any_message() {
+async fn large_batches_are_not_copied_and_decode_normally() {
     let batch = |bytes: usize| v1::StoredBatch { data: vec![7; bytes].into(), time: bytes as u64 };
-    for sizes in [&[][..], &[0], &[100], &[APART], &[5 * APART, 10, 10, APART - 1, 3 * APART]] {
+    for sizes in [
+        &[][..],
+        &[0],
+        &[100],
+        &[ZERO_COPY_MIN_BYTES],
+        &[5 * ZERO_COPY_MIN_BYTES, 10, 10, ZERO_COPY_MIN_BYTES - 1, 3 * ZERO_COPY_MIN_BYTES],
+    ] {
         let batches: Vec<_> = sizes.iter().map(|size| batch(*size)).collect();
         let message = v1::ReadResponse { batches, next_offset: 5, tail: 9, ..v1::ReadResponse::default() };
         let mut outgoing = Outgoing::default();
         read::write(message.clone(), &mut outgoing);
-        let pieces = outgoing.into_pieces();
-        for batch in message.batches.iter().filter(|batch| batch.data.len() >= APART) {
+        let chunks = outgoing.into_chunks();
+        for batch in message.batches.iter().filter(|batch| batch.data.len() >= ZERO_COPY_MIN_BYTES) {
             assert!(
-                pieces.iter().any(|piece| piece.as_ptr() == batch.data.as_ptr()),
+                chunks.iter().any(|chunk| chunk.as_ptr() == batch.data.as_ptr()),
                 "a large batch is copied"
             );
         }
-        assert_eq!(received::<v1::ReadResponse>(&pieces.concat().into(), 1000).await.unwrap(), [message]);
+        assert_eq!(received::<v1::ReadResponse>(&chunks.concat().into(), 1000).await.unwrap(), [message]);
     }
 }
 
 #[test]
-fn a_client_that_compresses_is_told_at_once_what_is_taken() {
+fn compressed_call_is_rejected_with_accepted_encodings() {
     let request =
         |encoding| http::Request::builder().header("grpc-encoding", encoding).body(Body::empty()).unwrap();
-    assert!(Incoming::<Asked>::requests(request("identity")).is_ok());
-    let status = Incoming::<Asked>::requests(request("gzip")).unwrap_err();
+    assert!(Incoming::<SessionRequest>::requests(request("identity")).is_ok());
+    let status = Incoming::<SessionRequest>::requests(request("gzip")).unwrap_err();
     assert_eq!(status.code(), Code::Unimplemented);
     assert_eq!(status.metadata().get("grpc-accept-encoding").unwrap(), "identity");
 }
 
 #[tokio::test]
-async fn small_answers_that_are_at_hand_are_sent_together_and_those_that_come_later_at_once() {
+async fn ready_messages_are_coalesced_without_delaying_any() {
     let (sender, messages) = futures::channel::mpsc::unbounded();
-    let answer = answer(Ok(Response::new(messages)), |message: Asked, outgoing| outgoing.message(&message));
-    let mut body = answer.into_body();
-    for (sizes, frames) in [(&[10, 20, 30][..], &[3][..]), (&[40], &[1]), (&[TOGETHER, 10], &[1, 1])] {
-        let sent: Vec<_> = sizes.iter().map(|size| asked(1, *size)).collect();
+    let result = streaming_response(Ok(Response::new(messages)), |message: SessionRequest, outgoing| {
+        outgoing.message(&message)
+    });
+    let mut body = result.into_body();
+    for (sizes, frames) in [(&[10, 20, 30][..], &[3][..]), (&[40], &[1]), (&[COALESCE_BYTES, 10], &[1, 1])] {
+        let sent: Vec<_> = sizes.iter().map(|size| session_request(1, *size)).collect();
         for message in &sent {
             sender.unbounded_send(Ok(message.clone())).unwrap();
         }
@@ -108,7 +119,7 @@ async fn small_answers_that_are_at_hand_are_sent_together_and_those_that_come_la
         for count in frames {
             let data = body.frame().await.unwrap().unwrap().into_data().unwrap();
             let expected: Vec<_> = sent.by_ref().take(*count).collect();
-            assert_eq!(received::<Asked>(&data, 5000).await.unwrap(), expected);
+            assert_eq!(received::<SessionRequest>(&data, 5000).await.unwrap(), expected);
         }
     }
     sender.unbounded_send(Err(Status::aborted("the end"))).unwrap();

@@ -13,14 +13,14 @@ use duramen_types::batch::RecordRef;
 use duramen_types::{HybridTime, Offset};
 
 use super::RecordsJson;
-use crate::edge::{Edge, Pieces, size};
+use crate::edge::{Edge, RecordChunks, size};
 use crate::http::json::{Encoding, RecordOut};
 
 /// Responds with the records from the session's position, up to `bytes` bytes.
 ///
 /// An error before the first record fails the request. A later error ends the page early, and the client gets it when it requests the next
 /// page.
-pub(super) async fn answer(
+pub(super) async fn respond(
     edge: Arc<Edge>,
     session: ReadSession,
     encoding: Encoding,
@@ -61,17 +61,17 @@ struct Page {
     /// The offset after the last record of the page.
     next: Option<u64>,
     /// The batch that holds the next records, with its hybrid time.
-    batch: Option<(HybridTime, Pieces)>,
+    batch: Option<(HybridTime, RecordChunks)>,
 }
 
 impl Page {
     /// Returns the next chunk of records, which is empty at the end of the page.
     async fn next(&mut self) -> Result<Vec<RecordOut>> {
         while self.bytes_left.is_some() {
-            if let Some((time, pieces)) = &mut self.batch {
+            if let Some((time, chunks)) = &mut self.batch {
                 let (time, encoding) = (*time, self.encoding);
                 let make = |record: &RecordRef<'_>| (size(record), RecordOut::of(record, time, encoding));
-                let found = pieces.next(&self.edge.decompressed, make)?;
+                let found = chunks.next(&self.edge.decompressed, make)?;
                 if !found.is_empty() {
                     return Ok(found
                         .into_iter()
@@ -82,7 +82,7 @@ impl Page {
             }
             let Some(batch) = self.session.next().await else { break };
             let batch = batch?;
-            self.batch = Some((batch.time, Pieces::of(batch)?));
+            self.batch = Some((batch.time, RecordChunks::of(batch)?));
         }
         Ok(Vec::new())
     }

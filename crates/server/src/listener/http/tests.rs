@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use super::*;
 
 /// Long enough for any expected event, and short enough for a failing test to end promptly.
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Running {
     address: SocketAddr,
@@ -27,8 +27,8 @@ async fn start(limits: Listen, http: Router) -> Running {
     let routers = Routers {
         http,
         grpc: None,
-        receiving: Receiving::new(1 << 20, limits.header_timeout, Arc::clone(&metrics)),
-        unwritten: Unwritten::default(),
+        receive_budget: ReceiveBudget::new(1 << 20, limits.header_timeout, Arc::clone(&metrics)),
+        unwritten: UnwrittenBytes::default(),
     };
     let acceptor = Acceptor {
         listener,
@@ -46,7 +46,7 @@ fn hello() -> Router {
     Router::new().route("/", get(|| async { "hello" }))
 }
 
-fn impatient() -> Listen {
+fn short_header_timeout() -> Listen {
     Listen { header_timeout: Duration::from_millis(50), ..Listen::default() }
 }
 
@@ -59,7 +59,8 @@ async fn send(address: SocketAddr, bytes: &[u8]) -> TcpStream {
 /// Reads until the server closes the connection.
 async fn rest(client: &mut TcpStream) -> String {
     let mut bytes = Vec::new();
-    let read = tokio::time::timeout(SOON, client.read_to_end(&mut bytes)).await.expect("the server closes");
+    let read =
+        tokio::time::timeout(TIMEOUT, client.read_to_end(&mut bytes)).await.expect("the server closes");
     // A reset also counts as closing.
     let _ = read;
     String::from_utf8_lossy(&bytes).into_owned()
@@ -68,15 +69,15 @@ async fn rest(client: &mut TcpStream) -> String {
 const LAST_REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
 
 #[tokio::test]
-async fn http1_is_answered() {
+async fn http1_request_is_served() {
     let running = start(Listen::default(), hello()).await;
     let mut client = send(running.address, LAST_REQUEST).await;
-    let answer = rest(&mut client).await;
-    assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("hello"), "{answer}");
+    let response = rest(&mut client).await;
+    assert!(response.starts_with("HTTP/1.1 200") && response.ends_with("hello"), "{response}");
 }
 
 #[tokio::test]
-async fn http2_is_answered_also_when_its_preface_comes_in_pieces() {
+async fn http2_is_detected_from_a_fragmented_preface() {
     let running = start(Listen::default(), hello()).await;
     let mut client = TcpStream::connect(running.address).await.unwrap();
     client.set_nodelay(true).unwrap();
@@ -85,13 +86,13 @@ async fn http2_is_answered_also_when_its_preface_comes_in_pieces() {
         tokio::task::yield_now().await;
     }
     let mut frame = [0; 9];
-    tokio::time::timeout(SOON, client.read_exact(&mut frame)).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, client.read_exact(&mut frame)).await.unwrap().unwrap();
     assert_eq!(frame[3], 4, "the server's first frame is SETTINGS: {frame:?}");
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_get_on_is_closed() {
-    let running = start(impatient(), hello()).await;
+async fn stalled_client_is_disconnected() {
+    let running = start(short_header_timeout(), hello()).await;
     for begun in [&b""[..], b"P", b"PRI * HTTP/2.0\r\n", b"GET / HTTP/1.1\r\nhost:"] {
         let mut client = send(running.address, begun).await;
         rest(&mut client).await;
@@ -99,19 +100,19 @@ async fn a_client_that_does_not_get_on_is_closed() {
 }
 
 #[tokio::test]
-async fn headers_beyond_the_limit_are_refused() {
+async fn oversized_headers_are_rejected() {
     let limits = Listen { header_limit: bytesize::ByteSize::kib(8), ..Listen::default() };
     let running = start(limits, hello()).await;
     let request = format!("GET / HTTP/1.1\r\nhost: x\r\nbig: {}\r\n\r\n", "x".repeat(20_000));
     let mut client = send(running.address, request.as_bytes()).await;
-    let answer = rest(&mut client).await;
-    assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 431"), "{answer}");
+    let response = rest(&mut client).await;
+    assert!(response.is_empty() || response.starts_with("HTTP/1.1 431"), "{response}");
 }
 
 #[tokio::test]
-async fn a_connection_beyond_the_limit_takes_the_place_of_an_idle_one() {
+async fn connection_over_the_limit_evicts_an_idle_one() {
     let running =
-        start(Listen { connections: 1, header_timeout: SOON * 2, ..Listen::default() }, hello()).await;
+        start(Listen { connections: 1, header_timeout: TIMEOUT * 2, ..Listen::default() }, hello()).await;
     let mut first = send(running.address, b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await;
     let mut byte = [0];
     first.read_exact(&mut byte).await.unwrap();
@@ -123,7 +124,7 @@ async fn a_connection_beyond_the_limit_takes_the_place_of_an_idle_one() {
 }
 
 #[tokio::test]
-async fn a_stopped_listener_finishes_what_it_is_at_and_takes_no_more() {
+async fn stopped_listener_finishes_requests_and_closes_its_port() {
     let (entered, release) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let slow = {
         let (entered, release) = (Arc::clone(&entered), Arc::clone(&release));
@@ -140,8 +141,8 @@ async fn a_stopped_listener_finishes_what_it_is_at_and_takes_no_more() {
     running.stop.cancel();
     rest(&mut idle).await;
     release.notify_one();
-    let answer = rest(&mut busy).await;
-    assert!(answer.ends_with("done"), "{answer}");
-    tokio::time::timeout(SOON, running.task).await.unwrap().unwrap();
+    let response = rest(&mut busy).await;
+    assert!(response.ends_with("done"), "{response}");
+    tokio::time::timeout(TIMEOUT, running.task).await.unwrap().unwrap();
     assert!(TcpStream::connect(running.address).await.is_err(), "the port is closed");
 }

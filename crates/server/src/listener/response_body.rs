@@ -14,30 +14,30 @@ use duramen_node::call::Call;
 use futures::task::AtomicWaker;
 use hyper::body::{Body, Frame, SizeHint};
 
-use super::crowd::Busy;
+use super::connections::OpenCall;
 
 /// The normal chunk size. Each chunk costs a system call, and a hundred records of 1 KiB fit in one.
-const PIECE: usize = 128 << 10;
+const CHUNK_BYTES: usize = 128 << 10;
 /// The unwritten bytes of one connection, and of all connections of a port, at which each response is throttled to one chunk at a time.
-const MUCH: usize = 4 << 20;
-const MUCH_OF_ALL: usize = 64 << 20;
+const CONNECTION_HIGH_WATERMARK: usize = 4 << 20;
+const PORT_HIGH_WATERMARK: usize = 64 << 20;
 /// The chunk sizes while throttled: for a connection that has no unwritten bytes, and for any other connection.
-const SMALL_PIECE: usize = 32 << 10;
-const SMALLEST_PIECE: usize = 4 << 10;
+const THROTTLED_CHUNK_BYTES: usize = 32 << 10;
+const MIN_CHUNK_BYTES: usize = 4 << 10;
 /// A chunk keeps at most this multiple of its own length allocated. The chunks of longer frames are copied.
-const KEPT: usize = 4;
+const MAX_RETENTION_FACTOR: usize = 4;
 /// The most response bytes that a connection queues for one HTTP/2 stream.
-pub(super) const QUEUED: usize = 256 << 10;
+pub(super) const MAX_SEND_BUFFER_BYTES: usize = 256 << 10;
 
 /// Counts the response bytes that are queued but not yet written, for one connection and for its whole port.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Unwritten {
+pub(super) struct UnwrittenBytes {
     connection: Arc<AtomicUsize>,
     all: Arc<AtomicUsize>,
 }
 
 #[derive(Debug)]
-pub(super) struct Sending<B> {
+pub(super) struct ChunkedBody<B> {
     inner: B,
     /// The unsent remainder of the current frame.
     rest: Bytes,
@@ -46,43 +46,43 @@ pub(super) struct Sending<B> {
     queue: Arc<Queue>,
     /// The unwritten bytes of this response at the last check.
     unwritten: usize,
-    busy: Option<Busy>,
+    busy: Option<OpenCall>,
 }
 
 /// Tracks the chunks of one response that are not written yet.
 #[derive(Debug)]
 struct Queue {
-    connection: Unwritten,
+    connection: UnwrittenBytes,
     bytes: AtomicUsize,
     written: AtomicWaker,
 }
 
 /// A chunk that counts as unwritten until the connection drops it.
-struct Piece {
+struct QueuedChunk {
     bytes: Bytes,
     queue: Arc<Queue>,
 }
 
-impl Unwritten {
+impl UnwrittenBytes {
     /// The counters for a new connection to the same port.
-    pub(super) fn of_connection(&self) -> Self {
+    pub(super) fn for_new_connection(&self) -> Self {
         Self { connection: Arc::default(), all: Arc::clone(&self.all) }
     }
 
     /// The size of the next chunk, and whether the previous chunk must be written first.
     fn next(&self) -> (usize, bool) {
         let unwritten = self.connection.load(Ordering::Relaxed);
-        if unwritten < MUCH && self.all.load(Ordering::Relaxed) < MUCH_OF_ALL {
-            (PIECE, false)
+        if unwritten < CONNECTION_HIGH_WATERMARK && self.all.load(Ordering::Relaxed) < PORT_HIGH_WATERMARK {
+            (CHUNK_BYTES, false)
         } else if unwritten == 0 {
-            (SMALL_PIECE, true)
+            (THROTTLED_CHUNK_BYTES, true)
         } else {
-            (SMALLEST_PIECE, true)
+            (MIN_CHUNK_BYTES, true)
         }
     }
 }
 
-impl Piece {
+impl QueuedChunk {
     fn queued(bytes: Bytes, queue: &Arc<Queue>) -> Bytes {
         for counter in queue.counters() {
             counter.fetch_add(bytes.len(), Ordering::Relaxed);
@@ -91,13 +91,13 @@ impl Piece {
     }
 }
 
-impl AsRef<[u8]> for Piece {
+impl AsRef<[u8]> for QueuedChunk {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for Piece {
+impl Drop for QueuedChunk {
     fn drop(&mut self) {
         for counter in self.queue.counters() {
             counter.fetch_sub(self.bytes.len(), Ordering::Release);
@@ -112,14 +112,14 @@ impl Queue {
     }
 }
 
-impl<B> Sending<B> {
-    pub(super) fn new(inner: B, connection: Unwritten) -> Self {
+impl<B> ChunkedBody<B> {
+    pub(super) fn new(inner: B, connection: UnwrittenBytes) -> Self {
         let queue = Queue { connection, bytes: AtomicUsize::new(0), written: AtomicWaker::new() };
         Self { inner, rest: Bytes::new(), frame: 0, queue: Arc::new(queue), unwritten: 0, busy: None }
     }
 
     /// Marks the connection as active for as long as the client keeps reading this response.
-    pub(super) fn of(self, busy: Busy) -> Self {
+    pub(super) fn with_call(self, busy: OpenCall) -> Self {
         Self { busy: Some(busy), ..self }
     }
 
@@ -135,7 +135,7 @@ impl<B> Sending<B> {
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for Sending<B> {
+impl<B: Body<Data = Bytes> + Unpin> Body for ChunkedBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -144,8 +144,8 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Sending<B> {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let this = self.get_mut();
-        let (length, is_alone) = this.queue.connection.next();
-        if is_alone {
+        let (length, is_throttled) = this.queue.connection.next();
+        if is_throttled {
             ready!(this.poll_written(context));
         }
         Call::goes_on();
@@ -158,14 +158,14 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Sending<B> {
                 end => return Poll::Ready(end),
             }
         }
-        this.busy.iter().for_each(Busy::goes_on);
-        let mut piece = this.rest.split_to(length.min(this.rest.len()));
-        if piece.len().saturating_mul(KEPT) < this.frame {
-            piece = Bytes::copy_from_slice(&piece);
+        this.busy.iter().for_each(OpenCall::record_progress);
+        let mut chunk = this.rest.split_to(length.min(this.rest.len()));
+        if chunk.len().saturating_mul(MAX_RETENTION_FACTOR) < this.frame {
+            chunk = Bytes::copy_from_slice(&chunk);
         }
-        let piece = Piece::queued(piece, &this.queue);
+        let chunk = QueuedChunk::queued(chunk, &this.queue);
         this.unwritten = this.queue.bytes.load(Ordering::Relaxed);
-        Poll::Ready(Some(Ok(Frame::data(piece))))
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -198,26 +198,27 @@ mod tests {
         (0..length).map(|at| at.to_le_bytes()[1]).collect::<Vec<_>>().into()
     }
 
-    fn sending(
+    fn chunked_body(
         frames: Vec<Bytes>,
-        connection: &Unwritten,
-    ) -> Sending<impl Body<Data = Bytes, Error = Infallible> + use<>> {
+        connection: &UnwrittenBytes,
+    ) -> ChunkedBody<impl Body<Data = Bytes, Error = Infallible> + use<>> {
         let frames = frames.into_iter().map(|data| Ok(Frame::data(data)));
-        Sending::new(StreamBody::new(stream::iter(frames)), connection.clone())
+        ChunkedBody::new(StreamBody::new(stream::iter(frames)), connection.clone())
     }
 
     #[tokio::test]
-    async fn a_body_comes_in_pieces_whole_and_in_order() {
-        let frames: Vec<Bytes> = [3, 0, PIECE, PIECE + 1, 9 * PIECE].into_iter().map(data).collect();
-        let connection = Unwritten::default();
-        let mut sending = sending(frames.clone(), &connection);
+    async fn body_is_chunked_completely_and_in_order() {
+        let frames: Vec<Bytes> =
+            [3, 0, CHUNK_BYTES, CHUNK_BYTES + 1, 9 * CHUNK_BYTES].into_iter().map(data).collect();
+        let connection = UnwrittenBytes::default();
+        let mut chunked_body = chunked_body(frames.clone(), &connection);
         let mut sent = Vec::new();
-        while let Some(frame) = sending.frame().await {
-            let piece = frame.unwrap().into_data().unwrap();
-            assert!(piece.len() <= PIECE);
-            assert_eq!(connection.connection.load(Ordering::Relaxed), piece.len());
-            assert_eq!(sending.size_hint().lower(), sending.rest.len() as u64);
-            sent.extend_from_slice(&piece);
+        while let Some(frame) = chunked_body.frame().await {
+            let chunk = frame.unwrap().into_data().unwrap();
+            assert!(chunk.len() <= CHUNK_BYTES);
+            assert_eq!(connection.connection.load(Ordering::Relaxed), chunk.len());
+            assert_eq!(chunked_body.size_hint().lower(), chunked_body.rest.len() as u64);
+            sent.extend_from_slice(&chunk);
         }
         assert!(sent == frames.concat());
         assert_eq!(connection.all.load(Ordering::Relaxed), 0, "all is written");
@@ -225,49 +226,57 @@ mod tests {
 
     /// Starts a thousand responses, and takes every chunk that each yields without waiting.
     fn flood(
-        connections: impl Iterator<Item = Unwritten>,
-    ) -> (Vec<Sending<impl Body<Data = Bytes, Error = Infallible>>>, Vec<Bytes>) {
-        let mut answers: Vec<_> =
-            connections.take(1000).map(|connection| sending(vec![data(PIECE)], &connection)).collect();
-        let mut pieces = Vec::new();
-        for answer in &mut answers {
-            while let Some(Some(frame)) = answer.frame().now_or_never() {
-                pieces.push(frame.unwrap().into_data().unwrap());
+        connections: impl Iterator<Item = UnwrittenBytes>,
+    ) -> (Vec<ChunkedBody<impl Body<Data = Bytes, Error = Infallible>>>, Vec<Bytes>) {
+        let mut responses: Vec<_> = connections
+            .take(1000)
+            .map(|connection| chunked_body(vec![data(CHUNK_BYTES)], &connection))
+            .collect();
+        let mut chunks = Vec::new();
+        for response in &mut responses {
+            while let Some(Some(frame)) = response.frame().now_or_never() {
+                chunks.push(frame.unwrap().into_data().unwrap());
             }
         }
-        (answers, pieces)
+        (responses, chunks)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_has_much_to_write_takes_one_small_piece_of_each_answer_at_a_time() {
-        let connection = Unwritten::default();
-        let (mut answers, mut pieces) = flood(std::iter::repeat(connection.clone()));
+    async fn backlogged_connection_takes_one_small_chunk_per_response() {
+        let connection = UnwrittenBytes::default();
+        let (mut responses, mut chunks) = flood(std::iter::repeat(connection.clone()));
         let unwritten = connection.connection.load(Ordering::Relaxed);
-        assert!(unwritten <= MUCH + PIECE + answers.len() * SMALLEST_PIECE, "{unwritten} bytes");
+        assert!(
+            unwritten <= CONNECTION_HIGH_WATERMARK + CHUNK_BYTES + responses.len() * MIN_CHUNK_BYTES,
+            "{unwritten} bytes"
+        );
 
         // The last response continues when its own chunk is written, regardless of the others.
-        let mut last = answers.pop().unwrap();
+        let mut last = responses.pop().unwrap();
         let next =
             tokio::spawn(async move { last.frame().await.unwrap().unwrap().into_data().unwrap().len() });
         tokio::task::yield_now().await;
-        drop(pieces.pop());
+        drop(chunks.pop());
         let next = tokio::time::timeout(Duration::from_secs(1), next).await.expect("it is woken");
-        assert_eq!(next.unwrap(), SMALLEST_PIECE);
-        assert!(connection.connection.load(Ordering::Relaxed) >= MUCH);
+        assert_eq!(next.unwrap(), MIN_CHUNK_BYTES);
+        assert!(connection.connection.load(Ordering::Relaxed) >= CONNECTION_HIGH_WATERMARK);
     }
 
     #[tokio::test]
-    async fn connections_that_have_much_to_write_together_leave_room_for_another() {
-        let port = Unwritten::default();
-        let (answers, _pieces) = flood(std::iter::repeat_with(|| port.of_connection()));
+    async fn backlogged_port_still_serves_a_new_connection() {
+        let port = UnwrittenBytes::default();
+        let (responses, _chunks) = flood(std::iter::repeat_with(|| port.for_new_connection()));
         let unwritten = port.all.load(Ordering::Relaxed);
-        assert!(unwritten <= MUCH_OF_ALL + PIECE + answers.len() * SMALL_PIECE, "{unwritten} bytes");
+        assert!(
+            unwritten <= PORT_HIGH_WATERMARK + CHUNK_BYTES + responses.len() * THROTTLED_CHUNK_BYTES,
+            "{unwritten} bytes"
+        );
 
-        let mut other = sending(vec![data(PIECE)], &port.of_connection());
+        let mut other = chunked_body(vec![data(CHUNK_BYTES)], &port.for_new_connection());
         let mut taken = 0;
         while let Some(frame) = other.frame().await {
             taken += frame.unwrap().into_data().unwrap().len();
         }
-        assert_eq!(taken, PIECE);
+        assert_eq!(taken, CHUNK_BYTES);
     }
 }

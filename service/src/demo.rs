@@ -3,11 +3,11 @@
 //! The demo uses only public interfaces: a node with its ports, the client, and the restore library. Each step prints what it does, how
 //! long it took, and the equivalent shell commands. Those commands work unchanged in a directory that `--keep` has preserved.
 
-mod cluster;
 mod content;
 mod input;
+mod node;
 mod script;
-mod typed;
+mod shell;
 
 use std::path::PathBuf;
 

@@ -14,17 +14,17 @@ use crate::config::Config;
 use crate::server::{Listeners, Serving};
 
 /// How long a node of the demo may take to stop.
-const STOP: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running node and a client that is connected to it.
 #[derive(Debug)]
-pub struct Running {
+pub struct DemoNode {
     pub node: Node,
     pub client: Client,
     serving: Serving,
 }
 
-impl Running {
+impl DemoNode {
     /// Starts a node with the data directory `data`, on `branch` of the archive at the URL `archive`.
     pub async fn start(data: &Path, archive: &str, branch: Option<&BranchName>) -> anyhow::Result<Self> {
         let mut config = Config::default();
@@ -45,8 +45,8 @@ impl Running {
     pub async fn stop(self) -> anyhow::Result<()> {
         let Self { node, client, mut serving } = self;
         drop(client);
-        serving.drain(STOP).await;
-        node.shutdown(STOP).await?;
+        serving.drain(SHUTDOWN_TIMEOUT).await;
+        node.shutdown(SHUTDOWN_TIMEOUT).await?;
         serving.close().await;
         Ok(())
     }

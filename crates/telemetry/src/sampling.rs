@@ -10,12 +10,12 @@ use parking_lot::Mutex;
 
 use super::cursors::CursorId;
 use super::metrics::{Registry, float};
-use super::{names, process, written};
+use super::{exposition, names, process};
 
 /// The most tenants that get their own series. The others share one, so that users can't make a scrape arbitrarily large.
-const TENANTS: usize = 50;
+const MAX_TENANT_SERIES: usize = 50;
 /// The label value that the remaining tenants share.
-const OTHER: &str = "other";
+const OTHER_TENANTS_LABEL: &str = "other";
 
 /// The usage of one tenant.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -159,12 +159,12 @@ impl Observed {
     /// Appends the metrics that the Prometheus exporter can't represent.
     pub(super) fn write(&self, text: &mut String) {
         let cpu = process::cpu_seconds().map(|seconds| (Vec::new(), seconds));
-        written::write(text, names::PROCESS_CPU, cpu);
+        exposition::write(text, names::PROCESS_CPU, cpu);
         let cursors = self.cursors.lock();
         let series = cursors
             .iter()
             .map(|(id, lag)| (vec![id.tenant.as_str(), id.stream.as_str(), id.cursor.as_str()], float(*lag)));
-        written::write(text, names::CURSOR_LAG, series);
+        exposition::write(text, names::CURSOR_LAG, series);
         self.write_cluster(text);
     }
 
@@ -187,22 +187,22 @@ impl Observed {
             .collect();
         let peers: Vec<_> =
             of.iter().flat_map(|of| &of.peers).map(|(peer, known)| (labels(peer), *known)).collect();
-        written::write(
+        exposition::write(
             text,
             names::CLUSTER_LEADERLESS,
             shards.iter().map(|(shard, value)| (vec![shard.as_str()], *value)),
         );
         let elections = known.as_ref().map(|(of, first)| number(of.terms.saturating_sub(*first)));
-        written::write(text, names::CLUSTER_ELECTIONS, elections);
+        exposition::write(text, names::CLUSTER_ELECTIONS, elections);
         let silent = peers.iter().map(|(peer, known)| (vec![peer.as_str()], known.silent_seconds));
-        written::write(text, names::CLUSTER_SILENT, silent);
+        exposition::write(text, names::CLUSTER_SILENT, silent);
         let behind = peers
             .iter()
             .filter_map(|(peer, known)| known.behind.map(|lacks| (vec![peer.as_str()], float(lacks))));
-        written::write(text, names::CLUSTER_BEHIND, behind);
-        written::write(text, names::CLUSTER_EXPECTED, of.map(|of| number(of.expected)));
-        written::write(text, names::CLUSTER_POSSIBLY_LOST, of.map(|of| number(of.possibly_lost)));
-        written::write(text, names::CLUSTER_VOTERS, of.map(|of| number(of.voters)));
+        exposition::write(text, names::CLUSTER_BEHIND, behind);
+        exposition::write(text, names::CLUSTER_EXPECTED, of.map(|of| number(of.expected)));
+        exposition::write(text, names::CLUSTER_POSSIBLY_LOST, of.map(|of| number(of.possibly_lost)));
+        exposition::write(text, names::CLUSTER_VOTERS, of.map(|of| number(of.voters)));
     }
 
     /// Sets the size of the data directory's file system.
@@ -249,8 +249,8 @@ impl Observed {
         let mut series = self.tenants.lock();
         let mut shown: BTreeMap<&str, TenantUse> = BTreeMap::new();
         for (name, tenant) in uses {
-            let own = series.contains_key(name) || series.len() < TENANTS;
-            let label = if own { name.as_str() } else { OTHER };
+            let own = series.contains_key(name) || series.len() < MAX_TENANT_SERIES;
+            let label = if own { name.as_str() } else { OTHER_TENANTS_LABEL };
             series.entry(label.to_owned()).or_insert_with(|| self.tenant_gauges(label));
             let sum = shown.entry(label).or_default();
             sum.streams += tenant.streams;
@@ -282,7 +282,7 @@ mod tests {
     use crate::Metrics;
 
     #[test]
-    fn tenants_beyond_the_cap_are_summed_up_as_other() {
+    fn tenants_over_the_limit_are_aggregated_as_other() {
         let metrics = Metrics::new();
         let one = TenantUse { streams: 1, records: 10, cursor_lag: 0 };
         let mut uses: BTreeMap<String, TenantUse> =
@@ -291,7 +291,7 @@ mod tests {
         metrics.observed().tenants(&uses);
         let text = metrics.render();
         let series = text.lines().filter(|line| line.starts_with("duramen_tenant_streams{")).count();
-        assert_eq!(series, TENANTS + 1);
+        assert_eq!(series, MAX_TENANT_SERIES + 1);
         for line in [
             "duramen_tenant_streams{tenant=\"tenant-49\"} 1",
             "duramen_tenant_streams{tenant=\"other\"} 10",
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_node_says_nothing_of_a_cluster_and_one_of_several_only_of_nodes_that_there_are() {
+    fn cluster_series_exist_only_for_current_cluster_members() {
         let metrics = Metrics::new();
         let series = |text: &str| {
             let mut lines: Vec<_> =
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn cursors_that_are_shown_have_series_of_their_own_and_others_have_none_any_more() {
+    fn only_currently_selected_cursors_have_series() {
         let metrics = Metrics::new();
         let id = |cursor| CursorId {
             tenant: TenantName::parse("acme").unwrap(),

@@ -14,13 +14,13 @@ use utoipa::openapi::path::{Operation, ParameterIn};
 use utoipa::openapi::{OpenApi, RefOr};
 
 use super::coding::{self, Coding};
-use super::error::{Failure, shown};
+use super::error::{HttpError, quote_truncated};
 
 /// The query parameters that each route takes. A route without an entry takes none.
 #[derive(Debug, Default)]
-pub(crate) struct Known(BTreeMap<String, Vec<(Method, BTreeSet<String>)>>);
+pub(crate) struct RouteParameters(BTreeMap<String, Vec<(Method, BTreeSet<String>)>>);
 
-impl Known {
+impl RouteParameters {
     /// Collects the query parameters that the OpenAPI document declares.
     pub(super) fn of(document: &OpenApi) -> Self {
         let paths = document.paths.paths.iter().map(|(path, item)| {
@@ -39,7 +39,7 @@ impl Known {
         Self(paths.collect())
     }
 
-    fn check_query(&self, path: &str, request: &Request) -> Result<(), Failure> {
+    fn check_query(&self, path: &str, request: &Request) -> Result<(), HttpError> {
         let Some(query) = request.uri().query() else { return Ok(()) };
         let none = BTreeSet::new();
         let taken = match self.0.get(path) {
@@ -59,8 +59,8 @@ impl Known {
             none if none.is_empty() => "takes no parameters: leave it out".to_owned(),
             known => format!("takes {known}"),
         };
-        let (name, method) = (shown(&name), request.method());
-        Err(Failure::invalid(format!("there is no query parameter {name} here: {method} {path} {known}")))
+        let (name, method) = (quote_truncated(&name), request.method());
+        Err(HttpError::invalid(format!("there is no query parameter {name} here: {method} {path} {known}")))
     }
 }
 
@@ -73,7 +73,11 @@ fn in_query(operation: &Operation) -> BTreeSet<String> {
 }
 
 /// Middleware that rejects unknown query parameters and unsupported content codings.
-pub(crate) async fn only_known(State(known): State<Arc<Known>>, request: Request, next: Next) -> Response {
+pub(crate) async fn validate_request(
+    State(known): State<Arc<RouteParameters>>,
+    request: Request,
+    next: Next,
+) -> Response {
     if let Some(path) = request.extensions().get::<MatchedPath>()
         && let Err(failure) = known.check_query(path.as_str(), &request)
     {
@@ -84,7 +88,9 @@ pub(crate) async fn only_known(State(known): State<Arc<Known>>, request: Request
         && let Err(failure) = Coding::of(request.headers())
     {
         let mut response = failure.with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE).into_response();
-        response.headers_mut().insert(header::ACCEPT_ENCODING, HeaderValue::from_static(coding::TAKEN));
+        response
+            .headers_mut()
+            .insert(header::ACCEPT_ENCODING, HeaderValue::from_static(coding::SUPPORTED_CODINGS));
         return response;
     }
     next.run(request).await

@@ -6,11 +6,11 @@ use duramen_proto::v1;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::{TestNode, expect, refused};
+use super::{TestNode, expect, expect_error};
 
 /// Sends a request that fails with `invalid_argument`, and returns the error message.
-async fn told(request: reqwest::RequestBuilder, status: u16) -> String {
-    refused(request, status, "invalid_argument").await["message"].as_str().unwrap().to_owned()
+async fn rejection_message(request: reqwest::RequestBuilder, status: u16) -> String {
+    expect_error(request, status, "invalid_argument").await["message"].as_str().unwrap().to_owned()
 }
 
 fn gzip(text: &[u8]) -> Vec<u8> {
@@ -20,7 +20,7 @@ fn gzip(text: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn every_route_refuses_parameters_and_codings_that_it_does_not_know_by_name() {
+async fn every_route_rejects_unknown_parameters_and_codings() {
     let node = TestNode::start().await;
     let document = node.get(node.url("/v1/openapi.json")).await;
     let mut routes = vec![
@@ -43,16 +43,16 @@ async fn every_route_refuses_parameters_and_codings_that_it_does_not_know_by_nam
     for (method, url, known) in routes {
         let method: Method = method.to_uppercase().parse().unwrap();
         let request = |url: &str| node.client.request(method.clone(), url);
-        let said = told(request(&format!("{url}?as_off=-15m")), 400).await;
+        let message = rejection_message(request(&format!("{url}?as_off=-15m")), 400).await;
         assert!(
-            said.contains("\"as_off\"") && known.iter().all(|name| said.contains(name)),
-            "{method} {url}: {said}"
+            message.contains("\"as_off\"") && known.iter().all(|name| message.contains(name)),
+            "{method} {url}: {message}"
         );
-        let packed = request(&url).header("content-encoding", "br").body("x");
-        let said = told(packed, 415).await;
+        let compressed = request(&url).header("content-encoding", "br").body("x");
+        let message = rejection_message(compressed, 415).await;
         assert!(
-            said.contains("Content-Encoding is \"br\"") && said.contains("gzip"),
-            "{method} {url}: {said}"
+            message.contains("Content-Encoding is \"br\"") && message.contains("gzip"),
+            "{method} {url}: {message}"
         );
     }
     assert_eq!(
@@ -82,7 +82,7 @@ async fn stored(
 }
 
 #[tokio::test]
-async fn a_body_is_the_same_packed_marked_or_in_utf_16() {
+async fn compressed_bom_and_utf16_bodies_store_the_same_records() {
     let node = TestNode::start().await;
     let document = "{\"records\":[{\"value\":\"é\"},{\"value\":\"b\"}]}";
     let lines = "{\"value\":\"é\"}\r\n \r\n\r\n{\"value\":\"b\"}";
@@ -116,32 +116,32 @@ async fn a_body_is_the_same_packed_marked_or_in_utf_16() {
 }
 
 #[tokio::test]
-async fn what_a_body_unpacks_to_has_the_limits_of_any_other() {
+async fn size_limits_apply_to_the_decompressed_body() {
     let node = TestNode::start().await;
     let bomb = gzip(&vec![b'x'; 21 << 20]);
     assert!(bomb.len() < 200_000);
     for (path, kind) in [("s/records", "text/plain"), ("s/trim", "application/json")] {
         let request = node.client.post(node.stream(path)).header("content-type", kind);
-        refused(request.header("content-encoding", "gzip").body(bomb.clone()), 413, "batch_too_large").await;
+        expect_error(request.header("content-encoding", "gzip").body(bomb.clone()), 413, "batch_too_large").await;
     }
     let large = format!("{{\"to\":{}0}}", " ".repeat(64 << 10));
-    let error = refused(node.client.post(node.stream("s/trim")).body(large), 413, "batch_too_large").await;
+    let error = expect_error(node.client.post(node.stream("s/trim")).body(large), 413, "batch_too_large").await;
     assert!(error["message"].as_str().unwrap().contains("65536"), "{error}");
     let cut = gzip(b"some text")[..12].to_vec();
     let request = node.client.post(node.stream("s/records")).header("content-encoding", "gzip").body(cut);
-    assert!(told(request, 400).await.contains("Content-Encoding"));
+    assert!(rejection_message(request, 400).await.contains("Content-Encoding"));
     node.stop().await;
 }
 
 #[tokio::test]
-async fn json_that_is_sent_as_a_form_is_not_taken_for_one_record() {
+async fn json_records_sent_as_a_form_are_rejected() {
     let node = TestNode::start().await;
     let form = |path: &str, body: &'static str| {
         let request = node.client.post(node.stream(path));
         request.header("content-type", "application/x-www-form-urlencoded").body(body)
     };
     for body in ["{\"records\":[{\"value\":\"a\"}]}", " {\"x\": 1, \"records\": [{]"] {
-        assert!(told(form("s/records", body), 400).await.contains("curl --json"), "{body}");
+        assert!(rejection_message(form("s/records", body), 400).await.contains("curl --json"), "{body}");
     }
     for body in
         ["hello", "key=a&value=b", "{\"value\":\"records\"}", "[\"records\"]", "{\"a\":{\"records\":[]}}"]
@@ -154,7 +154,7 @@ async fn json_that_is_sent_as_a_form_is_not_taken_for_one_record() {
 }
 
 #[tokio::test]
-async fn streams_and_cursors_are_described_as_they_were() {
+async fn as_of_describes_past_streams_and_cursors() {
     let mut node = TestNode::start().await;
     node.append("s", &["a", "b", "c"]).await;
     let cursor = node.stream("s/cursors/c");
@@ -185,10 +185,10 @@ async fn streams_and_cursors_are_described_as_they_were() {
     assert_eq!(node.get(streams).await["streams"], json!([]));
     // A time before the stream existed.
     let before = first - 60_000_000;
-    refused(node.client.get(node.stream(&format!("s?as_of={before}"))), 404, "unknown_stream").await;
-    refused(node.client.get(format!("{cursor}?as_of={before}")), 404, "unknown_stream").await;
-    refused(node.client.get(node.stream(&format!("s/cursors/d?as_of={first}"))), 404, "unknown_cursor").await;
-    refused(node.client.get(format!("{cursor}?as_of=2100-01-01T00:00:00Z")), 400, "future_time").await;
+    expect_error(node.client.get(node.stream(&format!("s?as_of={before}"))), 404, "unknown_stream").await;
+    expect_error(node.client.get(format!("{cursor}?as_of={before}")), 404, "unknown_stream").await;
+    expect_error(node.client.get(node.stream(&format!("s/cursors/d?as_of={first}"))), 404, "unknown_cursor").await;
+    expect_error(node.client.get(format!("{cursor}?as_of=2100-01-01T00:00:00Z")), 400, "future_time").await;
 
     let (stream, as_of) = ("s".to_owned(), Some(first));
     let get =
@@ -206,7 +206,7 @@ async fn streams_and_cursors_are_described_as_they_were() {
 }
 
 #[tokio::test]
-async fn a_mistake_is_named_with_what_to_write() {
+async fn invalid_request_error_names_the_cause_and_the_fix() {
     let node = TestNode::start().await;
     node.append("s", &["a"]).await;
     for (method, path, body, parts) in [
@@ -231,15 +231,15 @@ async fn a_mistake_is_named_with_what_to_write() {
         ("GET", "s/records?follow=yes", "", &["follow is \"yes\"", "follow=true"]),
         ("GET", "s/records?encoding=hex", "", &["encoding is \"hex\"", "text or base64"]),
     ] {
-        let said =
-            told(node.client.request(method.parse().unwrap(), node.stream(path)).body(body), 400).await;
-        assert!(parts.iter().all(|part| said.contains(part)), "{method} {path} {body}: {said}");
+        let message =
+            rejection_message(node.client.request(method.parse().unwrap(), node.stream(path)).body(body), 400).await;
+        assert!(parts.iter().all(|part| message.contains(part)), "{method} {path} {body}: {message}");
         for prose in ["struct", "Json", "u64", "deserialize", "expected", "invalid type"] {
-            assert!(!said.contains(prose), "{method} {path} {body}: {said}");
+            assert!(!message.contains(prose), "{method} {path} {body}: {message}");
         }
     }
     let error =
-        refused(node.client.get(node.stream("s/records?from=1795271399000000")), 416, "out_of_range").await;
+        expect_error(node.client.get(node.stream("s/records?from=1795271399000000")), 416, "out_of_range").await;
     assert!(error["message"].as_str().unwrap().contains("timestamp:"), "{error}");
     node.stop().await;
 }

@@ -3,10 +3,10 @@
 use reqwest::StatusCode;
 use serde_json::json;
 
-use super::{SOON, TestNode, expect, refused};
+use super::{TIMEOUT, TestNode, expect, expect_error};
 
 #[tokio::test]
-async fn a_node_says_that_it_is_well_and_what_it_is() {
+async fn healthy_node_reports_health_version_and_status() {
     let node = TestNode::start().await;
     node.append("s", &["a"]).await;
     for path in ["/health", "/ready"] {
@@ -23,12 +23,12 @@ async fn a_node_says_that_it_is_well_and_what_it_is() {
     assert_eq!((&status["node"], &status["branch"]), (&json!(1), &json!("main")));
     assert_eq!(status["shards"].as_array().unwrap().len(), 3, "meta and two data shards");
     assert!(node.get(node.admin("/stats")).await.as_object().unwrap().contains_key("duramen_followers"));
-    refused(node.client.get(node.admin("/nothing")), 404, "unimplemented").await;
+    expect_error(node.client.get(node.admin("/nothing")), 404, "unimplemented").await;
     node.stop().await;
 }
 
 #[tokio::test]
-async fn the_archive_can_be_flushed_checked_and_snapshotted() {
+async fn archive_can_be_flushed_checked_and_snapshotted() {
     let node = TestNode::start().await;
     node.append("s", &["a"]).await;
     let flushed = expect(node.client.post(node.admin("/admin/archive/flush")), StatusCode::OK).await;
@@ -37,15 +37,15 @@ async fn the_archive_can_be_flushed_checked_and_snapshotted() {
     assert_eq!((&status["branch"], &status["reachable"]), (&json!("main"), &json!(true)));
     expect(node.client.post(node.admin("/admin/archive/check")), StatusCode::OK).await;
     expect(node.client.post(node.admin("/admin/snapshot")), StatusCode::OK).await;
-    refused(node.client.get(node.admin("/admin/snapshot")), 405, "unimplemented").await;
+    expect_error(node.client.get(node.admin("/admin/snapshot")), 405, "unimplemented").await;
     node.stop().await;
 }
 
 #[tokio::test]
-async fn the_metrics_of_a_live_node_are_the_documented_ones() {
+async fn live_node_exports_only_documented_metrics() {
     let node = TestNode::start().await;
     node.append("s", &["a"]).await;
-    refused(node.client.get(node.stream("none")), 404, "unknown_stream").await;
+    expect_error(node.client.get(node.stream("none")), 404, "unknown_stream").await;
     let text = expect(node.client.get(node.admin("/metrics")), StatusCode::OK).await;
     let text = text.as_str().unwrap();
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/METRICS.md")).unwrap();
@@ -57,16 +57,16 @@ async fn the_metrics_of_a_live_node_are_the_documented_ones() {
 }
 
 #[tokio::test]
-async fn a_stopping_node_is_not_ready_ends_followers_and_takes_no_clients() {
+async fn drained_node_is_not_ready_and_closes_the_client_port() {
     let mut node = TestNode::start().await;
     node.append("s", &["a"]).await;
     let mut follower = node.client.get(node.stream("s/records?follow=true")).send().await.unwrap();
-    assert!(node.serving.drain(SOON).await);
-    while tokio::time::timeout(SOON, follower.chunk()).await.expect("the events end").unwrap().is_some() {}
+    assert!(node.serving.drain(TIMEOUT).await);
+    while tokio::time::timeout(TIMEOUT, follower.chunk()).await.expect("the events end").unwrap().is_some() {}
     expect(node.client.get(node.admin("/ready")), StatusCode::SERVICE_UNAVAILABLE).await;
     expect(node.client.get(node.admin("/health")), StatusCode::OK).await;
     let address = node.serving.clients();
     assert!(tokio::net::TcpStream::connect(address).await.is_err(), "the clients' port is closed");
-    node.node.shutdown(SOON).await.unwrap();
+    node.node.shutdown(TIMEOUT).await.unwrap();
     node.serving.close().await;
 }

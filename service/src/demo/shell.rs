@@ -18,13 +18,13 @@ pub const STOP_FIRST: &str = "# stop the node of step 1 with Ctrl-C, then:";
 
 /// The paths and the archive URL that the commands share.
 #[derive(Debug)]
-pub struct Typed {
+pub struct ShellCommands {
     pub data: PathBuf,
     pub other: PathBuf,
     pub url: String,
 }
 
-impl Typed {
+impl ShellCommands {
     pub fn serve(&self) -> String {
         format!("duramen serve --data {} --archive {}", file(&self.data), quoted(&self.url))
     }
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_the_shell_would_change_is_quoted() {
+    fn words_with_shell_metacharacters_are_quoted() {
         for (word, expected) in
             [("a/b-c.d", "a/b-c.d"), ("a b", "'a b'"), ("it's", r"'it'\''s'"), ("", "''"), ("~x", "'~x'")]
         {
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn only_fields_that_are_used_are_named() {
+    fn append_command_names_only_the_used_fields() {
         let stream = names(&["records"]).remove(0);
         let fields = Fields { key: Some("the id".to_owned()), ..Fields::default() };
         let shown = append(&fields, &stream, Path::new("/tmp/mine.jsonl"));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_s_name_is_never_taken_for_an_option() {
+    fn stream_name_is_never_parsed_as_an_option() {
         assert!(read_all(names(&["a", "-b"]).iter(), None).contains("--json -- \"$stream\""));
         assert!(!read_all(names(&["a", "b"]).iter(), None).contains(" -- "));
         assert_eq!(operand(&names(&["-b"])[0]), "-- -b");

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use serde_json::error::Category;
 use serde_path_to_error::{Path, Segment};
 
-use super::error::shown;
+use super::error::quote_truncated;
 
 /// A JSON request body that has an example.
 pub(crate) trait Example {
@@ -80,9 +80,10 @@ fn place(path: &Path) -> String {
 
 /// Describes the error at `path` and its fix. Serde's own messages use Rust terms that mean nothing to an API user.
 fn sentence(path: &str, error: &serde_json::Error, line: Option<usize>) -> String {
-    let said = error.to_string();
+    let message = error.to_string();
     let column = error.column();
-    let said = said.strip_suffix(&format!(" at line {} column {column}", error.line())).unwrap_or(&said);
+    let message =
+        message.strip_suffix(&format!(" at line {} column {column}", error.line())).unwrap_or(&message);
     let whole = if line.is_some() { "it" } else { "the body" };
     let named = |place| match place {
         "" => whole,
@@ -93,30 +94,30 @@ fn sentence(path: &str, error: &serde_json::Error, line: Option<usize>) -> Strin
     match error.classify() {
         Category::Eof => return format!("the JSON ends too early, in line {line}: write all of it"),
         Category::Syntax | Category::Io => {
-            let what = match said.strip_prefix("expected ") {
+            let what = match message.strip_prefix("expected ") {
                 Some("value") => "no value begins there".to_owned(),
                 Some(missing) => format!("{missing} belongs there"),
-                None if said == "trailing characters" => "more follows its end".to_owned(),
-                None => said.to_owned(),
+                None if message == "trailing characters" => "more follows its end".to_owned(),
+                None => message.to_owned(),
             };
             return format!("the JSON is wrong at line {line}, column {column} ({what}): write it");
         }
         Category::Data => {}
     }
-    let quoted = |text: &str| text.split('`').nth(1).map(shown);
+    let quoted = |text: &str| text.split('`').nth(1).map(quote_truncated);
     if let Some((found, wanted)) =
-        said.strip_prefix("invalid ").and_then(|rest| rest.split_once(", expected "))
+        message.strip_prefix("invalid ").and_then(|rest| rest.split_once(", expected "))
     {
         let found = found.strip_prefix("type: ").or(found.strip_prefix("value: ")).unwrap_or(found);
-        return format!("{place} is {}: write {}", self::found(found), wanted_here(wanted));
+        return format!("{place} is {}: write {}", self::found(found), describe_expected(wanted));
     }
-    if let Some(rest) = said.strip_prefix("missing field ") {
+    if let Some(rest) = message.strip_prefix("missing field ") {
         return format!("{place} has no {}: write it", quoted(rest).unwrap_or_default());
     }
-    if let Some(rest) = said.strip_prefix("duplicate field ") {
+    if let Some(rest) = message.strip_prefix("duplicate field ") {
         return format!("{place} has {} twice: write it once", quoted(rest).unwrap_or_default());
     }
-    if let Some((unknown, known)) = said.strip_prefix("unknown ").and_then(|rest| rest.split_once(", ")) {
+    if let Some((unknown, known)) = message.strip_prefix("unknown ").and_then(|rest| rest.split_once(", ")) {
         let name = quoted(unknown).unwrap_or_default();
         let known: Vec<&str> = known.split('`').skip(1).step_by(2).collect();
         let known = known.join(", ");
@@ -129,7 +130,7 @@ fn sentence(path: &str, error: &serde_json::Error, line: Option<usize>) -> Strin
             format!("{place} is {name}: write one of {known}")
         };
     }
-    format!("{place}: {said}")
+    format!("{place}: {message}")
 }
 
 /// Rewords serde's description of the value that was found (`Unexpected`).
@@ -144,14 +145,14 @@ fn found(what: &str) -> String {
         // Quoted as in JSON, and truncated if it is long.
         "string" => {
             let text = what.trim_start_matches("string ").trim_matches('"');
-            format!("the string {}", shown(text))
+            format!("the string {}", quote_truncated(text))
         }
         _ => what.to_owned(),
     }
 }
 
 /// Rewords serde's description of the expected value (`Expected`). The descriptions of our own types are returned unchanged.
-fn wanted_here(what: &str) -> &str {
+fn describe_expected(what: &str) -> &str {
     match what {
         "u8" | "u16" | "u32" | "u64" | "usize" => "a whole number that is not negative",
         "i8" | "i16" | "i32" | "i64" | "isize" => "a whole number",
@@ -164,14 +165,15 @@ fn wanted_here(what: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use super::super::cluster::{NewRestorePointJson, NewTenantJson};
     use super::super::cursors::PositionJson;
     use super::super::json::RecordIn;
+    use super::super::restore_points::NewRestorePointJson;
     use super::super::streams::{ConfigJson, ConfigPatchJson, FenceJson, TrimJson};
+    use super::super::tenants::NewTenantJson;
     use super::*;
 
     #[test]
-    fn the_examples_are_right() {
+    fn examples_deserialize() {
         fn read<T: DeserializeOwned + Example>() {
             let read: Result<T, _> = serde_json::from_str(T::EXAMPLE);
             assert!(read.is_ok(), "{}: {:?}", T::EXAMPLE, read.err());
@@ -187,18 +189,18 @@ mod tests {
     }
 
     #[test]
-    fn a_long_text_is_not_repeated_whole() {
+    fn long_input_is_truncated_in_messages() {
         let long = "x".repeat(100_000);
         for text in [
             format!("{{\"offset\":\"{long}\"}}"),
             format!("{{\"{long}\":1}}"),
             format!("{{\"headers\":{{\"{long}\":1}}}}"),
         ] {
-            for said in [
+            for message in [
                 explain::<PositionJson>(text.as_bytes(), None),
                 explain::<RecordIn>(text.as_bytes(), Some(3)),
             ] {
-                assert!(said.len() < 1000, "{} bytes: {}", said.len(), &said[..300]);
+                assert!(message.len() < 1000, "{} bytes: {}", message.len(), &message[..300]);
             }
         }
     }

@@ -16,13 +16,13 @@ use hyper::body::{Frame, SizeHint};
 use tonic::Code;
 
 /// Adds request metrics to `router`, including the requests that match no route.
-pub(super) fn counted(router: Router, protocol: Protocol, metrics: &Arc<Metrics>) -> Router {
+pub(super) fn with_request_metrics(router: Router, protocol: Protocol, metrics: &Arc<Metrics>) -> Router {
     router.layer(from_fn_with_state((protocol, Arc::clone(metrics)), count))
 }
 
 /// The label of an HTTP method that some route uses. Clients can invent other methods, which must not become label values.
-fn known(method: &Method) -> Option<&'static str> {
-    ["GET", "POST", "PUT", "DELETE", "PATCH", "HEAD"].into_iter().find(|known| method == known)
+fn method_label(method: &Method) -> Option<&'static str> {
+    ["GET", "POST", "PUT", "DELETE", "PATCH", "HEAD"].into_iter().find(|method_label| method == method_label)
 }
 
 async fn count(
@@ -33,18 +33,20 @@ async fn count(
     let route = request.extensions().get::<MatchedPath>().map(MatchedPath::as_str);
     let endpoint = match protocol {
         Protocol::Http => {
-            known(request.method()).zip(route).map(|(method, route)| Endpoint::Http(method, route))
+            method_label(request.method()).zip(route).map(|(method, route)| Endpoint::Http(method, route))
         }
         // A gRPC route covers a whole service, so the method comes from the path.
         Protocol::Grpc => crate::grpc::known_call(request.uri().path()).map(Endpoint::Grpc),
     };
-    let mut asked = metrics.requests().begin(endpoint.unwrap_or(Endpoint::Unknown(protocol)));
+    let mut measurement = metrics.requests().begin(endpoint.unwrap_or(Endpoint::Unknown(protocol)));
     let response = next.run(request).await;
     match protocol {
-        Protocol::Http => asked.ends(Ended::Http(response.status().as_u16())),
-        Protocol::Grpc => asked.ends(Ended::Grpc(status(response.headers()).unwrap_or(Code::Cancelled))),
+        Protocol::Http => measurement.ends(Ended::Http(response.status().as_u16())),
+        Protocol::Grpc => {
+            measurement.ends(Ended::Grpc(status(response.headers()).unwrap_or(Code::Cancelled)))
+        }
     }
-    response.map(|body| Body::new(Counted { body, asked }))
+    response.map(|body| Body::new(MeasuredBody { body, measurement }))
 }
 
 /// The gRPC status code. It is in the headers of a response without messages, and in the trailers otherwise.
@@ -53,12 +55,12 @@ fn status(headers: &HeaderMap) -> Option<Code> {
 }
 
 /// A response body that ends its request's measurement when it is dropped.
-struct Counted {
+struct MeasuredBody {
     body: Body,
-    asked: Asked,
+    measurement: Asked,
 }
 
-impl hyper::body::Body for Counted {
+impl hyper::body::Body for MeasuredBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -71,7 +73,7 @@ impl hyper::body::Body for Counted {
         if let Some(Ok(frame)) = &frame
             && let Some(code) = frame.trailers_ref().and_then(status)
         {
-            this.asked.ends(Ended::Grpc(code));
+            this.measurement.ends(Ended::Grpc(code));
         }
         Poll::Ready(frame)
     }

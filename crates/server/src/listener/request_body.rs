@@ -2,7 +2,7 @@
 //!
 //! A message is a whole HTTP body, or one message of a gRPC call (a 5-byte prefix with the length, then the payload). It counts against the
 //! budget from its first byte until it is complete and consumed. A handler that polls for more data has consumed the previous message, and
-//! a handler that won't poll again soon can release its [`Room`] explicitly. Later stages have their own budgets. A call may be idle
+//! a handler that won't poll again soon can release its [`Reservation`] explicitly. Later stages have their own budgets. A call may be idle
 //! between two messages for any length of time.
 
 use std::pin::Pin;
@@ -20,20 +20,20 @@ use tokio::time::{Instant, Sleep};
 use tokio_util::sync::PollSemaphore;
 
 /// The minimum average transfer rate of a message, in bytes per second. In addition, no pause may exceed the grace period.
-const SLOWEST: u64 = 64 << 10;
+const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
 /// The length of a gRPC message's prefix: the compressed flag and the message length.
-pub(crate) const PREFIX: usize = 5;
+pub(crate) const GRPC_PREFIX_BYTES: usize = 5;
 
 /// The byte budget that all incomplete messages share, and the grace period that a message gets before the minimum rate applies.
 #[derive(Debug, Clone)]
-pub(crate) struct Receiving {
+pub(crate) struct ReceiveBudget {
     budget: Arc<Semaphore>,
     bytes: usize,
     grace: Duration,
     metrics: Arc<Metrics>,
 }
 
-impl Receiving {
+impl ReceiveBudget {
     pub(super) fn new(bytes: usize, grace: Duration, metrics: Arc<Metrics>) -> Self {
         let bytes = bytes.min(Semaphore::MAX_PERMITS);
         Self { budget: Arc::new(Semaphore::new(bytes)), bytes, grace, metrics }
@@ -42,17 +42,17 @@ impl Receiving {
 
 /// Why a request body was aborted. The incomplete message had no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Cut {
+pub(crate) enum BodyError {
     #[error("the request stopped coming, or came too slowly: send it in one go (listen.header_timeout)")]
     TooSlow,
     #[error(
         "requests that are not here completely take all of what log.byte_budget allows them: try again, with smaller ones or \
          fewer at once"
     )]
-    NoRoom,
+    OverBudget,
 }
 
-impl Cut {
+impl BodyError {
     /// Finds this error in the source chain of `error`.
     pub(crate) fn of(error: &(dyn std::error::Error + 'static)) -> Option<Self> {
         let mut next = Some(error);
@@ -66,11 +66,11 @@ impl Cut {
     }
 }
 
-impl From<Cut> for Error {
-    fn from(cut: Cut) -> Self {
+impl From<BodyError> for Error {
+    fn from(cut: BodyError) -> Self {
         let code = match cut {
-            Cut::TooSlow => Code::Unavailable,
-            Cut::NoRoom => Code::ResourceExhausted,
+            BodyError::TooSlow => Code::Unavailable,
+            BodyError::OverBudget => Code::ResourceExhausted,
         };
         Self::new(code, cut.to_string())
     }
@@ -80,15 +80,15 @@ impl From<Cut> for Error {
 ///
 /// It is stored in the request's extensions, for handlers that consume a message long before they poll for the next one.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Room(Arc<Mutex<Held>>);
+pub(crate) struct Reservation(Arc<Mutex<ReservationState>>);
 
 #[derive(Debug, Default)]
-struct Held {
+struct ReservationState {
     permit: Option<OwnedSemaphorePermit>,
     is_waived: bool,
 }
 
-impl Room {
+impl Reservation {
     /// Releases the reserved bytes. The body reserves again when it is next polled.
     pub(crate) fn release(&self) {
         self.keep(0);
@@ -96,7 +96,7 @@ impl Room {
 
     /// Releases the reserved bytes permanently, because the rest of the body is discarded as it arrives.
     pub(crate) fn waive(&self) {
-        *self.0.lock() = Held { permit: None, is_waived: true };
+        *self.0.lock() = ReservationState { permit: None, is_waived: true };
     }
 
     fn keep(&self, bytes: usize) {
@@ -107,7 +107,7 @@ impl Room {
     }
 
     /// How many more bytes must be reserved to hold `bytes`.
-    fn lacks(&self, bytes: usize) -> usize {
+    fn shortfall(&self, bytes: usize) -> usize {
         let held = self.0.lock();
         let has = held.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
         if held.is_waived { 0 } else { bytes.saturating_sub(has) }
@@ -128,19 +128,19 @@ enum Framing {
     /// The whole body is one message.
     Whole,
     /// Each message has a gRPC length prefix.
-    Prefixed { prefix: [u8; PREFIX], have: usize, left: usize },
+    Prefixed { prefix: [u8; GRPC_PREFIX_BYTES], have: usize, left: usize },
 }
 
 /// A request body that fails if it arrives too slowly, or waits too long for the receive budget.
 #[derive(Debug)]
-pub(super) struct Received<B> {
+pub(super) struct BudgetedBody<B> {
     inner: B,
-    receiving: Receiving,
+    receive_budget: ReceiveBudget,
     framing: Framing,
     /// The bytes received so far of the incomplete message.
     partial: usize,
     /// Covers the incomplete message, and complete messages until the body is polled again.
-    room: Room,
+    reservation: Reservation,
     waiting: PollSemaphore,
     /// Data that has arrived and is waiting for budget.
     next: Option<Bytes>,
@@ -151,20 +151,20 @@ pub(super) struct Received<B> {
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
-impl<B: Body> Received<B> {
-    pub(super) fn new(inner: B, is_grpc: bool, receiving: Receiving) -> Self {
+impl<B: Body> BudgetedBody<B> {
+    pub(super) fn new(inner: B, is_grpc: bool, receive_budget: ReceiveBudget) -> Self {
         let framing = if is_grpc {
-            Framing::Prefixed { prefix: [0; PREFIX], have: 0, left: 0 }
+            Framing::Prefixed { prefix: [0; GRPC_PREFIX_BYTES], have: 0, left: 0 }
         } else {
             Framing::Whole
         };
-        let waiting = PollSemaphore::new(Arc::clone(&receiving.budget));
+        let waiting = PollSemaphore::new(Arc::clone(&receive_budget.budget));
         Self {
             inner,
-            receiving,
+            receive_budget,
             framing,
             partial: 0,
-            room: Room::default(),
+            reservation: Reservation::default(),
             waiting,
             next: None,
             waited: Duration::ZERO,
@@ -173,8 +173,8 @@ impl<B: Body> Received<B> {
         }
     }
 
-    pub(super) fn room(&self) -> Room {
-        self.room.clone()
+    pub(super) fn reservation(&self) -> Reservation {
+        self.reservation.clone()
     }
 
     /// Advances the framing over `data`, and updates the size of the incomplete message.
@@ -185,23 +185,27 @@ impl<B: Body> Received<B> {
             Framing::Prefixed { prefix, have, left } => {
                 let mut rest = data;
                 while !rest.is_empty() {
-                    let wanted = if *have < PREFIX { PREFIX.saturating_sub(*have) } else { *left };
+                    let wanted = if *have < GRPC_PREFIX_BYTES {
+                        GRPC_PREFIX_BYTES.saturating_sub(*have)
+                    } else {
+                        *left
+                    };
                     let (taken, more) = rest.split_at(wanted.min(rest.len()));
                     rest = more;
                     self.partial = self.partial.saturating_add(taken.len());
-                    if *have < PREFIX {
+                    if *have < GRPC_PREFIX_BYTES {
                         if let Some(place) = prefix.get_mut(*have..have.saturating_add(taken.len())) {
                             place.copy_from_slice(taken);
                         }
                         *have = have.saturating_add(taken.len());
-                        if *have == PREFIX {
+                        if *have == GRPC_PREFIX_BYTES {
                             let [_, length @ ..] = *prefix;
                             *left = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
                         }
                     } else {
                         *left = left.saturating_sub(taken.len());
                     }
-                    if *have == PREFIX && *left == 0 {
+                    if *have == GRPC_PREFIX_BYTES && *left == 0 {
                         (*have, self.partial, self.waited) = (0, 0, Duration::ZERO);
                     }
                 }
@@ -212,7 +216,7 @@ impl<B: Body> Received<B> {
     /// The total time that the current message may take.
     fn allowed(&self) -> Duration {
         let bytes = u64::try_from(self.partial).unwrap_or(u64::MAX);
-        self.receiving.grace + Duration::from_secs(bytes / SLOWEST)
+        self.receive_budget.grace + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND)
     }
 
     /// Starts or continues waiting for the rest of a message. Returns whether the wait has timed out.
@@ -221,7 +225,7 @@ impl<B: Body> Received<B> {
         let is_owed = self.partial > 0 || matches!(self.framing, Framing::Whole);
         if is_owed && self.since.is_none() {
             self.since = Some(Instant::now());
-            let left = self.allowed().saturating_sub(self.waited).min(self.receiving.grace);
+            let left = self.allowed().saturating_sub(self.waited).min(self.receive_budget.grace);
             self.deadline = Some(Box::pin(tokio::time::sleep(left)));
         }
         is_owed && self.is_late(context)
@@ -235,8 +239,8 @@ impl<B: Body> Received<B> {
     }
 
     /// Reserves the budget that the incomplete message still lacks.
-    fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let lacking = self.room.lacks(self.partial.min(self.receiving.bytes));
+    fn poll_reserve(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let lacking = self.reservation.shortfall(self.partial.min(self.receive_budget.bytes));
         let lacking = u32::try_from(lacking).unwrap_or(u32::MAX);
         if lacking == 0 {
             return Poll::Ready(());
@@ -244,13 +248,13 @@ impl<B: Body> Received<B> {
         match self.waiting.poll_acquire_many(context, lacking) {
             Poll::Ready(Some(more)) => {
                 self.deadline = None;
-                self.room.add(more);
+                self.reservation.add(more);
                 Poll::Ready(())
             }
             // The semaphore is never closed.
             Poll::Ready(None) => Poll::Ready(()),
             Poll::Pending => {
-                let grace = self.receiving.grace;
+                let grace = self.receive_budget.grace;
                 self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(grace)));
                 Poll::Pending
             }
@@ -262,23 +266,23 @@ impl<B: Body> Received<B> {
     }
 
     /// Releases the body's budget and builds the error that ends it, in the form that its protocol's handler expects.
-    fn cut(&mut self, cut: Cut) -> axum::BoxError {
-        self.room.release();
+    fn cut(&mut self, cut: BodyError) -> axum::BoxError {
+        self.reservation.release();
         (self.next, self.deadline) = (None, None);
         // Replacing the semaphore handle also leaves its wait queue.
-        self.waiting = PollSemaphore::new(Arc::clone(&self.receiving.budget));
+        self.waiting = PollSemaphore::new(Arc::clone(&self.receive_budget.budget));
         match self.framing {
             Framing::Whole => cut.into(),
             Framing::Prefixed { .. } => {
                 let error = Error::from(cut);
-                self.receiving.metrics.failed(&error);
+                self.receive_budget.metrics.failed(&error);
                 crate::grpc::status(&error).into()
             }
         }
     }
 }
 
-impl<B> Body for Received<B>
+impl<B> Body for BudgetedBody<B>
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: Into<axum::BoxError>,
@@ -293,14 +297,14 @@ where
         let this = self.get_mut();
         if this.next.is_none() {
             // A handler that polls again has consumed the complete messages. Until then it may have been waiting for another budget.
-            this.room.keep(this.partial);
+            this.reservation.keep(this.partial);
             match Pin::new(&mut this.inner).poll_frame(context) {
                 Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
                     Ok(data) => {
                         let is_late = this.waited_too_long();
                         this.take(&data);
                         if is_late && this.partial > 0 {
-                            return Poll::Ready(Some(Err(this.cut(Cut::TooSlow))));
+                            return Poll::Ready(Some(Err(this.cut(BodyError::TooSlow))));
                         }
                         this.next = Some(data);
                     }
@@ -308,18 +312,18 @@ where
                 },
                 Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error.into()))),
                 Poll::Ready(None) => {
-                    this.room.release();
+                    this.reservation.release();
                     return Poll::Ready(None);
                 }
                 Poll::Pending if this.waits_too_long(context) => {
-                    return Poll::Ready(Some(Err(this.cut(Cut::TooSlow))));
+                    return Poll::Ready(Some(Err(this.cut(BodyError::TooSlow))));
                 }
                 Poll::Pending => return Poll::Pending,
             }
         }
-        match this.poll_room(context) {
+        match this.poll_reserve(context) {
             Poll::Ready(()) => Poll::Ready(this.next.take().map(|data| Ok(Frame::data(data)))),
-            Poll::Pending if this.is_late(context) => Poll::Ready(Some(Err(this.cut(Cut::NoRoom)))),
+            Poll::Pending if this.is_late(context) => Poll::Ready(Some(Err(this.cut(BodyError::OverBudget)))),
             Poll::Pending => Poll::Pending,
         }
     }

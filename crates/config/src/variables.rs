@@ -1,15 +1,15 @@
 //! Environment variables that look like node settings but are ignored. They are only logged at startup and are not errors, because other
 //! software, such as Kubernetes, sets such variables too.
 
-use super::load::{PREFIX, alike};
+use super::load::{VARIABLE_PREFIX, is_similar};
 use super::{Config, split};
 
 /// Variables that the other binaries or the command-line parser read, without the prefix.
-const READ: [&str; 8] = ["ADMIN", "ARCHIVE", "BRANCH", "CA", "CONFIG", "ENDPOINT", "TOKEN", "TOKEN_FILE"];
+const READ_ELSEWHERE: [&str; 8] = ["ADMIN", "ARCHIVE", "BRANCH", "CA", "CONFIG", "ENDPOINT", "TOKEN", "TOKEN_FILE"];
 
 /// Variable names that similar software uses, each with the equivalent setting. A variable that has a setting's own name needs no entry
 /// here.
-const HABITS: [(&str, &str); 17] = [
+const COMMON_NAMES: [(&str, &str); 17] = [
     ("ADDR", "listen.clients"),
     ("ADDRESS", "listen.clients"),
     ("ADMIN_PORT", "listen.admin"),
@@ -34,38 +34,38 @@ const HABITS: [(&str, &str); 17] = [
 pub struct Unread {
     pub name: String,
     /// The settings that may have been meant.
-    meant: Vec<&'static str>,
+    candidates: Vec<&'static str>,
 }
 
 impl Unread {
     /// The variables that may have been meant, joined by "or". `None` if no setting has a similar name.
     pub fn instead(&self) -> Option<String> {
-        let variables: Vec<_> = self.meant.iter().map(|key| variable(key)).collect();
+        let variables: Vec<_> = self.candidates.iter().map(|key| variable(key)).collect();
         (!variables.is_empty()).then(|| variables.join(" or "))
     }
 
     /// Whether the variable was probably meant to set the data directory. If so, data goes to a place that the operator doesn't expect.
     pub fn is_for_data(&self) -> bool {
-        self.meant == ["node.data"]
+        self.candidates == ["node.data"]
     }
 }
 
 /// The name of the environment variable for a setting.
 pub(super) fn variable(key: &str) -> String {
     let (section, name) = split(key);
-    format!("{PREFIX}{}__{}", section.to_ascii_uppercase(), name.to_ascii_uppercase())
+    format!("{VARIABLE_PREFIX}{}__{}", section.to_ascii_uppercase(), name.to_ascii_uppercase())
 }
 
 /// Returns the variables that start with `DURAMEN_` and that no Duramen binary reads, sorted by name.
 pub(super) fn unread(environment: &[(String, String)]) -> Vec<Unread> {
     let mut found = Vec::new();
     for (name, value) in environment {
-        let Some(rest) = name.strip_prefix(PREFIX) else { continue };
+        let Some(rest) = name.strip_prefix(VARIABLE_PREFIX) else { continue };
         // A name with two underscores is either a setting or an error that the loader has reported.
-        if rest.contains("__") || READ.contains(&rest) || is_of_a_platform(rest, value) {
+        if rest.contains("__") || READ_ELSEWHERE.contains(&rest) || is_service_link(rest, value) {
             continue;
         }
-        found.push(Unread { name: name.clone(), meant: meant(rest) });
+        found.push(Unread { name: name.clone(), candidates: candidates(rest) });
     }
     found.sort_by(|one, other| one.name.cmp(&other.name));
     found
@@ -73,7 +73,7 @@ pub(super) fn unread(environment: &[(String, String)]) -> Vec<Unread> {
 
 /// Whether Kubernetes or Docker set the variable for a service named `duramen`: `DURAMEN_PORT=tcp://10.0.0.1:7700`, `DURAMEN_SERVICE_HOST`,
 /// `DURAMEN_PORT_7700_TCP_ADDR`.
-fn is_of_a_platform(rest: &str, value: &str) -> bool {
+fn is_service_link(rest: &str, value: &str) -> bool {
     let protocols = ["TCP", "UDP", "SCTP"];
     let of_a_port = |(_, port): (&str, &str)| {
         let mut parts = port.split('_');
@@ -87,8 +87,8 @@ fn is_of_a_platform(rest: &str, value: &str) -> bool {
 }
 
 /// The keys of the settings that are most similar to a variable name without its prefix.
-fn meant(rest: &str) -> Vec<&'static str> {
-    if let Some((_, key)) = HABITS.iter().find(|(habit, _)| rest.eq_ignore_ascii_case(habit)) {
+fn candidates(rest: &str) -> Vec<&'static str> {
+    if let Some((_, key)) = COMMON_NAMES.iter().find(|(common, _)| rest.eq_ignore_ascii_case(common)) {
         return vec![*key];
     }
     let mut config = Config::default();
@@ -98,21 +98,21 @@ fn meant(rest: &str) -> Vec<&'static str> {
         by_name.copied().collect::<Vec<_>>()
     };
     let same = named(|known, given| known.eq_ignore_ascii_case(given));
-    if same.is_empty() { named(alike) } else { same }
+    if same.is_empty() { named(is_similar) } else { same }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn told(name: &str, value: &str) -> Option<Option<String>> {
+    fn suggestion(name: &str, value: &str) -> Option<Option<String>> {
         let found = unread(&[(name.to_owned(), value.to_owned())]);
         found.first().map(Unread::instead)
     }
 
     #[test]
-    fn a_habit_leads_to_the_right_variable() {
-        for (habit, right) in [
+    fn common_names_suggest_the_right_variable() {
+        for (common, right) in [
             ("DURAMEN_DATA_DIR", "DURAMEN_NODE__DATA"),
             ("DURAMEN_DATA", "DURAMEN_NODE__DATA"),
             ("DURAMEN_LOG_LEVEL", "DURAMEN_TELEMETRY__LOG_LEVEL"),
@@ -123,15 +123,15 @@ mod tests {
             ("DURAMEN_SEGMENT_SIZE", "DURAMEN_WAL__SEGMENT_SIZE or DURAMEN_ARCHIVE__SEGMENT_SIZE"),
             ("DURAMEN_LOCAL_RETENTION_BITES", "DURAMEN_LOCAL_RETENTION__BYTES"),
         ] {
-            assert_eq!(told(habit, "7700"), Some(Some(right.to_owned())), "{habit}");
+            assert_eq!(suggestion(common, "7700"), Some(Some(right.to_owned())), "{common}");
         }
-        assert_eq!(told("DURAMEN_FLAVOUR", "vanilla"), Some(None), "it is named all the same");
+        assert_eq!(suggestion("DURAMEN_FLAVOUR", "vanilla"), Some(None), "it is named all the same");
         let of = |name: &str| unread(&[(name.to_owned(), "/data".to_owned())]).remove(0).is_for_data();
         assert!(of("DURAMEN_DATA_DIR") && of("DURAMEN_DATA") && !of("DURAMEN_PORT"));
     }
 
     #[test]
-    fn what_others_read_or_set_is_passed_over() {
+    fn variables_of_other_software_are_not_reported() {
         for (name, value) in [
             ("DURAMEN_ENDPOINT", "http://127.0.0.1:7700"),
             ("DURAMEN_BRANCH", "main"),
@@ -146,7 +146,7 @@ mod tests {
             ("DURAMEN_ADMIN_SERVICE_HOST", "10.96.0.8"),
             ("PATH", "/bin"),
         ] {
-            assert_eq!(told(name, value), None, "{name}");
+            assert_eq!(suggestion(name, value), None, "{name}");
         }
     }
 }

@@ -17,11 +17,11 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use super::accept::Acceptor;
-use super::body::Receiving;
 use super::http::{self, Routers};
-use super::sending::Unwritten;
+use super::request_body::ReceiveBudget;
+use super::response_body::UnwrittenBytes;
 use super::{Listeners, files};
-use crate::http::Failure;
+use crate::http::HttpError;
 
 /// How long connections are left in the kernel's backlog. A node that bootstraps with its peers has started by then, and serves them
 /// normally.
@@ -48,8 +48,12 @@ impl Listeners {
             let routers = Routers {
                 http: Router::new().fallback(respond),
                 grpc: None,
-                receiving: Receiving::new(BODY_BUDGET, config.listen.header_timeout, Arc::clone(&metrics)),
-                unwritten: Unwritten::default(),
+                receive_budget: ReceiveBudget::new(
+                    BODY_BUDGET,
+                    config.listen.header_timeout,
+                    Arc::clone(&metrics),
+                ),
+                unwritten: UnwrittenBytes::default(),
             };
             let acceptor = Acceptor {
                 listener: TcpListener::from_std(socket.into())?,
@@ -76,7 +80,7 @@ fn respond(path: &str, reason: Option<String>) -> Response {
             let checks = vec![Check { name: "startup", condition, duration_seconds: 0.0, detail: reason }];
             (StatusCode::SERVICE_UNAVAILABLE, Json(Health { condition, checks })).into_response()
         }
-        _ => Failure::from(Error::new(Code::Unavailable, format!("this node has not started: {reason}")))
+        _ => HttpError::from(Error::new(Code::Unavailable, format!("this node has not started: {reason}")))
             .into_response(),
     }
 }

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use super::names::{Kind, Metric};
+use super::names::{Metric, MetricType};
 
 /// Appends a metric to `text`. Each series is given as its label values and its value.
 pub(super) fn write<'a>(
@@ -11,7 +11,7 @@ pub(super) fn write<'a>(
     metric: Metric,
     series: impl IntoIterator<Item = (Vec<&'a str>, f64)>,
 ) {
-    let kind = if metric.kind == Kind::Counter { "counter" } else { "gauge" };
+    let kind = if metric.kind == MetricType::Counter { "counter" } else { "gauge" };
     let mut line = |line: std::fmt::Arguments<'_>| {
         text.write_fmt(line).expect("writing to a String can't fail");
     };

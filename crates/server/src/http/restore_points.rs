@@ -1,0 +1,86 @@
+//! Creating and listing named restore points.
+
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
+use axum::{Extension, Json};
+use duramen_api::RestorePointInfo;
+use duramen_node::access::Guard;
+use duramen_types::RestorePointName;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::error::{ErrorBody, HttpError, JsonBody};
+use super::json_errors::{Example, example};
+
+/// A restore point to create.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(example = json!(example(NewRestorePointJson::EXAMPLE)))]
+pub(crate) struct NewRestorePointJson {
+    /// By the rule of stream names.
+    name: String,
+}
+
+impl Example for NewRestorePointJson {
+    const EXAMPLE: &'static str = r#"{"name":"before-migration"}"#;
+}
+
+/// A named instant that a restore can go back to.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct RestorePointJson {
+    name: String,
+    /// The hybrid time that it stands for, microseconds since 1970.
+    time: u64,
+    /// Until when it can be restored at least; absent where the archive is not known to expire.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kept_until: Option<u64>,
+}
+
+impl From<RestorePointInfo> for RestorePointJson {
+    fn from(info: RestorePointInfo) -> Self {
+        Self {
+            name: info.name.to_string(),
+            time: info.time.as_micros(),
+            kept_until: info.kept_until.map(|time| time.as_micros()),
+        }
+    }
+}
+
+/// All named restore points, by name.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct RestorePointsJson {
+    restore_points: Vec<RestorePointJson>,
+}
+
+/// Names the present instant, once every shard is closed through it.
+#[utoipa::path(
+    post, path = "/v1/restore-points", tag = "restore points",
+    request_body = NewRestorePointJson,
+    responses(
+        (status = 201, description = "The restore point", body = RestorePointJson),
+        (status = 409, description = "`restore_point_exists`", body = ErrorBody),
+        (status = "default", description = "Any other error", body = ErrorBody),
+    )
+)]
+pub(super) async fn create_restore_point(
+    Extension(guard): Extension<Guard>,
+    JsonBody(point): JsonBody<NewRestorePointJson>,
+) -> Result<impl IntoResponse, HttpError> {
+    let info = guard.create_restore_point(RestorePointName::parse(&point.name)?).await?;
+    Ok((StatusCode::CREATED, Json(RestorePointJson::from(info))))
+}
+
+/// Lists the named restore points.
+#[utoipa::path(
+    get, path = "/v1/restore-points", tag = "restore points",
+    responses(
+        (status = 200, description = "The restore points", body = RestorePointsJson),
+        (status = "default", description = "Any error", body = ErrorBody),
+    )
+)]
+pub(super) async fn list_restore_points(
+    Extension(guard): Extension<Guard>,
+) -> Result<Json<RestorePointsJson>, HttpError> {
+    let points = guard.restore_points().await?;
+    Ok(Json(RestorePointsJson { restore_points: points.into_iter().map(Into::into).collect() }))
+}
