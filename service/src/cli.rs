@@ -479,8 +479,10 @@ mod tests {
     #[test]
     fn unreadable_file_and_invalid_set_are_reported_together() {
         let args = parse(&["--config", "/nowhere/duramen.toml", "--set", "nonsense"]);
-        let problems = layers(&args, std::iter::empty()).unwrap_err().to_string();
-        assert!(problems.contains("--config: /nowhere/duramen.toml can't be read"), "{problems}");
-        assert!(problems.contains("--set: \"nonsense\" is not section.key=value"), "{problems}");
+        let Problems(problems) = layers(&args, std::iter::empty()).unwrap_err();
+        for (flag, value) in [("--config", "/nowhere/duramen.toml"), ("--set", "\"nonsense\"")] {
+            let problem = problems.iter().find(|problem| problem.at == Source::Flag(flag.to_owned()));
+            assert!(problem.is_some_and(|problem| problem.message.contains(value)), "{problems:?}");
+        }
     }
 }

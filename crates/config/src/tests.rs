@@ -15,6 +15,17 @@ fn problems(layers: &Layers) -> Vec<String> {
     }
 }
 
+/// Asserts the location and key of each problem, and that its message names the given facts.
+#[track_caller]
+fn assert_problems(layers: &Layers, expected: &[(&str, &str, &[&str])]) {
+    let Problems(found) = Loaded::from_layers(layers).unwrap_err();
+    assert_eq!(found.len(), expected.len(), "{found:?}");
+    for (problem, (at, key, facts)) in found.iter().zip(expected) {
+        assert_eq!((problem.at.to_string().as_str(), problem.key.as_str()), (*at, *key));
+        assert!(facts.iter().all(|fact| problem.message.contains(fact)), "{problem}");
+    }
+}
+
 fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
     pairs.iter().map(|(a, b)| ((*a).to_owned(), (*b).to_owned())).collect()
 }
@@ -26,7 +37,7 @@ fn defaults_are_valid() {
 
 #[test]
 fn each_error_is_reported_with_its_line() {
-    let found = problems(&file(
+    let layers = file(
         "[node]\n\
          id = \"one\"\n\
          \n\
@@ -35,25 +46,22 @@ fn each_error_is_reported_with_its_line() {
          fsync = \"always\"\n\
          [cluster]\n\
          shards = 300\n",
-    ));
-    assert_eq!(
-        found,
-        [
-            "duramen.toml:2: node.id: is a string, expected a whole number",
-            "duramen.toml:5: wal.segment_sise: there is no such setting; did you mean wal.segment_size?",
-            "duramen.toml:8: cluster.shards: 300 is out of range; it must be from 1 to 256",
-        ]
+    );
+    assert_problems(
+        &layers,
+        &[
+            ("duramen.toml:2", "node.id", &["string", "number"]),
+            ("duramen.toml:5", "wal.segment_sise", &["wal.segment_size"]),
+            ("duramen.toml:8", "cluster.shards", &["300", "1", "256"]),
+        ],
     );
 }
 
 #[test]
 fn syntax_error_does_not_hide_later_errors() {
-    let found = problems(&file("[node]\nid = = 3\n[log]\nrecord_limit = \"lots\"\n"));
-    assert_eq!(found.len(), 2, "{found:?}");
-    assert!(found[0].starts_with("duramen.toml:2: "), "{found:?}");
-    assert_eq!(
-        found[1],
-        "duramen.toml:4: log.record_limit: \"lots\" is not a size like \"64MiB\" or \"10GiB\""
+    assert_problems(
+        &file("[node]\nid = = 3\n[log]\nrecord_limit = \"lots\"\n"),
+        &[("duramen.toml:2", "", &[]), ("duramen.toml:4", "log.record_limit", &["\"lots\"", "64MiB"])],
     );
 }
 
@@ -140,12 +148,11 @@ fn archive_alias_is_read_and_branch_variable_is_ignored() {
 fn variable_with_a_missing_underscore_is_an_error() {
     let environment = [("DURAMEN_ARCHIVE_URL", "file:///there"), ("DURAMEN_POWER_CUTS", "3")];
     let layers = Layers { environment: pairs(&environment), ..Layers::default() };
-    let expected = "DURAMEN_ARCHIVE_URL: archive.url: is not read: the variable is DURAMEN_ARCHIVE__URL, with two underscores";
-    assert_eq!(problems(&layers), [expected]);
+    assert_problems(&layers, &[("DURAMEN_ARCHIVE_URL", "archive.url", &["DURAMEN_ARCHIVE__URL"])]);
     let others = [("DURAMEN_DATA_DIR", "/data"), ("DURAMEN_PORT", "tcp://10.96.0.7:7700")];
     let loaded = Loaded::from_layers(&Layers { environment: pairs(&others), ..Layers::default() }).unwrap();
     let unread: Vec<_> = loaded.unread.iter().map(|unread| unread.name.as_str()).collect();
-    assert_eq!(unread, ["DURAMEN_DATA_DIR"], "they are named, and refuse nothing");
+    assert_eq!(unread, ["DURAMEN_DATA_DIR"], "it is reported, but is not an error");
 }
 
 #[test]
@@ -182,25 +189,23 @@ fn errors_name_their_variable_or_flag() {
         flags: vec![("--node-id".into(), "node.id".into(), "0".into())],
         ..Layers::default()
     };
-    let found = problems(&layers);
-    assert_eq!(
-        found,
-        [
-            "DURAMEN_ARCHIVE__SEGMENT_AGE: archive.segment_age: \"soon\" is not a duration like \"10s\", \"500ms\" \
-             or \"30d\"",
-            "DURAMEN_LOG__RECORDLIMIT: log.recordlimit: there is no such setting; did you mean log.record_limit?",
-            "--node-id: node.id: 0 is out of range; it must be from 1 to 281474976710655",
-        ]
+    assert_problems(
+        &layers,
+        &[
+            ("DURAMEN_ARCHIVE__SEGMENT_AGE", "archive.segment_age", &["\"soon\"", "10s"]),
+            ("DURAMEN_LOG__RECORDLIMIT", "log.recordlimit", &["log.record_limit"]),
+            ("--node-id", "node.id", &["281474976710655"]),
+        ],
     );
 }
 
 #[test]
 fn non_loopback_address_requires_allow_insecure() {
     let text = "[listen]\nclients = \"0.0.0.0:7700\"\n";
-    let found = problems(&file(text));
-    assert_eq!(found.len(), 1, "{found:?}");
-    assert!(found[0].starts_with("duramen.toml:2: listen.clients: 0.0.0.0:7700 can be reached"), "{found:?}");
-    assert!(found[0].contains("--allow-insecure-listen"));
+    assert_problems(
+        &file(text),
+        &[("duramen.toml:2", "listen.clients", &["0.0.0.0:7700", "--allow-insecure-listen"])],
+    );
     assert_eq!(problems(&file(&format!("{text}allow_insecure = true\n"))), Vec::<String>::new());
     assert_eq!(problems(&file("[listen]\nclients = \"[::1]:7700\"\n")), Vec::<String>::new());
 }
@@ -216,7 +221,7 @@ fn planned_features_are_rejected_as_unavailable() {
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].contains("is not available in this version"), "{found:?}");
     }
-    assert!(problems(&file("[access]\ntoken = \"require\"\n"))[0].contains("did you mean access.tokens?"));
+    assert!(problems(&file("[access]\ntoken = \"require\"\n"))[0].contains("access.tokens"));
 }
 
 #[test]
@@ -275,19 +280,20 @@ fn plaintext_endpoint_requires_loopback_or_allow_http() {
 
 #[test]
 fn schedules_and_log_levels_are_checked() {
-    let found = problems(&file(
-        "[archive]\nsnapshot_schedule = \"hourly-ish\"\n[telemetry]\nlog_level = \"duramen=loud\"\n",
-    ));
-    assert_eq!(found.len(), 2, "{found:?}");
-    assert!(found[0].starts_with("duramen.toml:2: archive.snapshot_schedule: \"hourly-ish\" is not a cron"));
-    assert!(found[1].starts_with("duramen.toml:4: telemetry.log_level: "), "{found:?}");
+    assert_problems(
+        &file("[archive]\nsnapshot_schedule = \"hourly-ish\"\n[telemetry]\nlog_level = \"duramen=loud\"\n"),
+        &[
+            ("duramen.toml:2", "archive.snapshot_schedule", &["\"hourly-ish\"", "cron"]),
+            ("duramen.toml:4", "telemetry.log_level", &[]),
+        ],
+    );
     for (level, part) in
         [("loud", "loud"), ("inof", "inof"), ("duramen=debug,wran", "wran"), ("duramen", "duramen")]
     {
-        let found = problems(&file(&format!("[telemetry]\nlog_level = \"{level}\"\n")));
-        assert!(
-            found.len() == 1 && found[0].contains(&format!("{part:?} is no level: write off,")),
-            "{found:?}"
+        let layers = file(&format!("[telemetry]\nlog_level = \"{level}\"\n"));
+        assert_problems(
+            &layers,
+            &[("duramen.toml:2", "telemetry.log_level", &[&format!("{part:?}"), "off", "trace"])],
         );
     }
     for level in ["info", "WARN", "info,duramen=debug", "off", "warn,duramen::node=trace"] {

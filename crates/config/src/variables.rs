@@ -5,7 +5,8 @@ use super::load::{VARIABLE_PREFIX, is_similar};
 use super::{Config, split};
 
 /// Variables that the other binaries or the command-line parser read, without the prefix.
-const READ_ELSEWHERE: [&str; 8] = ["ADMIN", "ARCHIVE", "BRANCH", "CA", "CONFIG", "ENDPOINT", "TOKEN", "TOKEN_FILE"];
+const READ_ELSEWHERE: [&str; 8] =
+    ["ADMIN", "ARCHIVE", "BRANCH", "CA", "CONFIG", "ENDPOINT", "TOKEN", "TOKEN_FILE"];
 
 /// Variable names that similar software uses, each with the equivalent setting. A variable that has a setting's own name needs no entry
 /// here.
@@ -125,7 +126,11 @@ mod tests {
         ] {
             assert_eq!(suggestion(common, "7700"), Some(Some(right.to_owned())), "{common}");
         }
-        assert_eq!(suggestion("DURAMEN_FLAVOUR", "vanilla"), Some(None), "it is named all the same");
+        assert_eq!(
+            suggestion("DURAMEN_FLAVOUR", "vanilla"),
+            Some(None),
+            "it is reported without a suggestion"
+        );
         let of = |name: &str| unread(&[(name.to_owned(), "/data".to_owned())]).remove(0).is_for_data();
         assert!(of("DURAMEN_DATA_DIR") && of("DURAMEN_DATA") && !of("DURAMEN_PORT"));
     }

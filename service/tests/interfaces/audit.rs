@@ -52,7 +52,8 @@ impl CapturedLog {
 /// The name, target and outcome of each action.
 fn summarise(actions: &[Value]) -> Vec<[&str; 3]> {
     let text = |action: &'_ Value, field: &str| action[field].as_str().unwrap_or_default().to_owned();
-    actions.iter()
+    actions
+        .iter()
         .map(|action| {
             assert!(text(action, "from").starts_with("127.0.0.1:"), "{action}");
             assert_eq!(action["request_id"], "of-an-administrator", "{action}");

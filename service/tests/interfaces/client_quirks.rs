@@ -51,7 +51,7 @@ async fn every_route_rejects_unknown_parameters_and_codings() {
         let compressed = request(&url).header("content-encoding", "br").body("x");
         let message = rejection_message(compressed, 415).await;
         assert!(
-            message.contains("Content-Encoding is \"br\"") && message.contains("gzip"),
+            ["Content-Encoding", "\"br\"", "gzip"].iter().all(|fact| message.contains(fact)),
             "{method} {url}: {message}"
         );
     }
@@ -122,10 +122,12 @@ async fn size_limits_apply_to_the_decompressed_body() {
     assert!(bomb.len() < 200_000);
     for (path, kind) in [("s/records", "text/plain"), ("s/trim", "application/json")] {
         let request = node.client.post(node.stream(path)).header("content-type", kind);
-        expect_error(request.header("content-encoding", "gzip").body(bomb.clone()), 413, "batch_too_large").await;
+        expect_error(request.header("content-encoding", "gzip").body(bomb.clone()), 413, "batch_too_large")
+            .await;
     }
     let large = format!("{{\"to\":{}0}}", " ".repeat(64 << 10));
-    let error = expect_error(node.client.post(node.stream("s/trim")).body(large), 413, "batch_too_large").await;
+    let error =
+        expect_error(node.client.post(node.stream("s/trim")).body(large), 413, "batch_too_large").await;
     assert!(error["message"].as_str().unwrap().contains("65536"), "{error}");
     let cut = gzip(b"some text")[..12].to_vec();
     let request = node.client.post(node.stream("s/records")).header("content-encoding", "gzip").body(cut);
@@ -187,7 +189,8 @@ async fn as_of_describes_past_streams_and_cursors() {
     let before = first - 60_000_000;
     expect_error(node.client.get(node.stream(&format!("s?as_of={before}"))), 404, "unknown_stream").await;
     expect_error(node.client.get(format!("{cursor}?as_of={before}")), 404, "unknown_stream").await;
-    expect_error(node.client.get(node.stream(&format!("s/cursors/d?as_of={first}"))), 404, "unknown_cursor").await;
+    expect_error(node.client.get(node.stream(&format!("s/cursors/d?as_of={first}"))), 404, "unknown_cursor")
+        .await;
     expect_error(node.client.get(format!("{cursor}?as_of=2100-01-01T00:00:00Z")), 400, "future_time").await;
 
     let (stream, as_of) = ("s".to_owned(), Some(first));
@@ -231,15 +234,19 @@ async fn invalid_request_error_names_the_cause_and_the_fix() {
         ("GET", "s/records?follow=yes", "", &["follow is \"yes\"", "follow=true"]),
         ("GET", "s/records?encoding=hex", "", &["encoding is \"hex\"", "text or base64"]),
     ] {
-        let message =
-            rejection_message(node.client.request(method.parse().unwrap(), node.stream(path)).body(body), 400).await;
+        let message = rejection_message(
+            node.client.request(method.parse().unwrap(), node.stream(path)).body(body),
+            400,
+        )
+        .await;
         assert!(parts.iter().all(|part| message.contains(part)), "{method} {path} {body}: {message}");
         for prose in ["struct", "Json", "u64", "deserialize", "expected", "invalid type"] {
             assert!(!message.contains(prose), "{method} {path} {body}: {message}");
         }
     }
     let error =
-        expect_error(node.client.get(node.stream("s/records?from=1795271399000000")), 416, "out_of_range").await;
+        expect_error(node.client.get(node.stream("s/records?from=1795271399000000")), 416, "out_of_range")
+            .await;
     assert!(error["message"].as_str().unwrap().contains("timestamp:"), "{error}");
     node.stop().await;
 }

@@ -125,7 +125,7 @@ async fn drain_ends_sessions_and_tailing_reads_with_unavailable() {
     let read = v1::ReadRequest { stream: "s".to_owned(), follow: true, ..v1::ReadRequest::default() };
     let mut follower = node.log.read(read).await.unwrap().into_inner();
     next(&mut follower).await.unwrap().unwrap();
-    assert!(node.serving.drain(TIMEOUT).await, "neither holds the end up");
+    assert!(node.serving.drain(TIMEOUT).await, "neither call delays the drain");
     let status = next(&mut responses).await.unwrap().unwrap_err();
     assert_eq!(error_of(&status).unwrap().known_code(), Some(ErrorCode::Unavailable));
     let status = loop {

@@ -2,11 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-mod audit;
-mod grpc;
-mod client_quirks;
-mod http;
 mod admin;
+mod audit;
+mod client_quirks;
+mod grpc;
+mod http;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +85,7 @@ impl TestNode {
     }
 
     async fn stop(mut self) {
-        assert!(self.serving.drain(TIMEOUT).await, "requests under way finish");
+        assert!(self.serving.drain(TIMEOUT).await, "requests in flight finish");
         self.node.shutdown(TIMEOUT).await.unwrap();
         self.serving.close().await;
     }
@@ -93,7 +93,7 @@ impl TestNode {
 
 /// Sends a request, checks its status, and returns its JSON body (null if it is empty).
 async fn expect(request: RequestBuilder, status: StatusCode) -> Value {
-    let response = tokio::time::timeout(TIMEOUT, request.send()).await.expect("an answer in time").unwrap();
+    let response = tokio::time::timeout(TIMEOUT, request.send()).await.expect("a response in time").unwrap();
     let found = response.status();
     let body = response.text().await.unwrap();
     assert_eq!(found, status, "{body}");

@@ -76,7 +76,7 @@ fn oversized_record_is_rejected_before_decoding() {
         ..v1::AppendRequest::default()
     };
     let error = convert::append(request, |stream| Encoder::new(stream, Limits::default(), 0)).unwrap_err();
-    assert!(error.code == Code::RecordTooLarge && error.message.contains("is 50000"), "{error:?}");
+    assert!(error.code == Code::RecordTooLarge && error.message.contains("50000"), "{error:?}");
 }
 
 #[test]

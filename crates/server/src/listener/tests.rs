@@ -8,15 +8,16 @@ async fn port_in_use_error_names_the_address_and_flag() {
     let address = taken.local_addr().unwrap();
     let free = "127.0.0.1:0".parse().unwrap();
     for (listen, flag) in [
-        (
-            Listen { clients: address, admin: free, ..Listen::default() },
-            "choose another address with --listen",
-        ),
+        (Listen { clients: address, admin: free, ..Listen::default() }, "--listen"),
         (Listen { clients: free, admin: address, ..Listen::default() }, "--admin-listen"),
     ] {
-        let message = Listeners::bind(&listen).await.unwrap_err().to_string();
-        assert!(message.contains(&address.to_string()) && message.contains("is in use"), "{message}");
-        assert!(message.contains(flag), "{message}");
+        let error = Listeners::bind(&listen).await.unwrap_err();
+        assert!(
+            matches!(error, Error::InUse { address: at, flag: named, .. } if (at, named) == (address, flag)),
+            "{error:?}"
+        );
+        let message = error.to_string();
+        assert!(message.contains(&address.to_string()) && message.contains(flag), "{message}");
     }
 }
 

@@ -64,7 +64,7 @@ async fn budget_is_held_until_release_or_the_next_poll() {
         }
         // Simulates an append that waits for the WAL.
         tokio::time::sleep(100 * GRACE).await;
-        assert_eq!(receive_budget.budget.available_permits(), 2000, "all but the last piece has room");
+        assert_eq!(receive_budget.budget.available_permits(), 2000, "all but the last chunk is reserved");
         if is_done_with {
             body.reservation().release();
         } else {
@@ -114,7 +114,11 @@ async fn limits_apply_per_message_across_chunk_boundaries() {
     while let Some(frame) = body.frame().await {
         received += frame.expect("every message is in time").into_data().unwrap().len();
         if received < 100 * 1005 {
-            assert_eq!(receive_budget.budget.available_permits(), 5000 - 7, "only the last one is not complete");
+            assert_eq!(
+                receive_budget.budget.available_permits(),
+                5000 - 7,
+                "only the last one is not complete"
+            );
         }
     }
 }
