@@ -1,4 +1,4 @@
-//! Tokens, limits and the audit trail.
+//! The commands for access tokens, tenant limits and the audit trail.
 
 mod audit;
 mod limits;
@@ -14,7 +14,7 @@ use crate::cluster::{items, text};
 use crate::failure::Failure;
 use crate::output;
 
-/// Fails with `doubt` where a node could miss a revocation or a limit.
+/// Fails with an unknown outcome and the message `doubt` if a revocation or a limit might not take effect on some node.
 fn check_spread(answer: &Value, doubt: &str) -> Result<(), Failure> {
     let could_miss = |node: &Value| {
         node["state"] == "first_token" || (node["state"] == "unreachable" && answer["committed"] == false)
@@ -27,7 +27,7 @@ fn check_spread(answer: &Value, doubt: &str) -> Result<(), Failure> {
     Err(failure.of_node(ErrorCode::UnknownOutcome, retryable, may_have_had_effect))
 }
 
-/// Shows where a revocation or a limit is in force.
+/// Prints, for each node, whether a revocation or a limit is in force.
 fn show_spread(answer: &Value) -> Result<(), Failure> {
     for node in items(&answer["nodes"]) {
         let state = match text(&node["state"]).as_str() {

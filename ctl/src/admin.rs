@@ -1,4 +1,4 @@
-//! The operators' side of a node: HTTP with JSON answers, shown as they come.
+//! Requests to a node's admin port (JSON over HTTP), and the commands that print the responses.
 
 use std::time::Duration;
 
@@ -12,12 +12,14 @@ use crate::failure::{FAILED, Failure, USAGE, about_tls};
 use crate::output;
 use crate::wait::Awaited;
 
+/// The default timeout of admin requests.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
-/// Archiving, checking a store and writing a snapshot wait for the object store.
+/// The default timeout of slow actions. Archiving, checking a store and writing a snapshot all wait for the object store.
 pub const LONG_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// How often a node's health is asked for while one waits for it, and how long one answer may take at least.
+/// How often `health --wait` polls the node.
 const ASK_EVERY: Duration = Duration::from_millis(200);
+/// The minimum timeout of one request of `health --wait`, however little of the wait remains.
 const SHORTEST: Duration = Duration::from_secs(1);
 
 const CHECK: &str = "/admin/archive/check";
@@ -27,17 +29,17 @@ pub struct Answer {
     pub body: String,
 }
 
-/// Shows the document at `path`.
+/// Fetches the JSON document at `path` and prints it.
 pub async fn show(to: &Connection, path: &str, as_json: bool) -> Result<(), Failure> {
     print(&call(to, Method::GET, path, TIMEOUT).await?.document(path)?, as_json)
 }
 
-/// Has the node do something, and shows its answer.
+/// Sends a POST request to `path` and prints the response.
 pub async fn act(to: &Connection, path: &str, as_json: bool) -> Result<(), Failure> {
     print(&call(to, Method::POST, path, LONG_TIMEOUT).await?.document(path)?, as_json)
 }
 
-/// Has the node write snapshots, and shows them; says so where there was nothing new to write.
+/// Asks the node to write snapshots and prints them, or a notice if there was nothing new to write.
 pub async fn snapshot(to: &Connection, as_json: bool) -> Result<(), Failure> {
     const PATH: &str = "/admin/snapshot";
     let written = call(to, Method::POST, PATH, LONG_TIMEOUT).await?.document(PATH)?;
@@ -57,7 +59,7 @@ pub async fn archive(to: &Connection, command: ArchiveCommand, as_json: bool) ->
     }
 }
 
-/// Shows what each probe of the archive's store found; fails if one failed.
+/// Probes the archive's object store and prints the results. Fails if a probe failed or was skipped.
 async fn check(to: &Connection, as_json: bool) -> Result<(), Failure> {
     let report = call(to, Method::POST, CHECK, LONG_TIMEOUT).await?.document(CHECK)?;
     let probes = report.get("probes").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -80,7 +82,7 @@ async fn check(to: &Connection, as_json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A probe's outcome in a word, and what there is to say of it.
+/// Splits a probe's outcome into a one-word status and a detail message, which may be empty.
 fn outcome(outcome: &Value) -> (String, String) {
     match outcome {
         Value::Object(members) => members
@@ -92,7 +94,7 @@ fn outcome(outcome: &Value) -> (String, String) {
     }
 }
 
-/// Prints the metrics: as they are, or each sample as a line of JSON.
+/// Prints the metrics unchanged or, with `as_json`, as one JSON line per sample.
 pub async fn metrics(to: &Connection, as_json: bool) -> Result<(), Failure> {
     let text = call(to, Method::GET, "/metrics", TIMEOUT).await?.text("/metrics")?;
     if !as_json {
@@ -107,12 +109,12 @@ pub async fn metrics(to: &Connection, as_json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Shows the node's health; the exit code is the verdict.
+/// Prints the node's health and reports it in the exit code.
 pub async fn health(to: &Connection, degraded_ok: bool, as_json: bool) -> Result<(), Failure> {
     ask_health(to, degraded_ok).await.and_then(|health| health.show(as_json))
 }
 
-/// The same, once it is good or `longest` has passed.
+/// Polls the node's health until the exit code would be 0 or `longest` has passed, then prints the last result.
 pub async fn wait_for_health(
     to: &Connection,
     degraded_ok: bool,
@@ -121,7 +123,7 @@ pub async fn wait_for_health(
 ) -> Result<(), Failure> {
     let until = Instant::now() + longest;
     loop {
-        // One that doesn't answer may be in the way of one that soon will.
+        // Cap the timeout at the remaining time, so that a hanging request doesn't outlast the wait.
         let left = until.saturating_duration_since(Instant::now()).max(SHORTEST);
         let timeout = to.timeout.unwrap_or(TIMEOUT).min(left);
         let to = Connection { timeout: Some(timeout), as_json: true, ..to.clone() };
@@ -133,7 +135,7 @@ pub async fn wait_for_health(
     }
 }
 
-/// What a node says of its health, and the exit code for it.
+/// A node's health report and the corresponding exit code.
 struct Health {
     document: Value,
     exit: u8,
@@ -142,13 +144,13 @@ struct Health {
 async fn ask_health(to: &Connection, degraded_ok: bool) -> Result<Health, Failure> {
     let unhealthy = |failure: Failure| failure.with_exit(USAGE);
     let mut answer = call(to, Method::GET, "/health", TIMEOUT).await;
-    // A probe must not fail while the certificate's file is being replaced.
+    // Fall back to plain HTTP if TLS was only auto-detected: a health probe must not fail while the certificate file is being replaced.
     if answer.is_err() && to.has_found_tls {
         let plain = Connection { admin: to.admin.replacen("https", "http", 1), ..to.clone() };
         answer = call(&plain, Method::GET, "/health", TIMEOUT).await;
     }
     let answer = answer.map_err(unhealthy)?;
-    // An unhealthy node may answer with an error status, and still says why.
+    // An unhealthy node may respond with an error status, but the body still gives the reason.
     let Ok(document) = serde_json::from_str::<Value>(&answer.body) else {
         return Err(unhealthy(answer.refused("/health")));
     };
@@ -163,7 +165,7 @@ impl Health {
     }
 }
 
-/// 0 is ok, 1 degraded (0 as well with `degraded_ok`), 2 anything else.
+/// Returns 0 for ok, 1 for degraded (0 with `degraded_ok`) and 2 for anything else.
 fn verdict(status: StatusCode, document: &Value, degraded_ok: bool) -> u8 {
     match document.get("condition").and_then(Value::as_str) {
         Some("ok") if status.is_success() => 0,
@@ -181,7 +183,7 @@ pub async fn call(to: &Connection, method: Method, path: &str, usual: Duration) 
     send(to, method, path, None, usual).await
 }
 
-/// The answer to a change with a body.
+/// Sends a POST request with a JSON body and returns the JSON response.
 pub async fn post(to: &Connection, path: &str, body: &Value) -> Result<Value, Failure> {
     send(to, Method::POST, path, Some(body), LONG_TIMEOUT).await?.document(path)
 }
@@ -210,11 +212,11 @@ async fn send(
                 .unwrap_or("start the node, or name its admin address with --admin or DURAMEN_ADMIN"),
         )
     };
-    // A check leaves nothing that anybody asked for.
+    // An archive check is a POST, but it changes nothing that the user relies on, so its outcome is never reported as unknown.
     let is_action = method == Method::POST;
     let is_change = is_action && path != CHECK;
     let answer = async {
-        // What the client needs to be made; one that is there already stays.
+        // reqwest needs a default crypto provider. An error only means that one is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = reqwest::Client::builder().no_proxy();
         let client = if url.starts_with("https://") {
@@ -229,7 +231,7 @@ async fn send(
         if let Some(body) = body {
             request = request.json(body);
         }
-        // Once the connection is there, the node may have received the request.
+        // Once the connection is established, the node may have received the request.
         let interrupted = |error: reqwest::Error| {
             let may_have_had_effect = is_change && !error.is_connect() && !error.is_builder();
             if may_have_had_effect { failed(error).with_unknown_outcome() } else { failed(error) }

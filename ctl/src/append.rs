@@ -1,4 +1,4 @@
-//! `append`: lines in, records out, with progress.
+//! The `append` command, which appends each input line as a record and reports progress.
 
 mod fates;
 mod plan;
@@ -26,35 +26,35 @@ use crate::input::{Chunk, Input, Lines};
 use crate::output;
 use crate::wait::{Awaited, Patience, Silence};
 
-/// What records without an answer may hold in all, in bytes.
+/// The limit on the total input size of unacknowledged records, in bytes.
 const HELD: u64 = 64 << 20;
 
-/// So many streams are created at once.
+/// The maximum number of streams that are created concurrently.
 const CREATED_AT_ONCE: usize = 64;
 
-/// Why an answer may be late.
+/// The possible reasons for a late response, as shown to the user.
 const BUSY: &str = "the node is busy, holds the tenant to a limit, waits for its disk, for other nodes or for `token \
                     accept-restored`, or can't be reached";
 
-/// A record without its answer.
+/// A record that was handed to an appender and is not acknowledged yet.
 #[derive(Debug)]
 struct Waiting {
     line: u64,
     bytes: u64,
-    /// The number of its target.
+    /// The index of the record's stream in [`Targets`].
     target: usize,
     ack: AckFuture,
 }
 
-/// A record and where it goes.
+/// A record that was parsed from a line, and its destination.
 struct Next {
     bytes: u64,
-    /// `None`: the one stream of the command.
+    /// `None` means the stream that was named on the command line.
     to: Option<Place>,
     record: Record,
 }
 
-/// Something failed: nothing more is read, and all that was under way has its fate.
+/// The run stopped after a failure. No more input is read, and the outcome of every in-flight record has been recorded.
 struct Stopped;
 
 struct Run<'a> {
@@ -64,28 +64,28 @@ struct Run<'a> {
     clock: SystemClock,
     targets: Targets,
     waiting: VecDeque<Waiting>,
-    /// What those hold, in bytes.
+    /// The total input size of the records in `waiting`, in bytes.
     held: u64,
     patience: Patience,
-    /// Since an answer came, or since one is due.
+    /// The time since the last response, or since a response became due.
     silence: Silence,
     progress: Progress,
     fates: Fates,
-    /// The last line that was appended, or is under way.
+    /// The number of the last line that was processed: appended, in flight, skipped or failed.
     line: u64,
-    /// The last line that was read.
+    /// The number of the last line that was read.
     read: u64,
-    /// Whether the first line, which is plain, may be many whose ends are carriage returns.
+    /// Whether the first plain line contains a carriage return. If it is the only line, the file probably uses CR as its line ending.
     has_inner_cr: bool,
-    /// Of the plain lines, those that keep a carriage return at their end.
+    /// The number of plain lines whose record ends with a carriage return.
     ends_in_cr: usize,
-    /// Lines of reserved streams, which are passed over.
+    /// The number of lines that were skipped because they belong to reserved streams.
     reserved: u64,
     records: u64,
     bytes: u64,
 }
 
-/// Appends every line, and tells what came of it.
+/// Appends every input line and prints a summary.
 pub async fn run(client: &Client, plan: Plan, patience: Patience, as_json: bool) -> Result<(), Failure> {
     let input = Input::open(plan.file.as_deref(), plan.shape.lines())?;
     let mut run = Run {
@@ -108,7 +108,7 @@ pub async fn run(client: &Client, plan: Plan, patience: Patience, as_json: bool)
         records: 0,
         bytes: 0,
     };
-    // What stopped it is among the fates.
+    // The result of `work` can be ignored, because the cause of a stop is recorded in `fates`.
     let mut chunks = input.chunks;
     let _ = run.work(&mut chunks).await;
     let is_end = run.line == run.read && matches!(chunks.try_recv(), Err(TryRecvError::Disconnected));
@@ -137,7 +137,7 @@ impl Run<'_> {
             self.targets.add((self.client.tenant().clone(), stream.clone()));
         }
         loop {
-            // Answers are taken while the input has nothing to say.
+            // Process acknowledgements while waiting for input.
             let chunk = tokio::select! {
                 biased;
                 chunk = chunks.recv() => chunk,
@@ -163,7 +163,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Appends lines in their order; the streams that they name are created first, many at once.
+    /// Appends the lines in order, after concurrently creating the streams that they name.
     async fn append_all(&mut self, lines: Vec<Vec<u8>>) -> Result<(), Stopped> {
         if self.plan.shape.lines() == Lines::Plain {
             self.has_inner_cr |= self.line == 0 && lines.first().is_some_and(|line| line.contains(&b'\r'));
@@ -182,7 +182,7 @@ impl Run<'_> {
         }
         let named = records.iter().filter_map(|(line, next)| Some((*line, next.as_ref()?.to.as_ref()?)));
         let new = self.targets.unknown(named);
-        // A stream that can't be created stops the first line that names it, before a line that is wrong.
+        // If a stream can't be created, stop at the first line that names it. That line precedes any malformed line.
         let stopped = self.create(new).await.or(wrong);
         let stop_at = stopped.as_ref().map(|(line, _)| *line);
         for (line, next) in records.into_iter().take_while(|(line, _)| Some(*line) != stop_at) {
@@ -201,7 +201,7 @@ impl Run<'_> {
         }
     }
 
-    /// What a line stands for, and where it goes; `None` for a blank one.
+    /// Parses a line into a record and its destination. Returns `None` for a blank JSON line and for a line of a reserved stream.
     fn record(&mut self, text: Vec<u8>) -> Result<Option<Next>, Failure> {
         let bytes = text.len() as u64 + 1;
         let now = i64::try_from(self.clock.now().as_micros() / 1000).unwrap_or(i64::MAX);
@@ -214,7 +214,8 @@ impl Run<'_> {
         Ok((!is_skipped).then_some(Next { bytes, to, record }))
     }
 
-    /// Creates streams, and their tenants, that lines name for the first time; gives the first line whose stream could not be.
+    /// Creates the streams that lines name for the first time, and their tenants. On failure, returns the first line whose stream could not
+    /// be created.
     async fn create(&mut self, new: Vec<(u64, Place)>) -> Option<(u64, Failure)> {
         let client = self.client;
         let (mut streams, mut failed) = (Vec::new(), None);
@@ -253,7 +254,7 @@ impl Run<'_> {
         failed
     }
 
-    /// Waits for what is being created.
+    /// Waits for the creation of a tenant or stream, subject to the timeout.
     async fn created<T>(
         &mut self,
         what: &str,
@@ -306,7 +307,7 @@ impl Run<'_> {
         self.stop(line, failure).await
     }
 
-    /// The answer to the record that has waited longest; never, if none waits.
+    /// Waits for the acknowledgement of the oldest in-flight record. Never completes if no record is in flight.
     async fn next_ack(&mut self) -> Result<Result<Appended, Error>, Failure> {
         let count = self.waiting.len();
         let Some(front) = self.waiting.front_mut() else { return std::future::pending().await };
@@ -326,7 +327,7 @@ impl Run<'_> {
         self.patience.wait_on(&mut self.silence, awaited, &mut front.ack).await
     }
 
-    /// Books the answer to the record that has waited longest; if it failed, those to all the others too.
+    /// Records the outcome of the oldest in-flight record. After a failure, also waits for all other in-flight records and stops the run.
     async fn settle(&mut self, ack: Result<Result<Appended, Error>, Failure>) -> Result<(), Stopped> {
         self.book(ack);
         if !self.fates.has_failed() {
@@ -343,7 +344,7 @@ impl Run<'_> {
         }
     }
 
-    /// Ends with a line that can't be appended, once the fates of those before it are known.
+    /// Stops the run at a line that can't be appended, once the outcomes of all earlier lines are known.
     async fn stop(&mut self, line: u64, failure: Failure) -> Result<(), Stopped> {
         self.settle_all().await;
         self.fates.failed(line, Fate::Missing, || failure);
@@ -355,7 +356,7 @@ impl Run<'_> {
         let ack = match ack {
             Ok(ack) => ack,
             Err(silence) => {
-                // Nobody waits for the others any longer either.
+                // The wait timed out, so give up on all in-flight records. Their outcomes are unknown.
                 let mut silence = Some(silence);
                 for waiting in std::mem::take(&mut self.waiting) {
                     let why = || silence.take().expect("it is the reason of the first one only");
@@ -394,7 +395,7 @@ impl Run<'_> {
     fn summarise(&self, as_json: bool) -> Result<(), Failure> {
         let seconds = self.clock.monotonic().as_secs_f64().max(0.001);
         let (records_per_second, bytes_per_second) = rates(self.records, self.bytes, seconds);
-        // With its tenant where lines may name others.
+        // With `--all`, lines may name different tenants, so the stream names include the tenant.
         let targets = self.targets.by_name(|(tenant, stream)| {
             if self.plan.all { format!("{tenant}/{stream}") } else { stream.to_string() }
         });

@@ -1,4 +1,4 @@
-//! Streams, cursors, tenants and restore points.
+//! The commands for streams, cursors, tenants and restore points.
 
 use bytesize::ByteSize;
 use duramen_client::{
@@ -117,7 +117,7 @@ pub async fn cursor(client: &Client, command: &CursorCommand, as_json: bool) -> 
     output::table(&headings, cursors.iter().map(row).collect())
 }
 
-/// Creates a tenant, or lists them all.
+/// Creates the tenant `new`, or lists all tenants if `new` is `None`.
 pub async fn tenant(
     client: &Client,
     new: Option<&duramen_types::TenantName>,
@@ -182,7 +182,7 @@ pub async fn ensure_stream(client: &Client, stream: &duramen_types::StreamName) 
     match client.create_stream(stream, &StreamConfig::default()).await {
         Ok(_) => Ok(()),
         Err(error) if error.code() == ErrorCode::StreamExists => Ok(()),
-        // An answer that was lost is no harm where existing is all that is asked for.
+        // If the response was lost, it is enough to check that the stream exists now.
         Err(error) if error.may_have_had_effect() => client.describe_stream(stream).await.map(|_| ()),
         Err(error) => Err(error),
     }

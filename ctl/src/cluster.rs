@@ -1,4 +1,4 @@
-//! The nodes of a cluster, as one of them knows them.
+//! The commands that show or change a cluster's membership, as seen by one node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::output;
 
 const PATH: &str = "/cluster";
-/// How often the cluster is looked at while one waits for it.
+/// How often `cluster wait-healthy` polls the node.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
 async fn ask(to: &Connection) -> Result<Value, Failure> {
@@ -75,10 +75,10 @@ fn show(cluster: &Value, as_json: bool) -> Result<(), Failure> {
     })
 }
 
-/// Why the cluster is not healthy, followed by the warnings.
+/// Returns the lines that explain why the cluster is not healthy, followed by the warnings.
 fn explanation(cluster: &Value) -> Vec<String> {
     if !cluster["problems"].is_array() {
-        // Release 0.2.0 and the response to `node leave` explain only the nodes that lead nothing.
+        // In responses from release 0.2.0 and to `node leave`, the only explanations are those of nodes that are ineligible to lead.
         let troubled = items(&cluster["nodes"]).filter(|node| node["trouble"].is_string());
         return troubled.map(|node| format!("node {}: {}", node["node"], text(&node["trouble"]))).collect();
     }
@@ -147,14 +147,14 @@ pub async fn replicas(to: &Connection, as_json: bool) -> Result<(), Failure> {
     )
 }
 
-/// Shows the cluster once it is healthy, or how it is when `longest` has passed; then that is a failure.
+/// Polls until the cluster is healthy, and prints its status. If `longest` passes first, prints the last status and fails.
 pub async fn wait_until_healthy(to: &Connection, longest: Duration, as_json: bool) -> Result<(), Failure> {
     let begun = Instant::now();
     let until = begun + longest;
     loop {
         let waited = begun.elapsed().as_secs_f64();
         let cluster = ask(to).await.map(|mut cluster| {
-            // A node that died a moment ago still counts as up.
+            // A node that died a moment ago still counts as up, so require that every node was heard from since this command began.
             let is_silent = |node: &Value| node["silent_seconds"].as_f64() > Some(waited);
             if cluster["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(is_silent)) {
                 cluster["healthy"] = false.into();
@@ -179,9 +179,9 @@ pub async fn wait_until_healthy(to: &Connection, longest: Duration, as_json: boo
     }
 }
 
-/// What to do about a cluster that stays unhealthy.
+/// Returns the advice for a cluster that stays unhealthy.
 fn advice(cluster: &Value) -> &'static str {
-    // Nodes greet each second, and count as up for five.
+    // Nodes exchange their status every second, and count as up for five seconds after the last exchange.
     let is_away = |node: &Value| node["state"] != "up" || node["silent_seconds"].as_f64() > Some(2.0);
     let (away, here): (Vec<_>, Vec<_>) = items(&cluster["nodes"]).partition(|node| is_away(node));
     if here.iter().any(|node| node["trouble"].is_string()) {

@@ -1,4 +1,4 @@
-//! Where the node is: options that a command has only if it uses them, and that may stand before the command as well.
+//! The connection options. A command accepts only the options that it uses, and they may also precede the command.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::wait::Patience;
 const ENDPOINT: &str = "http://127.0.0.1:7700";
 const ADMIN: &str = "http://127.0.0.1:7702";
 
-/// The heading of options that many commands have.
+/// The help heading of the options that many commands share.
 pub const HEADING: &str = "Common options";
 
 /// Where a node serves clients.
@@ -67,35 +67,35 @@ pub struct BeforeArgs {
     timeout: Option<Duration>,
 }
 
-/// A duration that is not nothing.
+/// Parses a duration that is greater than zero.
 pub fn timeout(text: &str) -> Result<Duration, String> {
     let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     if duration.is_zero() { Err("it must be longer than nothing".to_owned()) } else { Ok(duration) }
 }
 
-/// What a command is to talk to.
+/// The resolved connection settings of a command.
 #[derive(Debug, Clone)]
 pub struct Connection {
     pub credentials: Credentials,
-    /// Nobody asked for TLS: this machine's node has a certificate.
+    /// Whether `https://` was chosen automatically, because the local node has a certificate.
     pub has_found_tls: bool,
     pub endpoint: String,
     pub admin: String,
     pub tenant: Option<TenantName>,
-    /// If one was given.
+    /// The value of `--timeout`, if it was given.
     pub timeout: Option<Duration>,
-    /// Whether a program reads the answers.
+    /// Whether the output is JSON.
     pub as_json: bool,
 }
 
 impl Connection {
-    /// How long to wait, where `usual` is how long if nothing was said.
+    /// Returns a [`Patience`] with the value of `--timeout`, or with `usual` if the option was not given.
     pub fn patience(&self, usual: Duration) -> Patience {
         Patience::new(self.timeout.unwrap_or(usual), self.as_json)
     }
 
-    /// Puts together what stands before and after the command and in the environment; an option that does nothing for
-    /// the command is wrong usage.
+    /// Merges the options after the command, the options before it and the environment, in that order of precedence. An option that has no
+    /// effect on the command is a usage error.
     pub fn new(cli: &Cli, variable: impl Fn(&str) -> Option<String>) -> Result<Self, clap::Error> {
         let (endpoint, tenant, admin) = cli.command.connection();
         let is_of_tenant =
@@ -108,7 +108,7 @@ impl Connection {
         ];
         if let Some((option, _)) = useless.into_iter().find(|(_, is_useless)| *is_useless) {
             let what = format!("{option} does nothing for this command: leave it out");
-            // Without it the token would be for all tenants.
+            // Don't advise dropping `--tenant` from `token create`: the token would then be valid for all tenants.
             let is_misplaced = option == "--tenant" && matches!(cli.command, Command::Token { .. });
             let what = if is_misplaced { "write --tenant behind `token create`".to_owned() } else { what };
             return Err(Cli::command().error(ErrorKind::ArgumentConflict, what));
@@ -116,7 +116,7 @@ impl Connection {
         let url = |after: Option<&Option<String>>, before: &Option<String>, name: &str, usual: &str| {
             let given = after.cloned().flatten().or_else(|| before.clone());
             let url = given.or_else(|| variable(name).filter(|url| !url.is_empty()));
-            // As people write it, and as it stands in the node's settings.
+            // Accept `host:port` without a scheme, which is how people type it and how the node's settings write it.
             url.map_or_else(
                 || usual.to_owned(),
                 |urls| {
@@ -146,7 +146,8 @@ impl Connection {
         })
     }
 
-    /// Adds the credentials that were given and, for a node on this machine, those that its own files have.
+    /// Adds the credentials from the options or the environment. For a node on this machine, also trusts its certificate and falls back to
+    /// its bootstrap token.
     pub fn with_credentials(mut self, cli: &Cli) -> Result<Self, Failure> {
         let url = match cli.command.connection() {
             (_, _, Some(_)) => &mut self.admin,
@@ -176,7 +177,7 @@ impl Connection {
     }
 }
 
-/// Variables that people set for what is read from elsewhere.
+/// Environment variables that users commonly set but that are not read, each with the variable or option to use instead.
 const HABITS: [(&str, &str); 6] = [
     ("DURAMEN_ADDR", "DURAMEN_ENDPOINT"),
     ("DURAMEN_ADDRESS", "DURAMEN_ENDPOINT"),
@@ -187,8 +188,8 @@ const HABITS: [(&str, &str); 6] = [
 ];
 
 impl Connection {
-    /// The variables that are set and not read, though the command needs what they seem to say and was told nothing of it; each with
-    /// what is read instead.
+    /// Returns the ignored environment variables that deserve a warning, each with its replacement. A variable is listed if it is set, the
+    /// command uses the corresponding setting, and that setting was not given in another way.
     pub fn unread(
         &self,
         cli: &Cli,
@@ -205,7 +206,7 @@ impl Connection {
 }
 
 impl Command {
-    /// The options that the command has.
+    /// Returns the groups of connection options that the command accepts.
     fn connection(&self) -> (Option<&EndpointArg>, Option<&TenantArg>, Option<&AdminArg>) {
         match self {
             Self::Stream { endpoint, tenant, .. }

@@ -1,4 +1,4 @@
-//! `diagnostics` and `profile`: files for whoever helps with a problem.
+//! The `diagnostics` and `profile` commands, which write files for troubleshooting.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -13,11 +13,13 @@ use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output;
 
-/// None of them holds a secret: settings are paths, and there are no logs and no environment.
+/// The admin paths to collect. None of them returns a secret: the settings contain only paths to secrets, and neither the server log nor
+/// the environment is included.
 const PAGES: [&str; 7] =
     ["/health", "/stats", "/metrics", "/cluster", "/rescued", "/admin/archive/status", "/admin/config"];
 
-/// A page that fails is there with its error: the node is probably in trouble.
+/// Writes the diagnostics file. Only `/status` must succeed. For any other path that fails, the file has the error, because the node is
+/// probably unhealthy.
 pub async fn collect(to: &Connection, file: &Path) -> Result<(), Failure> {
     let status = call(to, Method::GET, "/status", TIMEOUT).await?.document("/status")?;
     let time = duramen_client::when::format(SystemClock::new().now());

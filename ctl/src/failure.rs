@@ -1,4 +1,4 @@
-//! What goes wrong, as people and scripts are told: one line what happened, one line what to do, an exit code.
+//! The errors of commands. Each has a message, a line of advice and an exit code.
 
 use std::time::Duration;
 use std::{fmt, io};
@@ -18,7 +18,7 @@ const NO_RIGHT: &str =
 
 const CHECK_FIRST: &str = "the change may have happened, or may still happen: check before you repeat it";
 
-/// Why a command ends without success.
+/// The reason why a command exits early or unsuccessfully.
 #[derive(Debug)]
 pub struct Failure {
     what: String,
@@ -26,18 +26,18 @@ pub struct Failure {
     code: &'static str,
     retryable: bool,
     may_have_had_effect: bool,
-    /// Which lines of an input are not appended, for programs.
+    /// For JSON output, the ranges of input lines that were not acknowledged.
     lines: Option<Box<Value>>,
     pub exit: u8,
 }
 
 impl Failure {
-    /// Wrong usage; nothing was done.
+    /// Creates a usage error, which means that nothing was done.
     pub fn usage(what: impl Into<String>, advice: impl Into<String>) -> Self {
         Self { exit: USAGE, ..Self::failed("usage", what, advice) }
     }
 
-    /// Something on this machine, or the node's admin side, is not as it should be.
+    /// Creates an error with exit code 1, for a local problem or a failed admin request.
     pub fn failed(code: &'static str, what: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             what: what.into(),
@@ -50,7 +50,7 @@ impl Failure {
         }
     }
 
-    /// The same with what the node's own error says of itself.
+    /// Adds the code and flags of the node's error response, and adjusts the advice and exit code to them.
     pub fn of_node(self, code: ErrorCode, retryable: bool, may_have_had_effect: bool) -> Self {
         let exit = if may_have_had_effect { UNKNOWN_OUTCOME } else { self.exit };
         let advice = match code {
@@ -63,13 +63,13 @@ impl Failure {
         Self { code: code.as_str(), advice, retryable, may_have_had_effect, exit, ..self }
     }
 
-    /// The same for a change whose connection broke after the request may have been sent.
+    /// Marks the outcome as unknown, for a change whose connection broke after the request may have been sent.
     pub fn with_unknown_outcome(self) -> Self {
         let advice = format!("{CHECK_FIRST}; {}", self.advice);
         Self { advice, retryable: true, may_have_had_effect: true, exit: UNKNOWN_OUTCOME, ..self }
     }
 
-    /// Nothing was heard for as long as one would wait.
+    /// Creates the error for a response that didn't arrive within `timeout`.
     pub fn timeout(awaited: &Awaited<'_>, timeout: Duration) -> Self {
         let longest = when::format_duration(timeout);
         let (code, effect, exit, outcome) = match awaited.is_change {
@@ -94,12 +94,12 @@ impl Failure {
         }
     }
 
-    /// The command's verdict is its exit code; all is said already.
+    /// Creates an error that only sets the exit code, for a command that has already printed its result.
     pub fn verdict(exit: u8) -> Self {
         Self { exit, ..Self::failed("", "", "") }
     }
 
-    /// The reader of our output has gone, as `head` does: no failure worth a word.
+    /// Converts an error from writing the output. A broken pipe, as caused by `head`, exits silently with code 0.
     pub fn output(error: &io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
             return Self::verdict(0);
@@ -107,32 +107,32 @@ impl Failure {
         Self::failed("output", format!("the output can't be written: {error}"), "check where it goes to")
     }
 
-    /// Whether it takes another token.
+    /// Whether authentication or authorization failed, so that a different token is needed.
     pub fn is_of_access(&self) -> bool {
         matches!(self.code.parse(), Ok(ErrorCode::Unauthenticated | ErrorCode::PermissionDenied))
     }
 
-    /// Whether the stream lacks what its producer sent before, as it does after a restore.
+    /// Whether the stream lacks earlier records of this producer, as happens after a restore.
     pub fn may_follow_restore(&self) -> bool {
         matches!(self.code.parse(), Ok(ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducer))
     }
 
-    /// Whether a node has said no, for good and without an effect.
+    /// Whether the node rejected the request permanently and without any effect.
     pub fn is_refusal(&self) -> bool {
         self.code.parse::<ErrorCode>().is_ok() && !self.retryable && !self.may_have_had_effect
     }
 
-    /// The same with the place where it happened.
+    /// Prefixes the message with a location, such as a file name or an input line.
     pub fn at(self, place: &str) -> Self {
         Self { what: format!("{place}: {}", self.what), ..self }
     }
 
-    /// The same with another exit code.
+    /// Replaces the exit code.
     pub fn with_exit(self, exit: u8) -> Self {
         Self { exit, ..self }
     }
 
-    /// The same with what was done of an input all the same, as a sentence and for programs; `is_unknown`: not all of it is known.
+    /// Adds which input lines were appended, as a sentence (`done`) and as JSON (`lines`). `is_unknown` marks the outcome as unknown.
     pub fn with_lines(self, done: &str, lines: Value, is_unknown: bool) -> Self {
         let failure =
             Self { advice: format!("{}; {done}", self.advice), lines: Some(Box::new(lines)), ..self };
@@ -143,7 +143,7 @@ impl Failure {
         }
     }
 
-    /// The same of a record that has a place of its own: what is said of its place in a batch goes.
+    /// Replaces "record N of the batch" in the message with "the record", for errors that already name the input line.
     pub fn of_one_record(mut self) -> Self {
         const BATCH: &str = " of the batch";
         let Some(record) = self.what.find("record ") else { return self };
@@ -156,17 +156,17 @@ impl Failure {
         self
     }
 
-    /// Says on standard error what there is to say.
+    /// Prints the error to standard error, unless it has no message.
     pub fn report(&self, as_json: bool) {
         if self.what.is_empty() {
             return;
         }
         let said = if as_json { json!({ "error": self.document() }).to_string() } else { self.to_string() };
-        // It repeats what was typed, which may be a token in the wrong place.
+        // The message may echo the command line, which could contain a misplaced token.
         eprintln!("{}", duramen_types::access::redacted(&said));
     }
 
-    /// The same for programs.
+    /// Returns the error as JSON.
     pub fn document(&self) -> Value {
         let mut error = json!({
             "code": self.code,
@@ -208,7 +208,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// What to do about a connection that failed in its handshake.
+/// Returns advice if `reason` describes a known TLS handshake failure.
 pub fn about_tls(reason: &str) -> Option<&'static str> {
     let known = [
         ("not valid for name", "use a name that is in the node's certificate"),

@@ -1,6 +1,6 @@
-//! Lines of a file or of standard input, and the records they stand for.
+//! Reads lines from a file or from standard input, and converts them to records.
 //!
-//! People save files in many ways: this is the one place that makes the same lines of them.
+//! This is the only module that handles compression, text encodings and line endings.
 
 mod encoding;
 mod shape;
@@ -14,36 +14,36 @@ use tokio::sync::mpsc;
 pub use self::shape::{Named, Shape};
 use crate::failure::Failure;
 
-/// Room for the largest record that a node can be made to take, in Base64.
+/// The maximum line length. It fits the Base64 encoding of the largest record that a node can be configured to accept.
 const LONGEST_LINE: u64 = 128 << 20;
 const CHUNK_LINES: usize = 1000;
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Lines without their line ends, as many as could be read without waiting.
+/// The lines that could be read without blocking, with their line endings removed.
 pub type Chunk = io::Result<Vec<Vec<u8>>>;
 
-/// An open input; a thread of its own reads it, because standard input can only be waited for.
+/// An open input. A dedicated thread reads it, because reads from standard input block.
 #[derive(Debug)]
 pub struct Input {
     pub name: String,
-    /// In bytes, where it is known.
+    /// The size in bytes, if it is known.
     pub size: Option<u64>,
     pub chunks: mpsc::Receiver<Chunk>,
 }
 
-/// How the lines of an input are taken.
+/// How the lines of an input are interpreted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lines {
-    /// Each is a JSON object.
+    /// Each line is a JSON object.
     Json,
-    /// Each is a value. If the first ends with CR LF, so may all.
+    /// Each line is a record value. If the first line ends with CR LF, a CR before the LF is removed from all lines.
     Plain,
-    /// Each is a value that may end with a carriage return.
+    /// Each line is a record value, and a trailing carriage return is kept.
     Bytes,
 }
 
 impl Input {
-    /// Opens a file; nothing or `-` is standard input. Of what is packed or encoded the size is not known.
+    /// Opens a file, or standard input if `path` is `None` or `-`. The size is unknown if the input is compressed or has a byte order mark.
     pub fn open(path: Option<&Path>, lines: Lines) -> Result<Self, Failure> {
         let (name, mut size, source): (String, Option<u64>, Box<dyn Read + Send>) = match path {
             None => ("standard input".to_owned(), None, Box::new(io::stdin())),
@@ -66,13 +66,13 @@ impl Input {
         };
         let (sender, chunks) = mpsc::channel(8);
         let mut source = encoding::buffered(source);
-        // A file tells at once; of a pipe the reading thread has to wait for the first bytes.
+        // A regular file can be inspected immediately. For a pipe, the reader thread has to wait for the first bytes.
         if size.is_some() && encoding::is_marked(&mut source) {
             size = None;
         }
         std::thread::spawn(move || match encoding::text(source, lines == Lines::Json) {
             Ok(text) => read_lines(text, lines, &sender),
-            // Nobody listens any more, or this is all they hear.
+            // A failed send means that the receiver is gone. Either way, nothing follows this error.
             Err(error) => drop(sender.blocking_send(Err(error))),
         });
         Ok(Self { name, size, chunks })
@@ -81,7 +81,7 @@ impl Input {
 
 fn read_lines(mut source: encoding::Source, kind: Lines, chunks: &mpsc::Sender<Chunk>) {
     let (mut lines, mut bytes) = (Vec::new(), 0);
-    // Whether a carriage return belongs to the line's end: of plain lines the first one tells.
+    // Whether a trailing carriage return is part of the line ending. For plain lines, the first line decides.
     let mut ends_in_cr = if kind == Lines::Plain { None } else { Some(kind == Lines::Json) };
     loop {
         let mut line = Vec::new();
@@ -117,7 +117,7 @@ fn read_lines(mut source: encoding::Source, kind: Lines, chunks: &mpsc::Sender<C
             Ok(0) => return,
             Ok(_) => continue,
         };
-        // Nobody listens any more, or this is the last they hear.
+        // A failed send means that the receiver is gone. Either way, nothing follows this error.
         let _ = chunks.blocking_send(Err(error));
         return;
     }
@@ -127,7 +127,7 @@ fn read_lines(mut source: encoding::Source, kind: Lines, chunks: &mpsc::Sender<C
 mod tests {
     use super::*;
 
-    /// The lines of a file with this content, and its size where that is known.
+    /// Returns the lines of a file with this content, and the input's size if it is known.
     fn lines(content: &[u8], kind: Lines) -> (io::Result<Vec<String>>, Option<u64>) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lines");
@@ -147,7 +147,7 @@ mod tests {
     fn a_compressed_file_is_unpacked_whatever_its_name() {
         let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
         io::Write::write_all(&mut packed, b"a\nb\n").unwrap();
-        // Two members one after the other are one file, as with `cat`.
+        // Concatenated gzip members, as `cat` produces them, form one valid file.
         let packed = packed.finish().unwrap().repeat(2);
         for kind in [Lines::Json, Lines::Plain, Lines::Bytes] {
             let (unpacked, size) = lines(&packed, kind);

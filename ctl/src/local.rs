@@ -1,8 +1,8 @@
-//! The node on this machine, as its environment and its configuration file describe it.
+//! Discovers the settings of the node on this machine from the environment and the configuration file.
 
 use std::path::PathBuf;
 
-/// Where its first token and its certificate are.
+/// The paths of the local node's bootstrap token and certificate.
 pub struct LocalNode {
     pub token: PathBuf,
     pub certificate: Option<PathBuf>,

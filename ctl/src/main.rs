@@ -1,4 +1,4 @@
-//! `duramenctl`: a client of a node's public and admin interfaces.
+//! `duramenctl`, the command-line client for a node's client port and admin port.
 
 mod access;
 mod admin;
@@ -28,15 +28,15 @@ use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::wait::{Awaited, Patience};
 
-/// A person waits: shorter than a service would.
+/// How long to retry a request. This is shorter than the library's default, because a person is waiting.
 const RETRY_FOR: Duration = Duration::from_secs(20);
-/// How long a node may be silent.
+/// How long to wait for a response on the client port, unless `--timeout` is given.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        // The parser repeats a token that was given as an argument.
+        // clap's error would echo a token that was passed as an argument.
         Err(error) if error.use_stderr() && redacted(&error.to_string()) != error.to_string() => {
             eprint!("{}", redacted(&error.to_string()));
             return failure::USAGE.into();
@@ -47,7 +47,7 @@ fn main() -> ExitCode {
         Ok(to) => to,
         Err(error) => error.exit(),
     };
-    // A program reads standard error too where it asks for JSON.
+    // With `--json`, a program may parse standard error too, so print no warnings.
     if !cli.json {
         for (name, instead) in to.unread(&cli, |name| std::env::var(name).ok()) {
             eprintln!("warning: {name} is not read: use {instead}");
@@ -62,7 +62,7 @@ fn main() -> ExitCode {
         }
     };
     let (as_json, outcome) = (cli.json, runtime.block_on(run(cli, to)));
-    // A thread that waits for standard input must not hold the program.
+    // A thread that is blocked on standard input must not prevent the process from exiting.
     runtime.shutdown_background();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -154,9 +154,9 @@ async fn connect(to: &Connection) -> Result<Client, Failure> {
     let defaults = ConnectOptions::default();
     let options = ConnectOptions {
         connect_timeout: defaults.connect_timeout.min(timeout),
-        // Who waits says so first.
+        // Longer than the command's own timeout, so that the command reports what it was waiting for.
         request_timeout: timeout.saturating_add(defaults.connect_timeout),
-        // It ends with the reason, before the patience does without one.
+        // Stop retrying before the command's timeout, so that the user sees the actual error instead of a bare timeout.
         retry_for: RETRY_FOR.min(timeout / 2),
         ..defaults
     };

@@ -1,4 +1,4 @@
-//! Tables for people, JSON for programs.
+//! Output formatting: tables for people and JSON for programs.
 
 use std::borrow::Cow;
 use std::io::{self, Write as _};
@@ -40,11 +40,12 @@ pub fn fields(rows: Vec<(&str, String)>) -> Result<(), Failure> {
     line(&arranged(table))
 }
 
-/// Headings that tell the rows of a table apart.
+/// The columns that identify a row. They are printed first, in this order.
 const FIRST: [&str; 3] = ["name", "shard", "condition"];
 
-/// A cell with more characters and a space is wrapped where there is no room for it, in a column of so many at least.
+/// A cell can be wrapped if it contains a space and is longer than this many bytes.
 const SENTENCE: usize = 30;
+/// The minimum width of a column with wrapped cells.
 const NARROWEST: u16 = 20;
 
 fn new_table() -> Table {
@@ -53,9 +54,9 @@ fn new_table() -> Table {
     table
 }
 
-/// A table as text. Sentences are wrapped where the terminal is narrow; names, numbers and times never are.
+/// Renders a table. On a narrow terminal, sentences are wrapped, but names, numbers and times are not.
 fn arranged(mut table: Table) -> String {
-    // Terminals of tests and build servers often have no size.
+    // Pseudo-terminals in tests and on build servers often report a width of 0.
     if table.width() == Some(0) {
         table.set_content_arrangement(ContentArrangement::Disabled);
     }
@@ -72,7 +73,7 @@ fn arranged(mut table: Table) -> String {
     table.to_string()
 }
 
-/// Prints any JSON document: nested names joined by dots, and each list of objects as a table of its own.
+/// Prints any JSON document. Nested keys are joined with dots, and each array of objects becomes a separate table.
 pub fn document(document: &Value) -> Result<(), Failure> {
     line(&document_text(document))
 }
@@ -101,7 +102,7 @@ fn document_text(document: &Value) -> String {
                 headings.push(name);
             }
         }
-        // What a row is about comes first; JSON says nothing of the order.
+        // JSON objects are unordered, so move the identifying columns to the front.
         headings.sort_by_key(|name| FIRST.iter().position(|first| first == name).unwrap_or(FIRST.len()));
         let cell = |row: &[(String, String)], heading: &str| {
             row.iter().find(|(name, _)| name == heading).map(|(_, value)| value.clone()).unwrap_or_default()
@@ -133,7 +134,7 @@ impl<'a> Flat<'a> {
         }
     }
 
-    /// The same, with lists of objects as JSON in one cell.
+    /// Like `add`, but keeps an array of objects as JSON in a single cell.
     fn add_inline(&mut self, name: &str, value: &Value) {
         match value {
             Value::Object(members) => {
@@ -144,7 +145,7 @@ impl<'a> Flat<'a> {
     }
 }
 
-/// A value as people read it: its name tells bytes, seconds and hybrid times.
+/// Formats a value for people. The key determines whether a number is a size, a duration in seconds or a hybrid time.
 fn shown(name: &str, value: &Value) -> String {
     let last = name.rsplit('.').next().unwrap_or(name);
     let is = |unit: &str| last == unit || last.strip_suffix(unit).is_some_and(|start| start.ends_with('_'));
@@ -174,14 +175,14 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// Text that cannot move the cursor or change the colours of a terminal.
+/// Escapes control characters, so that the text can't move a terminal's cursor or change its colours.
 pub fn visible(text: &str) -> String {
     escaped(text).into_owned()
 }
 
-/// The same, which is the text itself as long as it has no control characters.
+/// Like [`visible`], but borrows the text if it has no control characters.
 pub fn escaped(text: &str) -> Cow<'_, str> {
-    // Those beyond ASCII begin with 0xC2 in UTF-8, as some others do.
+    // This is a fast pre-check. In UTF-8, all non-ASCII control characters start with 0xC2, but so do some printable ones.
     let may_control = |byte: u8| byte < b' ' || byte == 0x7f || byte == 0xc2;
     if !text.bytes().any(may_control) || !text.contains(char::is_control) {
         return Cow::Borrowed(text);
@@ -193,7 +194,7 @@ pub fn escaped(text: &str) -> Cow<'_, str> {
     Cow::Owned(escaped)
 }
 
-/// An object of the given members.
+/// Builds a JSON object from its members.
 pub fn object<const N: usize>(members: [(&str, Value); N]) -> Value {
     Value::Object(members.into_iter().map(|(name, value)| (name.to_owned(), value)).collect::<Map<_, _>>())
 }

@@ -1,4 +1,4 @@
-//! `read`: records out, as lines.
+//! The `read` command, which prints records as lines.
 
 use std::io::{self, Write as _};
 
@@ -11,11 +11,11 @@ use crate::failure::Failure;
 use crate::output;
 use crate::wait::{Awaited, Patience};
 
-/// Why records may be late.
+/// The possible reasons for a slow read, as shown to the user.
 const LATE: &str = "the node fetches what is no longer on its disk from the archive, which does not answer so far, or is \
                     busy, or holds the tenant to a limit; in a cluster, the shard may have no leader";
 
-/// Sorts the arguments out.
+/// Converts the arguments to read options.
 pub fn options(args: &ReadArgs) -> Result<ReadOptions, Failure> {
     let now = SystemClock::new().now();
     let as_of = args.as_of.as_deref().map(instant).transpose()?;
@@ -28,7 +28,7 @@ pub fn options(args: &ReadArgs) -> Result<ReadOptions, Failure> {
     })
 }
 
-/// What `--as-of` names.
+/// Parses the value of `--as-of`.
 pub fn instant(as_of: &str) -> Result<HybridTime, Failure> {
     when::parse(as_of, SystemClock::new().now())
         .map_err(|error| Failure::usage(format!("--as-of: {error}"), "name an instant of the past"))
@@ -47,7 +47,7 @@ pub fn from(text: &str, now: HybridTime) -> Result<ReadFrom, Failure> {
         return Ok(ReadFrom::Offset(offset));
     }
     let instant = when::parse(text, now).map_err(|error| wrong("--from", error))?;
-    // The first whole millisecond that is not before the instant.
+    // Round up to a whole millisecond.
     Ok(ReadFrom::Timestamp(i64::try_from(instant.as_micros().div_ceil(1000)).unwrap_or(i64::MAX)))
 }
 
@@ -67,7 +67,7 @@ pub async fn run(
     let mut reader = client.reader(stream, options);
     let mut out = io::BufWriter::with_capacity(64 << 10, io::stdout());
     loop {
-        // A follower at the tail waits for what may never come, and nothing is late there.
+        // A tailing reader that has caught up may wait indefinitely, so no timeout applies.
         let at = reader.position();
         let batch = if follows && at.is_some_and(|at| at >= reader.tail()) {
             reader.next_batch().await?
@@ -94,7 +94,7 @@ pub async fn run(
     Ok(())
 }
 
-/// Offset, timestamp, key, value, and headers if any, separated by tabs.
+/// Writes the offset, timestamp, key, value and headers, separated by tabs.
 fn write_line(out: &mut impl io::Write, record: &RecordRef<'_>) -> io::Result<()> {
     let timestamp = when::format_millis(record.timestamp);
     write!(out, "{}\t{timestamp}\t", record.offset)?;

@@ -1,4 +1,4 @@
-//! `rescued`: what became of provisional answers whose leader failed.
+//! The `rescued` command, which lists the outcomes of provisional acknowledgements whose leader failed.
 
 use duramen_types::HybridTime;
 use reqwest::Method;

@@ -1,4 +1,4 @@
-//! Waiting for a node: said where it takes long, and given up in the end.
+//! Waiting for a node's response, with a notice if it is slow and a timeout.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -9,17 +9,17 @@ use duramen_client::when;
 
 use crate::failure::Failure;
 
-/// Silence that is worth a word.
+/// How long to wait before printing a notice.
 const NOTICE: Duration = Duration::from_secs(3);
 
-/// How long to wait for an answer, and whether to say so.
+/// Waits for responses up to a timeout, and prints a notice if one is slow.
 #[derive(Debug, Clone, Copy)]
 pub struct Patience {
     pub timeout: Duration,
     is_silent: bool,
 }
 
-/// A silence of the node; it ends with [`Silence::broken`].
+/// Measures how long the node has been silent. [`Silence::broken`] restarts it.
 #[derive(Debug)]
 pub struct Silence {
     since: Instant,
@@ -31,35 +31,35 @@ impl Silence {
         Self { since: Instant::now(), was_told: false }
     }
 
-    /// The node has answered something: the next silence begins.
+    /// Restarts the timer, because the node has responded or a new response has become due.
     pub fn broken(&mut self) {
         *self = Self::begin();
     }
 }
 
-/// What is waited for.
+/// A description of the awaited response, for the notice and the timeout error.
 #[derive(Clone, Copy)]
 pub struct Awaited<'a> {
-    /// As in "waiting for …"; asked for only where it is said.
+    /// Completes "waiting for …". It is called only if a message is needed.
     pub what: &'a dyn Fn() -> String,
-    /// What may take that long; asked for only where it is said.
+    /// Gives the possible reasons for the delay. It is called only if a notice is printed.
     pub why: &'a dyn Fn() -> String,
-    /// Whether what was asked for changes something.
+    /// Whether the request changes something, so that a timeout leaves its outcome unknown.
     pub is_change: bool,
 }
 
 impl Patience {
-    /// Says nothing where a program reads the answers and what is said.
+    /// Creates a waiter. It prints no notices if the output is JSON and standard error is not a terminal.
     pub fn new(timeout: Duration, as_json: bool) -> Self {
         Self { timeout, is_silent: as_json && !std::io::stderr().is_terminal() }
     }
 
-    /// Gives the future's output, unless it takes longer than the timeout.
+    /// Returns the future's output, or an error if it takes longer than the timeout.
     pub async fn wait<T>(&self, awaited: Awaited<'_>, answer: impl Future<Output = T>) -> Result<T, Failure> {
         self.wait_on(&mut Silence::begin(), awaited, answer).await
     }
 
-    /// The same in a silence that may have begun before.
+    /// Like [`Self::wait`], but measures the timeout from the start of `silence`, which may be earlier than this call.
     pub async fn wait_on<T>(
         &self,
         silence: &mut Silence,
@@ -108,7 +108,7 @@ mod tests {
         let began = Instant::now();
         let failure = patience(10).wait(awaited(false), after(11)).await.unwrap_err();
         assert_eq!((failure.exit, began.elapsed()), (crate::failure::FAILED, Duration::from_secs(10)));
-        // A change may have happened, and a timeout that is shorter than the notice is kept too.
+        // A change that times out has an unknown outcome. A timeout that is shorter than the notice delay still applies.
         let began = Instant::now();
         let failure = patience(1).wait(awaited(true), after(2)).await.unwrap_err();
         assert_eq!(

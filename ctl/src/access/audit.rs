@@ -1,4 +1,4 @@
-//! `audit`: the records of `duramen/audit~0`, filtered.
+//! The `audit` command, which prints the records of `duramen/audit~0` that match its filters.
 
 use clap::Args;
 use duramen_client::{Client, ErrorCode, ReadOptions};

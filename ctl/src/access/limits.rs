@@ -1,4 +1,4 @@
-//! `tenant limit`.
+//! The `tenant limit` command.
 
 use bytesize::ByteSize;
 use clap::Args;

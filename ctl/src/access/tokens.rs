@@ -1,4 +1,4 @@
-//! `token`. The secret is made here, and nodes get its hash.
+//! The `token` commands. The secret is generated locally, and the nodes receive only its hash.
 
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -82,7 +82,7 @@ pub async fn token(to: &Connection, command: &TokenCommand) -> Result<(), Failur
     Ok(())
 }
 
-/// Not by the command line's parser, whose error would repeat a token that was given as a name.
+/// Parses a token name. This is not left to clap, whose error would echo a secret that was passed as the name by mistake.
 fn parse(name: &str) -> Result<TokenName, Failure> {
     TokenName::parse(name).map_err(|error| {
         Failure::usage(
@@ -111,7 +111,7 @@ async fn create(to: &Connection, args: &CreateArgs) -> Result<(), Failure> {
     let is_new = secret.hash() == made;
     let mut token = post(to, "/admin/tokens", &new).await.inspect_err(|failure| {
         if let Some(file) = args.out.as_ref().filter(|_| is_new && failure.is_refusal()) {
-            // The next try would take it for a client's. If it stays, it opens nothing.
+            // A retry would mistake the file for an existing client's token. If the removal fails, the leftover secret grants no access.
             let _ = std::fs::remove_file(file);
         }
     })?;
@@ -130,7 +130,7 @@ async fn create(to: &Connection, args: &CreateArgs) -> Result<(), Failure> {
     shown.map_or(Ok(()), output::line)
 }
 
-/// The token that is in the file; `new`, if there was no file.
+/// Returns the secret in `file`. If the file doesn't exist, creates it with the secret `new` and returns that.
 fn keep(file: &Path, new: Secret) -> io::Result<Secret> {
     match std::fs::File::options().write(true).create_new(true).mode(0o600).open(file) {
         Ok(mut file) => writeln!(file, "{}", new.expose()).and_then(|()| file.sync_all()).map(|()| new),
@@ -165,7 +165,7 @@ fn show_list(answer: &Value) -> Result<(), Failure> {
     show_open(answer)
 }
 
-/// One node that requires no token opens the whole cluster.
+/// Prints the nodes that don't require a token. One such node gives access to the whole cluster.
 fn show_open(answer: &Value) -> Result<(), Failure> {
     for node in
         items(&answer["nodes"]).filter(|node| node["mode"].as_str().is_some_and(|mode| mode != "require"))

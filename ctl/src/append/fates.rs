@@ -1,4 +1,4 @@
-//! What became of the lines, once something failed: which one was the first, and from where to go on.
+//! The outcomes of the input lines after a failure: which line failed first, and which lines must be sent again.
 
 use std::fmt::Write as _;
 
@@ -6,32 +6,32 @@ use serde_json::{Value, json};
 
 use crate::failure::Failure;
 
-/// More than these are counted for people; a program gets all.
+/// The number of line ranges that a message lists before it skips to the last one. The JSON output has all ranges.
 const LISTED: usize = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
     Missing,
-    /// It may be there, or may still arrive.
+    /// The record may have been appended, or may still be.
     Unknown,
-    /// It is there, and not in the archive yet.
+    /// The record was appended, but is not in the archive yet.
     NotArchived,
 }
 
-/// Lines that follow each other, but for blank ones.
+/// A range of lines with the same outcome. It may include blank or skipped lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Span {
     fate: Fate,
     first: u64,
-    /// `None`: to the end of the input.
+    /// `None` means that the range extends to the end of the input.
     last: Option<u64>,
 }
 
-/// What became of the lines; they are told in their order.
+/// The outcomes of the input lines, which must be recorded in line order.
 #[derive(Debug, Default)]
 pub struct Fates {
     failed: Vec<Span>,
-    /// Whether a line was appended after the last of those.
+    /// Whether a line was appended after the last range in `failed`, so that this range can't be extended.
     is_parted: bool,
     first: Option<Failure>,
 }
@@ -41,7 +41,7 @@ impl Fates {
         self.is_parted = true;
     }
 
-    /// A line that is not there, or may not be, and why.
+    /// Records that a line was not acknowledged. `why` is called only for the first such line.
     pub fn failed(&mut self, line: u64, fate: Fate, why: impl FnOnce() -> Failure) {
         self.first.get_or_insert_with(why);
         match self.failed.last_mut() {
@@ -55,8 +55,8 @@ impl Fates {
         self.first.is_some()
     }
 
-    /// The failure of the first line that failed, and what is there; of the line `unread` and those after it, if there may be any,
-    /// nothing was appended.
+    /// Returns the error of the first failed line, if any, extended with the ranges of all failed lines. `unread` is the first line that
+    /// was not processed, if the input may have more lines. That line and all later ones count as not appended.
     pub fn verdict(mut self, unread: Option<u64>) -> Result<(), Failure> {
         let Some(first) = self.first.take() else { return Ok(()) };
         match (self.failed.last_mut(), unread) {
@@ -92,7 +92,7 @@ impl Fates {
         self.failed.iter().filter(move |span| span.fate == fate)
     }
 
-    /// Such as "lines 2, 4-7, 9 to the end".
+    /// Formats the ranges with this outcome, such as "lines 2, 4-7, 9 to the end".
     fn list(&self, fate: Fate) -> String {
         let (mut text, count) = (String::new(), self.of(fate).count());
         for (at, span) in self.of(fate).enumerate().filter(|(at, _)| *at < LISTED || at + 1 == count) {
@@ -111,7 +111,7 @@ impl Fates {
         text
     }
 
-    /// For programs: first and last line of each span, `null` for the end of the input.
+    /// Returns the ranges as JSON pairs of first and last line, with `null` for the end of the input.
     fn document(&self) -> Value {
         let spans = |fate| self.of(fate).map(|span| json!([span.first, span.last])).collect::<Vec<_>>();
         let mut document = json!({ "missing": spans(Fate::Missing), "unknown": spans(Fate::Unknown) });
@@ -127,7 +127,8 @@ mod tests {
     use super::*;
     use crate::failure::{FAILED, UNKNOWN_OUTCOME};
 
-    /// The fates of the lines from 1 on: `+` appended, `-` missing, `?` unknown, `a` not archived, ` ` blank; `.` ends the input.
+    /// Builds the error for a pattern with one character per line, starting at line 1: `+` is appended, `-` missing, `?` unknown, `a` not
+    /// archived and a space is blank. A final `.` marks the end of the input.
     fn verdict(fates: &str) -> Failure {
         let mut told = Fates::default();
         for (fate, line) in fates.chars().zip(1..) {

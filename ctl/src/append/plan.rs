@@ -1,4 +1,4 @@
-//! What an `append` was asked to do, and where each of its records goes.
+//! The validated arguments of `append`, and the routing of each record to its stream.
 
 use std::path::PathBuf;
 
@@ -11,26 +11,27 @@ use crate::cli::AppendArgs;
 use crate::failure::Failure;
 use crate::input::{Named, Shape};
 
-/// The end of the name of a stream that holds what was rescued of another, and what stands for it in a plain name.
+/// The name suffix of a system stream that holds another stream's rescued records.
 const RESCUED: &str = "~rescued";
+/// The suffix that replaces it when such a stream is imported as an ordinary stream.
 const IMPORTED: &str = ".rescued";
 
-/// What an `append` was asked to do.
+/// The validated arguments of `append`.
 #[derive(Debug)]
 pub struct Plan {
-    /// `None`: each line names its own.
+    /// `None` means that each line names its own stream.
     pub stream: Option<StreamName>,
     pub file: Option<PathBuf>,
     pub shape: Shape,
-    /// Lines name tenants too.
+    /// Whether lines name their tenant as well as their stream.
     pub all: bool,
-    /// System streams are imported into plain ones.
+    /// Whether the records of `~rescued` system streams are imported into ordinary streams.
     rename_rescued: bool,
     pub options: AppenderOptions,
 }
 
 impl Plan {
-    /// Sorts the arguments out; `with_tenant`: a tenant is named.
+    /// Validates the arguments. `with_tenant` says whether `--tenant` was given.
     pub fn new(args: &AppendArgs, with_tenant: bool) -> Result<Self, Failure> {
         let each_its_own = match (args.all, &args.stream_field) {
             (true, _) => Some("--all"),
@@ -57,7 +58,7 @@ impl Plan {
             let stream = StreamName::parse(name).map_err(|error| {
                 Failure::usage(error.to_string(), "give a stream's name first, then the file")
             })?;
-            // Many a file's name is a stream's name too; then nothing would be read but standard input.
+            // Many file names are valid stream names. Without this check, `append --import FILE` would wait for standard input.
             if args.import && args.second.is_none() && std::path::Path::new(name).is_file() {
                 let what = format!("{name} is a file, and no stream is named to import it into");
                 return Err(Failure::usage(
@@ -81,7 +82,7 @@ impl Plan {
             acknowledgement: args.ack,
             idempotent: !args.plain,
             batch_records: args.batch_records,
-            // What is too large the node knows.
+            // Use the largest possible limits, and let the node enforce its own.
             limits: Limits {
                 max_batch_bytes: MAX_BATCH_BYTES,
                 max_record_bytes: MAX_BATCH_BYTES,
@@ -92,7 +93,8 @@ impl Plan {
         Ok(Self { stream, file, shape, all: args.all, rename_rescued: args.rename_rescued, options })
     }
 
-    /// Where a record goes whose line names this much, for a client of the tenant `own`; `None` is the one stream of the command.
+    /// Returns the destination of a record, given the tenant and stream that its line names. `own` is the client's tenant. `None` means the
+    /// stream that was named on the command line.
     pub fn destination(&self, named: Named, own: &TenantName) -> Result<Option<Place>, Failure> {
         match (&self.stream, named.stream) {
             (None, None) => {
@@ -120,7 +122,7 @@ impl Plan {
         }
     }
 
-    /// Where the records of a system stream go, which only the system appends to.
+    /// Returns the ordinary stream into which a `~rescued` stream is imported, because clients can't append to system streams.
     fn rescued(&self, tenant: TenantName, stream: &StreamName, plain: &str) -> Result<Place, Failure> {
         if !self.rename_rescued {
             let what = format!("the line is of stream {tenant}/{stream}, which only the system appends to");

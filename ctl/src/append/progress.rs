@@ -1,4 +1,4 @@
-//! How far an `append` is, while it lasts.
+//! Progress reporting for `append`.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use bytesize::ByteSize;
 use duramen_types::counted;
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// How often a line tells of progress where there is no terminal.
+/// How often a progress line is printed if standard error is not a terminal.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 
-/// A bar on a terminal, a line now and then elsewhere; both on standard error.
+/// A progress display on standard error: a bar on a terminal, and otherwise a periodic line.
 pub enum Progress {
     Bar(ProgressBar),
     Lines { next: Duration },

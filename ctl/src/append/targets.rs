@@ -1,4 +1,4 @@
-//! The streams that records go to, and their appenders: few are open at once, however many streams there are.
+//! The destination streams of `append` and their appenders. The number of open appenders is bounded, however many streams there are.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -6,23 +6,23 @@ use duramen_client::{Appended, Appender};
 use duramen_types::{HybridTime, Offset, StreamName, TenantName};
 use serde_json::{Value, json};
 
-/// So many appenders are open at once; each has a session with the node.
+/// The maximum number of open appenders. Each has its own session with the node.
 const OPEN: usize = 1024;
 
-/// A stream's place: each may be of another tenant.
+/// A stream name with its tenant. The streams of one run may belong to different tenants.
 pub type Place = (TenantName, StreamName);
 
-/// A stream, and what was appended to it.
+/// A destination stream, with statistics about the records that were appended to it.
 #[derive(Debug)]
 pub struct Target {
     pub place: Place,
     appender: Option<Appender>,
-    /// Its records without an answer.
+    /// The number of unacknowledged records.
     waiting: u64,
-    /// The last line that went to it.
+    /// The number of the last line that was sent to this stream. The least recently used appenders are closed first.
     used: u64,
     pub records: u64,
-    /// Those of them that were answered before their commit.
+    /// How many of `records` were acknowledged before they were committed.
     pub provisional: u64,
     offsets: Option<(Offset, Offset)>,
     time: HybridTime,
@@ -33,12 +33,12 @@ pub struct Targets {
     all: Vec<Target>,
     numbers: HashMap<Place, usize>,
     tenants: HashSet<TenantName>,
-    /// Those that have an appender.
+    /// The indexes of the targets that have an open appender.
     open: Vec<usize>,
 }
 
 impl Targets {
-    /// Takes note of a stream that exists.
+    /// Registers a destination stream.
     pub fn add(&mut self, place: Place) {
         if !self.tenants.contains(&place.0) {
             self.tenants.insert(place.0.clone());
@@ -66,14 +66,15 @@ impl Targets {
         self.numbers.get(place).copied()
     }
 
-    /// The places that are not known yet, each with the first line that names it.
+    /// Returns the streams that are not registered yet, each with the first line that names it.
     pub fn unknown<'a>(&self, named: impl Iterator<Item = (u64, &'a Place)>) -> Vec<(u64, Place)> {
         let mut seen = HashSet::new();
         let new = named.filter(|(_, place)| !self.numbers.contains_key(*place) && seen.insert(*place));
         new.map(|(line, place)| (line, place.clone())).collect()
     }
 
-    /// Closes appenders without records under way where one more would be too many; `false` if none can be spared.
+    /// Ensures that the target can have an appender, closing idle appenders if the limit is reached. Returns `false` if the limit is
+    /// reached and every appender has records in flight.
     pub fn make_room(&mut self, number: usize) -> bool {
         if self.open.len() < OPEN || self.all.get(number).is_some_and(|target| target.appender.is_some()) {
             return true;
@@ -87,7 +88,7 @@ impl Targets {
         idle > 0
     }
 
-    /// The stream's appender, for a record of this line; made with `open` where there is none.
+    /// Returns the target's appender, creating it with `open` if necessary, and marks it as used by `line`.
     pub fn appender(&mut self, number: usize, line: u64, open: impl FnOnce(&Place) -> Appender) -> &Appender {
         let target = &mut self.all[number];
         target.used = line;
@@ -97,17 +98,17 @@ impl Targets {
         })
     }
 
-    /// Why a stream's records wait longer than usual, if the node said so.
+    /// Returns the error that is delaying the target's records, if its appender has one.
     pub fn trouble(&self, number: usize) -> Option<duramen_client::Error> {
         self.all.get(number)?.appender.as_ref()?.trouble()
     }
 
-    /// A record is on its way to the stream.
+    /// Counts a record as in flight to the target.
     pub fn sent(&mut self, number: usize) {
         self.all[number].waiting += 1;
     }
 
-    /// It has its answer.
+    /// Counts an in-flight record as finished. `appended` is `None` if it failed.
     pub fn answered(&mut self, number: usize, appended: Option<&Appended>) {
         let target = &mut self.all[number];
         target.waiting -= 1;
@@ -119,14 +120,14 @@ impl Targets {
         target.time = target.time.max(appended.time);
     }
 
-    /// All of them by what they are called.
+    /// Returns all targets, keyed by their display name.
     pub fn by_name(&self, name: impl Fn(&Place) -> String) -> BTreeMap<String, &Target> {
         self.all.iter().map(|target| (name(&target.place), target)).collect()
     }
 }
 
 impl Target {
-    /// The offset of its first record and the one after its last.
+    /// Formats the offset of the first appended record and the offset after the last one.
     pub fn offsets(&self) -> (String, String) {
         let text = |offset: Option<Offset>| offset.map_or("-".to_owned(), |offset| offset.to_string());
         (text(self.offsets.map(|(first, _)| first)), text(self.offsets.map(|(_, next)| next)))

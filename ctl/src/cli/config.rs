@@ -1,4 +1,4 @@
-//! A stream's configuration on the command line.
+//! The options that set a stream's configuration.
 
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
@@ -79,11 +79,11 @@ impl ChangeArgs {
     }
 }
 
-/// A value, or the return to the default.
+/// A new value for a setting. `None` restores the default or removes the limit.
 #[derive(Debug, Clone, Copy)]
 struct Change<T>(Option<T>);
 
-/// Takes the names of a choice.
+/// Returns a parser that accepts the names of the values of `T`.
 pub(super) fn one_of<T: Choice>() -> impl TypedValueParser<Value = T> {
     let names = T::ALL
         .iter()

@@ -1,19 +1,19 @@
-//! What an input is as bytes, told by how it begins: packed or not, UTF-8 or UTF-16. Behind this all is UTF-8, or plain bytes.
+//! Detects an input's compression and text encoding from its first bytes, and decodes it. The output is UTF-8 or uninterpreted bytes.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use flate2::bufread::MultiGzDecoder;
 
-/// Bytes that come, from wherever.
+/// A buffered byte stream from any source.
 pub type Source = BufReader<Box<dyn Read + Send>>;
 
 const BUFFER: usize = 256 << 10;
 
-/// How much of a text without a mark tells its encoding.
+/// How many leading bytes are examined to guess the encoding of a text without a byte order mark.
 const LOOKED_AT: usize = 64;
 
-/// Beginnings that say what follows.
+/// The magic numbers and byte order marks that identify a format.
 const MARKS: [(&[u8], Mark); 10] = [
     (b"\x1f\x8b", Mark::Gzip),
     (b"\x28\xb5\x2f\xfd", Mark::Zstd),
@@ -21,7 +21,7 @@ const MARKS: [(&[u8], Mark); 10] = [
     (b"BZh91AY&SY", Mark::Refused("packed with bzip2", "bzip2 -dc")),
     (b"PK\x03\x04", Mark::Refused("packed with zip", "unzip -p")),
     (b"\xef\xbb\xbf", Mark::Utf8),
-    // Before the mark of UTF-16, which it begins with.
+    // This must precede the UTF-16LE mark, which is a prefix of it.
     (b"\xff\xfe\0\0", UTF_32),
     (b"\0\0\xfe\xff", UTF_32),
     (b"\xff\xfe", Mark::Utf16(Order::Little)),
@@ -34,7 +34,7 @@ const UTF_32: Mark = Mark::Refused("written in UTF-32", "iconv -f UTF-32 -t UTF-
 enum Mark {
     Gzip,
     Zstd,
-    /// What it is, and what makes text of it.
+    /// An unsupported format, with its description and a shell command that converts it to text.
     Refused(&'static str, &'static str),
     Utf8,
     Utf16(Order),
@@ -50,13 +50,13 @@ pub fn buffered(source: impl Read + Send + 'static) -> Source {
     BufReader::with_capacity(BUFFER, Box::new(source))
 }
 
-/// Whether it begins as something packed or encoded does, by what is there already.
+/// Whether the first buffered bytes start with a magic number or a byte order mark.
 pub fn is_marked(source: &mut Source) -> bool {
     source.fill_buf().is_ok_and(|begun| MARKS.iter().any(|(mark, _)| begun.starts_with(mark)))
 }
 
-/// The text of an input: unpacked, in UTF-8, without a byte order mark. Waits for as many bytes as tell what it is, which is never
-/// more than a line.
+/// Returns the input as decompressed UTF-8 text without a byte order mark. Blocks until there are enough bytes to identify the format,
+/// which never takes more than one line.
 pub fn text(source: Source, is_json: bool) -> io::Result<Source> {
     let (mark, source) = begin(source)?;
     Ok(match mark {
@@ -74,12 +74,12 @@ fn refused(what: &str, unpack: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// Finds out what follows; a mark of an encoding is taken away.
+/// Identifies the format from the first bytes. A UTF-8 or UTF-16 byte order mark is consumed.
 fn begin(mut source: Source) -> io::Result<(Option<Mark>, Source)> {
     let is_open =
         |begun: &[u8]| MARKS.iter().any(|(mark, _)| mark.len() > begun.len() && mark.starts_with(begun));
     if is_open(source.fill_buf()?) {
-        // A pipe gave little so far, and that could become a mark.
+        // A pipe has delivered only a prefix of a signature so far. Read on until the prefix is no longer ambiguous.
         let mut begun = Vec::new();
         while is_open(&begun) {
             let next = source.fill_buf()?;
@@ -100,7 +100,8 @@ fn begin(mut source: Source) -> io::Result<(Option<Mark>, Source)> {
     Ok((found.map(|(_, mark)| *mark), source))
 }
 
-/// UTF-16 may come without a mark too. JSON can't begin like that in any other way; plain lines could.
+/// Handles an input without a signature, which may still be a tar archive, UTF-32 or UTF-16. Such UTF-16 is decoded only for JSON, where
+/// the byte pattern is unambiguous. Plain lines could be binary data, so they are rejected with a hint.
 fn unmarked(mut source: Source, is_json: bool) -> io::Result<Source> {
     let begun = source.fill_buf()?;
     if begun.get(257..262) == Some(b"ustar") {
@@ -121,7 +122,7 @@ fn unmarked(mut source: Source, is_json: bool) -> io::Result<Source> {
     Err(io::Error::new(io::ErrorKind::InvalidData, what))
 }
 
-/// What UTF-32 is called whose bytes come in this order, where a text begins with two characters as below.
+/// Returns the name of the UTF-32 variant if the sampled bytes are at least two Latin-1 text characters in that encoding.
 fn utf32(begun: &[u8]) -> Option<&'static str> {
     let (fours, _) = begun[..begun.len().min(LOOKED_AT)].as_chunks::<4>();
     match fours {
@@ -136,7 +137,7 @@ const fn is_text(byte: u8) -> bool {
     byte >= b' ' || byte.is_ascii_whitespace()
 }
 
-/// The order of UTF-16's bytes, where a text begins with two characters of Latin letters, digits and the like at least.
+/// Returns the byte order if the sampled bytes are at least two Latin-1 text characters in UTF-16.
 fn order_of(begun: &[u8]) -> Option<Order> {
     let (pairs, _) = begun[..begun.len().min(LOOKED_AT)].as_chunks::<2>();
     match pairs {
@@ -147,13 +148,13 @@ fn order_of(begun: &[u8]) -> Option<Order> {
     }
 }
 
-/// Gives UTF-16 as UTF-8, as soon as it comes.
+/// A streaming decoder from UTF-16 to UTF-8.
 struct Utf16 {
     source: Source,
     order: Order,
-    /// The first byte of a unit.
+    /// The first byte of an incomplete code unit.
     half: Option<u8>,
-    /// The first unit of a pair.
+    /// The code units that are not decoded yet. Between calls, this is at most the first half of a surrogate pair.
     units: Vec<u16>,
     decoded: VecDeque<u8>,
 }
@@ -163,7 +164,7 @@ impl Utf16 {
         Self { source, order, half: None, units: Vec::new(), decoded: VecDeque::new() }
     }
 
-    /// Decodes what is there; `false` at the end.
+    /// Decodes the available bytes. Returns `false` at the end of the input.
     fn decode(&mut self) -> io::Result<bool> {
         let bytes = self.source.fill_buf()?;
         let taken = bytes.len();
@@ -203,7 +204,7 @@ impl Read for Utf16 {
 mod tests {
     use super::*;
 
-    /// Gives one byte at a time, as a slow pipe may.
+    /// A reader that returns one byte at a time, as a slow pipe may.
     struct Slowly(Cursor<Vec<u8>>);
 
     impl Read for Slowly {

@@ -1,4 +1,4 @@
-//! How a line becomes a record.
+//! The conversion of an input line to a record.
 
 use bytes::Bytes;
 use duramen_client::jsonl::{self, Field, Fields};
@@ -11,27 +11,28 @@ use super::Lines;
 /// A byte order mark in UTF-8.
 const MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// Where a line says that its record belongs.
+/// The tenant and stream that a line names, if any.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Named {
     pub tenant: Option<TenantName>,
     pub stream: Option<StreamName>,
 }
 
-/// How a line becomes a record.
+/// The options that control how a line is converted to a record.
 #[derive(Debug, Default, Clone)]
 pub struct Shape {
     pub stream_field: Option<String>,
     pub key_field: Option<String>,
     pub timestamp_field: Option<String>,
-    /// What a timestamp counts that is a number; milliseconds if it is none, and looks like nothing else.
+    /// The unit of numeric timestamps. If it is `None`, they are milliseconds, and a number that looks like a date or another unit is
+    /// rejected.
     pub timestamp_unit: Option<Unit>,
     pub import: bool,
     pub keep_cr: bool,
 }
 
 impl Shape {
-    /// How the lines are to be read.
+    /// Returns how the input must be split into lines.
     pub const fn lines(&self) -> Lines {
         if self.import
             || self.stream_field.is_some()
@@ -46,13 +47,13 @@ impl Shape {
         }
     }
 
-    /// The record that a line stands for, and whose it says it is; `None` for a blank line between JSON lines.
+    /// Parses a line into its record and the tenant and stream that it names. Returns `None` for a blank line in JSON input.
     ///
-    /// `now` is the timestamp of a record that has none, in milliseconds since 1970.
+    /// `now` is the default timestamp, in milliseconds since 1970.
     pub fn record(&self, mut line: Vec<u8>, now: i64) -> Result<Option<(Named, Record)>, String> {
         let is_json = self.lines() == Lines::Json;
         if is_json && line.starts_with(MARK) {
-            // Of the second file that was joined to a first one.
+            // Concatenating files leaves a byte order mark in the middle of the input.
             line.drain(..MARK.len());
         }
         if is_json && line.trim_ascii().is_empty() {
@@ -85,7 +86,7 @@ impl Shape {
         Ok(Some((named, record)))
     }
 
-    /// Milliseconds since 1970 out of a number of the unit that was named, or RFC 3339.
+    /// Parses the timestamp field, which is a number in `timestamp_unit` or an RFC 3339 time, into milliseconds since 1970.
     fn timestamp(&self, name: &str, field: Option<Field<'_>>) -> Result<i64, String> {
         let text = match &field {
             Some(Field::Text(text)) => text.trim(),
@@ -122,7 +123,7 @@ impl Shape {
     }
 }
 
-/// What `--timestamp-unit` calls a unit.
+/// Returns the value of `--timestamp-unit` that selects this unit.
 pub const fn option(unit: Unit) -> &'static str {
     match unit {
         Unit::Seconds => "s",
