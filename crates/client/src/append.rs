@@ -1,4 +1,4 @@
-//! One batch, one call.
+//! Appending a single batch with a unary call.
 
 use std::ops::Range;
 
@@ -11,20 +11,20 @@ use crate::{Client, Error};
 
 pub(crate) const APPEND: &str = "the append";
 
-/// How to append one batch.
+/// The options for appending a single batch.
 #[derive(Debug, Clone, Default)]
 pub struct AppendOptions {
-    /// How large a batch and a record may be; the node's own limits apply besides.
+    /// The client-side size limits of a batch and a record. The node also applies its own limits.
     pub limits: Limits,
-    /// What the answer waits for; `None` takes the stream's default.
+    /// The acknowledgement level. `None` uses the stream's default.
     pub acknowledgement: Option<Acknowledgement>,
     /// Append only if the tail is at this offset.
     pub match_offset: Option<Offset>,
-    /// The stream's fencing token, where it has one.
+    /// The stream's fencing token, if it has one.
     pub fencing_token: Option<FencingToken>,
-    /// An idempotent producer's stamp: makes it safe to repeat the append, and has the client do so.
+    /// The id, epoch and sequence number of an idempotent producer. With them, the client can safely retry after a lost response.
     pub producer: Option<Producer>,
-    /// What compresses the batch; nothing by default.
+    /// The codec that compresses the batch. The default is no compression.
     pub compression: Codec,
 }
 
@@ -33,22 +33,23 @@ pub struct AppendOptions {
 pub struct Appended {
     /// The records' offsets.
     pub offsets: Range<Offset>,
-    /// The hybrid time of the append: `as_of` at or after it shows the records.
+    /// The hybrid time of the append. A read with `as_of` at or after this time sees the records.
     pub time: HybridTime,
-    /// True where a `local` append was answered before its commit: if the leader fails now, the records move to other offsets.
+    /// Whether a `local` append was acknowledged before it was committed. If the leader fails before the commit, the records move to other
+    /// offsets.
     pub provisional: bool,
     /// The leader's term.
     pub term: Term,
-    /// True where the stream had the batch already, and this is its first answer again.
+    /// Whether the stream already had this batch, in which case this is the original acknowledgement.
     pub duplicate: bool,
 }
 
 impl Client {
-    /// Appends `records` as one batch: all of them, with consecutive offsets, or none.
+    /// Appends `records` atomically as one batch, at consecutive offsets.
     ///
-    /// Without a producer stamp it is repeated only if it certainly had no effect; then an error whose
-    /// [`may_have_had_effect`](Error::may_have_had_effect) is true means that it may have been appended. Dropping the
-    /// future does not undo it.
+    /// Without [`AppendOptions::producer`], the append is retried only if it certainly had no effect. If
+    /// [`may_have_had_effect`](Error::may_have_had_effect) is true for the returned error, the batch may have been appended. Dropping the
+    /// future does not undo the append.
     pub async fn append(
         &self,
         stream: &StreamName,
@@ -64,8 +65,7 @@ impl Client {
         self.append_batch(stream, builder.finish(finish)?, options).await
     }
 
-    /// Appends a batch as it is, with the stamp and the compression that it has; otherwise like
-    /// [`append`](Self::append).
+    /// Like [`append`](Self::append), but for an encoded batch. The batch keeps its own producer stamp and compression.
     pub async fn append_batch(
         &self,
         stream: &StreamName,

@@ -1,4 +1,4 @@
-//! The connection, and how every unary call goes over it.
+//! The [`Client`] type, and the retry and failover logic of unary calls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,26 +20,25 @@ use crate::nodes::Nodes;
 use crate::producers::Producers;
 use crate::retry::{self, Effect};
 
-/// HTTP/2 windows that keep a fast reader from waiting for window updates.
+/// The HTTP/2 flow-control windows, which are large enough that a fast reader doesn't wait for window updates.
 const STREAM_WINDOW: u32 = 8 << 20;
 const CONNECTION_WINDOW: u32 = 32 << 20;
 
-/// The largest HTTP/2 frame that the node may send: a batch in frames of the usual 16 KiB is handled piece by piece.
+/// The largest HTTP/2 frame that the node may send. With the default of 16 KiB, a batch would be handled in many small pieces.
 const FRAME: u32 = 256 << 10;
 
-/// How to connect, and how long to try.
+/// The timeouts and retry settings of a [`Client`].
 #[derive(Debug, Clone)]
 pub struct ConnectOptions {
-    /// How long one attempt to connect may take; 5 s by default. Of several nodes, each gets a fifth of it, and at least a
-    /// second, to take a connection or answer a ping.
+    /// The timeout of one connection attempt. The default is 5 s. If several nodes are given, each gets a fifth of this time, but at least
+    /// a second, to accept a connection or respond to a ping.
     pub connect_timeout: Duration,
-    /// How long a unary call, or the oldest append of an appender, may wait for its answer; 30 s by default. After it
-    /// the outcome is unknown.
+    /// How long a unary call, or an appender's oldest batch, waits for its response. The default is 30 s. After a timeout, the outcome is
+    /// unknown.
     pub request_timeout: Duration,
-    /// For how long what may be repeated is begun anew where it fails, counted from when it was begun first; 60 s by
-    /// default, zero turns it off.
+    /// How long to keep retrying a call that is safe to retry, measured from its first attempt. The default is 60 s. Zero disables retries.
     pub retry_for: Duration,
-    /// Where time comes from.
+    /// The source of time.
     pub clock: Arc<dyn Clock>,
 }
 
@@ -54,10 +53,9 @@ impl Default for ConnectOptions {
     }
 }
 
-/// A connection to a node, bound to one tenant; cheap to clone, clones share the connection.
+/// A connection to a node or a cluster, bound to one tenant. Clones are cheap and share the connection.
 ///
-/// It connects anew by itself after the connection broke, and makes further ones where many appenders and readers are open at
-/// once.
+/// The client reconnects automatically, and opens additional connections if many appenders and readers are open at once.
 #[derive(Debug, Clone)]
 pub struct Client {
     tenant: TenantName,
@@ -72,25 +70,25 @@ struct Shared {
     leaders: Leaders,
     producers: Producers,
     options: ConnectOptions,
-    /// The highest hybrid time of any answer, in microseconds.
+    /// The highest hybrid time in any response, in microseconds.
     seen: AtomicU64,
 }
 
 impl Client {
     /// Connects to the node at `url`, such as `http://127.0.0.1:7700`, for the tenant `default`.
     ///
-    /// Of a cluster, name several nodes with commas between them: it goes on with another one where one is gone, silent or unavailable.
-    /// The appends to a busy stream go to the node that leads it.
+    /// For a cluster, give several URLs separated by commas. The client fails over to another node if one is unreachable, unresponsive or
+    /// unavailable. Appends to a busy stream are sent to its leader.
     pub async fn connect(url: &str) -> Result<Self, Error> {
         Self::connect_with(url, ConnectOptions::default()).await
     }
 
-    /// Connects to the node at `url`, for the tenant `default`; makes one attempt.
+    /// Like [`connect`](Self::connect), but with options. The initial connection is not retried.
     pub async fn connect_with(url: &str, options: ConnectOptions) -> Result<Self, Error> {
         Self::connect_as(url, &Credentials::default(), options).await
     }
 
-    /// The same with a token, or with an authority of your own for `https://`.
+    /// Like [`connect_with`](Self::connect_with), but with a token or with your own certificate authority for `https://`.
     pub async fn connect_as(
         url: &str,
         credentials: &Credentials,
@@ -126,29 +124,29 @@ impl Client {
         Ok(Self { tenant, shared: Arc::new(shared) })
     }
 
-    /// The same connection for another tenant.
+    /// Returns a client for another tenant that shares this client's connection.
     #[must_use]
     pub fn with_tenant(&self, tenant: TenantName) -> Self {
         Self { tenant, shared: Arc::clone(&self.shared) }
     }
 
-    /// The tenant whose streams this client sees.
+    /// The tenant whose streams this client accesses.
     pub const fn tenant(&self) -> &TenantName {
         &self.tenant
     }
 
-    /// The URL that it connected to.
+    /// The URL, or comma-separated URLs, that the client was created with.
     pub fn endpoint(&self) -> &str {
         &self.shared.endpoint
     }
 
-    /// The highest hybrid time that any answer carried: what comes after it in the log is later than all that this
+    /// Returns the highest hybrid time in any response so far. Anything that is ordered after this time is later than everything that this
     /// client and its clones have seen.
     pub fn seen(&self) -> HybridTime {
         HybridTime::from_micros(self.shared.seen.load(Ordering::Acquire))
     }
 
-    /// Takes note of a hybrid time that was learnt elsewhere, such as from another process.
+    /// Advances [`seen`](Self::seen) to a hybrid time that was obtained elsewhere, such as from another process.
     pub fn note_seen(&self, time: HybridTime) {
         self.shared.seen.fetch_max(time.as_micros(), Ordering::AcqRel);
     }
@@ -165,7 +163,7 @@ impl Client {
         &self.shared.leaders
     }
 
-    /// The connections to this one of several nodes, or else to any.
+    /// Returns the connections to the node with this index or, for `None`, the connections that may go to any node.
     pub(crate) fn connections(&self, node: Option<usize>) -> &Arc<Connections> {
         node.map_or(&self.shared.connections, |node| self.leaders().connections(node))
     }
@@ -174,24 +172,25 @@ impl Client {
         &self.shared.producers
     }
 
-    /// For one call that stays open as long as the place is kept.
+    /// Reserves a slot for one streaming call. Keep the slot for as long as the call is open.
     pub(crate) fn place(&self) -> (LogClient<Channel>, Place) {
         self.shared.connections.place()
     }
 
-    /// How often the client has left a node for another; a call takes it before it begins.
+    /// Returns the number of failovers so far. A call reads it before it starts, so that concurrent errors cause only one failover.
     pub(crate) fn moves(&self) -> u64 {
         self.shared.connections.moves()
     }
 
-    /// Leaves the node if another one may do better: this one may be cut off from its cluster, or have a full disk.
+    /// Fails over if the error is specific to the node, which may be cut off from its cluster or have a full disk.
     pub(crate) fn move_on_after(&self, error: &Error, moves: u64) {
         if is_of_one_node(error) {
             self.shared.connections.move_on(moves);
         }
     }
 
-    /// The same after a call that may have gone to the `leader` of a stream.
+    /// Like [`Self::move_on_after`], but for a call that may have gone to a stream's `leader`. After a transport error or a node-specific
+    /// error, that leader is forgotten and avoided.
     pub(crate) fn leave_after(&self, error: &Error, moves: u64, leader: Option<(&StreamName, usize)>) {
         match leader {
             Some((stream, node)) if error.node().is_none() || is_of_one_node(error) => {
@@ -202,7 +201,7 @@ impl Client {
         }
     }
 
-    /// A request that carries the highest time seen, with a deadline if `timeout` is given.
+    /// Builds a request with the token and the highest time seen, and with a deadline if `timeout` is given.
     pub(crate) fn request<T>(&self, message: T, timeout: Option<Duration>) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(timeout) = timeout {
@@ -230,7 +229,7 @@ impl Client {
         Error::from_status(call, effect, &self.shared.endpoint, status)
     }
 
-    /// Makes a unary call, and repeats it where `effect` and the error allow.
+    /// Makes a unary call, and retries it if `effect` and the error allow that.
     pub(crate) async fn call<Req, Res, Fut>(
         &self,
         name: &'static str,
@@ -245,7 +244,7 @@ impl Client {
         self.call_leader(None, name, effect, message, send).await
     }
 
-    /// The same at the leader of `stream`, if that is known.
+    /// Like [`Self::call`], but sends the call to the leader of `stream` if the leader is known.
     pub(crate) async fn call_leader<Req, Res, Fut>(
         &self,
         stream: Option<&StreamName>,
@@ -307,7 +306,7 @@ fn address(url: &str, credentials: &Credentials) -> Result<Uri, Error> {
 }
 
 fn endpoint(url: &Uri, options: &ConnectOptions) -> Endpoint {
-    // `Nodes` speaks TLS. The library must not try it too, whatever features a program gives it.
+    // `Nodes` does the TLS handshake. Give tonic an `http://` URL, so that it doesn't try too if the application enables its TLS features.
     let plain = url.to_string().replacen("https://", "http://", 1).parse().unwrap_or_else(|_| url.clone());
     Endpoint::from(plain)
         .origin(url.clone())

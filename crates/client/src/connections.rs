@@ -1,8 +1,8 @@
-//! Connections to a node, and places on them for calls that stay open.
+//! A pool of connections, with slots for long-lived streaming calls.
 //!
-//! A node allows so many calls at once on an HTTP/2 connection, and so does a proxy before it. The next call waits until
-//! another one ends, which one that stays open never does. So each connection gets few of those, and further ones are
-//! opened as they are needed.
+//! Nodes and proxies limit the number of concurrent calls on an HTTP/2 connection. A call over the limit waits until another call ends,
+//! which a streaming call may never do. Each connection therefore takes a limited number of streaming calls, and more connections are
+//! opened as needed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,18 +14,18 @@ use tonic::transport::Channel;
 
 use crate::nodes::Nodes;
 
-/// Open calls on one connection. HTTP/2 recommends that a server allow at least 100 calls; the others are left for those that
-/// are answered at once.
+/// The maximum number of streaming calls on one connection. HTTP/2 recommends that servers allow at least 100 concurrent calls. The
+/// remainder is left for unary calls.
 const OPEN_CALLS: usize = 64;
 
-/// The largest message that is taken: the largest batch of all, and what is said of it.
+/// The maximum size of a received message: the largest possible batch plus its metadata.
 const MESSAGE_BYTES: usize = MAX_BATCH_BYTES + (64 << 10);
 
-/// A node's connections; the first one takes the calls that are answered at once too, and stays.
+/// A pool of connections. The first connection also carries the unary calls, and is never removed from the pool.
 #[derive(Debug)]
 pub(crate) struct Connections {
     nodes: Nodes,
-    /// How often a node was left for another.
+    /// The number of failovers so far.
     moves: AtomicU64,
     places: Mutex<Vec<Connection>>,
 }
@@ -36,11 +36,11 @@ struct Connection {
     open_calls: usize,
 }
 
-/// A place for a call that stays open, to be kept as long as that.
+/// A reservation for one streaming call on a connection. Keep it for as long as the call is open.
 #[derive(Debug)]
 pub(crate) struct Place {
     connections: Arc<Connections>,
-    /// Which connection it is on. Connections are closed from the end only, so the number stays right.
+    /// The index of the connection. It stays valid, because connections are removed only from the end of the pool.
     number: usize,
 }
 
@@ -50,7 +50,7 @@ impl Connections {
         Arc::new(Self { nodes, moves: AtomicU64::new(0), places })
     }
 
-    /// For calls that are answered at once.
+    /// Returns the gRPC client for unary calls.
     pub(crate) fn log(&self) -> LogClient<Channel> {
         self.places.lock()[0].log.clone()
     }
@@ -59,7 +59,7 @@ impl Connections {
         self.moves.load(Ordering::Acquire)
     }
 
-    /// Has later calls go to another node, unless that was done since `moves` was taken. Calls under way go on where they are.
+    /// Sends later calls to another node, unless a failover has happened since `moves` was read. Calls in flight stay on their connections.
     pub(crate) fn move_on(&self, moves: u64) {
         let mut places = self.places.lock();
         if self.nodes.are_several() && self.moves() == moves {
@@ -68,13 +68,13 @@ impl Connections {
         }
     }
 
-    /// Has later calls go to any node but this one, if they can.
+    /// Like [`Self::move_on`], but tries `node` last.
     pub(crate) fn move_from(&self, node: usize, moves: u64) {
         self.nodes.avoid(node);
         self.move_on(moves);
     }
 
-    /// For one call that stays open as long as the place is kept. A new connection is made with the call itself.
+    /// Reserves a slot for one streaming call. If that needs a new connection, the call itself establishes it.
     pub(crate) fn place(self: &Arc<Self>) -> (LogClient<Channel>, Place) {
         let mut places = self.places.lock();
         let free = places.iter().position(|connection| connection.open_calls < OPEN_CALLS);
@@ -94,7 +94,7 @@ impl Drop for Place {
         if let Some(connection) = places.get_mut(self.number) {
             connection.open_calls -= 1;
         }
-        // One without calls is kept for the next, so that calls that come and go don't each make a connection.
+        // Keep one idle connection, so that short-lived calls don't each open a new one.
         while let [_, .., before, last] = places.as_slice()
             && before.open_calls + last.open_calls == 0
         {

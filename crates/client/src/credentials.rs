@@ -1,4 +1,4 @@
-//! What a client shows to a node, and which nodes it trusts.
+//! The client's access token and the certificates that it trusts.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use tonic::transport::Uri;
 
 use crate::{Error, text};
 
-/// A token, and the certificates to trust. The default has no token, and trusts the machine's authorities.
+/// A token and the certificates to trust. The default has no token and trusts the system's certificate authorities.
 #[derive(Debug, Clone, Default)]
 pub struct Credentials {
     token: Option<Secret>,
@@ -22,12 +22,13 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// The token in the file `DURAMEN_TOKEN_FILE` or else in `DURAMEN_TOKEN`, and the certificates in the file `DURAMEN_CA`. Each may be unset.
+    /// Loads the token from the file `DURAMEN_TOKEN_FILE`, or else from `DURAMEN_TOKEN`, and the trusted certificates from the file
+    /// `DURAMEN_CA`. Each variable may be unset.
     pub fn from_environment() -> Result<Self, Error> {
         Self::from_files_or_environment(None, None)
     }
 
-    /// The same, where files that are named here win.
+    /// Like [`from_environment`](Self::from_environment), but the given files take precedence.
     pub fn from_files_or_environment(token: Option<&Path>, ca: Option<&Path>) -> Result<Self, Error> {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let file = |named: Option<&Path>, name| {
@@ -53,8 +54,8 @@ impl Credentials {
         Ok(self.with_token(Secret::parse(&text).map_err(|error| unusable(file, &error))?))
     }
 
-    /// Trusts the authorities in a PEM file in place of the machine's. A node's own certificate in it is trusted as it is, whatever its
-    /// names and dates.
+    /// Trusts the certificate authorities in a PEM file instead of the system's. If the file contains a node's own certificate, that
+    /// certificate is pinned: its names and validity period are not checked.
     pub fn trusting(mut self, file: &Path) -> Result<Self, Error> {
         let text = text::read(file).map_err(|error| unusable(file, &error))?;
         let found = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
@@ -67,7 +68,7 @@ impl Credentials {
         self.token.as_ref()
     }
 
-    /// The token, unless it would leave this machine unencrypted.
+    /// Returns the token to send to `url`. Fails if the token would leave this machine unencrypted.
     pub fn token_for(&self, url: &str) -> Result<Option<&Secret>, Error> {
         if self.token.is_some() && !url.starts_with("https://") && !is_on_this_machine(url) {
             return Err(Error::Invalid(format!(
@@ -77,7 +78,7 @@ impl Credentials {
         Ok(self.token())
     }
 
-    /// For connections to a node.
+    /// Builds the TLS configuration for connections to a node.
     pub fn tls(&self) -> Result<ClientConfig, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let failed = |error: &dyn std::error::Error| Error::Invalid(format!("TLS can't be set up: {error}"));
@@ -115,7 +116,7 @@ pub fn is_on_this_machine(url: &str) -> bool {
     url.parse::<Uri>().is_ok_and(|url| url.host().is_some_and(is_here))
 }
 
-/// Takes these very certificates, and those that they have signed.
+/// Accepts the pinned certificates themselves, and the certificates that they have signed.
 #[derive(Debug)]
 struct Trusted {
     pinned: Vec<CertificateDer<'static>>,

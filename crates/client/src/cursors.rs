@@ -7,9 +7,9 @@ use crate::retry::Effect;
 use crate::{Client, CursorInfo, Error, Page};
 
 impl Client {
-    /// Sets a cursor, creating it where needed, to any offset from 0 through the tail.
+    /// Sets a cursor to any offset from 0 through the tail, creating the cursor if necessary.
     ///
-    /// It is repeated when its answer is lost: two consumers that share a cursor must not rely on which comes last.
+    /// The commit is retried if its response is lost, so two consumers that share a cursor must not rely on which commit is applied last.
     pub async fn commit_cursor(
         &self,
         stream: &StreamName,
@@ -46,7 +46,7 @@ impl Client {
         Ok(info.into())
     }
 
-    /// Lists a stream's cursors, at most `page_size` (0: the node's choice).
+    /// Lists one page of a stream's cursors, with at most `page_size` items. With 0, the node chooses the page size.
     pub async fn list_cursors(
         &self,
         stream: &StreamName,
@@ -68,7 +68,7 @@ impl Client {
         Ok(Page::new(list.cursors.into_iter().map(Into::into).collect(), list.next_page_token))
     }
 
-    /// Deletes a cursor, and says when.
+    /// Deletes a cursor and returns the time of the deletion.
     pub async fn delete_cursor(&self, stream: &StreamName, cursor: &CursorName) -> Result<HybridTime, Error> {
         let request = v1::DeleteCursorRequest {
             tenant: self.tenant().to_string(),

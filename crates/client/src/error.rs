@@ -1,4 +1,4 @@
-//! Why a call did not give what was asked for.
+//! The client's error type, and the classification of gRPC failures.
 
 use std::time::Duration;
 
@@ -8,43 +8,43 @@ use tonic::{Code, Status};
 
 use crate::retry::Effect;
 
-/// Why a call did not give what was asked for.
+/// The reason why a call failed.
 ///
-/// It is cheap to clone: one failure may answer many appends.
+/// It is cheap to clone, because one failure may be reported to many appends.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The node answered with an error.
+    /// The node responded with an error.
     #[error("{}", .0.message)]
     Node(Box<NodeError>),
-    /// No connection could be made; nothing was sent.
+    /// No connection could be established, so nothing was sent.
     #[error("no node answers at {}: {reason}", duramen_types::access::redacted(endpoint))]
     Unreachable { endpoint: String, reason: String },
-    /// The answer to a change was lost: it may have been carried out, or may be yet.
+    /// The response to a change was lost. The change may have been applied, or may still be.
     #[error("{call} may or may not have been carried out: {reason}")]
     UnknownOutcome { call: &'static str, reason: String },
-    /// The answer to a call that changes nothing was lost.
+    /// The response to a read-only call was lost.
     #[error("the answer to {call} was lost: {reason}")]
     Lost { call: &'static str, reason: String },
-    /// The arguments break a rule; nothing was sent.
+    /// The arguments are invalid, so nothing was sent.
     #[error("{0}")]
     Invalid(String),
-    /// The records do not make a batch; nothing was sent.
+    /// The records don't form a valid batch, so nothing was sent. A read also returns this for a corrupt batch.
     #[error(transparent)]
     Batch(#[from] batch::Error),
-    /// The other side did not answer as a node does.
+    /// The server's response violates the protocol.
     #[error("the answer to {call} breaks the protocol: {reason}")]
     Protocol { call: &'static str, reason: String, may_have_had_effect: bool },
-    /// The appender was closed before the record was given to it.
+    /// The appender is closed, or has halted at an earlier record. The record was not appended.
     #[error("the appender is closed: make a new one")]
     Closed,
 }
 
-/// A node's error, and the positions that help.
+/// An error response from a node, with the details that help to handle it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeError {
     /// `None` for a code that this version does not know.
     pub code: Option<ErrorCode>,
-    /// What happened, where, and what to do.
+    /// A description of what happened, where, and what to do about it.
     pub message: String,
     pub retryable: bool,
     pub may_have_had_effect: bool,
@@ -52,9 +52,9 @@ pub struct NodeError {
     pub tail: Option<Offset>,
     /// The stream's first readable offset.
     pub first_readable: Option<Offset>,
-    /// The limit that was met.
+    /// The limit that was reached.
     pub limit: Option<u64>,
-    /// Which record of the batch is meant, from 0.
+    /// The zero-based index of the offending record in the batch.
     pub record: Option<u32>,
     /// The stream's current fencing token.
     pub fencing_token: Option<String>,
@@ -62,16 +62,16 @@ pub struct NodeError {
     pub expected_sequence: Option<u32>,
     /// The producer's current epoch.
     pub producer_epoch: Option<u32>,
-    /// The instant in question.
+    /// The point in time that the error refers to.
     pub time: Option<HybridTime>,
     /// How long to wait before trying again.
     pub retry_after: Option<Duration>,
-    /// Where an append is committed, and only what it was to wait for is missing: the offset of its first record.
+    /// The offset of the first record, if the append was committed but did not reach the requested acknowledgement level.
     pub first_offset: Option<Offset>,
 }
 
 impl Error {
-    /// The stable code; what failed on this side of the connection has the code that a node would give it.
+    /// Returns the stable error code. A client-side failure has the code that a node would use for it.
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::Node(error) => error.code.unwrap_or(ErrorCode::Internal),
@@ -91,8 +91,7 @@ impl Error {
         }
     }
 
-    /// Whether the same call, unchanged, may succeed later; repeating it is safe only if it had no effect, or is
-    /// idempotent.
+    /// Whether the same call may succeed later. A retry is safe only if the call had no effect or is idempotent.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Node(error) => error.retryable,
@@ -101,7 +100,7 @@ impl Error {
         }
     }
 
-    /// Whether the call may have been carried out, now or later, in spite of the error.
+    /// Whether the call may have been applied, or may still be, despite the error.
     pub fn may_have_had_effect(&self) -> bool {
         match self {
             Self::Node(error) => error.may_have_had_effect,
@@ -115,7 +114,7 @@ impl Error {
         }
     }
 
-    /// What the node said, if it was the node.
+    /// Returns the node's error response, if the error came from a node.
     pub fn node(&self) -> Option<&NodeError> {
         match self {
             Self::Node(error) => Some(error),
@@ -128,7 +127,7 @@ impl Error {
         self.node().and_then(|error| error.tail)
     }
 
-    /// Whether an append is there, and only the archive hasn't it yet.
+    /// Whether the append was committed and only its archiving is outstanding.
     pub fn is_appended(&self) -> bool {
         self.node().is_some_and(|error| error.first_offset.is_some())
     }
@@ -138,7 +137,7 @@ impl Error {
         self.node().and_then(|error| error.first_readable)
     }
 
-    /// Whether repeating a call with this effect can do no harm and may help.
+    /// Whether retrying a call with this effect is both safe and useful.
     pub(crate) fn may_retry(&self, effect: Effect) -> bool {
         self.is_retryable() && (effect != Effect::Once || !self.may_have_had_effect())
     }
@@ -180,7 +179,7 @@ impl Error {
             return Self::Unreachable { endpoint: endpoint.to_owned(), reason };
         }
         match status.code() {
-            // These come from a broken connection, a time-out on either side, or a proxy.
+            // These codes can come from a broken connection, a timeout on either side, or a proxy.
             Code::Ok
             | Code::Cancelled
             | Code::Unknown
@@ -189,7 +188,7 @@ impl Error {
             | Code::Internal
             | Code::Unavailable
             | Code::ResourceExhausted => Self::lost(call, effect, reason),
-            // These don't, and a node says more than the bare status.
+            // These codes can't, and a node would have attached error details.
             Code::InvalidArgument
             | Code::NotFound
             | Code::AlreadyExists
@@ -204,7 +203,7 @@ impl Error {
         }
     }
 
-    /// The answer to a call never came.
+    /// Creates the error for a call whose response never arrived.
     pub(crate) fn lost(call: &'static str, effect: Effect, reason: impl Into<String>) -> Self {
         match effect {
             Effect::None => Self::Lost { call, reason: reason.into() },
@@ -212,7 +211,7 @@ impl Error {
         }
     }
 
-    /// What happened, without what that means for the call.
+    /// Returns the cause of the error, without the statement about the call's outcome.
     pub(crate) fn reason(&self) -> String {
         match self {
             Self::UnknownOutcome { reason, .. } => reason.clone(),
@@ -225,7 +224,7 @@ impl Error {
     }
 }
 
-/// Whether the request cannot have left this machine: no connection could be made, or it closed while the request waited for it.
+/// Whether the request can't have left this machine, because connecting failed or the connection closed while the request was queued.
 fn never_sent(status: &Status) -> bool {
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {
@@ -245,7 +244,7 @@ fn reason_of(status: &Status) -> String {
     }
 }
 
-/// An error and its causes in one line, each said once.
+/// Formats an error and its causes on one line, omitting repeated text.
 pub(crate) fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -267,7 +266,7 @@ mod tests {
 
     use super::*;
 
-    /// As when a node stops in order just before a session is opened.
+    /// This happens when a node shuts down gracefully just before a session is opened.
     #[tokio::test]
     async fn a_request_that_waited_for_a_connection_that_closed_had_no_effect() {
         let (near, _far) = tokio::io::duplex(1 << 16);

@@ -1,4 +1,4 @@
-//! Which of several nodes leads a stream. Any node takes its appends, and the leader takes them fastest.
+//! Tracks which node leads each stream's shard. Any node accepts a stream's appends, but the leader is fastest.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -14,16 +14,16 @@ use crate::Client;
 use crate::connections::Connections;
 use crate::nodes::Nodes;
 
-/// The leader of a stream is looked for after so many answers in one term, and again each time that they have doubled.
+/// The client looks up a stream's leader after this many acknowledgements in one term, and again each time their number doubles.
 const WORTHWHILE: u64 = 8;
-/// With more streams, all are forgotten.
+/// The maximum number of streams in the cache. If it is exceeded, the cache is cleared.
 const STREAMS: usize = 10_000;
-/// How long a node may take to say whether it leads.
+/// How long a node may take to report whether it is the leader.
 const ASKED: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(crate) struct Leaders {
-    /// Each node by itself; none where there is but one.
+    /// A separate connector and connection pool for each node. This is empty if there is only one node.
     nodes: Vec<(Nodes, OnceLock<Arc<Connections>>)>,
     streams: Mutex<HashMap<(TenantName, StreamName), Known>>,
 }
@@ -32,7 +32,7 @@ pub(crate) struct Leaders {
 struct Known {
     term: Term,
     answers: u64,
-    /// Its place among the nodes.
+    /// The leader's index in `Leaders::nodes`.
     leader: Option<usize>,
 }
 
@@ -52,7 +52,7 @@ impl Leaders {
 }
 
 impl Client {
-    /// `None` where there is but one node.
+    /// Calls `look` with the stream's cache entry. Returns `None` if there is only one node.
     fn known<T>(&self, stream: &StreamName, look: impl FnOnce(&mut Known) -> T) -> Option<T> {
         self.leaders().are_several().then(|| {
             let mut streams = self.leaders().streams.lock();
@@ -71,7 +71,7 @@ impl Client {
         self.known(stream, std::mem::take);
     }
 
-    /// An append was answered in this term. No append waits for what follows from that.
+    /// Counts an acknowledgement in `term`. If a leader lookup is due, it runs in the background, so no append waits for it.
     pub(crate) fn note_term(&self, stream: &StreamName, term: Term) {
         let is_due = self.known(stream, |known| {
             known.answers = if term > known.term { 1 } else { known.answers + 1 };
@@ -84,7 +84,7 @@ impl Client {
         }
     }
 
-    /// Asks all nodes, and remembers the one that says yes.
+    /// Asks all nodes whether they lead the stream's shard, and caches the first one that does.
     pub(crate) async fn find_leader(&self, stream: &StreamName) -> Option<usize> {
         let ask = |node| async move {
             let message = v1::DescribeStreamRequest {

@@ -1,14 +1,13 @@
-//! The client of a Duramen node.
+//! The Rust client for Duramen.
 //!
-//! [`Client`] connects to a node or a cluster and is cheap to clone. It appends single batches ([`Client::append`]), streams of
-//! records ([`Client::appender`]: batched, pipelined, with backpressure, and safe to retry when it is idempotent), reads
-//! ([`Client::reader`]: resumes where a connection broke) and manages streams, cursors, tenants and restore points.
+//! [`Client`] connects to a node or a cluster and is cheap to clone. [`Client::append`] appends a single batch. [`Client::appender`]
+//! appends many records, with batching, pipelining, backpressure and idempotent retries. [`Client::reader`] reads a stream and resumes
+//! after a broken connection. The client also manages streams, cursors, tenants and restore points.
 //!
-//! Nothing is retried that might then happen twice: see [`Error::may_have_had_effect`]. The client remembers the
-//! highest hybrid time that any answer carried and passes it on, so that what it does is ordered across shards.
+//! A call is never retried if it could then take effect twice: see [`Error::may_have_had_effect`]. The client remembers the highest hybrid
+//! time in any response and sends it with each request, so that its operations are ordered across shards.
 //!
-//! [`jsonl`] and [`when`] are how records and instants are written as text, for every tool alike; they need no
-//! connection.
+//! [`jsonl`] and [`when`] implement the text formats of records and timestamps that all Duramen tools share. They need no connection.
 
 mod append;
 mod appender;
@@ -34,7 +33,7 @@ pub use credentials::{Credentials, is_on_this_machine};
 pub use duramen_proto::ErrorCode;
 #[doc(inline)]
 pub use duramen_text::{encoding as text, jsonl, when};
-/// What this crate's functions take and give: names, offsets, records, times.
+/// The types in this crate's signatures, such as names, offsets, records and times.
 pub use duramen_types as types;
 pub use error::{Error, NodeError};
 pub use model::{ConfigChange, CursorInfo, Page, RestorePoint, StreamInfo, TenantInfo};

@@ -15,7 +15,7 @@ use crate::retry::Effect;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page<T> {
     pub items: Vec<T>,
-    /// What to pass for the next page; `None`: this was the last.
+    /// The token for requesting the next page, or `None` if this is the last page.
     pub next: Option<String>,
 }
 
@@ -25,30 +25,30 @@ impl<T> Page<T> {
     }
 }
 
-/// A stream as it is now.
+/// The description of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamInfo {
     pub tenant: String,
-    /// Text and no [`StreamName`](duramen_types::StreamName): a newer node may have streams of other kinds.
+    /// This is a string and not a [`StreamName`](duramen_types::StreamName), because a newer node may have other kinds of streams.
     pub name: String,
     pub id: StreamId,
     pub shard: ShardId,
-    /// What was set.
+    /// The settings that were set explicitly.
     pub config: StreamConfig,
-    /// What is in force, the cluster's defaults filled in.
+    /// The settings in effect, including the cluster's defaults.
     pub effective_config: StreamConfig,
     pub created: HybridTime,
-    /// The time of the last append, or of the creation.
+    /// The time of the last append, or the creation time if there was none.
     pub last_append: HybridTime,
     /// The first readable offset.
     pub first_readable: Offset,
     /// The offset that the next record gets.
     pub tail: Offset,
-    /// Bytes of all batches ever appended.
+    /// The total size of all batches ever appended, in bytes.
     pub appended_bytes: u64,
     /// Whether appends must carry a fencing token.
     pub fenced: bool,
-    /// How many cursors it has.
+    /// The number of cursors.
     pub cursors: u64,
 }
 
@@ -58,11 +58,11 @@ pub struct CursorInfo {
     pub name: String,
     /// The next offset to read.
     pub offset: Offset,
-    /// When it was committed.
+    /// The time of the cursor's last commit.
     pub committed: HybridTime,
-    /// Records between it and the tail.
+    /// The number of records between the cursor and the tail.
     pub lag_records: u64,
-    /// How long the first of them has been waiting.
+    /// How long the first unread record has been waiting.
     pub lag: Duration,
 }
 
@@ -70,19 +70,19 @@ pub struct CursorInfo {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TenantInfo {
     pub name: String,
-    /// When it was created; zero for `default`.
+    /// The creation time, which is zero for the tenant `default`.
     pub created: HybridTime,
 }
 
-/// A named instant that a restore can go back to.
+/// A named point in time that can be restored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestorePoint {
     pub name: String,
     pub time: HybridTime,
 }
 
-/// Changes of a stream's configuration: `None` leaves a setting as it is, `Some(None)` returns it to the default, which
-/// for retention is no limit.
+/// A change to a stream's configuration. `None` leaves a setting unchanged. `Some(None)` restores the default, which for retention is no
+/// limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ConfigChange {
     pub acknowledgement: Option<Option<Acknowledgement>>,

@@ -1,4 +1,4 @@
-//! Where a node is, or the nodes of a cluster: any of them takes any request.
+//! Connects to a single node, or to any reachable node of a cluster. Every node accepts every request.
 
 use std::io;
 use std::sync::Arc;
@@ -17,18 +17,18 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::{Credentials, Error};
 
-/// With other nodes to go to, a silent one is given up after a fifth of the time to connect, but no sooner than this.
+/// If there are several nodes, an unresponsive one is abandoned after a fifth of the connect timeout, but no sooner than this.
 const LEAST_PATIENCE: Duration = Duration::from_secs(1);
 
 type Connected = io::Result<TokioIo<Either<TcpStream, Box<TlsStream<TcpStream>>>>>;
 
-/// How to connect to whichever node answers.
+/// A connector that tries each node in turn.
 #[derive(Debug, Clone)]
 pub(crate) struct Nodes {
     endpoint: Endpoint,
     hosts: Arc<[Host]>,
     are_several: bool,
-    /// The one to begin with: another one after each connection, as the last may have been the trouble.
+    /// The index of the node to try first. It advances after each connection, because the previous node may have caused the reconnect.
     next: Arc<AtomicUsize>,
     patience: Duration,
 }
@@ -62,7 +62,7 @@ impl Host {
 }
 
 impl Nodes {
-    /// `endpoint` is that of the first URL.
+    /// Creates a connector for `urls`. `endpoint` is the endpoint of the first URL.
     pub(crate) fn new(
         mut endpoint: Endpoint,
         urls: &[Uri],
@@ -86,18 +86,18 @@ impl Nodes {
         self.are_several
     }
 
-    /// Each of several nodes by itself.
+    /// Returns a separate connector for each node, or none if there is only one node.
     pub(crate) fn each(&self) -> impl Iterator<Item = Self> {
         let hosts = self.hosts.iter().filter(|_| self.are_several);
         hosts.map(|host| Self { hosts: [host.clone()].into(), next: Arc::default(), ..self.clone() })
     }
 
-    /// Has the next connection try this node last.
+    /// Makes the next connection attempt try this node last.
     pub(crate) fn avoid(&self, node: usize) {
         self.next.store(node + 1, Ordering::Relaxed);
     }
 
-    /// The library connects to one plain node itself, and tries IPv4 and IPv6 side by side.
+    /// Whether there is a single node without TLS. In that case tonic's own connector is used, which tries IPv4 and IPv6 in parallel.
     fn is_simple(&self) -> bool {
         !self.are_several && self.hosts.iter().all(|host| host.tls.is_none())
     }

@@ -1,4 +1,4 @@
-//! Streams and cursors as they were.
+//! Point-in-time queries of streams and cursors.
 
 use duramen_proto::v1;
 use duramen_types::{CursorName, HybridTime, StreamName};
@@ -6,9 +6,10 @@ use duramen_types::{CursorName, HybridTime, StreamName};
 use crate::retry::Effect;
 use crate::{Client, CursorInfo, Error, Page, StreamInfo};
 
-/// A tenant's streams and cursors as they were at an instant; from [`Client::as_of`].
+/// A view of a tenant's streams and cursors at a point in time. Create one with [`Client::as_of`].
 ///
-/// What was deleted since is there again. Records of then are read with [`ReadOptions::as_of`](crate::ReadOptions::as_of).
+/// It includes streams and cursors that were deleted later. To read records at a point in time, use
+/// [`ReadOptions::as_of`](crate::ReadOptions::as_of).
 #[derive(Debug, Clone, Copy)]
 pub struct Past<'a> {
     client: &'a Client,
@@ -16,7 +17,7 @@ pub struct Past<'a> {
 }
 
 impl Client {
-    /// The tenant's streams and cursors as they were at this instant.
+    /// Returns a view of the tenant's streams and cursors at `time`.
     pub const fn as_of(&self, time: HybridTime) -> Past<'_> {
         Past { client: self, time }
     }
@@ -27,7 +28,7 @@ impl Past<'_> {
         Some(self.time.as_micros())
     }
 
-    /// Describes the stream that had this name.
+    /// Describes the stream that had this name at that time.
     pub async fn describe_stream(&self, stream: &StreamName) -> Result<StreamInfo, Error> {
         const CALL: &str = "describing a stream as it was";
         let request = v1::DescribeStreamRequest {
@@ -44,7 +45,7 @@ impl Past<'_> {
         StreamInfo::from_proto(CALL, Effect::None, info)
     }
 
-    /// Lists the streams that there were, like [`Client::list_streams`].
+    /// Lists the streams that existed at that time, like [`Client::list_streams`].
     pub async fn list_streams(
         &self,
         prefix: &str,
@@ -69,7 +70,7 @@ impl Past<'_> {
         Ok(Page::new(streams.collect::<Result<_, _>>()?, list.next_page_token))
     }
 
-    /// Reads a cursor; its lag is that of then.
+    /// Reads a cursor, with the lag that it had at that time.
     pub async fn get_cursor(&self, stream: &StreamName, cursor: &CursorName) -> Result<CursorInfo, Error> {
         let request = v1::GetCursorRequest {
             tenant: self.client.tenant().to_string(),
@@ -86,7 +87,7 @@ impl Past<'_> {
         Ok(info.into())
     }
 
-    /// Lists the cursors that a stream had, like [`Client::list_cursors`].
+    /// Lists the cursors that a stream had at that time, like [`Client::list_cursors`].
     pub async fn list_cursors(
         &self,
         stream: &StreamName,

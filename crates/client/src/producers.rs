@@ -1,5 +1,5 @@
-//! Ids for idempotent appenders. A stream knows an id by the sequence numbers that it got with it, so one id serves any
-//! number of streams, and one appender of each.
+//! Producer ids for idempotent appenders. Each stream tracks a producer's sequence numbers separately, so one id can serve many streams,
+//! but only one appender per stream.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,28 +9,29 @@ use tokio::sync::Mutex;
 
 use crate::{Client, Error};
 
-/// So many streams share an id: what is remembered of them stays small.
+/// The maximum number of streams that share an id, which bounds the set that the client has to remember.
 const STREAMS: usize = 10_000;
 
-/// The ids that a client's appenders get.
+/// Hands out producer ids to a client's appenders.
 #[derive(Debug, Default)]
 pub(crate) struct Producers {
     last: Mutex<Last>,
-    /// How many allocations failed.
+    /// The number of failed allocations.
     failures: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Last {
     id: Option<ProducerId>,
-    /// The streams that have seen it.
+    /// The streams that have used `id`.
     streams: HashSet<(TenantName, StreamName)>,
-    /// Why the last allocation that failed did.
+    /// The error of the last failed allocation.
     error: Option<Error>,
 }
 
 impl Producers {
-    /// An id that the stream has not seen. Those who ask at the same time wait for one allocation, and share its failure.
+    /// Returns an id that has not been used with `stream`. Concurrent callers wait for a single allocation, and share its error if it
+    /// fails.
     pub(crate) async fn id_for(&self, client: &Client, stream: &StreamName) -> Result<ProducerId, Error> {
         let stream = (client.tenant().clone(), stream.clone());
         let failures = self.failures.load(Ordering::Acquire);

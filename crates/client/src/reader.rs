@@ -1,4 +1,4 @@
-//! Reading a stream, across broken connections.
+//! The reader, which reads a stream and resumes after a broken connection.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -18,7 +18,7 @@ use crate::{Client, Error};
 
 const CALL: &str = "the read";
 
-/// Three times the longest silence that a node may keep while following.
+/// The minimum timeout between messages of a read. It is three times the longest interval between a node's messages to a tailing reader.
 const LONGEST_SILENCE: Duration = Duration::from_secs(15);
 
 /// Where a read begins.
@@ -27,31 +27,31 @@ pub enum ReadFrom {
     /// The first readable record.
     #[default]
     Earliest,
-    /// This offset; an error if it lies below the first readable one or beyond the tail.
+    /// This offset. The read fails if the offset is below the first readable offset or beyond the tail.
     Offset(Offset),
     /// The first record whose timestamp, in milliseconds since 1970, is at or after this one.
     Timestamp(i64),
     /// After the last record.
     Tail,
-    /// Where the cursor stands.
+    /// The cursor's committed offset.
     Cursor(CursorName),
 }
 
-/// What to read.
+/// The options of a read.
 #[derive(Debug, Clone, Default)]
 pub struct ReadOptions {
     pub from: ReadFrom,
     /// The read ends after this many records.
     pub limit_records: Option<u64>,
-    /// The read ends before it exceeds this many bytes of encoded batches; at least one batch is given.
+    /// The read ends before it exceeds this many bytes of encoded batches, but it returns at least one batch.
     pub limit_bytes: Option<u64>,
-    /// At the tail, wait for more instead of ending. Not together with `as_of`.
+    /// Whether to wait for more records at the tail instead of ending. This can't be combined with `as_of`.
     pub follow: bool,
-    /// Read the stream as it was at this instant.
+    /// Read the stream as it was at this point in time.
     pub as_of: Option<HybridTime>,
 }
 
-/// A batch of a stream; of its records those in [`wanted`](Self::wanted) were asked for.
+/// A batch that was read from a stream. Only the records in [`wanted`](Self::wanted) were requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadBatch {
     batch: Batch,
@@ -64,7 +64,7 @@ pub struct ReadBatch {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadRecord {
     pub offset: Offset,
-    /// The hybrid time of its append: `as_of` at or after it shows the record.
+    /// The hybrid time of the append. A read with `as_of` at or after this time sees the record.
     pub time: HybridTime,
     pub record: Record,
 }
@@ -80,7 +80,7 @@ impl ReadBatch {
         self.base
     }
 
-    /// The offsets that were asked for: a part of the batch where a read begins or ends inside it.
+    /// The requested offsets. They cover only part of the batch if the read begins or ends inside it.
     pub const fn wanted(&self) -> &Range<Offset> {
         &self.wanted
     }
@@ -90,12 +90,12 @@ impl ReadBatch {
         self.time
     }
 
-    /// The batch's decompressed records: all of them, those outside [`wanted`](Self::wanted) included.
+    /// Returns all of the batch's records, decompressed, including those outside [`wanted`](Self::wanted).
     pub fn decode(&self) -> Result<batch::Records, Error> {
         Ok(self.batch.records(self.base)?)
     }
 
-    /// The records that were asked for; their bytes are shared, not copied.
+    /// Returns the requested records. Their bytes are shared, not copied.
     pub fn records(&self) -> Result<Vec<ReadRecord>, Error> {
         let mut wanted = Vec::new();
         for record in &self.decode()? {
@@ -109,44 +109,44 @@ impl ReadBatch {
     }
 }
 
-/// A read that is under way; from [`Client::reader`].
+/// A read in progress. Create one with [`Client::reader`].
 ///
-/// When the connection breaks it goes on where it was: no record is skipped, none comes twice. Dropping it ends the
-/// read; dropping the future of one of its calls loses nothing.
+/// If the connection breaks, the reader resumes at its position, so no record is skipped or duplicated. Dropping the reader ends the read.
+/// Dropping the future of one of its methods loses no records.
 #[derive(Debug)]
 pub struct Reader {
     client: Client,
     stream: StreamName,
     options: ReadOptions,
     call: Option<(Streaming<v1::ReadResponse>, Place)>,
-    /// Whether the call has not answered yet.
+    /// Whether the current call has not delivered a response yet.
     is_fresh: bool,
-    /// Where it goes on; `None` until the node said where it begins.
+    /// The offset at which to resume. It is `None` until the node has reported where the read begins.
     next: Option<Offset>,
-    /// Where it ends: without `follow`, at the tail as the first answer told it.
+    /// The offset at which the read ends. Without `follow`, this is the tail in the first response.
     end: Option<Offset>,
     waiting: VecDeque<ReadBatch>,
     records: VecDeque<ReadRecord>,
     tail: Offset,
     first_readable: Offset,
-    /// Whether any record was given.
+    /// Whether any requested record has been received.
     began: bool,
     finished: bool,
     trouble: Option<Trouble>,
-    /// [`Client::moves`] when the call began.
+    /// The value of [`Client::moves`] when the call began.
     moves: u64,
 }
 
-/// A broken connection or a node that answers with errors, until a good answer comes again.
+/// The state of the current series of failed attempts, which lasts until the read makes progress again.
 #[derive(Debug)]
 struct Trouble {
-    /// When the answer was first waited for that did not come.
+    /// The monotonic time at which the first failed attempt began.
     since: Duration,
     backoff: ExponentialBackoff,
 }
 
 impl Client {
-    /// A reader of `stream`; it calls the node when it is first asked for something.
+    /// Creates a reader for `stream`. It contacts the node on first use.
     pub fn reader(&self, stream: &StreamName, options: ReadOptions) -> Reader {
         Reader {
             client: self.clone(),
@@ -169,9 +169,10 @@ impl Client {
 }
 
 impl Reader {
-    /// The next batch, or `None` at the end of the read; while following it waits for one.
+    /// Returns the next batch, or `None` at the end of the read. With `follow`, waits for a new batch.
     ///
-    /// After an error that is not retryable the read has ended.
+    /// Retryable errors are retried for [`retry_for`](crate::ConnectOptions::retry_for). Once this method has returned an error, the read
+    /// has ended.
     pub async fn next_batch(&mut self) -> Result<Option<ReadBatch>, Error> {
         loop {
             if let Some(batch) = self.waiting.pop_front() {
@@ -183,7 +184,7 @@ impl Reader {
         }
     }
 
-    /// The next record, or `None` at the end of the read; while following it waits for one.
+    /// Returns the next record, or `None` at the end of the read. With `follow`, waits for a new record.
     pub async fn next(&mut self) -> Result<Option<ReadRecord>, Error> {
         loop {
             if let Some(record) = self.records.pop_front() {
@@ -194,7 +195,7 @@ impl Reader {
         }
     }
 
-    /// Waits for the node's first answer, which says where the read begins: [`position`](Self::position).
+    /// Waits for the node's first response, which says where the read begins, and returns the [`position`](Self::position).
     pub async fn start(&mut self) -> Result<Offset, Error> {
         loop {
             if let Some(position) = self.position() {
@@ -206,31 +207,31 @@ impl Reader {
         }
     }
 
-    /// The records as a stream.
+    /// Converts the reader into an asynchronous stream of records.
     pub fn into_stream(self) -> impl Stream<Item = Result<ReadRecord, Error>> + Send {
         futures::stream::try_unfold(self, async |mut reader| {
             Ok(reader.next().await?.map(|record| (record, reader)))
         })
     }
 
-    /// The offset after the last record that [`next`](Self::next) or [`next_batch`](Self::next_batch) gave: what to
-    /// commit as a cursor. `None` until the node said where the read begins.
+    /// Returns the offset after the last record that [`next`](Self::next) or [`next_batch`](Self::next_batch) returned, which is the offset
+    /// to commit to a cursor. It is `None` until the node has reported where the read begins.
     pub fn position(&self) -> Option<Offset> {
         let record = self.records.front().map(|record| record.offset);
         record.or_else(|| self.waiting.front().map(|batch| batch.wanted.start)).or(self.next)
     }
 
-    /// The stream's tail, as the last answer told it.
+    /// The stream's tail, according to the last response.
     pub const fn tail(&self) -> Offset {
         self.tail
     }
 
-    /// The first readable offset, as the last answer told it.
+    /// The first readable offset, according to the last response.
     pub const fn first_readable(&self) -> Offset {
         self.first_readable
     }
 
-    /// Takes one answer; `false` at the end of the read.
+    /// Processes one response, or backs off after a retryable error. Returns `false` at the end of the read.
     async fn advance(&mut self) -> Result<bool, Error> {
         if self.finished || self.is_complete() {
             self.finish();
@@ -239,7 +240,7 @@ impl Reader {
         let began = self.client.clock().monotonic();
         match self.receive().await {
             Ok(Some(response)) => {
-                // A node that opens reads and ends them at once is in trouble still.
+                // The first response of a call doesn't reset the backoff, because a failing node may accept reads and end them immediately.
                 if !std::mem::take(&mut self.is_fresh) {
                     self.trouble = None;
                 }
@@ -267,7 +268,8 @@ impl Reader {
         at_end || self.options.limit_records == Some(0) || self.options.limit_bytes == Some(0)
     }
 
-    /// Whether the node may have ended the read by its rules: at a limit in bytes, which it alone can judge.
+    /// Whether the node may legitimately have ended the read here. If there is a byte limit, only the node knows whether the next batch
+    /// would exceed it.
     fn may_end_here(&self) -> bool {
         self.next.is_some() && (self.options.limit_bytes.is_some() || self.is_complete())
     }
@@ -357,13 +359,13 @@ impl Reader {
         Ok(())
     }
 
-    /// Where a batch that ends at `end` is cut by what was asked for.
+    /// Returns the end of the requested range within a batch that ends at `end`.
     fn wanted_end(&self, next: Offset, end: Offset) -> Offset {
         let limit = self.options.limit_records.map_or(end, |left| next.plus(left));
         end.min(limit).min(self.end.unwrap_or(end)).max(next)
     }
 
-    /// Waits before the next attempt, or gives the error back; `began` is when this attempt did.
+    /// Backs off before the next attempt, or returns the error if it can't be retried. `began` is the start time of the failed attempt.
     async fn try_again(&mut self, error: Error, began: Duration) -> Result<bool, Error> {
         self.call = None;
         let now = self.client.clock().monotonic();
@@ -393,7 +395,7 @@ fn take_from(limit: &mut Option<u64>, used: u64) {
     }
 }
 
-/// A batch as served: its base offset, and the batch itself, its checksum verified.
+/// Splits a batch from the node into its base offset and the batch itself, and verifies the checksum.
 fn decode(data: Bytes) -> Result<(Offset, Batch), Error> {
     let (base, bytes) = batch::normalise(data)?;
     let stored = bytes.get(17..).and_then(|rest| rest.first_chunk()).map(|field| u32::from_be_bytes(*field));
@@ -406,7 +408,7 @@ fn decode(data: Bytes) -> Result<(Offset, Batch), Error> {
     Ok((base, Batch::from_trusted(bytes)?))
 }
 
-/// The future's output, unless it takes longer than `longest`.
+/// Returns the future's output, or an error if it takes longer than `longest`.
 async fn within<T>(longest: Duration, future: impl Future<Output = T>) -> Result<T, Error> {
     tokio::time::timeout(longest, future)
         .await

@@ -1,4 +1,4 @@
-//! What may be repeated, and how long to wait before it.
+//! Which calls may be retried, and the backoff between attempts.
 
 use std::time::Duration;
 
@@ -8,20 +8,20 @@ use duramen_types::Clock;
 const FIRST_DELAY: Duration = Duration::from_millis(20);
 const LONGEST_DELAY: Duration = Duration::from_secs(2);
 
-/// What a call changes, and so whether it may be repeated when its answer is lost.
+/// The effect of a call, which determines whether it may be retried after a lost response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// It changes nothing.
+    /// The call changes nothing.
     None,
-    /// Doing it twice is doing it once.
+    /// Applying the call twice has the same effect as applying it once.
     Idempotent,
-    /// Doing it twice is not doing it once.
+    /// The call must not be applied twice.
     Once,
 }
 
-/// Delays that double from 20 ms to 2 s, jittered, without end.
+/// Returns an unlimited exponential backoff from 20 ms to 2 s, with jitter.
 ///
-/// The jitter comes from the clock, so that a simulation with its own clock repeats itself.
+/// The jitter is seeded from the clock, so that a simulation with its own clock is deterministic.
 pub(crate) fn backoff(clock: &dyn Clock) -> ExponentialBuilder {
     ExponentialBuilder::new()
         .with_min_delay(FIRST_DELAY)

@@ -7,7 +7,7 @@ use crate::retry::Effect;
 use crate::{Client, ConfigChange, Error, Page, StreamInfo};
 
 impl Client {
-    /// Creates a stream; fails with `stream_exists` if there is one of that name.
+    /// Creates a stream. Fails with `stream_exists` if the name is taken.
     pub async fn create_stream(
         &self,
         stream: &StreamName,
@@ -43,7 +43,8 @@ impl Client {
         StreamInfo::from_proto(CALL, Effect::None, info)
     }
 
-    /// Lists the tenant's streams whose names begin with `prefix`, at most `page_size` (0: the node's choice).
+    /// Lists one page of the tenant's streams whose names begin with `prefix`, with at most `page_size` items. With 0, the node chooses the
+    /// page size.
     pub async fn list_streams(
         &self,
         prefix: &str,
@@ -67,7 +68,7 @@ impl Client {
         Ok(Page::new(streams.collect::<Result<_, _>>()?, list.next_page_token))
     }
 
-    /// Changes a stream's configuration, and gives the stream as it is then.
+    /// Changes a stream's configuration and returns the updated description.
     pub async fn configure_stream(
         &self,
         stream: &StreamName,
@@ -87,9 +88,9 @@ impl Client {
         StreamInfo::from_proto(CALL, Effect::Idempotent, info)
     }
 
-    /// Makes `to` the first readable offset, and gives the first readable one and when that was.
+    /// Makes `to` the first readable offset. Returns the resulting first readable offset and the time of the trim.
     ///
-    /// An offset before the present one changes nothing; one beyond the tail is refused.
+    /// An offset below the current first readable offset changes nothing. An offset beyond the tail is rejected.
     pub async fn trim_stream(&self, stream: &StreamName, to: Offset) -> Result<(Offset, HybridTime), Error> {
         let request = v1::TrimStreamRequest {
             tenant: self.tenant().to_string(),
@@ -105,7 +106,7 @@ impl Client {
         Ok((Offset::new(trimmed.first_readable), HybridTime::from_micros(trimmed.time)))
     }
 
-    /// Deletes a stream with its cursors, and says when: its past stays readable `as_of` an earlier instant.
+    /// Deletes a stream with its cursors and returns the time of the deletion. The stream stays readable `as_of` an earlier time.
     pub async fn delete_stream(&self, stream: &StreamName) -> Result<HybridTime, Error> {
         let request =
             v1::DeleteStreamRequest { tenant: self.tenant().to_string(), stream: stream.to_string() };
@@ -118,7 +119,8 @@ impl Client {
         Ok(HybridTime::from_micros(deleted.time))
     }
 
-    /// Replaces the stream's fencing token if it is `expected`; fails with `fenced`, and the present token, if not.
+    /// Replaces the stream's fencing token if it equals `expected`. Otherwise fails with `fenced`, and the error contains the current
+    /// token.
     pub async fn set_fencing_token(
         &self,
         stream: &StreamName,

@@ -1,4 +1,4 @@
-//! What belongs to the cluster and not to one stream: tenants, restore points, producers.
+//! Cluster-wide objects: tenants, restore points and producer ids.
 
 use duramen_proto::v1;
 use duramen_types::{HybridTime, ProducerId, RestorePointName, TenantName};
@@ -7,7 +7,7 @@ use crate::retry::Effect;
 use crate::{Client, Error, Page, RestorePoint, TenantInfo};
 
 impl Client {
-    /// Creates a tenant; fails with `tenant_exists` if there is one of that name.
+    /// Creates a tenant. Fails with `tenant_exists` if the name is taken.
     pub async fn create_tenant(&self, tenant: &TenantName) -> Result<TenantInfo, Error> {
         let request = v1::CreateTenantRequest { tenant: tenant.to_string() };
         let info = self
@@ -18,7 +18,7 @@ impl Client {
         Ok(info.into())
     }
 
-    /// Lists the tenants, at most `page_size` (0: the node's choice).
+    /// Lists one page of tenants, with at most `page_size` items. With 0, the node chooses the page size.
     pub async fn list_tenants(&self, page_size: u32, page: Option<&str>) -> Result<Page<TenantInfo>, Error> {
         let request = v1::ListTenantsRequest { page_size, page_token: page.unwrap_or_default().to_owned() };
         let list = self
@@ -29,14 +29,15 @@ impl Client {
         Ok(Page::new(list.tenants.into_iter().map(Into::into).collect(), list.next_page_token))
     }
 
-    /// Names the present instant, so that a restore can go back to it by name.
+    /// Creates a named restore point at the current time.
     ///
-    /// Everything that was acknowledged to this client before is part of it.
+    /// The restore point includes everything that was acknowledged to this client before the call.
     pub async fn create_restore_point(&self, name: &RestorePointName) -> Result<RestorePoint, Error> {
         self.create_restore_point_with_expiry(name).await.map(|(point, _)| point)
     }
 
-    /// The same; also gives until when it can be restored at least, if the archive is known to expire.
+    /// Like [`create_restore_point`](Self::create_restore_point), but also returns the time until which the point can at least be restored,
+    /// if the archive is known to expire data.
     pub async fn create_restore_point_with_expiry(
         &self,
         name: &RestorePointName,
@@ -51,7 +52,7 @@ impl Client {
         Ok((point.into(), kept_until))
     }
 
-    /// Lists the named restore points, at most `page_size` (0: the node's choice).
+    /// Lists one page of restore points, with at most `page_size` items. With 0, the node chooses the page size.
     pub async fn list_restore_points(
         &self,
         page_size: u32,
@@ -67,9 +68,9 @@ impl Client {
         Ok(Page::new(list.restore_points.into_iter().map(Into::into).collect(), list.next_page_token))
     }
 
-    /// Allocates an idempotent producer's id; its epoch starts at 0.
+    /// Allocates an id for an idempotent producer, whose epoch starts at 0.
     pub async fn allocate_producer(&self) -> Result<ProducerId, Error> {
-        // An id that is allocated twice leaves a hole, which harms nothing.
+        // A retry may leave an allocated id unused, which is harmless.
         let allocated = self
             .call(
                 "allocating a producer",

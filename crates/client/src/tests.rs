@@ -1,4 +1,4 @@
-//! The client against a node that misbehaves on command.
+//! Tests of the client against a fake node with fault injection.
 
 pub(crate) mod fake;
 
@@ -31,7 +31,7 @@ async fn client(node: &Node) -> Client {
     Client::connect_with(&node.url(), options).await.unwrap()
 }
 
-/// One record a batch, so that faults hit where the test wants them.
+/// Options for one record per batch, so that a fault hits a specific record.
 fn single(idempotent: bool) -> AppenderOptions {
     AppenderOptions { idempotent, batch_records: 1, ..AppenderOptions::default() }
 }
@@ -213,7 +213,7 @@ async fn no_node_is_an_error_that_had_no_effect() {
     node.stop().await;
     let error = Client::connect_with(&url, options).await.unwrap_err();
     assert!(matches!(error, Error::Unreachable { .. }) && error.is_retryable(), "{error:?}");
-    // The first call may meet the old connection as it closes; from then on there is none.
+    // The first call may use the old connection while it is closing. Later calls find no connection.
     let _ = client.describe_stream(&stream()).await;
     let appender = client.appender(&stream(), single(false));
     let error = appender.append(&record(1)).await.unwrap().await.unwrap_err();
@@ -244,7 +244,7 @@ async fn a_full_buffer_holds_its_callers_back_until_there_are_answers() {
     node.hold();
     let mut acks = Vec::new();
     for n in 0..7 {
-        // 128 bytes of overhead and one of value each: seven fit 1,000 bytes.
+        // Each record costs 128 bytes of overhead and one byte of value, so seven fit into 1,000 bytes.
         acks.push(appender.append(&record(n)).await.unwrap());
     }
     let eighth = record(7);
@@ -268,7 +268,7 @@ async fn read(client: &Client, options: ReadOptions) -> Vec<u64> {
     values
 }
 
-/// A node with 20 records in batches of 3.
+/// Starts a node with 20 records in batches of 3.
 async fn filled() -> (Node, Client) {
     let node = Node::start().await;
     let client = client(&node).await;

@@ -1,10 +1,10 @@
-//! A stream's configuration as messages have it.
+//! Conversions between a stream's configuration and its protobuf messages.
 
 use duramen_types::{RetentionPolicy, StreamConfig};
 
 use crate::v1;
 
-/// The numbers of a choice; 0 is none.
+/// Implements the conversions between an optional setting and its protobuf enum, in which `Unspecified` (0) means `None`.
 macro_rules! choice {
     ($type:ident: $($value:ident),+) => {
         impl From<Option<duramen_types::$type>> for v1::$type {
@@ -45,7 +45,7 @@ impl From<&StreamConfig> for v1::StreamConfig {
     }
 }
 
-/// Values that this version does not know count as none.
+/// Enum values that this version doesn't know are treated as unset.
 impl From<v1::StreamConfig> for StreamConfig {
     fn from(config: v1::StreamConfig) -> Self {
         Self {

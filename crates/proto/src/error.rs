@@ -1,4 +1,4 @@
-//! The stable error codes, and how an error travels in a gRPC status.
+//! The stable error codes, and the encoding of an error in a gRPC status.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,7 +10,7 @@ use crate::v1;
 
 macro_rules! codes {
     ($($(#[$doc:meta])* $variant:ident = $text:literal, $grpc:ident, $retryable:literal, $effect:literal;)*) => {
-        /// The stable code of a [`v1::Error`]; the list in `error.proto`.
+        /// The stable code of a [`v1::Error`], as listed in `error.proto`.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum ErrorCode {
             $($(#[$doc])* $variant,)*
@@ -20,12 +20,12 @@ macro_rules! codes {
             /// Every code, in the order of the documentation.
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
-            /// The code as it travels.
+            /// The code's name on the wire.
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => $text,)* }
             }
 
-            /// The gRPC status code that goes with it.
+            /// The corresponding gRPC status code.
             pub const fn grpc(self) -> Code {
                 match self { $(Self::$variant => Code::$grpc,)* }
             }
@@ -35,7 +35,7 @@ macro_rules! codes {
                 match self { $(Self::$variant => $retryable,)* }
             }
 
-            /// Whether the request may have been carried out in spite of the error.
+            /// Whether the request may have been applied despite the error.
             pub const fn may_have_had_effect(self) -> bool {
                 match self { $(Self::$variant => $effect,)* }
             }
@@ -44,13 +44,13 @@ macro_rules! codes {
 }
 
 codes! {
-    /// The request breaks a rule; the message names it.
+    /// The request is invalid. The message names the rule that it violates.
     InvalidArgument = "invalid_argument", InvalidArgument, false, false;
-    /// A record is over the limit.
+    /// A record exceeds the size limit.
     RecordTooLarge = "record_too_large", InvalidArgument, false, false;
-    /// A batch is over the limit.
+    /// A batch exceeds a limit.
     BatchTooLarge = "batch_too_large", InvalidArgument, false, false;
-    /// An append without records.
+    /// The append contains no records.
     EmptyBatch = "empty_batch", InvalidArgument, false, false;
     /// The tenant does not exist.
     UnknownTenant = "unknown_tenant", NotFound, false, false;
@@ -68,48 +68,49 @@ codes! {
     RestorePointExists = "restore_point_exists", AlreadyExists, false, false;
     /// `match_offset` is not the tail.
     OffsetMismatch = "offset_mismatch", FailedPrecondition, false, false;
-    /// The fencing token is not the stream's.
+    /// The fencing token doesn't match the stream's.
     Fenced = "fenced", FailedPrecondition, false, false;
     /// A higher epoch of the producer has taken over.
     ProducerFenced = "producer_fenced", FailedPrecondition, false, false;
-    /// The producer skipped a sequence number, or repeated one that is forgotten.
+    /// The producer skipped a sequence number, or repeated one that the stream no longer remembers.
     OutOfOrderSequence = "out_of_order_sequence", FailedPrecondition, false, false;
     /// The stream does not remember the producer.
     UnknownProducer = "unknown_producer", FailedPrecondition, false, false;
-    /// The stream's configuration was changed by another at the same time.
+    /// Another request changed the stream's configuration concurrently.
     ConfigChanged = "config_changed", Aborted, true, false;
-    /// The offset lies below the first readable one or beyond the tail.
+    /// The offset is below the first readable offset or beyond the tail.
     OutOfRange = "out_of_range", OutOfRange, false, false;
-    /// The instant lies outside the recovery window.
+    /// The point in time is outside the recovery window.
     NotCovered = "not_covered", OutOfRange, false, false;
-    /// The instant lies in the future, or a time seen too far ahead.
+    /// The point in time is in the future, or the highest time that the client has seen is too far ahead.
     FutureTime = "future_time", OutOfRange, false, false;
-    /// There are as many of these as there may be.
+    /// The maximum number of objects of this kind has been reached.
     LimitReached = "limit_reached", ResourceExhausted, false, false;
-    /// Over the node's byte budget.
+    /// The request exceeds the node's byte budget.
     ResourceExhausted = "resource_exhausted", ResourceExhausted, true, false;
-    /// The node's disk is at its reserve.
+    /// The node's free disk space is down to its reserve.
     DiskFull = "disk_full", ResourceExhausted, true, false;
-    /// The node cannot serve this now; nothing was done.
+    /// The node can't serve the request now. The request had no effect.
     Unavailable = "unavailable", Unavailable, true, false;
-    /// A time-out, or leadership lost in flight: it may have been done.
+    /// The request timed out, or leadership was lost while it was in flight. It may have been applied.
     UnknownOutcome = "unknown_outcome", DeadlineExceeded, true, true;
     /// Stored bytes fail their checksum.
     Corruption = "corruption", DataLoss, false, false;
     /// The node does not know the operation.
     Unimplemented = "unimplemented", Unimplemented, false, false;
-    /// A defect of the node; what it did before it noticed is not known.
+    /// The node hit a bug. The request may have had an effect.
     Internal = "internal", Internal, false, true;
     /// The request has no token, or one that is unknown, revoked or expired.
     Unauthenticated = "unauthenticated", Unauthenticated, false, false;
     /// The token does not allow this.
     PermissionDenied = "permission_denied", PermissionDenied, false, false;
-    /// Over a limit of the tenant; the error says how long to wait.
+    /// The request exceeds one of the tenant's limits. The error says how long to wait.
     RateLimited = "rate_limited", ResourceExhausted, true, false;
 }
 
 impl ErrorCode {
-    /// As [`ErrorCode::FutureTime`] was called in 0.1.0 where a time that a client had seen was too far ahead.
+    /// An alias of [`ErrorCode::FutureTime`] for programs written against 0.1.0, which used this name if a client's highest seen time was
+    /// too far ahead.
     #[doc(hidden)]
     #[expect(non_upper_case_globals, reason = "programs name it as a variant")]
     pub const ClockRefused: Self = Self::FutureTime;
@@ -141,7 +142,7 @@ impl FromStr for ErrorCode {
 }
 
 impl v1::Error {
-    /// An error with its code's usual flags and no position.
+    /// Creates an error with the code's default flags and no further details.
     pub fn from_code(code: ErrorCode, message: impl Into<String>) -> Self {
         Self {
             code: code.as_str().to_owned(),
@@ -158,7 +159,7 @@ impl v1::Error {
     }
 }
 
-/// `google.rpc.Status`: what the header `grpc-status-details-bin` holds by convention of gRPC.
+/// `google.rpc.Status`, which by gRPC convention is the content of the header `grpc-status-details-bin`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct RpcStatus {
     #[prost(int32, tag = "1")]
@@ -171,8 +172,8 @@ struct RpcStatus {
 
 const TYPE_URL: &str = "type.googleapis.com/duramen.v1.Error";
 
-/// The gRPC status that carries `error`: the status code of its code (`INTERNAL` for an unknown one), its message, and
-/// the error itself in the details.
+/// Encodes `error` as a gRPC status. The status has the corresponding gRPC code (`INTERNAL` if the code is unknown), the error's message,
+/// and the error itself in its details.
 pub fn status_of(error: &v1::Error) -> Status {
     let code = error.known_code().unwrap_or(ErrorCode::Internal).grpc();
     let details = RpcStatus {
@@ -183,7 +184,7 @@ pub fn status_of(error: &v1::Error) -> Status {
     Status::with_details(code, error.message.clone(), details.encode_to_vec().into())
 }
 
-/// The error that a status carries; `None` if it did not come from a node.
+/// Decodes the error in a gRPC status. Returns `None` if the status did not come from a node.
 pub fn error_of(status: &Status) -> Option<v1::Error> {
     let details = RpcStatus::decode(status.details()).ok()?;
     let detail = details.details.iter().find(|detail| detail.type_url == TYPE_URL)?;

@@ -1,5 +1,5 @@
-//! Compiles the `.proto` files in process (`protox`, without `protoc`). The result is committed, because the compiler is
-//! much to build for each first `cargo build`.
+//! Compiles the `.proto` files in process with `protox`, so `protoc` is not needed. The generated code is committed, because building the
+//! compiler would slow down every first `cargo build`.
 
 #![expect(clippy::disallowed_methods, reason = "it writes files that are committed, not data")]
 
@@ -17,7 +17,7 @@ fn generate(into: &Path) {
         .bytes(".")
         .extern_path(".duramen.v1.Records", "crate::v1::Records")
         .emit_rerun_if_changed(false)
-        // A node frames the calls that stream by itself, and serves them beside the generated trait.
+        // A node does its own framing for the streaming calls, and serves them outside the generated trait.
         .generate_default_stubs(true)
         .compile_fds(compiler.file_descriptor_set())
         .unwrap();

@@ -1,8 +1,8 @@
-//! The gRPC interface of a node, package `duramen.v1`: generated messages, client and server, and its errors.
+//! A node's gRPC interface, package `duramen.v1`: the generated messages, client and server, and the error codes.
 //!
-//! The contract is in the comments of the `.proto` files, which are the documentation of [`v1`]. `bytes` fields are
-//! [`bytes::Bytes`]. Errors travel as [`v1::Error`]; [`status_of`] and [`error_of`] put them into a gRPC status and
-//! take them out again, and [`ErrorCode`] is the closed list of their codes.
+//! The contract is in the comments of the `.proto` files, which become the documentation of [`v1`]. `bytes` fields are [`bytes::Bytes`].
+//! Errors are sent as [`v1::Error`], which [`status_of`] encodes in a gRPC status and [`error_of`] decodes. [`ErrorCode`] lists all of
+//! their codes.
 
 mod choices;
 mod error;
@@ -10,7 +10,8 @@ mod records;
 
 pub use error::{ErrorCode, error_of, status_of};
 
-/// Generated from `proto/duramen/v1/*.proto`, and committed: `DURAMEN_REGENERATE_PROTO=1 cargo test -p duramen-proto` writes it anew.
+/// The committed code that is generated from `proto/duramen/v1/*.proto`. To regenerate it, run `DURAMEN_REGENERATE_PROTO=1 cargo test -p
+/// duramen-proto`.
 #[expect(clippy::allow_attributes, reason = "the generated code allows lints for itself")]
 pub mod v1 {
     include!("generated/duramen.v1.rs");
@@ -24,13 +25,13 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/duramen.v1.bin"
 /// Request header with the highest hybrid time that the client has seen, in decimal digits.
 pub const SEEN_HEADER: &str = "duramen-seen";
 
-/// Response header (of an error: trailer) with the node's latest hybrid time, in decimal digits.
+/// Response header with the node's latest hybrid time, in decimal digits. With an error, it is a trailer.
 pub const TIME_HEADER: &str = "duramen-time";
 
-/// Response header of `DescribeStream`, present where the node that answers leads the stream's shard: appends are fastest there.
+/// Response header of `DescribeStream`, present if the responding node leads the stream's shard. Appends are fastest on that node.
 pub const LEADS_HEADER: &str = "duramen-leads";
 
-/// Response header of a change that is answered without a body: when it was committed, in decimal digits.
+/// Response header with the commit time of a change whose response has no body, in decimal digits.
 pub const COMMITTED_HEADER: &str = "duramen-committed";
 
 #[cfg(test)]

@@ -1,23 +1,23 @@
-//! Plain records on their way to a node.
+//! The `Records` message, in which clients send unbatched records to a node.
 
 use bytes::{Buf as _, Bytes};
 use prost::Message;
 use prost::encoding::{self, DecodeContext, WireType};
 
-/// The number of the message's one field, `records`.
+/// The field number of `records`, the message's only field.
 const FIELD: u32 = 1;
 
-/// The message `Records`: plain records, kept as they travel.
+/// The `Records` message: a list of records, kept in their wire encoding.
 ///
-/// Two bytes may stand for a record that takes a hundred in memory, so whoever receives them decodes one at a time.
+/// Two bytes on the wire can decode to a record of a hundred bytes in memory, so the receiver decodes one record at a time.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Records {
-    /// The message's encoded fields, of which all are records.
+    /// The message's encoded fields, all of which are records.
     encoded: Vec<u8>,
 }
 
 impl Records {
-    /// Each record as it travels, to be decoded as a `Record`.
+    /// Returns the wire encoding of each record, to be decoded as a `Record`.
     pub fn into_encoded(self) -> impl Iterator<Item = Bytes> {
         let mut rest = Bytes::from(self.encoded);
         std::iter::from_fn(move || {

@@ -33,7 +33,7 @@ fn the_documented_table_of_codes_is_the_list() {
     assert_eq!(rows, ErrorCode::ALL.len() + 1, "a row for each code, and the heading");
 }
 
-/// `protoc-gen-go` stops at a file that names none.
+/// `protoc-gen-go` fails on a file without a `go_package` option.
 #[test]
 fn all_files_are_of_one_go_package() {
     let set = prost_types::FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap();
@@ -85,7 +85,7 @@ fn everything_in_the_interface_is_documented() {
 
 #[test]
 fn records_travel_as_the_message_that_the_interface_describes() {
-    /// `Records` as others generate it.
+    /// `Records` as a standard code generator would produce it.
     #[derive(Clone, PartialEq, prost::Message)]
     struct Generated {
         #[prost(message, repeated, tag = "1")]

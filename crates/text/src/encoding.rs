@@ -1,15 +1,15 @@
-//! Small texts as people save and send them.
+//! Decodes small text files and request bodies in UTF-8 or UTF-16.
 
 use std::io;
 use std::path::Path;
 
-/// The text of a file in UTF-8 or UTF-16, with a byte order mark or without; UTF-16 without one is refused like anything else that is
-/// no text, with what to do.
+/// Reads a text file in UTF-8, with or without a byte order mark, or in UTF-16 with one. UTF-32, gzip and invalid text are rejected with an
+/// error that says what to do. A file without a byte order mark is always treated as UTF-8.
 pub fn read(path: &Path) -> io::Result<String> {
     decode(std::fs::read(path)?).map_err(|what| io::Error::new(io::ErrorKind::InvalidData, what))
 }
 
-/// The text of UTF-16 without its mark; `unit` makes a unit of its two bytes. `None` where it is damaged.
+/// Decodes UTF-16 whose byte order mark has been removed. `unit` converts two bytes to a code unit. Returns `None` for invalid UTF-16.
 pub fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
     let (pairs, odd) = bytes.as_chunks::<2>();
     let text: Result<String, _> = char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect();

@@ -1,18 +1,19 @@
-//! Records as lines of JSON: what `read --json` and `export` write, and what `--import` reads.
+//! The JSON Lines format of records, which `read --json` and `export` write and `--import` reads.
 //!
 //! ```json
 //! {"offset":0,"timestamp":1517363399650,"key":"uw61345682","value":"{\"mag\":0.31}","headers":[["source","usgs"]]}
 //! ```
 //!
-//! Key, value and header values are bytes: a JSON string where they are UTF-8, `{"base64":"…"}` where they are not,
-//! `null` where there are none, which differs from an empty string. Headers keep their order and may repeat a name.
-//! The timestamp is in milliseconds since 1970; when read, it may be RFC 3339 as well. A line that is written and read
-//! back gives the same record, byte for byte. When read, `offset` and `timestamp` are optional, `key` and `value` default to `null`, `headers` to none; a
-//! member that is not known is refused, so that nothing is lost in silence.
+//! The key, the value and header values are bytes. They are written as a JSON string if they are valid UTF-8, and as `{"base64":"…"}`
+//! otherwise. `null` means absent, which differs from an empty string. Headers keep their order, and names may repeat. The timestamp is in
+//! milliseconds since 1970. Writing a record and reading it back gives the same record, byte for byte.
 //!
-//! In an export of many streams each line also has `tenant` and `stream`, before the other members.
+//! On input, `offset` and `timestamp` are optional, and the timestamp may also be an RFC 3339 string. `key` and `value` default to `null`,
+//! and `headers` to an empty list. Unknown members are rejected, so that no data is silently lost.
 //!
-//! [`Fields`] reads single members of any other JSON line.
+//! In an export of several streams, each line begins with the additional members `tenant` and `stream`.
+//!
+//! [`Fields`] reads individual members of an arbitrary JSON line.
 
 mod fields;
 
@@ -28,10 +29,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::fields::{Field, Fields};
 
-/// U+FEFF in UTF-8, which editors on Windows put before a text.
+/// U+FEFF in UTF-8, which Windows editors put at the start of a file.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// A line that is not a record.
+/// The error for a line that is not a valid record.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "not a record: {reason}; expected is {{\"timestamp\":…,\"key\":…,\"value\":…,\"headers\":[[\"name\",…]]}}"
@@ -40,20 +41,20 @@ pub struct Error {
     reason: String,
 }
 
-/// A record as a line holds it.
+/// A parsed line: a record and its optional metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
-    /// Where the record was, if the line says so.
+    /// The record's original offset, if the line has one.
     pub offset: Option<Offset>,
-    /// Whether the line has a timestamp; the record's is 0 where it has none.
+    /// Whether the line has a timestamp. If it has none, the record's timestamp is 0.
     pub has_timestamp: bool,
-    /// Whose record it is, if the line says so.
+    /// The record's tenant, if the line names one.
     pub tenant: Option<TenantName>,
     pub stream: Option<StreamName>,
     pub record: Record,
 }
 
-/// Writes a record as one line, the line feed included.
+/// Writes a record as one line, including the line feed.
 pub fn write(out: &mut impl io::Write, offset: Offset, record: &Record) -> io::Result<()> {
     let line = Written {
         offset: offset.get(),
@@ -69,7 +70,7 @@ pub fn write(out: &mut impl io::Write, offset: Offset, record: &Record) -> io::R
     line.write(out)
 }
 
-/// Writes a record of a batch as one line, the line feed included, without copying it first.
+/// Like [`write()`], but for a record that is borrowed from a batch, which avoids copying it.
 pub fn write_ref(out: &mut impl io::Write, record: &RecordRef<'_>) -> io::Result<()> {
     let line = Written {
         offset: record.offset.get(),
@@ -81,7 +82,7 @@ pub fn write_ref(out: &mut impl io::Write, record: &RecordRef<'_>) -> io::Result
     line.write(out)
 }
 
-/// Reads one line, with or without its line end and a byte order mark.
+/// Parses one line. A line ending and a byte order mark are optional.
 pub fn parse(line: &[u8]) -> Result<Line, Error> {
     let read: Read<'_> = read(line).map_err(|reason| Error { reason })?;
     let headers =
@@ -103,11 +104,11 @@ pub fn parse(line: &[u8]) -> Result<Line, Error> {
     })
 }
 
-/// Reads JSON; where it is none, the reason tells how the line may have been saved.
+/// Parses a line as JSON. The error includes the likely cause, such as a wrong encoding, if one can be identified.
 fn read<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
     let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
     serde_json::from_slice(line).map_err(|error| {
-        // It is one line, and which one is said elsewhere.
+        // The input is a single line, and the caller reports its line number.
         let reason = error.to_string().replace(" at line 1 column ", " in column ");
         match likely_cause(line, &error) {
             Some(cause) => format!("{reason}; {cause}"),
@@ -140,9 +141,10 @@ fn likely_cause(line: &[u8], error: &serde_json::Error) -> Option<String> {
     Some(cause.to_owned())
 }
 
-/// A record's key out of the member `name` of a JSON object: a text as it stands, anything else as JSON, null for none.
+/// Converts the `value` of the JSON member `name` to a record key. A string is used without its quotes, `null` means no key, and any other
+/// value is serialised as JSON.
 ///
-/// A parsed number may have lost digits: [`Fields::key`] keeps them.
+/// A parsed number may have lost digits. [`Fields::key`] preserves them.
 pub fn key(name: &str, value: Option<&serde_json::Value>) -> Result<Option<Bytes>, String> {
     match value {
         None => Err(format!("it has no field {name:?} for the key")),
@@ -152,7 +154,8 @@ pub fn key(name: &str, value: Option<&serde_json::Value>) -> Result<Option<Bytes
     }
 }
 
-/// A record's timestamp in milliseconds since 1970 out of the member `name`: a number of them, or RFC 3339.
+/// Converts the `value` of the JSON member `name` to a record timestamp in milliseconds since 1970. The value is a number of milliseconds
+/// or an RFC 3339 string.
 pub fn timestamp(name: &str, value: Option<&serde_json::Value>) -> Result<i64, String> {
     match value {
         Some(serde_json::Value::Number(number)) => {
@@ -215,7 +218,7 @@ impl Time<'_> {
     }
 }
 
-/// Bytes: text where they are UTF-8.
+/// Bytes in JSON: a string if they are valid UTF-8, and Base64 otherwise.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged, expecting = "bytes are a string, {\"base64\":\"…\"} or null")]
 enum Value<'a> {

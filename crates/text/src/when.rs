@@ -1,4 +1,4 @@
-//! Instants as people and programs write them: `2026-11-21T14:29:59Z`, `-15m`, `now`, microseconds since 1970.
+//! Parses and formats points in time, such as `2026-11-21T14:29:59Z`, `-15m`, `now` or microseconds since 1970.
 //!
 //! ```
 //! use duramen_text::when;
@@ -20,26 +20,25 @@ use jiff::Timestamp;
 
 pub use self::unit::Unit;
 
-/// Text that is no instant; the sentence says what would be one.
+/// The error for text that is not a valid time. Its message lists the accepted formats.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a time{reason}; write 2026-11-21T14:29:59Z{others}")]
 pub struct Error {
     text: String,
-    /// What else would be one.
+    /// The accepted formats other than RFC 3339.
     others: &'static str,
-    /// Behind a colon, where there is more to say than what would be one.
+    /// The specific cause with a leading colon, or an empty string if there is none.
     reason: String,
 }
 
-/// Microseconds since 1970 of an instant in 2001, the earliest that is taken as a number: a smaller number is most likely
-/// one of seconds or milliseconds, and no log was here before.
+/// The smallest number that is accepted as microseconds since 1970, which is a time in 2001. A smaller number is most likely in seconds or
+/// milliseconds, and no Duramen data is that old.
 const SMALLEST_MICROS: u64 = 1_000_000_000_000_000;
 
-/// Reads an instant: RFC 3339 with its zone, `now`, a duration before `now` such as `-15m`, `-1h30m`, `-2days`, or
-/// microseconds since 1970, as answers of a node have them.
+/// Parses a point in time. The accepted formats are RFC 3339 with a time zone, `now`, a duration before `now` (such as `-15m`, `-1h30m` or
+/// `-2days`), and microseconds since 1970, as in a node's responses.
 ///
-/// Fractions of a microsecond are cut off. An instant in the future is an instant; whoever asks for one that must have
-/// passed checks that.
+/// Fractions of a microsecond are truncated. Times in the future are accepted, so a caller that needs a past time must check that.
 pub fn parse(text: &str, now: HybridTime) -> Result<HybridTime, Error> {
     let text = text.trim();
     if text == "now" {
@@ -62,7 +61,7 @@ pub fn parse(text: &str, now: HybridTime) -> Result<HybridTime, Error> {
             Err(error) => Err(wrong(text, error.to_string())),
         };
     }
-    // What the library says of it speaks of digits and not of times.
+    // Discard jiff's error, which describes the expected digits and not the expected time format.
     let instant: Timestamp = text.parse().map_err(|_| wrong(text, without_zone(text)))?;
     match u64::try_from(instant.as_microsecond()) {
         Ok(micros) => Ok(HybridTime::from_micros(micros)),
@@ -70,7 +69,7 @@ pub fn parse(text: &str, now: HybridTime) -> Result<HybridTime, Error> {
     }
 }
 
-/// Reads a record's timestamp, milliseconds since 1970: RFC 3339 with its zone, or the number itself.
+/// Parses a record timestamp into milliseconds since 1970. The text is that number, or RFC 3339 with a time zone.
 pub fn parse_millis(text: &str) -> Result<i64, Error> {
     let text = text.trim();
     if let Ok(millis) = text.parse() {
@@ -86,25 +85,26 @@ fn without_zone(text: &str) -> &'static str {
     if is_local { "it has no zone (add Z for UTC)" } else { "" }
 }
 
-/// RFC 3339 in UTC, to the microsecond; [`parse`] gives the same instant back. Beyond the year 9999: the plain number.
+/// Formats a time as RFC 3339 in UTC with microsecond precision, which [`parse`] reads back exactly. A time after the year 9999 is
+/// formatted as a plain number.
 pub fn format(time: HybridTime) -> String {
     let instant =
         i64::try_from(time.as_micros()).ok().and_then(|micros| Timestamp::from_microsecond(micros).ok());
     instant.map_or_else(|| time.to_string(), |instant| instant.to_string())
 }
 
-/// A record's timestamp, milliseconds since 1970, as RFC 3339 in UTC; out of its range the plain number.
+/// Formats a record timestamp, in milliseconds since 1970, as RFC 3339 in UTC. A value out of that range is formatted as a plain number.
 pub fn format_millis(millis: i64) -> String {
     Timestamp::from_millisecond(millis).map_or_else(|_| millis.to_string(), |instant| instant.to_string())
 }
 
-/// How long something lasts: "7 days", "1h 30m".
+/// Formats a duration for people, such as "7 days" or "1h 30m".
 pub fn format_duration(duration: Duration) -> String {
     let text = humantime::format_duration(duration).to_string();
     let parts = text.split(' ').map(|part| {
         let unit = part.find(|c: char| !c.is_ascii_digit()).unwrap_or(part.len());
         let (number, unit) = part.split_at(unit);
-        // Letters stand beside their number, words do not.
+        // Put a space before a unit that is a word, but not before an abbreviation.
         if ["day", "month", "year"].iter().any(|word| unit.starts_with(word)) {
             format!("{number} {unit}")
         } else {
@@ -114,7 +114,7 @@ pub fn format_duration(duration: Duration) -> String {
     parts.collect::<Vec<_>>().join(" ")
 }
 
-/// The same as it is typed, without months and years: "45d 6h".
+/// Formats a duration in whole seconds as a user would type it, with days as the largest unit, such as "45d 6h".
 pub fn format_days(duration: Duration) -> String {
     const DAY: u64 = 24 * 3600;
     let rest = Duration::from_secs(duration.as_secs() % DAY);
@@ -128,7 +128,7 @@ pub fn format_days(duration: Duration) -> String {
 fn wrong(text: &str, reason: impl Into<String>) -> Error {
     let reason = reason.into();
     let reason = if reason.is_empty() { reason } else { format!(": {reason}") };
-    // A hostile text may be long; the error shows its beginning.
+    // Untrusted input may be long, so the error shows only its beginning.
     Error { text: text.chars().take(80).collect(), others: ", -15m, now or microseconds since 1970", reason }
 }
 

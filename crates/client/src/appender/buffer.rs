@@ -1,4 +1,4 @@
-//! Records on their way into batches.
+//! The appender's buffer, which groups records into batches and applies backpressure.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
 use crate::{Appended, AppenderOptions, Error};
 
-/// What a record costs besides its bytes: its answer's channel and its place in the batch.
+/// The estimated memory overhead of a record, in bytes: its acknowledgement channel and its entry in the batch.
 const RECORD_OVERHEAD: usize = 128;
 
-/// Who waits for the answer to some records of a batch.
+/// A caller that waits for the acknowledgement of a range of records in a batch.
 #[derive(Debug)]
 pub(super) struct Waiter {
-    /// The position of its first record in the batch.
+    /// The index of the range's first record in the batch.
     first: u32,
     count: u32,
     answer: oneshot::Sender<Result<Appended, Error>>,
@@ -32,12 +32,12 @@ impl Waiter {
         Self { first, count, answer }
     }
 
-    /// The position of its first record.
+    /// The index of the range's first record in the batch.
     pub(super) const fn first(&self) -> u32 {
         self.first
     }
 
-    /// The position after its last record.
+    /// The index after the range's last record.
     pub(super) const fn end(&self) -> u32 {
         self.first.saturating_add(self.count)
     }
@@ -47,19 +47,19 @@ impl Waiter {
             let first: Offset = appended.offsets.start.plus(self.first.into());
             Appended { offsets: first..first.plus(self.count.into()), ..appended }
         });
-        // Nobody needs to be interested in the answer.
+        // The caller may have dropped its `AckFuture`.
         let _ = self.answer.send(result);
     }
 }
 
-/// A batch that takes no more records.
+/// A batch that accepts no more records.
 #[derive(Debug)]
 pub(super) struct Collected {
-    /// Counts the appender's batches, from 1.
+    /// The batch's number within its appender, starting at 1.
     pub(super) number: u64,
     pub(super) records: BatchBuilder,
     pub(super) waiters: Vec<Waiter>,
-    /// Held until the batch has its answer.
+    /// The batch's share of the buffer capacity, which is held until the batch is acknowledged or fails.
     pub(super) room: Option<OwnedSemaphorePermit>,
 }
 
@@ -80,15 +80,15 @@ struct State {
     closed: bool,
 }
 
-/// What callers put records into, and the task takes batches from.
+/// The queue between callers, which add records, and the appender's task, which takes batches.
 #[derive(Debug)]
 pub(super) struct Buffer {
     state: Mutex<State>,
     wake: Notify,
     room: Arc<Semaphore>,
-    /// Every batch up to and including this number has its answer.
+    /// Every batch up to and including this number has been acknowledged or has failed.
     answered: watch::Sender<u64>,
-    /// Why something is sent again, until that is acknowledged.
+    /// The error that caused the current retries. The next acknowledgement clears it.
     trouble: Mutex<Option<Error>>,
     clock: Arc<dyn Clock>,
     limits: Limits,
@@ -116,20 +116,20 @@ impl Buffer {
         }
     }
 
-    /// How much room a record takes.
+    /// Returns the buffer capacity that a record uses, in bytes.
     pub(super) fn cost(record: &Record) -> usize {
         let len = |part: &Option<bytes::Bytes>| part.as_ref().map_or(0, bytes::Bytes::len);
         let headers: usize = record.headers.iter().map(|(name, value)| name.len() + len(value)).sum();
         RECORD_OVERHEAD + len(&record.key) + len(&record.value) + headers
     }
 
-    /// Waits for room. More than the whole buffer waits for all of it.
+    /// Waits until `bytes` of capacity are free, and reserves them. A request that exceeds the whole capacity reserves all of it.
     pub(super) async fn room(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.buffer_bytes);
         Arc::clone(&self.room).acquire_many_owned(bytes).await.map_err(|_| Error::Closed)
     }
 
-    /// Puts a record into the open batch, or a new one if it doesn't fit.
+    /// Adds a record to the open batch, or to a new batch if it doesn't fit.
     pub(super) fn add(
         &self,
         record: &Record,
@@ -162,7 +162,7 @@ impl Buffer {
         Ok(pushed?)
     }
 
-    /// Puts records into a batch of their own.
+    /// Adds the records as a separate batch.
     pub(super) fn add_batch(
         &self,
         records: &[Record],
@@ -199,7 +199,8 @@ impl Buffer {
         }
     }
 
-    /// Takes the next batch that is due; `None` once the buffer is closed and empty. Loses nothing when dropped.
+    /// Waits for the next batch that is sealed or has lingered long enough. Returns `None` once the buffer is closed and empty. This method
+    /// is cancel-safe.
     pub(super) async fn next(&self) -> Option<Collected> {
         loop {
             let woken = self.wake.notified();
@@ -224,28 +225,28 @@ impl Buffer {
             match wait {
                 None => woken.await,
                 Some(linger) => {
-                    // Woken or not, the loop looks again.
+                    // Check the state again after a notification or after the linger time.
                     let _ = tokio::time::timeout(linger, woken).await;
                 }
             }
         }
     }
 
-    /// Takes everything, due or not.
+    /// Takes all batches, including one that is still lingering.
     pub(super) fn take_all(&self) -> VecDeque<Collected> {
         let mut state = self.state.lock();
         state.seal();
         std::mem::take(&mut state.ready)
     }
 
-    /// Refuses further records.
+    /// Rejects further records.
     pub(super) fn close(&self) {
         self.state.lock().closed = true;
         self.room.close();
         self.wake.notify_one();
     }
 
-    /// Sends what is there without lingering, and waits for its answers.
+    /// Seals the open batch without lingering, and waits until all batches so far are acknowledged or have failed.
     pub(super) async fn flush(&self) {
         let target = {
             let mut state = self.state.lock();
@@ -266,7 +267,7 @@ impl Buffer {
         self.trouble.lock().clone()
     }
 
-    /// Records that every batch before `oldest` has its answer; `None`: every batch that was taken.
+    /// Records that every batch before `oldest` is complete. `None` means that every batch that the task has taken is complete.
     pub(super) fn set_oldest_unanswered(&self, oldest: Option<u64>) {
         let state = self.state.lock();
         let waiting = oldest.or_else(|| state.ready.front().map(|batch| batch.number));

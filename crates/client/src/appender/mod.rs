@@ -1,11 +1,11 @@
-//! Many records to one stream: batched, pipelined, with backpressure, over one append session.
+//! The appender, which sends many records to one stream over one append session, with batching, pipelining and backpressure.
 //!
 //! ```text
 //! append() ─▶ buffer (batches by size and linger) ─▶ pipeline (in flight, in order) ─▶ session ─▶ node
-//!    ▲ room in bytes                                      ◀─────────── answers, by request number
+//!    ▲ capacity in bytes                                  ◀─────────── responses, by request number
 //! ```
 //!
-//! The pipeline holds the rules of what may be sent again, and does no I/O; one task moves batches through.
+//! The pipeline implements the retry rules and does no I/O. One task per appender moves the batches through these stages.
 
 mod buffer;
 mod pipeline;
@@ -26,32 +26,32 @@ use crate::append::APPEND;
 use crate::retry::Effect;
 use crate::{Appended, Client, Error};
 
-/// How to append many records.
+/// The options of an [`Appender`].
 #[derive(Debug, Clone)]
 pub struct AppenderOptions {
-    /// What the answers wait for; by default the stream's default.
+    /// The acknowledgement level. `None` uses the stream's default.
     pub acknowledgement: Option<Acknowledgement>,
-    /// The stream's fencing token, where it has one.
+    /// The stream's fencing token, if it has one.
     pub fencing_token: Option<FencingToken>,
-    /// Stamp the batches as an idempotent producer's, so that they are repeated safely when a connection breaks: no
-    /// record is lost, doubled or put out of order. On by default; it costs one call at the start.
-    /// In a cluster such batches are answered at the commit, also with `local`.
+    /// Whether to append as an idempotent producer, which is the default. Batches are then retried safely when a connection breaks, so no
+    /// record is lost, duplicated or reordered. This costs one call at the start. In a cluster, such batches are acknowledged only once
+    /// they are committed, even with `local`.
     pub idempotent: bool,
-    /// What compresses the batches; nothing by default.
+    /// The codec that compresses the batches. The default is no compression.
     pub compression: Codec,
-    /// A batch is sent when it has this many bytes; 1 MiB by default. A larger record has a batch of its own.
+    /// A batch is sent when it reaches this many bytes. The default is 1 MiB. A larger record gets a batch of its own.
     pub batch_bytes: usize,
-    /// A batch is sent when it has this many records; 100,000 by default.
+    /// A batch is sent when it reaches this many records. The default is 100,000.
     pub batch_records: u32,
-    /// How long a batch waits for more records. Zero, the default, waits for nothing: a batch takes what came while
-    /// [`max_in_flight`](Self::max_in_flight) others were under way.
+    /// How long a batch waits for more records. With zero, the default, a batch contains the records that arrived while
+    /// [`max_in_flight`](Self::max_in_flight) other batches were in flight.
     pub linger: Duration,
-    /// How many batches may wait for their answers at once; 5 by default. The node remembers five batches of an
-    /// idempotent producer, so more are not used for one.
+    /// The maximum number of unacknowledged batches in flight. The default is 5. An idempotent appender never exceeds 5, because the node
+    /// remembers only a producer's last five batches.
     pub max_in_flight: usize,
-    /// How many bytes of records may be without their answer before [`Appender::append`] waits; 32 MiB by default.
+    /// The total size of unacknowledged records at which [`Appender::append`] starts to wait, in bytes. The default is 32 MiB.
     pub buffer_bytes: usize,
-    /// How large a batch and a record may be; the node's own limits apply besides.
+    /// The client-side size limits of a batch and a record. The node also applies its own limits.
     pub limits: Limits,
 }
 
@@ -72,16 +72,17 @@ impl Default for AppenderOptions {
     }
 }
 
-/// Appends records to one stream in the order of the calls; from [`Client::appender`].
+/// Appends records to one stream in the order of the calls. Create one with [`Client::appender`].
 ///
-/// Each record's fate is told by its own [`AckFuture`]. A record that fails does not hold up those after it. Dropping
-/// the appender lets it finish what it was given, in the background; [`close`](Self::close) waits for that.
+/// Each record's outcome is reported by its own [`AckFuture`]. A failed record does not block later ones, except with
+/// [`Client::halting_appender`]. If the appender is dropped, it finishes its pending records in the background. [`close`](Self::close)
+/// waits for them.
 #[derive(Debug)]
 pub struct Appender {
     buffer: Arc<Buffer>,
 }
 
-/// The answer to come for what was appended; may be dropped, which undoes nothing.
+/// The future acknowledgement of an append. Dropping it does not cancel the append.
 #[derive(Debug)]
 #[must_use = "whether the records were appended is known when this is ready"]
 pub struct AckFuture {
@@ -89,15 +90,15 @@ pub struct AckFuture {
 }
 
 impl Client {
-    /// An appender for `stream`; it connects when it is first given a record. Must be called within a tokio runtime.
+    /// Creates an appender for `stream`, which opens its session when it gets its first record. Must be called within a tokio runtime.
     pub fn appender(&self, stream: &StreamName, options: AppenderOptions) -> Appender {
         self.new_appender(stream, options, AfterFailure::GoOn)
     }
 
-    /// An appender that ends at the first record that fails: those before it are appended, and none behind it.
+    /// Creates an appender that stops at the first failed record. All earlier records are appended, and no later ones.
     ///
-    /// Those behind it fail with [`Error::Closed`], as does every further call. Only if that first record's own outcome is
-    /// unknown may some behind it be there; each one's error says so. It is always
+    /// Later records fail with [`Error::Closed`], as does every further call. Some later records may have been appended only if the outcome
+    /// of the first failed record is unknown, and their own errors then say so. This appender is always
     /// [idempotent](AppenderOptions::idempotent).
     pub fn halting_appender(&self, stream: &StreamName, options: AppenderOptions) -> Appender {
         self.new_appender(stream, options, AfterFailure::Halt)
@@ -111,10 +112,10 @@ impl Client {
 }
 
 impl Appender {
-    /// Takes a record, as soon as there is room for it; the answer comes through the future that it gives.
+    /// Queues a record, waiting for buffer capacity if necessary, and returns a future for its acknowledgement.
     ///
-    /// An error means that the record was not taken: it breaks a limit, or the appender is closed. When this future is
-    /// dropped before it is ready, the record was not taken either.
+    /// An error means that the record was not queued, because it exceeds a limit or the appender is closed. If this method's future is
+    /// dropped before it completes, the record is not queued either.
     pub async fn append(&self, record: &Record) -> Result<AckFuture, Error> {
         let room = self.buffer.room(Buffer::cost(record)).await?;
         let (sender, answer) = oneshot::channel();
@@ -122,7 +123,7 @@ impl Appender {
         Ok(AckFuture { answer })
     }
 
-    /// Takes records that stay together, as one batch of their own: all are appended, with consecutive offsets, or none.
+    /// Queues records as a separate batch, which is appended atomically at consecutive offsets.
     pub async fn append_batch(&self, records: &[Record]) -> Result<AckFuture, Error> {
         let room = self.buffer.room(records.iter().map(Buffer::cost).sum()).await?;
         let (sender, answer) = oneshot::channel();
@@ -130,18 +131,17 @@ impl Appender {
         Ok(AckFuture { answer })
     }
 
-    /// Sends what was given so far without lingering, and waits until all of it has its answer, good or bad.
+    /// Sends the queued records without lingering, and waits until each of them is acknowledged or has failed.
     pub async fn flush(&self) {
         self.buffer.flush().await;
     }
 
-    /// Why records wait longer for their answers than usual: the last error of an attempt that is being repeated, until one is
-    /// acknowledged again.
+    /// Returns the error of the last failed attempt, which explains why acknowledgements are delayed. The next acknowledgement clears it.
     pub fn trouble(&self) -> Option<Error> {
         self.buffer.trouble()
     }
 
-    /// Takes nothing more, and waits until everything has its answer, good or bad.
+    /// Stops accepting records, and waits until each queued record is acknowledged or has failed.
     pub async fn close(self) {
         self.buffer.close();
         self.buffer.flush().await;

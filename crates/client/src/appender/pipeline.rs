@@ -1,18 +1,18 @@
-//! Which batch is sent next, and what becomes of it when its answer comes or does not: the rules, without I/O.
+//! The appender's state machine for sending and retrying batches. It does no I/O.
 //!
-//! Batches are sent in order and answered in order. What may be sent again, and when:
+//! Batches are sent in order, and their responses arrive in order. The retry rules depend on the mode:
 //!
-//! - **Idempotent.** Each batch is stamped with a sequence number when it is first sent, and keeps it: sent again, it
-//!   is appended once, as long as the stream remembers it: no batch is sent five or more after one without an answer. A batch that was not appended leaves a hole, so that the node refuses all behind it with
-//!   `out_of_order_sequence`. From then on the pipeline _drains_: it sends nothing, and collects the answers to what is
-//!   in flight. Then it sends the collected ones again, in order. If the first failure was final, its number is never
-//!   used, so a new epoch begins and the rest is stamped anew; the new epoch also shuts out copies of the old one that
-//!   are still on their way.
-//! - **Halting**, which is idempotent too. Behind the first batch that fails for good nothing is sent any more: what is in flight there
-//!   is refused by the hole, and the rest has not left. Of a batch that was refused for one of its records, those before that
-//!   record are sent again by themselves.
-//! - **Not idempotent.** A refusal that had no effect is repeated only if nothing was in flight behind it, which keeps
-//!   the order. What is in flight when the session breaks has an unknown outcome, and is not sent again.
+//! - **Idempotent.** A batch is stamped with a producer id, epoch and sequence number when it is first sent, and keeps this stamp on
+//!   retries. The stream deduplicates it for as long as it remembers the batch, so no batch is sent five or more batches ahead of an
+//!   unacknowledged one. A batch that was not appended leaves a gap in the sequence, and the node rejects all later batches with
+//!   `out_of_order_sequence`. The pipeline then _drains_: it sends nothing and collects the responses to the batches in flight. Afterwards
+//!   it resends the rejected batches in order. If the first failure was permanent, its sequence number will never be used, so a new epoch
+//!   begins and the remaining batches are stamped again. The new epoch also fences off copies from the old epoch that are still in transit.
+//! - **Halting**, which is also idempotent. No batch is sent after the first permanent failure. Later batches that are already in flight
+//!   are rejected because of the gap, and the others have not left the client. If a batch was rejected because of one record, the records
+//!   before that one are resent as a smaller batch.
+//! - **Not idempotent.** A batch that was rejected without effect is retried only if no later batch is in flight, which preserves the
+//!   order. Batches that are in flight when the session breaks have an unknown outcome and are not resent.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -26,14 +26,14 @@ use crate::append::APPEND;
 use crate::retry::Effect;
 use crate::{Appended, Error, ErrorCode};
 
-/// How many batches a stream remembers of a producer (Kafka's number): more in flight could not be repeated safely.
+/// The number of batches that a stream remembers per producer, as in Kafka. With more batches in flight, a retry would not be safe.
 pub(super) const REMEMBERED_BATCHES: usize = 5;
 
-/// Sequence numbers run through 31 bits and wrap (KIP-98); epochs through 15.
+/// Sequence numbers have 31 bits and wrap around (KIP-98). Epochs have 15 bits.
 const SEQUENCE_MASK: u32 = 0x7fff_ffff;
 const LAST_EPOCH: u16 = 0x7fff;
 
-/// A batch between the buffer and its answer.
+/// A batch that has left the buffer and whose outcome is not known yet.
 #[derive(Debug)]
 struct Pending {
     content: Content,
@@ -41,13 +41,13 @@ struct Pending {
     count: u32,
     waiters: Vec<Waiter>,
     room: Option<tokio::sync::OwnedSemaphorePermit>,
-    /// When it was last sent.
+    /// The monotonic time of the last send.
     sent: Duration,
-    /// When it was first refused.
+    /// The monotonic time of the first rejection.
     refused: Option<Duration>,
-    /// Whether a copy of it may have been appended, or may be yet, without an answer.
+    /// Whether an unacknowledged copy of this batch may have been appended, or may still be.
     has_copies: bool,
-    /// Whether it must first be asked after under the stamp that it has.
+    /// Whether the batch must be resent with its current stamp, to learn its outcome, before a new epoch can begin.
     is_adrift: bool,
 }
 
@@ -57,7 +57,7 @@ enum Content {
     Encoded(Batch),
 }
 
-/// A batch whose fate is known; its room is free again when this is dropped.
+/// A batch whose outcome is known. Dropping it releases its buffer capacity.
 #[derive(Debug)]
 pub(super) struct Done {
     waiters: Vec<Waiter>,
@@ -78,7 +78,8 @@ impl Pending {
         Done { waiters: self.waiters, result, _room: self.room }
     }
 
-    /// Its last attempt failed; what became of earlier ones counts too.
+    /// Fails the batch with the error of its last attempt. If an earlier attempt may have had an effect, the outcome is reported as
+    /// unknown.
     fn fail(self, error: Error) -> Done {
         let error = if self.has_copies && !error.may_have_had_effect() {
             Error::lost(
@@ -93,7 +94,7 @@ impl Pending {
     }
 }
 
-/// Whether anything is appended after a record that failed.
+/// Whether later records are still appended after a record fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AfterFailure {
     GoOn,
@@ -108,7 +109,7 @@ struct Stamps {
 }
 
 impl Stamps {
-    /// The stamp of the next batch.
+    /// Returns the stamp of the next batch.
     const fn stamp(self) -> Producer {
         Producer { id: self.id, epoch: self.epoch, sequence: self.next }
     }
@@ -117,23 +118,23 @@ impl Stamps {
         self.next = self.next.wrapping_add(records) & SEQUENCE_MASK;
     }
 
-    /// The following epoch of the same producer, if it has one.
+    /// Returns the state for the producer's next epoch, or `None` if its epochs are exhausted.
     fn next_epoch(self) -> Option<Self> {
         (self.epoch < LAST_EPOCH).then(|| Self { epoch: self.epoch + 1, next: 0, ..self })
     }
 }
 
-/// Sending is paused until what is in flight has its answers.
+/// A pause in sending, which lasts until all batches in flight have their responses.
 #[derive(Debug, Clone, Copy, Default)]
 struct Drain {
     new_epoch: bool,
-    /// The batch that left the hole may be appended yet, and then the copies of those behind it too.
+    /// Whether the batch that left the sequence gap may still be appended. If so, copies of later batches may be appended too.
     hole_may_close: bool,
-    /// At least how long to wait before sending again.
+    /// The minimum time to wait before sending again.
     delay: Duration,
 }
 
-/// An answer to a batch that is not the one whose answer is due.
+/// A response that is not for the oldest batch in flight.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct OutOfTurn {
     pub(super) expected: Option<u64>,
@@ -151,7 +152,7 @@ pub(super) struct Pipeline {
     again: VecDeque<Pending>,
     drain: Option<Drain>,
     after_failure: AfterFailure,
-    /// The number of the first batch that failed, if nothing may be appended behind it.
+    /// In halting mode, the number of the first batch that failed. No later batch may be appended.
     halted_at: Option<u64>,
 }
 
@@ -163,7 +164,7 @@ impl Pipeline {
         retry_for: Duration,
         after_failure: AfterFailure,
     ) -> Self {
-        // What is in flight behind a failure is refused only for the hole in its sequence.
+        // Halting needs sequence numbers: only the gap makes the node reject batches that are in flight after a failure.
         let idempotent = idempotent || after_failure == AfterFailure::Halt;
         let most = if idempotent { REMEMBERED_BATCHES } else { usize::MAX };
         Self {
@@ -181,7 +182,7 @@ impl Pipeline {
         }
     }
 
-    /// Whether nothing is appended any more, because something failed.
+    /// Whether the pipeline has stopped appending because of a failure.
     pub(super) const fn has_halted(&self) -> bool {
         self.halted_at.is_some()
     }
@@ -200,7 +201,7 @@ impl Pipeline {
         self.idempotent && self.stamps.is_none()
     }
 
-    /// Stamps with this new producer from now on.
+    /// Uses this newly allocated producer id for all further stamps.
     pub(super) fn set_producer(&mut self, id: ProducerId) {
         self.stamps = Some(Stamps { id, epoch: 0, next: 0 });
     }
@@ -213,18 +214,18 @@ impl Pipeline {
         !self.in_flight.is_empty()
     }
 
-    /// The number of the oldest batch without its answer.
+    /// Returns the number of the oldest batch whose outcome is not known yet.
     pub(super) fn oldest(&self) -> Option<u64> {
         let fronts = [&self.again, &self.in_flight, &self.queue];
         fronts.into_iter().filter_map(|batches| batches.front().map(|batch| batch.number)).min()
     }
 
-    /// When the oldest batch in flight was sent.
+    /// Returns the time at which the oldest batch in flight was sent.
     pub(super) fn oldest_sent(&self) -> Option<Duration> {
         self.in_flight.front().map(|batch| batch.sent)
     }
 
-    /// Whether a further batch could be sent at once.
+    /// Whether another batch could be sent immediately.
     pub(super) fn has_room(&self) -> bool {
         self.drain.is_none() && self.queue.is_empty() && self.in_flight.len() < self.max_in_flight
     }
@@ -244,14 +245,15 @@ impl Pipeline {
         });
     }
 
-    /// The next batch to send, with its number; it is in flight from now on. `Err` is a batch that can't be encoded.
+    /// Returns the next batch to send, with its number, and marks it as in flight. `Err` is a batch that fails without being sent, because
+    /// it can't be encoded or the pipeline has halted.
     pub(super) fn send(&mut self, now: Duration) -> Option<Result<(u64, Bytes), Done>> {
         let is_paused = self.drain.is_some() && !self.is_front_adrift();
         if is_paused || self.in_flight.len() >= self.max_in_flight || self.needs_producer() {
             return None;
         }
         let mut batch = self.queue.pop_front_if(|batch| {
-            // The stream must still remember the oldest one without an answer when that is asked after again.
+            // The stream must still remember the oldest unacknowledged batch if that batch is resent.
             let unanswered = [self.in_flight.front(), self.again.front()].into_iter().flatten();
             let oldest = unanswered.map(|other| other.number).min().unwrap_or(batch.number);
             !self.idempotent || batch.number.saturating_sub(oldest) < REMEMBERED_BATCHES as u64
@@ -275,7 +277,7 @@ impl Pipeline {
         Some(Ok(next))
     }
 
-    /// Takes the answer to the oldest batch in flight; gives the batch, or its parts, if that settles their fate.
+    /// Handles the response to the oldest batch in flight. Returns the batch, or parts of it, if this decides the outcome.
     pub(super) fn answered(
         &mut self,
         number: u64,
@@ -300,7 +302,7 @@ impl Pipeline {
         };
         let is_patient = now.saturating_sub(*batch.refused.get_or_insert(now)) < self.retry_for;
         if !self.idempotent {
-            // With nothing behind it, sending it again keeps the order.
+            // A retry preserves the order only if no later batch is in flight.
             if !(is_patient && self.in_flight.is_empty() && error.may_retry(Effect::Once)) {
                 return Ok(vec![batch.done(Err(error))]);
             }
@@ -311,7 +313,7 @@ impl Pipeline {
         if let Some(drain) = self.drain
             && error.code() == ErrorCode::OutOfOrderSequence
         {
-            // A hole before it, not the batch itself, is why it was refused: it was not appended so far.
+            // The cause of this rejection is an earlier gap, not the batch itself. The batch has not been appended so far.
             if drain.hole_may_close && batch.has_copies {
                 return Ok(vec![batch.fail(error)]);
             }
@@ -342,7 +344,7 @@ impl Pipeline {
         Ok(vec![batch.fail(error)])
     }
 
-    /// Fails a batch that was refused for one of its records, except for those before that record: they are sent again.
+    /// Fails a batch that was rejected because of one record, but keeps the records before that one to be resent.
     fn spare_those_before(&mut self, mut batch: Pending, error: Error) -> Vec<Done> {
         let refused = error.node().and_then(|node| node.record).unwrap_or_default();
         let spared = batch.waiters.partition_point(|waiter| waiter.end() <= refused);
@@ -361,25 +363,26 @@ impl Pipeline {
         vec![done(rest, error), done(behind, Error::Closed)]
     }
 
-    /// Appends nothing behind this batch, which failed, if that was asked for.
+    /// In halting mode, prevents any batch after this failed one from being appended.
     fn halt(&mut self, number: u64) {
         if self.after_failure == AfterFailure::Halt {
             self.halted_at = Some(self.halted_at.map_or(number, |at| at.min(number)));
         }
     }
 
-    /// Ends the pause once everything in flight has its answer; gives how long to wait at least before sending again,
-    /// or what can't be sent again.
+    /// Ends a drain once all batches in flight have their responses. Returns the minimum delay before sending again, and the batches that
+    /// failed because they can't be stamped again. If a new epoch is due and some batches are in doubt, those are resent first and the
+    /// drain continues.
     pub(super) fn resume(&mut self) -> Option<(Duration, Vec<Done>)> {
         let drain = self.drain.filter(|_| self.in_flight.is_empty() && !self.is_front_adrift())?;
         let mut in_doubt = false;
         for batch in &mut self.again {
-            // Where one before it may be appended yet, so may its own copies after that.
+            // If an earlier batch may still be appended, then so may the copies of this one.
             batch.is_adrift |= in_doubt && batch.has_copies;
             in_doubt |= batch.is_adrift;
         }
         if drain.new_epoch && in_doubt {
-            // Only under its old stamp is it safe to ask again about a batch that may have been appended.
+            // A batch that may have been appended can be safely resent only with its old stamp.
             let (adrift, rest) =
                 std::mem::take(&mut self.again).into_iter().partition(|batch| batch.is_adrift);
             self.again = rest;
@@ -393,7 +396,7 @@ impl Pipeline {
         Some((drain.delay, failed))
     }
 
-    /// The session broke. `was_open` tells whether what was in flight may have reached the node.
+    /// Handles a broken session. `was_open` says whether the batches in flight may have reached the node.
     pub(super) fn disconnected(&mut self, was_open: bool, reason: &str) -> Vec<Done> {
         let mut in_flight = std::mem::take(&mut self.in_flight);
         if was_open && !self.idempotent {
@@ -406,7 +409,7 @@ impl Pipeline {
         }
         self.put_first(in_flight);
         if self.drain.is_some_and(|drain| !drain.new_epoch) {
-            // All of them go again in their order.
+            // Resend all batches in their original order.
             self.drain = None;
             let again = std::mem::take(&mut self.again);
             self.put_first(again);
@@ -414,7 +417,7 @@ impl Pipeline {
         Vec::new()
     }
 
-    /// Nothing can be sent: all batches fail.
+    /// Fails all batches with `error`, because nothing can be sent.
     pub(super) fn give_up(&mut self, error: &Error) -> Vec<Done> {
         let mut batches = std::mem::take(&mut self.again);
         batches.append(&mut self.in_flight);
@@ -425,14 +428,14 @@ impl Pipeline {
         batches.into_iter().map(|batch| batch.fail(error.clone())).collect()
     }
 
-    /// Pauses sending, for at least `delay` after all in flight has its answers.
+    /// Pauses sending until all batches in flight have their responses, and then for at least `delay`.
     fn drain(&mut self, delay: Option<Duration>) -> &mut Drain {
         let drain = self.drain.get_or_insert_default();
         drain.delay = drain.delay.max(delay.unwrap_or_default());
         drain
     }
 
-    /// Keeps a batch, in order, to be sent again after the pause.
+    /// Keeps a batch to be resent after the drain, sorted by batch number.
     fn keep(&mut self, batch: Pending) {
         let place = self.again.partition_point(|other| other.number < batch.number);
         self.again.insert(place, batch);
@@ -442,14 +445,15 @@ impl Pipeline {
         self.queue.front().is_some_and(|batch| batch.is_adrift)
     }
 
-    /// Puts batches before those in the queue, all in the order of their numbers.
+    /// Returns batches to the queue, which stays sorted by batch number.
     fn put_first(&mut self, mut batches: VecDeque<Pending>) {
         batches.append(&mut self.queue);
         batches.make_contiguous().sort_by_key(|batch| batch.number);
         self.queue = batches;
     }
 
-    /// A new epoch, or a new producer where there is none left: what was stamped loses its stamp.
+    /// Starts a new epoch, or requires a new producer id if the epochs are exhausted. Removes the stamps of all queued batches, and returns
+    /// the batches for which that fails.
     fn begin_epoch(&mut self) -> Vec<Done> {
         self.stamps = self.stamps.and_then(Stamps::next_epoch);
         let mut failed = Vec::new();
@@ -465,7 +469,7 @@ impl Pipeline {
 }
 
 impl Content {
-    /// Encodes what is not encoded yet, with the next stamp.
+    /// Encodes the batch with the next stamp, unless it is already encoded.
     fn encode(&mut self, stamps: Option<Stamps>, compression: Codec) -> Result<(), batch::Error> {
         if let Self::Collected(records) = self {
             let empty = BatchBuilder::new(Limits::default());
@@ -475,7 +479,7 @@ impl Content {
         Ok(())
     }
 
-    /// Goes back to plain records, to be encoded with another stamp.
+    /// Decodes the batch to plain records, so that it can be encoded with another stamp.
     fn remove_stamp(&mut self) -> Result<(), batch::Error> {
         if let Self::Encoded(encoded) = self {
             *self = Self::Collected(Box::new(first_records(encoded, u32::MAX)?));
@@ -484,7 +488,7 @@ impl Content {
     }
 }
 
-/// So many records of a batch, to be encoded anew.
+/// Copies the first `count` records of a batch into a builder, to be encoded again.
 fn first_records(encoded: &Batch, count: u32) -> Result<BatchBuilder, batch::Error> {
     let limits = Limits {
         max_batch_bytes: usize::MAX,

@@ -1,4 +1,4 @@
-//! The task that moves batches from the buffer through sessions, and answers back.
+//! The appender's background task, which sends batches from the buffer over append sessions and delivers their outcomes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::append::APPEND;
 use crate::retry::{self, Effect};
 use crate::{Appended, Client, Error, ErrorCode};
 
-/// After this time without an answer it is looked whether another node leads.
+/// How long to wait for a response before checking whether another node has become the leader.
 const SUSPICIOUS: Duration = Duration::from_millis(500);
 
 struct Task {
@@ -27,32 +27,32 @@ struct Task {
     buffer: Arc<Buffer>,
     pipeline: Pipeline,
     trouble: Option<Trouble>,
-    /// [`Client::moves`] when the session began.
+    /// The value of [`Client::moves`] when the session began.
     moves: u64,
-    /// The node that the session went to because it led.
+    /// The index of the leader that the session was opened to, if the leader was known.
     leader: Option<usize>,
 }
 
-/// Since when no answer came, although one was due.
+/// The start time and the backoff of the current series of failed attempts.
 struct Trouble {
     since: Duration,
     backoff: ExponentialBackoff,
 }
 
-/// One call, open or about to be.
+/// The two directions of an `AppendSession` call.
 struct Session {
     requests: mpsc::Sender<v1::AppendSessionRequest>,
     answers: Streaming<v1::AppendSessionResponse>,
 }
 
-/// Why a session is over.
+/// The reason why a session ended.
 enum End {
-    /// The buffer is closed and everything has its answer.
+    /// The buffer is closed and every batch is complete.
     Finished,
-    /// It had nothing in flight.
+    /// The session ended with no batch in flight.
     Idle,
     Broken(Error),
-    /// Its node is silent, and another one leads.
+    /// The session's node is not responding, and another node is the leader.
     Overtaken,
 }
 
@@ -75,7 +75,7 @@ pub(super) async fn run(
     Task { client, stream, options, buffer, pipeline, trouble: None, moves: 0, leader: None }.run().await;
 }
 
-/// Returns when another node than `leader` leads the stream.
+/// Completes when a node other than `leader` leads the stream's shard.
 async fn overtaken(client: &Client, stream: &StreamName, leader: Option<usize>) {
     loop {
         tokio::time::sleep(SUSPICIOUS).await;
@@ -111,9 +111,9 @@ impl Task {
         }
     }
 
-    /// Opens a session and works it until it ends.
+    /// Opens a session and runs it until it ends.
     async fn session(&mut self) -> End {
-        // The channel holds all that may be in flight, so that sending never waits: flow control is the pipeline's.
+        // The channel can hold every batch in flight, so sending never waits. The pipeline does the flow control.
         let (requests, queued) = mpsc::channel(self.pipeline.max_in_flight() + 1);
         self.send(&requests);
         self.moves = self.client.moves();
@@ -137,7 +137,8 @@ impl Task {
         };
         let end = self.work(Session { requests, answers }).await;
         let (may_be_taken, reason) = match &end {
-            // A node that stops ends the session behind its last answer.
+            // A node that shuts down gracefully ends the session with `unavailable` after its last response. It has not processed the
+            // remaining batches.
             End::Broken(error) => {
                 (error.node().is_none() || error.code() != ErrorCode::Unavailable, error.reason())
             }
@@ -162,7 +163,7 @@ impl Task {
                     return End::Idle;
                 }
             }
-            // Before it goes to a new leader, all in flight has its answers: so the order is kept.
+            // To preserve the order, switch to a new leader only when no batch is in flight.
             if self.client.leader_of(&self.stream) == self.leader {
                 self.send(&session.requests);
             } else if !self.pipeline.is_in_flight() {
@@ -202,7 +203,7 @@ impl Task {
         }
     }
 
-    /// Sends what may be sent.
+    /// Sends every batch that the pipeline allows.
     fn send(&mut self, requests: &mpsc::Sender<v1::AppendSessionRequest>) {
         while let Some(next) = self.pipeline.send(self.client.clock().monotonic()) {
             let (number, batch) = match next {
@@ -222,7 +223,7 @@ impl Task {
                 producer: None,
                 seen: self.client.seen().as_micros(),
             };
-            // A closed channel is a session that broke, of which its answers will tell.
+            // A closed channel means that the session broke, which the response stream will report.
             let _ = requests.try_send(v1::AppendSessionRequest { request: number, append: Some(append) });
         }
     }
@@ -242,7 +243,7 @@ impl Task {
         }
         match &result {
             Ok(_) => self.buffer.set_trouble(None),
-            // That is what became of those behind the one in trouble.
+            // This is only a consequence of an earlier batch's failure, so keep reporting that batch's error.
             Err(error) if error.code() == ErrorCode::OutOfOrderSequence => {}
             Err(error) => {
                 // Once is enough: the batches in flight after this one get the same error.
@@ -284,7 +285,7 @@ impl Task {
         self.buffer.set_oldest_unanswered(self.pipeline.oldest());
     }
 
-    /// How much longer the oldest batch in flight may wait.
+    /// Returns the time that remains until the oldest batch in flight times out.
     fn deadline(&self) -> Option<Duration> {
         let waited = self.client.clock().monotonic().saturating_sub(self.pipeline.oldest_sent()?);
         Some(self.client.options().request_timeout.saturating_sub(waited))
@@ -313,7 +314,7 @@ impl Task {
         tokio::time::sleep(delay).await;
     }
 
-    /// Fails all that was given to the appender so far; what is given to it later is tried anew.
+    /// Fails every record that the appender has accepted so far. Later records get a fresh attempt, unless this halts the appender.
     fn give_up(&mut self, error: &Error) {
         self.trouble = None;
         for batch in self.buffer.take_all() {

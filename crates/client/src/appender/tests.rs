@@ -1,4 +1,4 @@
-//! The pipeline's rules against a stream that forgets answers, refuses, and appends copies late.
+//! Tests of the pipeline's rules against a stream that loses responses, rejects batches and appends delayed copies.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,25 +14,25 @@ use super::pipeline::{AfterFailure, Done, Pipeline};
 use crate::tests::fake::FakeLog;
 use crate::{Appended, Error, ErrorCode};
 
-/// What happens next on the wire.
+/// The next event on the simulated connection.
 #[derive(Debug, Clone, Copy)]
 enum Event {
     Answer,
-    /// Refused without effect, worth repeating.
+    /// A retryable rejection without effect.
     Busy,
-    /// Refused without effect, for good, because of this record of the batch.
+    /// A permanent rejection without effect, caused by this record of the batch.
     Refused {
         record: u32,
     },
-    /// A time-out: appended, or not, or later.
+    /// A timeout. The batch is appended immediately if `appended` is set, and otherwise later or never.
     TimedOut {
         appended: bool,
     },
-    /// The session breaks; this many of what was sent are appended at once, the rest later or never.
+    /// The session breaks. This many of the batches in flight are appended immediately, and the others later or never.
     Broken {
         appended: usize,
     },
-    /// The oldest copy that is still on its way arrives.
+    /// The oldest delayed copy arrives.
     Late,
 }
 
@@ -58,7 +58,7 @@ struct World {
 type Fate = oneshot::Receiver<Result<Appended, Error>>;
 
 impl World {
-    /// Batches of one record each, or of three where nothing may follow a failure.
+    /// Queues `count` records, in batches of one, or of three in halting mode.
     fn new(idempotent: bool, after: AfterFailure, max_in_flight: usize, count: u64) -> (Self, Vec<Fate>) {
         let patience = Duration::from_secs(3600);
         let mut pipeline = Pipeline::new(idempotent, Codec::None, max_in_flight, patience, after);
@@ -155,7 +155,7 @@ impl World {
     }
 }
 
-/// Runs the events, then lets everything succeed; gives what is in the log and what each batch was told.
+/// Runs the events and then lets every remaining batch succeed. Returns the values in the stream and each record's outcome.
 fn run(
     idempotent: bool,
     after: AfterFailure,

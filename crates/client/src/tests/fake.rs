@@ -1,4 +1,4 @@
-//! A node in memory, with one stream, that breaks connections and refuses appends on command.
+//! An in-memory fake node with one stream, which can break connections and reject appends on demand.
 
 #![expect(clippy::result_large_err, reason = "the error is the message that a node sends")]
 
@@ -18,24 +18,24 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Calls at once on one connection: the fewest that HTTP/2 recommends.
+/// The limit on concurrent calls per connection, which is the minimum that HTTP/2 recommends.
 const CALLS: u32 = 100;
 
-/// What happens to an append.
+/// A fault to inject into an append.
 #[derive(Debug, Clone, Copy)]
 pub enum Fault {
-    /// Refused, with this code's usual flags.
+    /// The append is rejected with this code and its default flags.
     Refuse(ErrorCode),
-    /// Appended, and the connection breaks before the answer.
+    /// The batch is appended, but the connection breaks before the response.
     ApplyThenBreak,
-    /// The connection breaks first.
+    /// The connection breaks before the batch is appended.
     Break,
 }
 
-/// Sequence, count and first offset of a batch.
+/// The sequence number, record count and first offset of a batch.
 type Remembered = (u32, u32, u64);
 
-/// The stream, as the state machine keeps it.
+/// A model of the state machine's stream, including producer deduplication.
 #[derive(Debug, Default)]
 pub struct FakeLog {
     pub batches: Vec<(u64, Batch)>,
@@ -44,7 +44,7 @@ pub struct FakeLog {
 }
 
 impl FakeLog {
-    /// Appends, or answers a repeated batch as before; the first offset, the next, and whether it was a repetition.
+    /// Appends the batch unless it is a duplicate. Returns its first offset, the offset after it, and whether it was a duplicate.
     pub fn append(&mut self, batch: Batch) -> Result<(u64, u64, bool), v1::Error> {
         let count = batch.count();
         if let Some(Producer { id, epoch, sequence }) = batch.producer() {
@@ -90,7 +90,7 @@ impl FakeLog {
     }
 }
 
-/// The number that the tests put into a record.
+/// Returns the number that the tests stored as the record's value.
 pub fn value(record: &Record) -> u64 {
     std::str::from_utf8(record.value.as_deref().unwrap()).unwrap().parse().unwrap()
 }
@@ -98,7 +98,7 @@ pub fn value(record: &Record) -> u64 {
 #[derive(Debug, Default)]
 struct State {
     log: FakeLog,
-    /// By how many appends are still to come before it.
+    /// The pending faults, keyed by the zero-based number of the append that they hit.
     faults: BTreeMap<u64, Fault>,
     appends: u64,
     producers: u64,
@@ -163,19 +163,19 @@ impl Node {
         format!("http://{}", self.address)
     }
 
-    /// Faults by the number of the append from now on.
+    /// Schedules faults. Each is keyed by the number of an upcoming append, where 0 is the next one.
     pub fn fail(&self, faults: &[(u64, Fault)]) {
         let mut state = self.shared.state.lock();
         let now = state.appends;
         state.faults = faults.iter().map(|(at, fault)| (now + at, *fault)).collect();
     }
 
-    /// Breaks the next reads after so many responses each.
+    /// Makes each of the next reads break after the given number of responses.
     pub fn break_reads(&self, after: &[usize]) {
         self.shared.state.lock().read_breaks = after.iter().copied().collect();
     }
 
-    /// Breaks the reads that are under way.
+    /// Breaks the reads that are in progress.
     pub fn cut_reads(&self) {
         self.shared.cut.send_modify(|cuts| *cuts += 1);
     }
@@ -213,7 +213,7 @@ impl Node {
     }
 }
 
-/// The answer to an append; `Err(None)` breaks the connection.
+/// The result of an append. `Err(None)` breaks the connection.
 type Outcome = Result<v1::AppendAck, Option<v1::Error>>;
 
 impl Shared {
@@ -291,7 +291,7 @@ struct Service(Arc<Shared>);
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// What no test asks for is unimplemented.
+/// The methods that no test uses are left unimplemented.
 #[tonic::async_trait]
 impl log_server::Log for Service {
     async fn append(&self, request: Request<v1::AppendRequest>) -> Result<Response<v1::AppendAck>, Status> {

@@ -1,4 +1,4 @@
-//! Single members of a JSON object, as they stand in its line.
+//! Access to individual members of a JSON object, preserving their original text.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,14 +8,14 @@ use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-/// The members of a JSON object of one line. Each stays the text that it is, so that no number loses a digit.
+/// The members of a one-line JSON object. Each value keeps its original text, so that numbers don't lose digits.
 #[derive(Debug)]
 pub struct Fields<'a>(Vec<(Name<'a>, &'a RawValue)>);
 
 #[derive(Debug, Deserialize)]
 struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// A text, or anything else as it stands.
+/// The value of a member: an unescaped string, or the original JSON text of any other value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Field<'a> {
     Text(Cow<'a, str>),
@@ -23,12 +23,12 @@ pub enum Field<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// Reads a line, with or without a byte order mark and its line end; the error says what is wrong with it.
+    /// Parses a line. A byte order mark and a line ending are optional. The error describes what is wrong with the line.
     pub fn parse(line: &'a [u8]) -> Result<Self, String> {
         super::read(line).map_err(|reason| format!("it is no JSON object: {reason}"))
     }
 
-    /// The member of this name; the last of several.
+    /// Returns the member with this name, or the last one if the name is repeated.
     pub fn get(&self, name: &str) -> Option<Field<'a>> {
         let (_, value) = self.0.iter().rev().find(|(known, _)| known.0 == name)?;
         let json = value.get();
@@ -38,7 +38,8 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// A record's key: a text without its quotes, anything else as it stands, null for none.
+    /// Converts the member `name` to a record key. A string is used without its quotes, `null` means no key, and any other value is used as
+    /// written.
     pub fn key(&self, name: &str) -> Result<Option<Bytes>, String> {
         match self.get(name) {
             None => Err(format!("it has no field {name:?} for the key")),

@@ -1,8 +1,8 @@
-//! Numbers that are times: seconds, milliseconds, microseconds or nanoseconds since 1970.
+//! The units of numeric timestamps: seconds, milliseconds, microseconds or nanoseconds since 1970.
 
 use std::fmt;
 
-/// What a time that is a number counts since 1970.
+/// The unit of a numeric timestamp, counted from 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
     Seconds,
@@ -23,7 +23,7 @@ impl fmt::Display for Unit {
 }
 
 impl Unit {
-    /// The unit in which a number would be a time between 1973 and 5138; none for smaller ones, which may be anything.
+    /// Guesses the unit in which the number is a time between 1973 and 5138. Returns `None` for smaller numbers, which are ambiguous.
     pub fn likely(number: &str) -> Option<Self> {
         match Self::Milliseconds.millis(number)?.unsigned_abs() {
             0..100_000_000 => None,
@@ -34,21 +34,23 @@ impl Unit {
         }
     }
 
-    /// Whether a number is rather a date, such as 20171101 or 20171101120000: nobody asks for records of 1970, or of 2609.
+    /// Whether the number looks like a date, such as 20171101 or 20171101120000. As milliseconds, these would be implausible times in 1970
+    /// and 2609.
     pub fn is_date(number: &str) -> bool {
         let is_long = matches!(number.len(), 8 | 14) && number.bytes().all(|byte| byte.is_ascii_digit());
         let date = |day| jiff::civil::Date::strptime("%Y%m%d", day).is_ok_and(|date| date.year() >= 1900);
         is_long && number.get(..8).is_some_and(date)
     }
 
-    /// Milliseconds since 1970 of a number without a part of one, however a program writes it: `1509575121000.0`.
+    /// Parses a whole number of milliseconds in any decimal notation, such as `1509575121000.0`. Returns `None` if it has a fractional
+    /// part.
     pub fn whole_millis(number: &str) -> Option<i64> {
         let is_whole = number.parse::<f64>().is_ok_and(|number| number.fract() == 0.0);
         Self::Milliseconds.millis(number).filter(|_| is_whole)
     }
 
-    /// Milliseconds since 1970 of a decimal number of this unit, such as `1509575121.648` or `-1.5e9`; smaller parts are cut off.
-    /// `None` for what is no number, or lies too far away.
+    /// Converts a decimal number in this unit, such as `1509575121.648` or `-1.5e9`, to milliseconds since 1970, rounding down. Returns
+    /// `None` if the text is not a number or is out of range.
     pub fn millis(self, number: &str) -> Option<i64> {
         let (digits, exponent) = match number.split_once(['e', 'E']) {
             Some((digits, exponent)) => (digits, exponent.parse::<i32>().ok()?),
