@@ -11,25 +11,25 @@ pub use self::audit::{AuditArgs, audit};
 pub use self::limits::{LimitArgs, limit};
 pub use self::tokens::{TokenCommand, token};
 use crate::cluster::{items, text};
-use crate::failure::Failure;
+use crate::error::CommandError;
 use crate::output;
 
-/// Fails with an unknown outcome and the message `doubt` if a revocation or a limit might not take effect on some node.
-fn check_spread(answer: &Value, doubt: &str) -> Result<(), Failure> {
+/// Fails with an unknown outcome and the message `message` if a revocation or a limit might not take effect on some node.
+fn check_propagation(response: &Value, message: &str) -> Result<(), CommandError> {
     let could_miss = |node: &Value| {
-        node["state"] == "first_token" || (node["state"] == "unreachable" && answer["committed"] == false)
+        node["state"] == "first_token" || (node["state"] == "unreachable" && response["committed"] == false)
     };
-    if !items(&answer["nodes"]).any(could_miss) {
+    if !items(&response["nodes"]).any(could_miss) {
         return Ok(());
     }
     let (retryable, may_have_had_effect) = (true, true);
-    let failure = Failure::failed("admin", doubt, "see to the nodes that are listed");
-    Err(failure.of_node(ErrorCode::UnknownOutcome, retryable, may_have_had_effect))
+    let failure = CommandError::failed("admin", message, "see to the nodes that are listed");
+    Err(failure.with_node_error(ErrorCode::UnknownOutcome, retryable, may_have_had_effect))
 }
 
 /// Prints, for each node, whether a revocation or a limit is in force.
-fn show_spread(answer: &Value) -> Result<(), Failure> {
-    for node in items(&answer["nodes"]) {
+fn show_propagation(response: &Value) -> Result<(), CommandError> {
+    for node in items(&response["nodes"]) {
         let state = match text(&node["state"]).as_str() {
             "saved" => "in force",
             "in_memory" => "in force, but not on its disk yet: repeat this if it restarts",
@@ -40,8 +40,8 @@ fn show_spread(answer: &Value) -> Result<(), Failure> {
         };
         output::line(&format!("node {}: {state}", node["node"]))?;
     }
-    if answer["committed"] == false || answer["archived"] == false {
-        let place = if answer["committed"] == false { "log" } else { "archive" };
+    if response["committed"] == false || response["archived"] == false {
+        let place = if response["committed"] == false { "log" } else { "archive" };
         output::line(&format!(
             "not in the {place} yet; the nodes keep trying. If you restore before that, repeat this afterwards"
         ))?;

@@ -8,41 +8,41 @@ use tokio::time::Instant;
 
 use crate::cli::ArchiveCommand;
 use crate::connection::Connection;
-use crate::failure::{FAILED, Failure, USAGE, about_tls};
+use crate::error::{CommandError, FAILED, USAGE, tls_advice};
 use crate::output;
-use crate::wait::Awaited;
+use crate::wait::AwaitedResponse;
 
 /// The default timeout of admin requests.
-pub const TIMEOUT: Duration = Duration::from_secs(10);
+pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default timeout of slow actions. Archiving, checking a store and writing a snapshot all wait for the object store.
-pub const LONG_TIMEOUT: Duration = Duration::from_secs(300);
+pub const ADMIN_ACTION_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How often `health --wait` polls the node.
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The minimum timeout of one request of `health --wait`, however little of the wait remains.
-const SHORTEST: Duration = Duration::from_secs(1);
+const MIN_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
-const CHECK: &str = "/admin/archive/check";
+const ARCHIVE_CHECK_PATH: &str = "/admin/archive/check";
 
-pub struct Answer {
+pub struct AdminResponse {
     status: StatusCode,
     pub body: String,
 }
 
 /// Fetches the JSON document at `path` and prints it.
-pub async fn show(to: &Connection, path: &str, as_json: bool) -> Result<(), Failure> {
-    print(&call(to, Method::GET, path, TIMEOUT).await?.document(path)?, as_json)
+pub async fn show(to: &Connection, path: &str, as_json: bool) -> Result<(), CommandError> {
+    print(&call(to, Method::GET, path, ADMIN_TIMEOUT).await?.document(path)?, as_json)
 }
 
 /// Sends a POST request to `path` and prints the response.
-pub async fn act(to: &Connection, path: &str, as_json: bool) -> Result<(), Failure> {
-    print(&call(to, Method::POST, path, LONG_TIMEOUT).await?.document(path)?, as_json)
+pub async fn run_action(to: &Connection, path: &str, as_json: bool) -> Result<(), CommandError> {
+    print(&call(to, Method::POST, path, ADMIN_ACTION_TIMEOUT).await?.document(path)?, as_json)
 }
 
 /// Asks the node to write snapshots and prints them, or a notice if there was nothing new to write.
-pub async fn snapshot(to: &Connection, as_json: bool) -> Result<(), Failure> {
+pub async fn snapshot(to: &Connection, as_json: bool) -> Result<(), CommandError> {
     const PATH: &str = "/admin/snapshot";
-    let written = call(to, Method::POST, PATH, LONG_TIMEOUT).await?.document(PATH)?;
+    let written = call(to, Method::POST, PATH, ADMIN_ACTION_TIMEOUT).await?.document(PATH)?;
     match written["snapshots"].as_array() {
         Some(none) if none.is_empty() && !as_json => {
             output::line("nothing to do: nothing was archived since each shard's newest snapshot")
@@ -51,17 +51,19 @@ pub async fn snapshot(to: &Connection, as_json: bool) -> Result<(), Failure> {
     }
 }
 
-pub async fn archive(to: &Connection, command: ArchiveCommand, as_json: bool) -> Result<(), Failure> {
+pub async fn archive(to: &Connection, command: ArchiveCommand, as_json: bool) -> Result<(), CommandError> {
     match command {
         ArchiveCommand::Status => show(to, "/admin/archive/status", as_json).await,
-        ArchiveCommand::Flush => act(to, "/admin/archive/flush", as_json).await,
+        ArchiveCommand::Flush => run_action(to, "/admin/archive/flush", as_json).await,
         ArchiveCommand::Check => check(to, as_json).await,
     }
 }
 
 /// Probes the archive's object store and prints the results. Fails if a probe failed or was skipped.
-async fn check(to: &Connection, as_json: bool) -> Result<(), Failure> {
-    let report = call(to, Method::POST, CHECK, LONG_TIMEOUT).await?.document(CHECK)?;
+async fn check(to: &Connection, as_json: bool) -> Result<(), CommandError> {
+    let report = call(to, Method::POST, ARCHIVE_CHECK_PATH, ADMIN_ACTION_TIMEOUT)
+        .await?
+        .document(ARCHIVE_CHECK_PATH)?;
     let probes = report.get("probes").and_then(Value::as_array).cloned().unwrap_or_default();
     let outcomes: Vec<(String, String)> = probes.iter().map(|probe| outcome(&probe["outcome"])).collect();
     if as_json {
@@ -77,7 +79,11 @@ async fn check(to: &Connection, as_json: bool) -> Result<(), Failure> {
     }
     if outcomes.iter().any(|(outcome, _)| outcome == "failed" || outcome == "skipped") {
         let what = format!("the store at {} did not pass", report["url"].as_str().unwrap_or_default());
-        return Err(Failure::failed("archive", what, "mend what failed above; archiving needs all of it"));
+        return Err(CommandError::failed(
+            "archive",
+            what,
+            "mend what failed above; archiving needs all of it",
+        ));
     }
     Ok(())
 }
@@ -95,8 +101,8 @@ fn outcome(outcome: &Value) -> (String, String) {
 }
 
 /// Prints the metrics unchanged or, with `as_json`, as one JSON line per sample.
-pub async fn metrics(to: &Connection, as_json: bool) -> Result<(), Failure> {
-    let text = call(to, Method::GET, "/metrics", TIMEOUT).await?.text("/metrics")?;
+pub async fn metrics(to: &Connection, as_json: bool) -> Result<(), CommandError> {
+    let text = call(to, Method::GET, "/metrics", ADMIN_TIMEOUT).await?.text("/metrics")?;
     if !as_json {
         return output::line(text.trim_end());
     }
@@ -110,8 +116,8 @@ pub async fn metrics(to: &Connection, as_json: bool) -> Result<(), Failure> {
 }
 
 /// Prints the node's health and reports it in the exit code.
-pub async fn health(to: &Connection, degraded_ok: bool, as_json: bool) -> Result<(), Failure> {
-    ask_health(to, degraded_ok).await.and_then(|health| health.show(as_json))
+pub async fn health(to: &Connection, degraded_ok: bool, as_json: bool) -> Result<(), CommandError> {
+    fetch_health(to, degraded_ok).await.and_then(|health| health.show(as_json))
 }
 
 /// Polls the node's health until the exit code would be 0 or `longest` has passed, then prints the last result.
@@ -120,18 +126,18 @@ pub async fn wait_for_health(
     degraded_ok: bool,
     longest: Duration,
     as_json: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let until = Instant::now() + longest;
     loop {
         // Cap the timeout at the remaining time, so that a hanging request doesn't outlast the wait.
-        let left = until.saturating_duration_since(Instant::now()).max(SHORTEST);
-        let timeout = to.timeout.unwrap_or(TIMEOUT).min(left);
+        let left = until.saturating_duration_since(Instant::now()).max(MIN_POLL_TIMEOUT);
+        let timeout = to.timeout.unwrap_or(ADMIN_TIMEOUT).min(left);
         let to = Connection { timeout: Some(timeout), as_json: true, ..to.clone() };
-        let health = ask_health(&to, degraded_ok).await;
-        if matches!(health, Ok(Health { exit: 0, .. })) || Instant::now() + ASK_EVERY >= until {
+        let health = fetch_health(&to, degraded_ok).await;
+        if matches!(health, Ok(Health { exit: 0, .. })) || Instant::now() + POLL_INTERVAL >= until {
             return health.and_then(|health| health.show(as_json));
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -141,32 +147,32 @@ struct Health {
     exit: u8,
 }
 
-async fn ask_health(to: &Connection, degraded_ok: bool) -> Result<Health, Failure> {
-    let unhealthy = |failure: Failure| failure.with_exit(USAGE);
-    let mut answer = call(to, Method::GET, "/health", TIMEOUT).await;
+async fn fetch_health(to: &Connection, degraded_ok: bool) -> Result<Health, CommandError> {
+    let unhealthy = |failure: CommandError| failure.with_exit(USAGE);
+    let mut response = call(to, Method::GET, "/health", ADMIN_TIMEOUT).await;
     // Fall back to plain HTTP if TLS was only auto-detected: a health probe must not fail while the certificate file is being replaced.
-    if answer.is_err() && to.has_found_tls {
+    if response.is_err() && to.is_tls_detected {
         let plain = Connection { admin: to.admin.replacen("https", "http", 1), ..to.clone() };
-        answer = call(&plain, Method::GET, "/health", TIMEOUT).await;
+        response = call(&plain, Method::GET, "/health", ADMIN_TIMEOUT).await;
     }
-    let answer = answer.map_err(unhealthy)?;
+    let response = response.map_err(unhealthy)?;
     // An unhealthy node may respond with an error status, but the body still gives the reason.
-    let Ok(document) = serde_json::from_str::<Value>(&answer.body) else {
-        return Err(unhealthy(answer.refused("/health")));
+    let Ok(document) = serde_json::from_str::<Value>(&response.body) else {
+        return Err(unhealthy(response.to_error("/health")));
     };
-    let exit = verdict(answer.status, &document, degraded_ok);
+    let exit = health_exit_code(response.status, &document, degraded_ok);
     Ok(Health { document, exit })
 }
 
 impl Health {
-    fn show(&self, as_json: bool) -> Result<(), Failure> {
+    fn show(&self, as_json: bool) -> Result<(), CommandError> {
         print(&self.document, as_json)?;
-        if self.exit == 0 { Ok(()) } else { Err(Failure::verdict(self.exit)) }
+        if self.exit == 0 { Ok(()) } else { Err(CommandError::exit_only(self.exit)) }
     }
 }
 
 /// Returns 0 for ok, 1 for degraded (0 with `degraded_ok`) and 2 for anything else.
-fn verdict(status: StatusCode, document: &Value, degraded_ok: bool) -> u8 {
+fn health_exit_code(status: StatusCode, document: &Value, degraded_ok: bool) -> u8 {
     match document.get("condition").and_then(Value::as_str) {
         Some("ok") if status.is_success() => 0,
         Some("degraded") if degraded_ok => 0,
@@ -175,17 +181,22 @@ fn verdict(status: StatusCode, document: &Value, degraded_ok: bool) -> u8 {
     }
 }
 
-fn print(document: &Value, as_json: bool) -> Result<(), Failure> {
+fn print(document: &Value, as_json: bool) -> Result<(), CommandError> {
     if as_json { output::json(document) } else { output::document(document) }
 }
 
-pub async fn call(to: &Connection, method: Method, path: &str, usual: Duration) -> Result<Answer, Failure> {
-    send(to, method, path, None, usual).await
+pub async fn call(
+    to: &Connection,
+    method: Method,
+    path: &str,
+    default: Duration,
+) -> Result<AdminResponse, CommandError> {
+    send(to, method, path, None, default).await
 }
 
 /// Sends a POST request with a JSON body and returns the JSON response.
-pub async fn post(to: &Connection, path: &str, body: &Value) -> Result<Value, Failure> {
-    send(to, Method::POST, path, Some(body), LONG_TIMEOUT).await?.document(path)
+pub async fn post(to: &Connection, path: &str, body: &Value) -> Result<Value, CommandError> {
+    send(to, Method::POST, path, Some(body), ADMIN_ACTION_TIMEOUT).await?.document(path)
 }
 
 async fn send(
@@ -193,8 +204,8 @@ async fn send(
     method: Method,
     path: &str,
     body: Option<&Value>,
-    usual: Duration,
-) -> Result<Answer, Failure> {
+    default: Duration,
+) -> Result<AdminResponse, CommandError> {
     let admin = &to.admin;
     let url = format!("{}{path}", admin.trim_end_matches('/'));
     let failed = |error: reqwest::Error| {
@@ -205,17 +216,17 @@ async fn send(
             source = cause.source();
         }
         let what = format!("the node's admin interface at {admin} cannot be asked for {path}: {reason}");
-        Failure::failed(
+        CommandError::failed(
             "unreachable",
             what,
-            about_tls(&reason)
+            tls_advice(&reason)
                 .unwrap_or("start the node, or name its admin address with --admin or DURAMEN_ADMIN"),
         )
     };
     // An archive check is a POST, but it changes nothing that the user relies on, so its outcome is never reported as unknown.
     let is_action = method == Method::POST;
-    let is_change = is_action && path != CHECK;
-    let answer = async {
+    let is_change = is_action && path != ARCHIVE_CHECK_PATH;
+    let response = async {
         // reqwest needs a default crypto provider. An error only means that one is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = reqwest::Client::builder().no_proxy();
@@ -239,7 +250,7 @@ async fn send(
         let response = request.send().await.map_err(interrupted)?;
         let status = response.status();
         let body = response.text().await.map_err(interrupted)?;
-        Ok(Answer { status, body })
+        Ok(AdminResponse { status, body })
     };
     let why = match path.split('/').nth(2) {
         _ if !is_action => "the node is busy, or can't be reached",
@@ -249,23 +260,23 @@ async fn send(
         _ => "it waits for the archive",
     };
     let what = || format!("the answer to {path} of the admin interface at {admin}");
-    let awaited = Awaited { what: &what, why: &|| why.to_owned(), is_change };
-    to.patience(usual).wait(awaited, answer).await?
+    let awaited = AwaitedResponse { what: &what, why: &|| why.to_owned(), is_change };
+    to.waiter(default).wait(awaited, response).await?
 }
 
-impl Answer {
-    pub fn text(self, path: &str) -> Result<String, Failure> {
-        if self.status.is_success() { Ok(self.body) } else { Err(self.refused(path)) }
+impl AdminResponse {
+    pub fn text(self, path: &str) -> Result<String, CommandError> {
+        if self.status.is_success() { Ok(self.body) } else { Err(self.to_error(path)) }
     }
 
-    pub fn document(&self, path: &str) -> Result<Value, Failure> {
+    pub fn document(&self, path: &str) -> Result<Value, CommandError> {
         match serde_json::from_str(&self.body) {
             Ok(document) if self.status.is_success() => Ok(document),
-            _ => Err(self.refused(path)),
+            _ => Err(self.to_error(path)),
         }
     }
 
-    fn refused(&self, path: &str) -> Failure {
+    fn to_error(&self, path: &str) -> CommandError {
         let document: Value = serde_json::from_str(&self.body).unwrap_or_default();
         let message = ["/message", "/error/message", "/error"]
             .into_iter()
@@ -273,12 +284,12 @@ impl Answer {
             .map_or_else(|| self.body.chars().take(200).collect(), str::to_owned);
         let what =
             format!("the node answers {path} with {}: {}", self.status, output::visible(message.trim()));
-        let failure = Failure::failed("admin", what, "see the message, and the node's log");
+        let failure = CommandError::failed("admin", what, "see the message, and the node's log");
         let code = document.pointer("/error/code").and_then(Value::as_str).and_then(|code| code.parse().ok());
         match code {
             Some(code) => {
                 let flag = |name: &str| document.pointer(name).and_then(Value::as_bool).unwrap_or_default();
-                failure.of_node(code, flag("/error/retryable"), flag("/error/may_have_had_effect"))
+                failure.with_node_error(code, flag("/error/retryable"), flag("/error/may_have_had_effect"))
             }
             None => failure,
         }
@@ -291,7 +302,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_verdict_on_health_is_the_exit_code() {
+    fn health_condition_maps_to_exit_code() {
         let cases = [
             (200, json!({ "condition": "ok" }), 0),
             (200, json!({ "condition": "degraded" }), 1),
@@ -303,21 +314,21 @@ mod tests {
         ];
         for (status, document, expected) in cases {
             let status = StatusCode::from_u16(status).unwrap();
-            assert_eq!(verdict(status, &document, false), expected, "{status} {document}");
+            assert_eq!(health_exit_code(status, &document, false), expected, "{status} {document}");
             let degraded_is_ok = if expected == FAILED { 0 } else { expected };
-            assert_eq!(verdict(status, &document, true), degraded_is_ok, "{status} {document}");
+            assert_eq!(health_exit_code(status, &document, true), degraded_is_ok, "{status} {document}");
         }
     }
 
     #[test]
-    fn the_outcome_of_a_probe_is_a_word_and_a_detail() {
+    fn probe_outcome_splits_into_status_and_detail() {
         assert_eq!(outcome(&json!("passed")), ("passed".to_owned(), String::new()));
         assert_eq!(outcome(&json!({ "failed": "denied" })), ("failed".to_owned(), "denied".to_owned()));
     }
 
     #[test]
-    fn a_refusal_shows_the_nodes_own_words() {
-        let answer = Answer {
+    fn error_response_keeps_node_code_and_message() {
+        let response = AdminResponse {
             status: StatusCode::CONFLICT,
             body: json!({ "error": {
                 "code": "unavailable", "message": "no archive is configured",
@@ -325,7 +336,7 @@ mod tests {
             } })
             .to_string(),
         };
-        let failure = answer.document("/admin/archive/status").unwrap_err();
+        let failure = response.document("/admin/archive/status").unwrap_err();
         assert_eq!(failure.exit, FAILED);
         let shown = format!("{failure:?}");
         assert!(shown.contains("no archive is configured") && shown.contains("\"unavailable\""), "{shown}");

@@ -1,6 +1,6 @@
 //! The `append` command, which appends each input line as a record and reports progress.
 
-mod fates;
+mod outcomes;
 mod plan;
 mod progress;
 mod targets;
@@ -16,29 +16,29 @@ use futures::{FutureExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
-use self::fates::{Fate, Fates};
+use self::outcomes::{LineOutcome, LineOutcomes};
 pub use self::plan::Plan;
 use self::progress::Progress;
-use self::targets::{Place, Targets};
+use self::targets::{QualifiedStream, Targets};
 use crate::catalogue::{ensure_stream, ensure_tenant};
-use crate::failure::Failure;
-use crate::input::{Chunk, Input, Lines};
+use crate::error::CommandError;
+use crate::input::{Chunk, Input, LineMode};
 use crate::output;
-use crate::wait::{Awaited, Patience, Silence};
+use crate::wait::{AwaitedResponse, ResponseWaiter, SilenceTimer};
 
 /// The limit on the total input size of unacknowledged records, in bytes.
-const HELD: u64 = 64 << 20;
+const MAX_IN_FLIGHT_BYTES: u64 = 64 << 20;
 
 /// The maximum number of streams that are created concurrently.
-const CREATED_AT_ONCE: usize = 64;
+const MAX_CONCURRENT_CREATES: usize = 64;
 
 /// The possible reasons for a late response, as shown to the user.
-const BUSY: &str = "the node is busy, holds the tenant to a limit, waits for its disk, for other nodes or for `token \
+const SLOW_RESPONSE_REASONS: &str = "the node is busy, holds the tenant to a limit, waits for its disk, for other nodes or for `token \
                     accept-restored`, or can't be reached";
 
 /// A record that was handed to an appender and is not acknowledged yet.
 #[derive(Debug)]
-struct Waiting {
+struct InFlightRecord {
     line: u64,
     bytes: u64,
     /// The index of the record's stream in [`Targets`].
@@ -47,30 +47,30 @@ struct Waiting {
 }
 
 /// A record that was parsed from a line, and its destination.
-struct Next {
+struct ParsedRecord {
     bytes: u64,
     /// `None` means the stream that was named on the command line.
-    to: Option<Place>,
+    to: Option<QualifiedStream>,
     record: Record,
 }
 
 /// The run stopped after a failure. No more input is read, and the outcome of every in-flight record has been recorded.
 struct Stopped;
 
-struct Run<'a> {
+struct AppendRun<'a> {
     client: &'a Client,
     plan: &'a Plan,
     input: String,
     clock: SystemClock,
     targets: Targets,
-    waiting: VecDeque<Waiting>,
-    /// The total input size of the records in `waiting`, in bytes.
-    held: u64,
-    patience: Patience,
+    in_flight: VecDeque<InFlightRecord>,
+    /// The total input size of the records in `in_flight`, in bytes.
+    in_flight_bytes: u64,
+    waiter: ResponseWaiter,
     /// The time since the last response, or since a response became due.
-    silence: Silence,
+    silence: SilenceTimer,
     progress: Progress,
-    fates: Fates,
+    outcomes: LineOutcomes,
     /// The number of the last line that was processed: appended, in flight, skipped or failed.
     line: u64,
     /// The number of the last line that was read.
@@ -86,20 +86,25 @@ struct Run<'a> {
 }
 
 /// Appends every input line and prints a summary.
-pub async fn run(client: &Client, plan: Plan, patience: Patience, as_json: bool) -> Result<(), Failure> {
-    let input = Input::open(plan.file.as_deref(), plan.shape.lines())?;
-    let mut run = Run {
+pub async fn run(
+    client: &Client,
+    plan: Plan,
+    waiter: ResponseWaiter,
+    as_json: bool,
+) -> Result<(), CommandError> {
+    let input = Input::open(plan.file.as_deref(), plan.line_format.lines())?;
+    let mut run = AppendRun {
         client,
         plan: &plan,
         input: input.name,
         clock: SystemClock::new(),
         targets: Targets::default(),
-        waiting: VecDeque::new(),
-        held: 0,
-        patience,
-        silence: Silence::begin(),
+        in_flight: VecDeque::new(),
+        in_flight_bytes: 0,
+        waiter,
+        silence: SilenceTimer::start(),
         progress: Progress::new(input.size, as_json),
-        fates: Fates::default(),
+        outcomes: LineOutcomes::default(),
         line: 0,
         read: 0,
         has_inner_cr: false,
@@ -108,7 +113,7 @@ pub async fn run(client: &Client, plan: Plan, patience: Patience, as_json: bool)
         records: 0,
         bytes: 0,
     };
-    // The result of `work` can be ignored, because the cause of a stop is recorded in `fates`.
+    // The result of `work` can be ignored, because the cause of a stop is recorded in `outcomes`.
     let mut chunks = input.chunks;
     let _ = run.work(&mut chunks).await;
     let is_end = run.line == run.read && matches!(chunks.try_recv(), Err(TryRecvError::Disconnected));
@@ -128,10 +133,10 @@ pub async fn run(client: &Client, plan: Plan, patience: Patience, as_json: bool)
         eprintln!("note: tokens and the audit trail are not imported ({} of the lines)", run.reserved);
     }
     run.summarise(as_json)?;
-    run.fates.verdict((!is_end).then_some(run.line + 1))
+    run.outcomes.into_result((!is_end).then_some(run.line + 1))
 }
 
-impl Run<'_> {
+impl AppendRun<'_> {
     async fn work(&mut self, chunks: &mut mpsc::Receiver<Chunk>) -> Result<(), Stopped> {
         if let Some(stream) = &self.plan.stream {
             self.targets.add((self.client.tenant().clone(), stream.clone()));
@@ -142,30 +147,30 @@ impl Run<'_> {
                 biased;
                 chunk = chunks.recv() => chunk,
                 ack = self.next_ack() => {
-                    self.settle(ack).await?;
+                    self.complete_oldest(ack).await?;
                     continue;
                 }
             };
             match chunk {
                 Some(Ok(lines)) => self.append_all(lines).await?,
                 Some(Err(error)) => {
-                    let failure = Failure::failed("input", error.to_string(), "correct the input");
+                    let failure = CommandError::failed("input", error.to_string(), "correct the input");
                     let line = self.line + 1;
-                    return self.stop(line, failure.at(&self.place(line))).await;
+                    return self.stop(line, failure.at(&self.location(line))).await;
                 }
                 None => break,
             }
         }
-        while !self.waiting.is_empty() {
+        while !self.in_flight.is_empty() {
             let ack = self.next_ack().await;
-            self.settle(ack).await?;
+            self.complete_oldest(ack).await?;
         }
         Ok(())
     }
 
     /// Appends the lines in order, after concurrently creating the streams that they name.
     async fn append_all(&mut self, lines: Vec<Vec<u8>>) -> Result<(), Stopped> {
-        if self.plan.shape.lines() == Lines::Plain {
+        if self.plan.line_format.lines() == LineMode::Plain {
             self.has_inner_cr |= self.line == 0 && lines.first().is_some_and(|line| line.contains(&b'\r'));
             self.ends_in_cr += lines.iter().filter(|line| line.last() == Some(&b'\r')).count();
         }
@@ -190,41 +195,42 @@ impl Run<'_> {
                 self.append(line, next).await?;
             }
             self.line = line;
-            while let Some(Some(ack)) = self.waiting.front_mut().map(|front| (&mut front.ack).now_or_never())
+            while let Some(Some(ack)) =
+                self.in_flight.front_mut().map(|front| (&mut front.ack).now_or_never())
             {
-                self.settle(Ok(ack)).await?;
+                self.complete_oldest(Ok(ack)).await?;
             }
         }
         match stopped {
-            Some((line, failure)) => self.stop(line, failure.at(&self.place(line))).await,
+            Some((line, failure)) => self.stop(line, failure.at(&self.location(line))).await,
             None => Ok(()),
         }
     }
 
     /// Parses a line into a record and its destination. Returns `None` for a blank JSON line and for a line of a reserved stream.
-    fn record(&mut self, text: Vec<u8>) -> Result<Option<Next>, Failure> {
+    fn record(&mut self, text: Vec<u8>) -> Result<Option<ParsedRecord>, CommandError> {
         let bytes = text.len() as u64 + 1;
         let now = i64::try_from(self.clock.now().as_micros() / 1000).unwrap_or(i64::MAX);
-        let record = self.plan.shape.record(text, now);
-        let record = record.map_err(|reason| Failure::failed("input", reason, "correct the line"))?;
+        let record = self.plan.line_format.record(text, now);
+        let record = record.map_err(|reason| CommandError::failed("input", reason, "correct the line"))?;
         let Some((named, record)) = record else { return Ok(None) };
         let to = self.plan.destination(named, self.client.tenant())?;
         let is_skipped = to.as_ref().is_some_and(|(tenant, stream)| is_reserved(tenant, stream));
         self.reserved += u64::from(is_skipped);
-        Ok((!is_skipped).then_some(Next { bytes, to, record }))
+        Ok((!is_skipped).then_some(ParsedRecord { bytes, to, record }))
     }
 
     /// Creates the streams that lines name for the first time, and their tenants. On failure, returns the first line whose stream could not
     /// be created.
-    async fn create(&mut self, new: Vec<(u64, Place)>) -> Option<(u64, Failure)> {
+    async fn create(&mut self, new: Vec<(u64, QualifiedStream)>) -> Option<(u64, CommandError)> {
         let client = self.client;
         let (mut streams, mut failed) = (Vec::new(), None);
         let mut tenants = vec![client.tenant().clone()];
-        if self.waiting.is_empty() {
-            self.silence.broken();
+        if self.in_flight.is_empty() {
+            self.silence.restart();
         }
-        for (line, place) in new {
-            let tenant = &place.0;
+        for (line, destination) in new {
+            let tenant = &destination.0;
             if !tenants.contains(tenant) && !self.targets.has_tenant(tenant) {
                 if let Err(failure) =
                     self.created(&format!("tenant {tenant}"), ensure_tenant(client, tenant)).await
@@ -234,20 +240,20 @@ impl Run<'_> {
                 }
                 tenants.push(tenant.clone());
             }
-            streams.push((line, place));
+            streams.push((line, destination));
         }
         let lines: Vec<(u64, String)> =
             streams.iter().map(|(line, (_, name))| (*line, format!("stream {name}"))).collect();
         let mut created = futures::stream::iter(streams)
-            .map(|(_, place)| async move {
-                let created = ensure_stream(&client.with_tenant(place.0.clone()), &place.1).await;
-                created.map(|()| place)
+            .map(|(_, destination)| async move {
+                let created = ensure_stream(&client.with_tenant(destination.0.clone()), &destination.1).await;
+                created.map(|()| destination)
             })
-            .buffered(CREATED_AT_ONCE);
+            .buffered(MAX_CONCURRENT_CREATES);
         for (line, what) in lines {
             let next = async { created.next().await.expect("there is an answer for each") };
             match self.created(&what, next).await {
-                Ok(place) => self.targets.add(place),
+                Ok(destination) => self.targets.add(destination),
                 Err(failure) => return Some((line, failure)),
             }
         }
@@ -259,25 +265,30 @@ impl Run<'_> {
         &mut self,
         what: &str,
         created: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, CommandError> {
         let what = || format!("the creation of {what}");
-        let awaited = Awaited { what: &what, why: &|| BUSY.to_owned(), is_change: true };
-        let created = self.patience.wait_on(&mut self.silence, awaited, created).await?;
-        self.silence.broken();
+        let awaited =
+            AwaitedResponse { what: &what, why: &|| SLOW_RESPONSE_REASONS.to_owned(), is_change: true };
+        let created = self.waiter.wait_since(&mut self.silence, awaited, created).await?;
+        self.silence.restart();
         Ok(created?)
     }
 
-    async fn append(&mut self, line: u64, next: Next) -> Result<(), Stopped> {
+    async fn append(&mut self, line: u64, next: ParsedRecord) -> Result<(), Stopped> {
         let target = match &next.to {
             None => 0,
-            Some(place) => self.targets.number(place).expect("a stream that a line names was created before"),
+            Some(destination) => {
+                self.targets.number(destination).expect("a stream that a line names was created before")
+            }
         };
-        while !self.waiting.is_empty() && (self.held > HELD || !self.targets.make_room(target)) {
+        while !self.in_flight.is_empty()
+            && (self.in_flight_bytes > MAX_IN_FLIGHT_BYTES || !self.targets.reserve_appender(target))
+        {
             let ack = self.next_ack().await;
-            self.settle(ack).await?;
+            self.complete_oldest(ack).await?;
         }
-        if self.waiting.is_empty() {
-            self.silence.broken();
+        if self.in_flight.is_empty() {
+            self.silence.restart();
         }
         let (client, options) = (self.client, &self.plan.options);
         let appender = self.targets.appender(target, line, |(tenant, stream)| {
@@ -289,110 +300,115 @@ impl Run<'_> {
             Some(error) => error.to_string(),
             None => "the node is slow, waits for the archive, or can't be reached".to_owned(),
         };
-        let awaited = Awaited { what: &what, why: &why, is_change: true };
-        let taken = self.patience.wait_on(&mut self.silence, awaited, appender.append(&next.record)).await;
+        let awaited = AwaitedResponse { what: &what, why: &why, is_change: true };
+        let taken = self.waiter.wait_since(&mut self.silence, awaited, appender.append(&next.record)).await;
         let failure = match taken {
             Ok(Ok(ack)) => {
-                if self.waiting.is_empty() {
-                    self.silence.broken();
+                if self.in_flight.is_empty() {
+                    self.silence.restart();
                 }
                 self.targets.sent(target);
-                self.held += next.bytes;
-                self.waiting.push_back(Waiting { line, bytes: next.bytes, target, ack });
+                self.in_flight_bytes += next.bytes;
+                self.in_flight.push_back(InFlightRecord { line, bytes: next.bytes, target, ack });
                 return Ok(());
             }
-            Ok(Err(error)) => Failure::from(error).of_one_record().at(&self.place(line)),
+            Ok(Err(error)) => CommandError::from(error).without_batch_position().at(&self.location(line)),
             Err(failure) => failure,
         };
         self.stop(line, failure).await
     }
 
     /// Waits for the acknowledgement of the oldest in-flight record. Never completes if no record is in flight.
-    async fn next_ack(&mut self) -> Result<Result<Appended, Error>, Failure> {
-        let count = self.waiting.len();
-        let Some(front) = self.waiting.front_mut() else { return std::future::pending().await };
+    async fn next_ack(&mut self) -> Result<Result<Appended, Error>, CommandError> {
+        let count = self.in_flight.len();
+        let Some(front) = self.in_flight.front_mut() else { return std::future::pending().await };
         let (input, line, target) = (&self.input, front.line, front.target);
         let what = || match count {
             1 => format!("the answer to line {line} of {input}"),
             _ => format!("the answer to {count} records, from line {line} of {input} on"),
         };
-        let why = || match (self.targets.trouble(target), self.plan.options.acknowledgement) {
+        let why = || match (self.targets.last_error(target), self.plan.options.acknowledgement) {
             (Some(error), _) => error.to_string(),
             (None, Some(Acknowledgement::Archived)) => {
                 "an append is acknowledged once the archive has it, which is not so yet".to_owned()
             }
-            _ => BUSY.to_owned(),
+            _ => SLOW_RESPONSE_REASONS.to_owned(),
         };
-        let awaited = Awaited { what: &what, why: &why, is_change: true };
-        self.patience.wait_on(&mut self.silence, awaited, &mut front.ack).await
+        let awaited = AwaitedResponse { what: &what, why: &why, is_change: true };
+        self.waiter.wait_since(&mut self.silence, awaited, &mut front.ack).await
     }
 
     /// Records the outcome of the oldest in-flight record. After a failure, also waits for all other in-flight records and stops the run.
-    async fn settle(&mut self, ack: Result<Result<Appended, Error>, Failure>) -> Result<(), Stopped> {
-        self.book(ack);
-        if !self.fates.has_failed() {
+    async fn complete_oldest(
+        &mut self,
+        ack: Result<Result<Appended, Error>, CommandError>,
+    ) -> Result<(), Stopped> {
+        self.record_outcome(ack);
+        if !self.outcomes.has_failed() {
             return Ok(());
         }
-        self.settle_all().await;
+        self.complete_all().await;
         Err(Stopped)
     }
 
-    async fn settle_all(&mut self) {
-        while !self.waiting.is_empty() {
+    async fn complete_all(&mut self) {
+        while !self.in_flight.is_empty() {
             let ack = self.next_ack().await;
-            self.book(ack);
+            self.record_outcome(ack);
         }
     }
 
     /// Stops the run at a line that can't be appended, once the outcomes of all earlier lines are known.
-    async fn stop(&mut self, line: u64, failure: Failure) -> Result<(), Stopped> {
-        self.settle_all().await;
-        self.fates.failed(line, Fate::Missing, || failure);
+    async fn stop(&mut self, line: u64, failure: CommandError) -> Result<(), Stopped> {
+        self.complete_all().await;
+        self.outcomes.failed(line, LineOutcome::Missing, || failure);
         self.line = line;
         Err(Stopped)
     }
 
-    fn book(&mut self, ack: Result<Result<Appended, Error>, Failure>) {
+    fn record_outcome(&mut self, ack: Result<Result<Appended, Error>, CommandError>) {
         let ack = match ack {
             Ok(ack) => ack,
             Err(silence) => {
                 // The wait timed out, so give up on all in-flight records. Their outcomes are unknown.
                 let mut silence = Some(silence);
-                for waiting in std::mem::take(&mut self.waiting) {
+                for in_flight in std::mem::take(&mut self.in_flight) {
                     let why = || silence.take().expect("it is the reason of the first one only");
-                    self.fates.failed(waiting.line, Fate::Unknown, why);
+                    self.outcomes.failed(in_flight.line, LineOutcome::Unknown, why);
                 }
                 return;
             }
         };
-        let Some(waiting) = self.waiting.pop_front() else { return };
-        self.silence.broken();
-        self.held = self.held.saturating_sub(waiting.bytes);
-        self.targets.answered(waiting.target, ack.as_ref().ok());
+        let Some(in_flight) = self.in_flight.pop_front() else { return };
+        self.silence.restart();
+        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(in_flight.bytes);
+        self.targets.completed(in_flight.target, ack.as_ref().ok());
         match ack {
             Ok(_) => {
-                self.fates.appended();
+                self.outcomes.appended();
                 self.records += 1;
-                self.bytes += waiting.bytes;
+                self.bytes += in_flight.bytes;
                 self.progress.show(self.records, self.bytes, self.clock.monotonic());
             }
             Err(error) => {
-                let fate = match error.may_have_had_effect() {
-                    _ if error.is_appended() => Fate::NotArchived,
-                    true => Fate::Unknown,
-                    false => Fate::Missing,
+                let outcome = match error.may_have_had_effect() {
+                    _ if error.is_appended() => LineOutcome::NotArchived,
+                    true => LineOutcome::Unknown,
+                    false => LineOutcome::Missing,
                 };
-                let place = self.place(waiting.line);
-                self.fates.failed(waiting.line, fate, || Failure::from(error).of_one_record().at(&place));
+                let location = self.location(in_flight.line);
+                self.outcomes.failed(in_flight.line, outcome, || {
+                    CommandError::from(error).without_batch_position().at(&location)
+                });
             }
         }
     }
 
-    fn place(&self, line: u64) -> String {
+    fn location(&self, line: u64) -> String {
         format!("line {line} of {}", self.input)
     }
 
-    fn summarise(&self, as_json: bool) -> Result<(), Failure> {
+    fn summarise(&self, as_json: bool) -> Result<(), CommandError> {
         let seconds = self.clock.monotonic().as_secs_f64().max(0.001);
         let (records_per_second, bytes_per_second) = rates(self.records, self.bytes, seconds);
         // With `--all`, lines may name different tenants, so the stream names include the tenant.

@@ -8,12 +8,12 @@ use duramen_types::{HybridTime, StreamConfig};
 use serde_json::{Value, json};
 
 use crate::cli::{AsOfArg, CursorCommand, RestorePointCommand, StreamCommand};
-use crate::failure::Failure;
+use crate::error::CommandError;
 use crate::{output, read};
 
-const PAGE: u32 = 1000;
+const PAGE_SIZE: u32 = 1000;
 
-pub async fn stream(client: &Client, command: &StreamCommand, as_json: bool) -> Result<(), Failure> {
+pub async fn stream(client: &Client, command: &StreamCommand, as_json: bool) -> Result<(), CommandError> {
     match command {
         StreamCommand::Create { stream, config } => {
             show_stream(&client.create_stream(stream, &config.config()).await?, as_json)
@@ -30,9 +30,9 @@ pub async fn stream(client: &Client, command: &StreamCommand, as_json: bool) -> 
         }
         StreamCommand::List { prefix, past } => {
             let time = past.time()?;
-            let streams = all(async |page: Option<String>| match time {
-                Some(time) => client.as_of(time).list_streams(prefix, PAGE, page.as_deref()).await,
-                None => client.list_streams(prefix, PAGE, page.as_deref()).await,
+            let streams = all_pages(async |page: Option<String>| match time {
+                Some(time) => client.as_of(time).list_streams(prefix, PAGE_SIZE, page.as_deref()).await,
+                None => client.list_streams(prefix, PAGE_SIZE, page.as_deref()).await,
             })
             .await?;
             if as_json {
@@ -56,7 +56,7 @@ pub async fn stream(client: &Client, command: &StreamCommand, as_json: bool) -> 
             let (first, time) = client.trim_stream(stream, *to).await?;
             if as_json {
                 let trimmed = json!({ "stream": stream.as_str(), "first_readable": first.get() });
-                return output::json(&timed(trimmed, time));
+                return output::json(&with_time(trimmed, time));
             }
             let before = when::format(time);
             output::line(&format!(
@@ -66,7 +66,7 @@ pub async fn stream(client: &Client, command: &StreamCommand, as_json: bool) -> 
         StreamCommand::Delete { stream } => {
             let time = client.delete_stream(stream).await?;
             if as_json {
-                return output::json(&timed(json!({ "stream": stream.as_str(), "deleted": true }), time));
+                return output::json(&with_time(json!({ "stream": stream.as_str(), "deleted": true }), time));
             }
             let before = when::format(time);
             output::line(&format!("{stream} is deleted; it stays readable --as-of before {before}"))
@@ -74,13 +74,13 @@ pub async fn stream(client: &Client, command: &StreamCommand, as_json: bool) -> 
     }
 }
 
-pub async fn cursor(client: &Client, command: &CursorCommand, as_json: bool) -> Result<(), Failure> {
+pub async fn cursor(client: &Client, command: &CursorCommand, as_json: bool) -> Result<(), CommandError> {
     let cursors = match command {
         CursorCommand::List { stream, past } => {
             let time = past.time()?;
-            all(async |page: Option<String>| match time {
-                Some(time) => client.as_of(time).list_cursors(stream, PAGE, page.as_deref()).await,
-                None => client.list_cursors(stream, PAGE, page.as_deref()).await,
+            all_pages(async |page: Option<String>| match time {
+                Some(time) => client.as_of(time).list_cursors(stream, PAGE_SIZE, page.as_deref()).await,
+                None => client.list_cursors(stream, PAGE_SIZE, page.as_deref()).await,
             })
             .await?
         }
@@ -96,7 +96,7 @@ pub async fn cursor(client: &Client, command: &CursorCommand, as_json: bool) -> 
             if as_json {
                 let deleted =
                     json!({ "stream": stream.as_str(), "cursor": cursor.as_str(), "deleted": true });
-                return output::json(&timed(deleted, time));
+                return output::json(&with_time(deleted, time));
             }
             return output::line(&format!("cursor {cursor} of {stream} is deleted"));
         }
@@ -122,14 +122,17 @@ pub async fn tenant(
     client: &Client,
     new: Option<&duramen_types::TenantName>,
     as_json: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let tenants = match new {
         Some(name) => vec![client.create_tenant(name).await?],
-        None => all(async |page: Option<String>| client.list_tenants(PAGE, page.as_deref()).await).await?,
+        None => {
+            all_pages(async |page: Option<String>| client.list_tenants(PAGE_SIZE, page.as_deref()).await)
+                .await?
+        }
     };
     if as_json {
         let tenant =
-            |tenant: &TenantInfo| json!({ "tenant": tenant.name, "created": instant(tenant.created) });
+            |tenant: &TenantInfo| json!({ "tenant": tenant.name, "created": time_json(tenant.created) });
         return tenants.iter().try_for_each(|info| output::json(&tenant(info)));
     }
     let row = |tenant: &TenantInfo| vec![output::visible(&tenant.name), since(tenant.created)];
@@ -140,22 +143,25 @@ pub async fn restore_point(
     client: &Client,
     command: &RestorePointCommand,
     as_json: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let (points, kept_until) = match command {
         RestorePointCommand::Create { name } => {
             let (point, kept_until) = client.create_restore_point_with_expiry(name).await?;
             (vec![point], kept_until)
         }
         RestorePointCommand::List => (
-            all(async |page: Option<String>| client.list_restore_points(PAGE, page.as_deref()).await).await?,
+            all_pages(async |page: Option<String>| {
+                client.list_restore_points(PAGE_SIZE, page.as_deref()).await
+            })
+            .await?,
             None,
         ),
     };
     if as_json {
         return points.iter().try_for_each(|point| {
-            let mut shown = timed(json!({ "name": point.name }), point.time);
+            let mut shown = with_time(json!({ "name": point.name }), point.time);
             if let Some(time) = kept_until {
-                shown["kept_until"] = instant(time);
+                shown["kept_until"] = time_json(time);
             }
             output::json(&shown)
         });
@@ -172,8 +178,8 @@ pub async fn restore_point(
 }
 
 impl AsOfArg {
-    fn time(&self) -> Result<Option<HybridTime>, Failure> {
-        self.as_of.as_deref().map(read::instant).transpose()
+    fn time(&self) -> Result<Option<HybridTime>, CommandError> {
+        self.as_of.as_deref().map(read::parse_as_of).transpose()
     }
 }
 
@@ -197,7 +203,7 @@ pub async fn ensure_tenant(client: &Client, tenant: &duramen_types::TenantName) 
     }
 }
 
-async fn all<T>(list: impl AsyncFn(Option<String>) -> Result<Page<T>, Error>) -> Result<Vec<T>, Error> {
+async fn all_pages<T>(list: impl AsyncFn(Option<String>) -> Result<Page<T>, Error>) -> Result<Vec<T>, Error> {
     let (mut items, mut next) = (Vec::new(), None);
     loop {
         let page = list(next).await?;
@@ -209,7 +215,7 @@ async fn all<T>(list: impl AsyncFn(Option<String>) -> Result<Page<T>, Error>) ->
     }
 }
 
-fn show_stream(stream: &StreamInfo, as_json: bool) -> Result<(), Failure> {
+fn show_stream(stream: &StreamInfo, as_json: bool) -> Result<(), CommandError> {
     if as_json {
         return output::json(&stream_json(stream));
     }
@@ -261,8 +267,8 @@ fn stream_json(stream: &StreamInfo) -> Value {
         "appended_bytes": stream.appended_bytes,
         "cursors": stream.cursors,
         "fenced": stream.fenced,
-        "created": instant(stream.created),
-        "last_append": instant(stream.last_append),
+        "created": time_json(stream.created),
+        "last_append": time_json(stream.last_append),
         "config": stream.config,
         "effective_config": stream.effective_config,
     })
@@ -274,11 +280,11 @@ fn cursor_json(cursor: &CursorInfo) -> Value {
         "offset": cursor.offset.get(),
         "lag_records": cursor.lag_records,
         "lag_seconds": cursor.lag.as_secs_f64(),
-        "committed": instant(cursor.committed),
+        "committed": time_json(cursor.committed),
     })
 }
 
-fn instant(time: HybridTime) -> Value {
+fn time_json(time: HybridTime) -> Value {
     if time == HybridTime::ZERO { Value::Null } else { when::format(time).into() }
 }
 
@@ -286,8 +292,8 @@ fn since(time: HybridTime) -> String {
     if time == HybridTime::ZERO { "always".to_owned() } else { when::format(time) }
 }
 
-fn timed(mut value: Value, time: HybridTime) -> Value {
-    value["time"] = instant(time);
+fn with_time(mut value: Value, time: HybridTime) -> Value {
+    value["time"] = time_json(time);
     value
 }
 

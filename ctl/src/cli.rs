@@ -12,7 +12,7 @@ use duramen_types::{Acknowledgement, CursorName, Offset, RestorePointName, Strea
 use self::config::one_of;
 pub use self::config::{ChangeArgs, ConfigArgs};
 use crate::access::{AuditArgs, LimitArgs, TokenCommand};
-use crate::connection::{AdminArg, BeforeArgs, EndpointArg, HEADING, TenantArg, timeout};
+use crate::connection::{AdminArg, BeforeArgs, COMMON_OPTIONS_HEADING, EndpointArg, TenantArg, timeout};
 
 const EXIT_CODES: &str = "Exit codes:
   0  done (health: ok)
@@ -27,13 +27,13 @@ pub struct Cli {
     #[command(flatten)]
     pub before: BeforeArgs,
     /// Print JSON: one document, or one a line where there are many.
-    #[arg(long, global = true, help_heading = HEADING)]
+    #[arg(long, global = true, help_heading = COMMON_OPTIONS_HEADING)]
     pub json: bool,
     /// A file with your token [env: DURAMEN_TOKEN_FILE, or the token itself in DURAMEN_TOKEN].
-    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
+    #[arg(long, global = true, help_heading = COMMON_OPTIONS_HEADING, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// A PEM file with the authority of the node's certificate, for https:// [env: DURAMEN_CA] [default: the machine's].
-    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
+    #[arg(long, global = true, help_heading = COMMON_OPTIONS_HEADING, value_name = "FILE")]
     pub ca: Option<PathBuf>,
     #[command(subcommand)]
     pub command: Command,
@@ -467,7 +467,7 @@ mod tests {
     use duramen_types::RescuePolicy;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn command_definition_is_consistent() {
         Cli::command().debug_assert();
     }
 
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_tells_default_from_unchanged() {
+    fn stream_set_distinguishes_default_from_unchanged() {
         let change =
             set(&["--ack", "default", "--retention-age", "1h", "--retention-bytes", "none"]).unwrap();
         assert_eq!(
@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_name_is_refused_before_anything_is_sent() {
+    fn invalid_stream_name_is_rejected_by_the_parser() {
         for stream in ["a/b", "a~b", "", "..", "a b"] {
             let error = Cli::try_parse_from(["duramenctl", "stream", "describe", stream]).unwrap_err();
             assert!(error.to_string().contains("name"), "{error}");
@@ -514,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn health_is_waited_for_a_minute_or_as_long_as_is_said() {
+    fn health_wait_defaults_to_one_minute() {
         for (args, seconds) in [(&["--wait"][..], 60), (&["--wait", "10s"], 10), (&["--wait=10s"], 10)] {
             let args = ["duramenctl", "health"].iter().chain(args);
             let Command::Health { wait, .. } = Cli::try_parse_from(args).unwrap().command else {
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relative_time_is_no_flag() {
+    fn relative_time_is_not_parsed_as_a_flag() {
         let cli = Cli::try_parse_from(["duramenctl", "read", "orders", "--from", "-15m", "--as-of", "-1h"])
             .unwrap();
         let Command::Read { args, .. } = cli.command else { panic!("not a read") };

@@ -7,24 +7,24 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::admin::{LONG_TIMEOUT, TIMEOUT, call};
+use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, call};
 use crate::connection::Connection;
-use crate::failure::Failure;
+use crate::error::CommandError;
 use crate::output;
 
 const PATH: &str = "/cluster";
 /// How often `cluster wait-healthy` polls the node.
-const ASK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-async fn ask(to: &Connection) -> Result<Value, Failure> {
-    call(to, Method::GET, PATH, TIMEOUT).await?.document(PATH)
+async fn fetch_status(to: &Connection) -> Result<Value, CommandError> {
+    call(to, Method::GET, PATH, ADMIN_TIMEOUT).await?.document(PATH)
 }
 
-pub async fn status(to: &Connection, as_json: bool) -> Result<(), Failure> {
-    show(&ask(to).await?, as_json)
+pub async fn status(to: &Connection, as_json: bool) -> Result<(), CommandError> {
+    show(&fetch_status(to).await?, as_json)
 }
 
-fn show(cluster: &Value, as_json: bool) -> Result<(), Failure> {
+fn show(cluster: &Value, as_json: bool) -> Result<(), CommandError> {
     if as_json {
         return output::json(cluster);
     }
@@ -61,9 +61,9 @@ fn show(cluster: &Value, as_json: bool) -> Result<(), Failure> {
     for line in explanation(cluster) {
         output::line(&line)?;
     }
-    let owing: BTreeSet<String> =
+    let nodes_with_losses: BTreeSet<String> =
         items(&cluster["possibly_lost"]).map(|window| text(&window["node"])).collect();
-    for node in owing {
+    for node in nodes_with_losses {
         output::line(&format!(
             "`local` appends that node {node} answered are possibly lost: see `duramenctl rescued`"
         ))?;
@@ -79,8 +79,8 @@ fn show(cluster: &Value, as_json: bool) -> Result<(), Failure> {
 fn explanation(cluster: &Value) -> Vec<String> {
     if !cluster["problems"].is_array() {
         // In responses from release 0.2.0 and to `node leave`, the only explanations are those of nodes that are ineligible to lead.
-        let troubled = items(&cluster["nodes"]).filter(|node| node["trouble"].is_string());
-        return troubled.map(|node| format!("node {}: {}", node["node"], text(&node["trouble"]))).collect();
+        let ineligible = items(&cluster["nodes"]).filter(|node| node["trouble"].is_string());
+        return ineligible.map(|node| format!("node {}: {}", node["node"], text(&node["trouble"]))).collect();
     }
     let lines = |list: &str, label: &str| {
         items(&cluster[list])
@@ -110,8 +110,8 @@ pub fn text(value: &Value) -> String {
     }
 }
 
-pub async fn replicas(to: &Connection, as_json: bool) -> Result<(), Failure> {
-    let cluster = ask(to).await?;
+pub async fn replicas(to: &Connection, as_json: bool) -> Result<(), CommandError> {
+    let cluster = fetch_status(to).await?;
     if as_json {
         return output::json(&cluster["shards"]);
     }
@@ -148,12 +148,16 @@ pub async fn replicas(to: &Connection, as_json: bool) -> Result<(), Failure> {
 }
 
 /// Polls until the cluster is healthy, and prints its status. If `longest` passes first, prints the last status and fails.
-pub async fn wait_until_healthy(to: &Connection, longest: Duration, as_json: bool) -> Result<(), Failure> {
+pub async fn wait_until_healthy(
+    to: &Connection,
+    longest: Duration,
+    as_json: bool,
+) -> Result<(), CommandError> {
     let begun = Instant::now();
     let until = begun + longest;
     loop {
         let waited = begun.elapsed().as_secs_f64();
-        let cluster = ask(to).await.map(|mut cluster| {
+        let cluster = fetch_status(to).await.map(|mut cluster| {
             // A node that died a moment ago still counts as up, so require that every node was heard from since this command began.
             let is_silent = |node: &Value| node["silent_seconds"].as_f64() > Some(waited);
             if cluster["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(is_silent)) {
@@ -167,30 +171,35 @@ pub async fn wait_until_healthy(to: &Connection, longest: Duration, as_json: boo
             }
             cluster
         });
-        let is_refused = cluster.as_ref().is_err_and(Failure::is_of_access);
+        let is_denied = cluster.as_ref().is_err_and(CommandError::is_access_denied);
         let is_healthy = cluster.as_ref().is_ok_and(|cluster| cluster["healthy"].as_bool() == Some(true));
-        if is_healthy || is_refused || Instant::now() + ASK_EVERY >= until {
+        if is_healthy || is_denied || Instant::now() + POLL_INTERVAL >= until {
             let cluster = cluster?;
             show(&cluster, as_json)?;
             let what = format!("the cluster is not healthy after {longest:?}");
-            return if is_healthy { Ok(()) } else { Err(Failure::failed("cluster", what, advice(&cluster))) };
+            return if is_healthy {
+                Ok(())
+            } else {
+                Err(CommandError::failed("cluster", what, advice(&cluster)))
+            };
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns the advice for a cluster that stays unhealthy.
 fn advice(cluster: &Value) -> &'static str {
     // Nodes exchange their status every second, and count as up for five seconds after the last exchange.
-    let is_away = |node: &Value| node["state"] != "up" || node["silent_seconds"].as_f64() > Some(2.0);
-    let (away, here): (Vec<_>, Vec<_>) = items(&cluster["nodes"]).partition(|node| is_away(node));
-    if here.iter().any(|node| node["trouble"].is_string()) {
+    let is_unreachable = |node: &Value| node["state"] != "up" || node["silent_seconds"].as_f64() > Some(2.0);
+    let (unreachable, reachable): (Vec<_>, Vec<_>) =
+        items(&cluster["nodes"]).partition(|node| is_unreachable(node));
+    if reachable.iter().any(|node| node["trouble"].is_string()) {
         return "fix the problems that `duramenctl cluster status` lists";
     }
     if shards(cluster).all(|shard| shard["leader"].is_null()) {
         return "start the nodes that are away (runbook, \"Cluster majority lost\")";
     }
-    match (away.is_empty(), here.iter().all(|node| node["voter"] == true)) {
+    match (unreachable.is_empty(), reachable.iter().all(|node| node["voter"] == true)) {
         (true, true) => {
             "wait longer; if cluster.join names more nodes than these, start them, or take them out of it and restart each node"
         }
@@ -206,14 +215,14 @@ fn advice(cluster: &Value) -> &'static str {
     }
 }
 
-pub async fn leave(to: &Connection, number: u64, as_json: bool) -> Result<(), Failure> {
+pub async fn leave(to: &Connection, number: u64, as_json: bool) -> Result<(), CommandError> {
     let path = format!("/admin/nodes/{number}/leave");
-    show(&call(to, Method::POST, &path, LONG_TIMEOUT).await?.document(&path)?, as_json)
+    show(&call(to, Method::POST, &path, ADMIN_ACTION_TIMEOUT).await?.document(&path)?, as_json)
 }
 
-pub async fn accept_tail_loss(to: &Connection, as_json: bool) -> Result<(), Failure> {
+pub async fn accept_tail_loss(to: &Connection, as_json: bool) -> Result<(), CommandError> {
     const PATH: &str = "/admin/accept-tail-loss";
-    let accepted = call(to, Method::POST, PATH, LONG_TIMEOUT).await?.document(PATH)?;
+    let accepted = call(to, Method::POST, PATH, ADMIN_ACTION_TIMEOUT).await?.document(PATH)?;
     if as_json {
         return output::json(&accepted);
     }
@@ -231,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_advice_fits_why_a_cluster_is_not_healthy() {
+    fn unhealthy_cluster_advice_matches_the_cause() {
         let node =
             |silent: f64, voter: bool| json!({ "state": "up", "silent_seconds": silent, "voter": voter });
         let dead = json!({ "state": "down", "voter": true, "trouble": "it is stopping" });

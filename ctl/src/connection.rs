@@ -8,25 +8,25 @@ use duramen_client::{Credentials, is_on_this_machine};
 use duramen_types::TenantName;
 
 use crate::cli::{Cli, Command, TenantCommand};
-use crate::failure::Failure;
-use crate::local::LocalNode;
-use crate::wait::Patience;
+use crate::error::CommandError;
+use crate::local_node::LocalNode;
+use crate::wait::ResponseWaiter;
 
-const ENDPOINT: &str = "http://127.0.0.1:7700";
-const ADMIN: &str = "http://127.0.0.1:7702";
+const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:7700";
+const DEFAULT_ADMIN: &str = "http://127.0.0.1:7702";
 
 /// The help heading of the options that many commands share.
-pub const HEADING: &str = "Common options";
+pub const COMMON_OPTIONS_HEADING: &str = "Common options";
 
 /// Where a node serves clients.
 #[derive(Debug, Clone, Default, Args)]
 pub struct EndpointArg {
     /// Where the node serves clients; of a cluster several, with commas between them [env: DURAMEN_ENDPOINT] [default:
     /// http://127.0.0.1:7700].
-    #[arg(long, global = true, help_heading = HEADING, value_name = "URL")]
+    #[arg(long, global = true, help_heading = COMMON_OPTIONS_HEADING, value_name = "URL")]
     pub endpoint: Option<String>,
     /// How long the node may be silent while something is due, such as 90s or 5m [default: 60s].
-    #[arg(long, global = true, help_heading = HEADING, value_name = "DURATION", value_parser = timeout)]
+    #[arg(long, global = true, help_heading = COMMON_OPTIONS_HEADING, value_name = "DURATION", value_parser = timeout)]
     pub timeout: Option<Duration>,
 }
 
@@ -34,7 +34,7 @@ pub struct EndpointArg {
 #[derive(Debug, Clone, Default, Args)]
 pub struct TenantArg {
     /// The tenant whose streams are meant [default: default].
-    #[arg(long, global = true, help_heading = HEADING, value_name = "NAME", value_parser = TenantName::parse)]
+    #[arg(long, global = true, help_heading = COMMON_OPTIONS_HEADING, value_name = "NAME", value_parser = TenantName::parse)]
     pub tenant: Option<TenantName>,
 }
 
@@ -42,10 +42,10 @@ pub struct TenantArg {
 #[derive(Debug, Clone, Default, Args)]
 pub struct AdminArg {
     /// Where the node serves operators [env: DURAMEN_ADMIN] [default: http://127.0.0.1:7702].
-    #[arg(long, global = true, help_heading = HEADING, value_name = "URL")]
+    #[arg(long, global = true, help_heading = COMMON_OPTIONS_HEADING, value_name = "URL")]
     pub admin: Option<String>,
     /// How long to wait for the answer, such as 90s or 5m [default: 10s; 5m where the answer waits for the archive].
-    #[arg(long, global = true, help_heading = HEADING, value_name = "DURATION", value_parser = timeout)]
+    #[arg(long, global = true, help_heading = COMMON_OPTIONS_HEADING, value_name = "DURATION", value_parser = timeout)]
     pub timeout: Option<Duration>,
 }
 
@@ -53,17 +53,17 @@ pub struct AdminArg {
 #[derive(Debug, Clone, Default, Args)]
 pub struct BeforeArgs {
     /// Where the node serves clients, for commands of clients [env: DURAMEN_ENDPOINT] [default: http://127.0.0.1:7700].
-    #[arg(long, help_heading = HEADING, value_name = "URL")]
+    #[arg(long, help_heading = COMMON_OPTIONS_HEADING, value_name = "URL")]
     endpoint: Option<String>,
     /// Where the node serves operators, for commands of operators [env: DURAMEN_ADMIN] [default:
     /// http://127.0.0.1:7702].
-    #[arg(long, help_heading = HEADING, value_name = "URL")]
+    #[arg(long, help_heading = COMMON_OPTIONS_HEADING, value_name = "URL")]
     admin: Option<String>,
     /// The tenant whose streams are meant, for stream, append, read and cursor [default: default].
-    #[arg(long, help_heading = HEADING, value_name = "NAME", value_parser = TenantName::parse)]
+    #[arg(long, help_heading = COMMON_OPTIONS_HEADING, value_name = "NAME", value_parser = TenantName::parse)]
     tenant: Option<TenantName>,
     /// How long to wait for an answer; each command's help has its default.
-    #[arg(long, help_heading = HEADING, value_name = "DURATION", value_parser = timeout)]
+    #[arg(long, help_heading = COMMON_OPTIONS_HEADING, value_name = "DURATION", value_parser = timeout)]
     timeout: Option<Duration>,
 }
 
@@ -78,7 +78,7 @@ pub fn timeout(text: &str) -> Result<Duration, String> {
 pub struct Connection {
     pub credentials: Credentials,
     /// Whether `https://` was chosen automatically, because the local node has a certificate.
-    pub has_found_tls: bool,
+    pub is_tls_detected: bool,
     pub endpoint: String,
     pub admin: String,
     pub tenant: Option<TenantName>,
@@ -89,9 +89,9 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Returns a [`Patience`] with the value of `--timeout`, or with `usual` if the option was not given.
-    pub fn patience(&self, usual: Duration) -> Patience {
-        Patience::new(self.timeout.unwrap_or(usual), self.as_json)
+    /// Returns a [`ResponseWaiter`] with the value of `--timeout`, or with `default` if the option was not given.
+    pub fn waiter(&self, default: Duration) -> ResponseWaiter {
+        ResponseWaiter::new(self.timeout.unwrap_or(default), self.as_json)
     }
 
     /// Merges the options after the command, the options before it and the environment, in that order of precedence. An option that has no
@@ -113,12 +113,12 @@ impl Connection {
             let what = if is_misplaced { "write --tenant behind `token create`".to_owned() } else { what };
             return Err(Cli::command().error(ErrorKind::ArgumentConflict, what));
         }
-        let url = |after: Option<&Option<String>>, before: &Option<String>, name: &str, usual: &str| {
+        let url = |after: Option<&Option<String>>, before: &Option<String>, name: &str, default: &str| {
             let given = after.cloned().flatten().or_else(|| before.clone());
             let url = given.or_else(|| variable(name).filter(|url| !url.is_empty()));
             // Accept `host:port` without a scheme, which is how people type it and how the node's settings write it.
             url.map_or_else(
-                || usual.to_owned(),
+                || default.to_owned(),
                 |urls| {
                     let with_scheme = |url: &str| {
                         if url.contains("://") { url.to_owned() } else { format!("http://{url}") }
@@ -132,9 +132,9 @@ impl Connection {
                 endpoint.map(|arg| &arg.endpoint),
                 &cli.before.endpoint,
                 "DURAMEN_ENDPOINT",
-                ENDPOINT,
+                DEFAULT_ENDPOINT,
             ),
-            admin: url(admin.map(|arg| &arg.admin), &cli.before.admin, "DURAMEN_ADMIN", ADMIN),
+            admin: url(admin.map(|arg| &arg.admin), &cli.before.admin, "DURAMEN_ADMIN", DEFAULT_ADMIN),
             tenant: tenant.and_then(|arg| arg.tenant.clone()).or_else(|| cli.before.tenant.clone()),
             timeout: endpoint
                 .and_then(|arg| arg.timeout)
@@ -142,13 +142,13 @@ impl Connection {
                 .or(cli.before.timeout),
             as_json: cli.json,
             credentials: Credentials::default(),
-            has_found_tls: false,
+            is_tls_detected: false,
         })
     }
 
     /// Adds the credentials from the options or the environment. For a node on this machine, also trusts its certificate and falls back to
     /// its bootstrap token.
-    pub fn with_credentials(mut self, cli: &Cli) -> Result<Self, Failure> {
+    pub fn with_credentials(mut self, cli: &Cli) -> Result<Self, CommandError> {
         let url = match cli.command.connection() {
             (_, _, Some(_)) => &mut self.admin,
             (Some(_), ..) => &mut self.endpoint,
@@ -156,7 +156,7 @@ impl Connection {
         };
         if cli.command.connection().2.is_some() && url.contains(',') {
             let what = "--admin takes one node: each has its own health, status and view of the cluster";
-            return Err(Failure::usage(what, "name one that is up"));
+            return Err(CommandError::usage(what, "name one that is up"));
         }
         let mut credentials =
             Credentials::from_files_or_environment(cli.token_file.as_deref(), cli.ca.as_deref())?;
@@ -168,8 +168,8 @@ impl Connection {
             if let Some(trusting) = node.certificate.and_then(|file| credentials.clone().trusting(&file).ok())
             {
                 credentials = trusting;
-                if [ENDPOINT, ADMIN].contains(&url.as_str()) {
-                    (*url, self.has_found_tls) = (url.replacen("http", "https", 1), true);
+                if [DEFAULT_ENDPOINT, DEFAULT_ADMIN].contains(&url.as_str()) {
+                    (*url, self.is_tls_detected) = (url.replacen("http", "https", 1), true);
                 }
             }
         }
@@ -178,7 +178,7 @@ impl Connection {
 }
 
 /// Environment variables that users commonly set but that are not read, each with the variable or option to use instead.
-const HABITS: [(&str, &str); 6] = [
+const IGNORED_VARIABLES: [(&str, &str); 6] = [
     ("DURAMEN_ADDR", "DURAMEN_ENDPOINT"),
     ("DURAMEN_ADDRESS", "DURAMEN_ENDPOINT"),
     ("DURAMEN_HOST", "DURAMEN_ENDPOINT"),
@@ -190,7 +190,7 @@ const HABITS: [(&str, &str); 6] = [
 impl Connection {
     /// Returns the ignored environment variables that deserve a warning, each with its replacement. A variable is listed if it is set, the
     /// command uses the corresponding setting, and that setting was not given in another way.
-    pub fn unread(
+    pub fn ignored_variables(
         &self,
         cli: &Cli,
         variable: impl Fn(&str) -> Option<String>,
@@ -199,9 +199,12 @@ impl Connection {
         let lacks = |option: &str| match option {
             "--tenant" => tenant.is_some() && self.tenant.is_none(),
             "--timeout" => (endpoint.is_some() || admin.is_some()) && self.timeout.is_none(),
-            _ => endpoint.is_some() && self.endpoint == ENDPOINT,
+            _ => endpoint.is_some() && self.endpoint == DEFAULT_ENDPOINT,
         };
-        HABITS.into_iter().filter(|(name, option)| lacks(option) && variable(name).is_some()).collect()
+        IGNORED_VARIABLES
+            .into_iter()
+            .filter(|(name, option)| lacks(option) && variable(name).is_some())
+            .collect()
     }
 }
 
@@ -247,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn an_option_may_stand_before_and_after_its_command_and_in_the_environment() {
+    fn options_come_from_either_position_or_the_environment() {
         for (line, expected) in [
             ("duramenctl read s", "http://variable:1"),
             ("duramenctl --endpoint http://a:1 read s", "http://a:1"),
@@ -259,7 +262,7 @@ mod tests {
         ] {
             assert_eq!(connection(line).unwrap().endpoint, expected, "{line}");
         }
-        assert_eq!(connection("duramenctl archive flush").unwrap().admin, ADMIN);
+        assert_eq!(connection("duramenctl archive flush").unwrap().admin, DEFAULT_ADMIN);
         assert_eq!(connection("duramenctl archive flush --admin http://a:1").unwrap().admin, "http://a:1");
         let tenant = |line| connection(line).unwrap().tenant.map(|tenant| tenant.to_string());
         assert_eq!(tenant("duramenctl --tenant acme stream list").as_deref(), Some("acme"));
@@ -274,23 +277,23 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_that_is_not_read_is_named_where_it_would_matter() {
-        let unread = |line: &str| {
+    fn ignored_variables_are_reported_only_if_relevant() {
+        let ignored_variables = |line: &str| {
             let cli = Cli::try_parse_from(line.split_whitespace()).unwrap();
             let variable = |name: &str| ["DURAMEN_URL", "DURAMEN_TENANT"].contains(&name).then(String::new);
             let to = Connection::new(&cli, variable).unwrap();
-            to.unread(&cli, variable)
+            to.ignored_variables(&cli, variable)
         };
         let (url, tenant) = (("DURAMEN_URL", "DURAMEN_ENDPOINT"), ("DURAMEN_TENANT", "--tenant"));
-        assert_eq!(unread("duramenctl stream list"), [url, tenant]);
-        assert_eq!(unread("duramenctl stream list --endpoint http://a:1"), [tenant]);
-        assert_eq!(unread("duramenctl stream list --tenant acme"), [url]);
-        assert_eq!(unread("duramenctl tenant list"), [url]);
-        assert_eq!(unread("duramenctl status"), []);
+        assert_eq!(ignored_variables("duramenctl stream list"), [url, tenant]);
+        assert_eq!(ignored_variables("duramenctl stream list --endpoint http://a:1"), [tenant]);
+        assert_eq!(ignored_variables("duramenctl stream list --tenant acme"), [url]);
+        assert_eq!(ignored_variables("duramenctl tenant list"), [url]);
+        assert_eq!(ignored_variables("duramenctl status"), []);
     }
 
     #[test]
-    fn an_option_that_does_nothing_for_a_command_is_refused() {
+    fn option_without_effect_is_a_usage_error() {
         for (option, commands) in [
             (
                 "--admin http://a:1",

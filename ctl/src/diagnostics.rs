@@ -8,25 +8,25 @@ use duramen_types::{Clock as _, SystemClock};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::admin::{LONG_TIMEOUT, TIMEOUT, call};
+use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, call};
 use crate::connection::Connection;
-use crate::failure::Failure;
+use crate::error::CommandError;
 use crate::output;
 
 /// The admin paths to collect. None of them returns a secret: the settings contain only paths to secrets, and neither the server log nor
 /// the environment is included.
-const PAGES: [&str; 7] =
+const COLLECTED_PATHS: [&str; 7] =
     ["/health", "/stats", "/metrics", "/cluster", "/rescued", "/admin/archive/status", "/admin/config"];
 
 /// Writes the diagnostics file. Only `/status` must succeed. For any other path that fails, the file has the error, because the node is
 /// probably unhealthy.
-pub async fn collect(to: &Connection, file: &Path) -> Result<(), Failure> {
-    let status = call(to, Method::GET, "/status", TIMEOUT).await?.document("/status")?;
+pub async fn collect(to: &Connection, file: &Path) -> Result<(), CommandError> {
+    let status = call(to, Method::GET, "/status", ADMIN_TIMEOUT).await?.document("/status")?;
     let time = duramen_client::when::format(SystemClock::new().now());
     let mut all = json!({ "time": time, "duramenctl": duramen_build_info::VERSION, "/status": status });
-    for path in PAGES {
-        all[path] = match call(to, Method::GET, path, TIMEOUT).await {
-            Ok(answer) => serde_json::from_str(&answer.body).unwrap_or(Value::String(answer.body)),
+    for path in COLLECTED_PATHS {
+        all[path] = match call(to, Method::GET, path, ADMIN_TIMEOUT).await {
+            Ok(response) => serde_json::from_str(&response.body).unwrap_or(Value::String(response.body)),
             Err(failure) => json!({ "error": failure.document() }),
         };
     }
@@ -38,10 +38,11 @@ pub async fn collect(to: &Connection, file: &Path) -> Result<(), Failure> {
     )
 }
 
-pub async fn profile(to: &Connection, kind: &str, seconds: u64, file: &Path) -> Result<(), Failure> {
+pub async fn profile(to: &Connection, kind: &str, seconds: u64, file: &Path) -> Result<(), CommandError> {
     let path = format!("/admin/profile/{kind}/{seconds}");
-    let stacks =
-        call(to, Method::POST, &path, Duration::from_secs(seconds) + LONG_TIMEOUT).await?.text(&path)?;
+    let stacks = call(to, Method::POST, &path, Duration::from_secs(seconds) + ADMIN_ACTION_TIMEOUT)
+        .await?
+        .text(&path)?;
     write(
         to,
         file,
@@ -50,13 +51,13 @@ pub async fn profile(to: &Connection, kind: &str, seconds: u64, file: &Path) -> 
     )
 }
 
-fn write(to: &Connection, file: &Path, text: &str, note: &str) -> Result<(), Failure> {
+fn write(to: &Connection, file: &Path, text: &str, note: &str) -> Result<(), CommandError> {
     if file == "-" {
         return output::line(text.trim_end());
     }
     let name = file.display().to_string();
     let written = std::fs::File::create(file).and_then(|mut file| file.write_all(text.as_bytes()));
-    written.map_err(|error| Failure::output(&error).at(&name))?;
+    written.map_err(|error| CommandError::output(&error).at(&name))?;
     if to.as_json {
         output::json(&json!({ "file": name }))
     } else {

@@ -3,7 +3,7 @@
 //! This is the only module that handles compression, text encodings and line endings.
 
 mod encoding;
-mod shape;
+mod line_format;
 
 use std::fs::File;
 use std::io::{self, BufRead as _, Read};
@@ -11,11 +11,11 @@ use std::path::Path;
 
 use tokio::sync::mpsc;
 
-pub use self::shape::{Named, Shape};
-use crate::failure::Failure;
+pub use self::line_format::{LineDestination, LineFormat};
+use crate::error::CommandError;
 
 /// The maximum line length. It fits the Base64 encoding of the largest record that a node can be configured to accept.
-const LONGEST_LINE: u64 = 128 << 20;
+const MAX_LINE_BYTES: u64 = 128 << 20;
 const CHUNK_LINES: usize = 1000;
 const CHUNK_BYTES: usize = 256 << 10;
 
@@ -33,7 +33,7 @@ pub struct Input {
 
 /// How the lines of an input are interpreted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lines {
+pub enum LineMode {
     /// Each line is a JSON object.
     Json,
     /// Each line is a record value. If the first line ends with CR LF, a CR before the LF is removed from all lines.
@@ -44,7 +44,7 @@ pub enum Lines {
 
 impl Input {
     /// Opens a file, or standard input if `path` is `None` or `-`. The size is unknown if the input is compressed or has a byte order mark.
-    pub fn open(path: Option<&Path>, lines: Lines) -> Result<Self, Failure> {
+    pub fn open(path: Option<&Path>, lines: LineMode) -> Result<Self, CommandError> {
         let (name, mut size, source): (String, Option<u64>, Box<dyn Read + Send>) = match path {
             None => ("standard input".to_owned(), None, Box::new(io::stdin())),
             Some(path) if path == Path::new("-") => {
@@ -53,7 +53,11 @@ impl Input {
             Some(path) => {
                 let unreadable = |error: io::Error| {
                     let what = format!("{} can't be read: {error}", path.display());
-                    Failure::failed("input", what, "name a file that you may read, or - for standard input")
+                    CommandError::failed(
+                        "input",
+                        what,
+                        "name a file that you may read, or - for standard input",
+                    )
                 };
                 let file = File::open(path).map_err(unreadable)?;
                 let metadata = file.metadata().map_err(unreadable)?;
@@ -67,10 +71,10 @@ impl Input {
         let (sender, chunks) = mpsc::channel(8);
         let mut source = encoding::buffered(source);
         // A regular file can be inspected immediately. For a pipe, the reader thread has to wait for the first bytes.
-        if size.is_some() && encoding::is_marked(&mut source) {
+        if size.is_some() && encoding::has_signature(&mut source) {
             size = None;
         }
-        std::thread::spawn(move || match encoding::text(source, lines == Lines::Json) {
+        std::thread::spawn(move || match encoding::text(source, lines == LineMode::Json) {
             Ok(text) => read_lines(text, lines, &sender),
             // A failed send means that the receiver is gone. Either way, nothing follows this error.
             Err(error) => drop(sender.blocking_send(Err(error))),
@@ -79,17 +83,17 @@ impl Input {
     }
 }
 
-fn read_lines(mut source: encoding::Source, kind: Lines, chunks: &mpsc::Sender<Chunk>) {
+fn read_lines(mut source: encoding::Source, kind: LineMode, chunks: &mpsc::Sender<Chunk>) {
     let (mut lines, mut bytes) = (Vec::new(), 0);
     // Whether a trailing carriage return is part of the line ending. For plain lines, the first line decides.
-    let mut ends_in_cr = if kind == Lines::Plain { None } else { Some(kind == Lines::Json) };
+    let mut ends_in_cr = if kind == LineMode::Plain { None } else { Some(kind == LineMode::Json) };
     loop {
         let mut line = Vec::new();
-        let read = source.by_ref().take(LONGEST_LINE + 1).read_until(b'\n', &mut line);
+        let read = source.by_ref().take(MAX_LINE_BYTES + 1).read_until(b'\n', &mut line);
         let is_end = matches!(read, Ok(0) | Err(_));
         if !is_end {
             let has_end = line.pop_if(|last| *last == b'\n').is_some();
-            if has_end || kind == Lines::Json {
+            if has_end || kind == LineMode::Json {
                 let has_cr = line.last() == Some(&b'\r');
                 if *ends_in_cr.get_or_insert(has_cr) && has_cr {
                     line.pop();
@@ -98,7 +102,7 @@ fn read_lines(mut source: encoding::Source, kind: Lines, chunks: &mpsc::Sender<C
             bytes += line.len();
             lines.push(line);
         }
-        let too_long = lines.last().is_some_and(|line| line.len() as u64 > LONGEST_LINE);
+        let too_long = lines.last().is_some_and(|line| line.len() as u64 > MAX_LINE_BYTES);
         if too_long {
             lines.pop();
         }
@@ -113,7 +117,7 @@ fn read_lines(mut source: encoding::Source, kind: Lines, chunks: &mpsc::Sender<C
         }
         let error = match read {
             Err(error) => error,
-            Ok(_) if too_long => io::Error::other(format!("the line is longer than {LONGEST_LINE} bytes")),
+            Ok(_) if too_long => io::Error::other(format!("the line is longer than {MAX_LINE_BYTES} bytes")),
             Ok(0) => return,
             Ok(_) => continue,
         };
@@ -128,7 +132,7 @@ mod tests {
     use super::*;
 
     /// Returns the lines of a file with this content, and the input's size if it is known.
-    fn lines(content: &[u8], kind: Lines) -> (io::Result<Vec<String>>, Option<u64>) {
+    fn lines(content: &[u8], kind: LineMode) -> (io::Result<Vec<String>>, Option<u64>) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lines");
         io::Write::write_all(&mut File::create(&path).unwrap(), content).unwrap();
@@ -144,22 +148,22 @@ mod tests {
     }
 
     #[test]
-    fn a_compressed_file_is_unpacked_whatever_its_name() {
+    fn gzip_file_is_decompressed_regardless_of_its_name() {
         let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
         io::Write::write_all(&mut packed, b"a\nb\n").unwrap();
         // Concatenated gzip members, as `cat` produces them, form one valid file.
         let packed = packed.finish().unwrap().repeat(2);
-        for kind in [Lines::Json, Lines::Plain, Lines::Bytes] {
+        for kind in [LineMode::Json, LineMode::Plain, LineMode::Bytes] {
             let (unpacked, size) = lines(&packed, kind);
             assert_eq!((unpacked.unwrap(), size), (["a", "b", "a", "b"].map(str::to_owned).to_vec(), None));
         }
         let cut = &packed[..packed.len() - 5];
-        assert!(lines(cut, Lines::Plain).0.is_err(), "a file that is cut short is no shorter file");
+        assert!(lines(cut, LineMode::Plain).0.is_err(), "a file that is cut short is no shorter file");
     }
 
     #[test]
-    fn a_file_is_read_in_lines_whatever_ends_it() {
-        use Lines::{Bytes, Json, Plain};
+    fn line_endings_are_removed_according_to_the_mode() {
+        use LineMode::{Bytes, Json, Plain};
         for (kind, text, expected) in [
             (Plain, "", vec![]),
             (Plain, "a\nb\n", vec!["a", "b"]),

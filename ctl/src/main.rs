@@ -8,9 +8,9 @@ mod cli;
 mod cluster;
 mod connection;
 mod diagnostics;
-mod failure;
+mod error;
 mod input;
-mod local;
+mod local_node;
 mod output;
 mod read;
 mod rescued;
@@ -25,13 +25,13 @@ use duramen_types::access::redacted;
 
 use crate::cli::{Cli, ClusterCommand, Command, NodeCommand, TenantCommand};
 use crate::connection::Connection;
-use crate::failure::Failure;
-use crate::wait::{Awaited, Patience};
+use crate::error::CommandError;
+use crate::wait::{AwaitedResponse, ResponseWaiter};
 
 /// How long to retry a request. This is shorter than the library's default, because a person is waiting.
 const RETRY_FOR: Duration = Duration::from_secs(20);
 /// How long to wait for a response on the client port, unless `--timeout` is given.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
@@ -39,7 +39,7 @@ fn main() -> ExitCode {
         // clap's error would echo a token that was passed as an argument.
         Err(error) if error.use_stderr() && redacted(&error.to_string()) != error.to_string() => {
             eprint!("{}", redacted(&error.to_string()));
-            return failure::USAGE.into();
+            return error::USAGE.into();
         }
         Err(error) => error.exit(),
     };
@@ -49,14 +49,15 @@ fn main() -> ExitCode {
     };
     // With `--json`, a program may parse standard error too, so print no warnings.
     if !cli.json {
-        for (name, instead) in to.unread(&cli, |name| std::env::var(name).ok()) {
+        for (name, instead) in to.ignored_variables(&cli, |name| std::env::var(name).ok()) {
             eprintln!("warning: {name} is not read: use {instead}");
         }
     }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            let failure = Failure::failed("runtime", error.to_string(), "free resources of this machine");
+            let failure =
+                CommandError::failed("runtime", error.to_string(), "free resources of this machine");
             failure.report(cli.json);
             return failure.exit.into();
         }
@@ -73,26 +74,26 @@ fn main() -> ExitCode {
     }
 }
 
-async fn run(cli: Cli, to: Connection) -> Result<(), Failure> {
+async fn run(cli: Cli, to: Connection) -> Result<(), CommandError> {
     let to = &to.with_credentials(&cli)?;
     let json = cli.json;
-    let patience = to.patience(TIMEOUT);
+    let waiter = to.waiter(CLIENT_TIMEOUT);
     match &cli.command {
         Command::Append { args, .. } => {
             let plan = append::Plan::new(args, to.tenant.is_some())?;
-            append::run(&connect(to).await?, plan, patience, json).await
+            append::run(&connect(to).await?, plan, waiter, json).await
         }
         Command::Read { args, .. } => {
             let options = read::options(args)?;
-            read::run(&connect(to).await?, &args.stream, options, patience, json).await
+            read::run(&connect(to).await?, &args.stream, options, waiter, json).await
         }
         Command::Stream { command, .. } => {
             let (client, is_change) = (connect(to).await?, command.is_change());
-            one_answer(patience, is_change, catalogue::stream(&client, command, json)).await
+            wait_for_response(waiter, is_change, catalogue::stream(&client, command, json)).await
         }
         Command::Cursor { command, .. } => {
             let (client, is_change) = (connect(to).await?, command.is_change());
-            one_answer(patience, is_change, catalogue::cursor(&client, command, json)).await
+            wait_for_response(waiter, is_change, catalogue::cursor(&client, command, json)).await
         }
         Command::Tenant { command, .. } => {
             let new = match command {
@@ -100,7 +101,7 @@ async fn run(cli: Cli, to: Connection) -> Result<(), Failure> {
                 TenantCommand::List => None,
                 TenantCommand::Limit { args, .. } => return access::limit(to, args).await,
             };
-            one_answer(patience, new.is_some(), catalogue::tenant(&connect(to).await?, new, json)).await
+            wait_for_response(waiter, new.is_some(), catalogue::tenant(&connect(to).await?, new, json)).await
         }
         Command::Token { command, .. } => access::token(to, command).await,
         Command::Audit { args, .. } => access::audit(&connect(to).await?, to, args).await,
@@ -108,7 +109,7 @@ async fn run(cli: Cli, to: Connection) -> Result<(), Failure> {
         Command::Profile { kind, file, seconds, .. } => diagnostics::profile(to, kind, *seconds, file).await,
         Command::RestorePoint { command, .. } => {
             let (client, is_change) = (connect(to).await?, command.is_change());
-            one_answer(patience, is_change, catalogue::restore_point(&client, command, json)).await
+            wait_for_response(waiter, is_change, catalogue::restore_point(&client, command, json)).await
         }
         Command::Status { .. } => admin::show(to, "/status", json).await,
         Command::Metrics { .. } => admin::metrics(to, json).await,
@@ -138,19 +139,19 @@ async fn run(cli: Cli, to: Connection) -> Result<(), Failure> {
     }
 }
 
-async fn one_answer(
-    patience: Patience,
+async fn wait_for_response(
+    waiter: ResponseWaiter,
     is_change: bool,
-    command: impl Future<Output = Result<(), Failure>>,
-) -> Result<(), Failure> {
+    command: impl Future<Output = Result<(), CommandError>>,
+) -> Result<(), CommandError> {
     let why = "a change waits for a majority of the cluster's nodes";
     let why = if is_change { why } else { "the node is busy, or can't be reached" };
     let (what, why) = (|| "the node's answer".to_owned(), || why.to_owned());
-    patience.wait(Awaited { what: &what, why: &why, is_change }, command).await?
+    waiter.wait(AwaitedResponse { what: &what, why: &why, is_change }, command).await?
 }
 
-async fn connect(to: &Connection) -> Result<Client, Failure> {
-    let timeout = to.timeout.unwrap_or(TIMEOUT);
+async fn connect(to: &Connection) -> Result<Client, CommandError> {
+    let timeout = to.timeout.unwrap_or(CLIENT_TIMEOUT);
     let defaults = ConnectOptions::default();
     let options = ConnectOptions {
         connect_timeout: defaults.connect_timeout.min(timeout),

@@ -9,20 +9,20 @@ use duramen_client::when;
 use duramen_types::HybridTime;
 use serde_json::{Map, Value};
 
-use crate::failure::Failure;
+use crate::error::CommandError;
 
 /// Prints a line of JSON.
-pub fn json(value: &Value) -> Result<(), Failure> {
+pub fn json(value: &Value) -> Result<(), CommandError> {
     line(&value.to_string())
 }
 
 /// Prints a line.
-pub fn line(text: &str) -> Result<(), Failure> {
-    writeln!(io::stdout().lock(), "{text}").map_err(|error| Failure::output(&error))
+pub fn line(text: &str) -> Result<(), CommandError> {
+    writeln!(io::stdout().lock(), "{text}").map_err(|error| CommandError::output(&error))
 }
 
 /// Prints rows under their headings.
-pub fn table(headings: &[&str], rows: Vec<Vec<String>>) -> Result<(), Failure> {
+pub fn table(headings: &[&str], rows: Vec<Vec<String>>) -> Result<(), CommandError> {
     line(&table_text(headings, rows))
 }
 
@@ -30,23 +30,23 @@ fn table_text(headings: &[&str], rows: Vec<Vec<String>>) -> String {
     let mut table = new_table();
     table.set_header(headings.iter().map(|heading| heading.to_uppercase()));
     table.add_rows(rows);
-    arranged(table)
+    render(table)
 }
 
 /// Prints names and their values.
-pub fn fields(rows: Vec<(&str, String)>) -> Result<(), Failure> {
+pub fn fields(rows: Vec<(&str, String)>) -> Result<(), CommandError> {
     let mut table = new_table();
     table.add_rows(rows.into_iter().map(|(name, value)| vec![name.to_owned(), value]));
-    line(&arranged(table))
+    line(&render(table))
 }
 
 /// The columns that identify a row. They are printed first, in this order.
-const FIRST: [&str; 3] = ["name", "shard", "condition"];
+const KEY_COLUMNS: [&str; 3] = ["name", "shard", "condition"];
 
 /// A cell can be wrapped if it contains a space and is longer than this many bytes.
-const SENTENCE: usize = 30;
+const WRAP_THRESHOLD: usize = 30;
 /// The minimum width of a column with wrapped cells.
-const NARROWEST: u16 = 20;
+const MIN_WRAPPED_WIDTH: u16 = 20;
 
 fn new_table() -> Table {
     let mut table = Table::new();
@@ -55,17 +55,17 @@ fn new_table() -> Table {
 }
 
 /// Renders a table. On a narrow terminal, sentences are wrapped, but names, numbers and times are not.
-fn arranged(mut table: Table) -> String {
+fn render(mut table: Table) -> String {
     // Pseudo-terminals in tests and on build servers often report a width of 0.
     if table.width() == Some(0) {
         table.set_content_arrangement(ContentArrangement::Disabled);
     }
-    let is_sentence = |cell: &str| cell.len() > SENTENCE && cell.contains(' ');
+    let is_sentence = |cell: &str| cell.len() > WRAP_THRESHOLD && cell.contains(' ');
     for number in 0..table.column_count() {
         let wraps = table.column_cells_iter(number).flatten().any(|cell| is_sentence(&cell.content()));
         if let Some(column) = table.column_mut(number) {
             column.set_constraint(match wraps {
-                true => ColumnConstraint::LowerBoundary(Width::Fixed(NARROWEST)),
+                true => ColumnConstraint::LowerBoundary(Width::Fixed(MIN_WRAPPED_WIDTH)),
                 false => ColumnConstraint::ContentWidth,
             });
         }
@@ -74,24 +74,24 @@ fn arranged(mut table: Table) -> String {
 }
 
 /// Prints any JSON document. Nested keys are joined with dots, and each array of objects becomes a separate table.
-pub fn document(document: &Value) -> Result<(), Failure> {
+pub fn document(document: &Value) -> Result<(), CommandError> {
     line(&document_text(document))
 }
 
 fn document_text(document: &Value) -> String {
-    let mut flat = Flat::default();
+    let mut flat = FlatDocument::default();
     flat.add("", document);
     let mut parts = Vec::new();
     if !flat.fields.is_empty() {
         let mut plain = new_table();
         plain.add_rows(flat.fields.into_iter().map(|(name, value)| vec![name, value]));
-        parts.push(arranged(plain));
+        parts.push(render(plain));
     }
     for (name, items) in flat.lists {
         let rows: Vec<Vec<(String, String)>> = items
             .iter()
             .map(|item| {
-                let mut row = Flat::default();
+                let mut row = FlatDocument::default();
                 row.add_inline("", item);
                 row.fields
             })
@@ -103,7 +103,9 @@ fn document_text(document: &Value) -> String {
             }
         }
         // JSON objects are unordered, so move the identifying columns to the front.
-        headings.sort_by_key(|name| FIRST.iter().position(|first| first == name).unwrap_or(FIRST.len()));
+        headings.sort_by_key(|name| {
+            KEY_COLUMNS.iter().position(|first| first == name).unwrap_or(KEY_COLUMNS.len())
+        });
         let cell = |row: &[(String, String)], heading: &str| {
             row.iter().find(|(name, _)| name == heading).map(|(_, value)| value.clone()).unwrap_or_default()
         };
@@ -116,12 +118,12 @@ fn document_text(document: &Value) -> String {
 }
 
 #[derive(Debug, Default)]
-struct Flat<'a> {
+struct FlatDocument<'a> {
     fields: Vec<(String, String)>,
     lists: Vec<(String, &'a [Value])>,
 }
 
-impl<'a> Flat<'a> {
+impl<'a> FlatDocument<'a> {
     fn add(&mut self, name: &str, value: &'a Value) {
         match value {
             Value::Object(members) => {
@@ -130,7 +132,7 @@ impl<'a> Flat<'a> {
             Value::Array(items) if items.iter().any(Value::is_object) => {
                 self.lists.push((name.to_owned(), items));
             }
-            _ => self.fields.push((name.to_owned(), shown(name, value))),
+            _ => self.fields.push((name.to_owned(), format_value(name, value))),
         }
     }
 
@@ -140,13 +142,13 @@ impl<'a> Flat<'a> {
             Value::Object(members) => {
                 members.iter().for_each(|(key, value)| self.add_inline(&join(name, key), value));
             }
-            _ => self.fields.push((name.to_owned(), shown(name, value))),
+            _ => self.fields.push((name.to_owned(), format_value(name, value))),
         }
     }
 }
 
 /// Formats a value for people. The key determines whether a number is a size, a duration in seconds or a hybrid time.
-fn shown(name: &str, value: &Value) -> String {
+fn format_value(name: &str, value: &Value) -> String {
     let last = name.rsplit('.').next().unwrap_or(name);
     let is = |unit: &str| last == unit || last.strip_suffix(unit).is_some_and(|start| start.ends_with('_'));
     match (value.as_u64(), value.as_f64()) {
@@ -205,14 +207,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn any_document_becomes_names_and_tables() {
+    fn document_flattens_into_fields_and_tables() {
         let document = json!({
             "status": "ok",
             "disk": { "free_bytes": 5, "path": null },
             "nodes": ["a", "b"],
             "shards": [{ "id": 0, "lag": { "records": 1 } }, { "id": 1, "extra": [{ "x": 1 }] }],
         });
-        let mut flat = Flat::default();
+        let mut flat = FlatDocument::default();
         flat.add("", &document);
         let fields: Vec<(&str, &str)> =
             flat.fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
@@ -221,16 +223,16 @@ mod tests {
             assert!(fields.contains(&field), "{field:?} in {fields:?}");
         }
         assert_eq!(flat.lists.len(), 1);
-        let mut row = Flat::default();
+        let mut row = FlatDocument::default();
         row.add_inline("", &flat.lists[0].1[0]);
         assert!(row.fields.contains(&("lag.records".to_owned(), "1".to_owned())));
-        let mut row = Flat::default();
+        let mut row = FlatDocument::default();
         row.add_inline("", &flat.lists[0].1[1]);
         assert!(row.fields.contains(&("extra".to_owned(), "[{\"x\":1}]".to_owned())));
     }
 
     #[test]
-    fn a_document_begins_with_its_first_line_and_its_parts_are_a_line_apart() {
+    fn blank_lines_appear_only_between_document_parts() {
         let text = |document| {
             let text = document_text(&document);
             text.lines().map(|line| line.trim().to_owned()).collect::<Vec<_>>()
@@ -245,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_seconds_and_times_are_shown_as_such() {
+    fn sizes_durations_and_times_are_formatted_by_key() {
         for (name, value, expected) in [
             ("lag_bytes", json!(2048), "2.0 KiB"),
             ("disk.bytes", json!(0), "0 B"),
@@ -256,12 +258,12 @@ mod tests {
             ("uptime", json!(5), "5"),
             ("kilobytes", json!(5), "5"),
         ] {
-            assert_eq!(shown(name, &value), expected, "{name}");
+            assert_eq!(format_value(name, &value), expected, "{name}");
         }
     }
 
     #[test]
-    fn control_characters_do_not_reach_the_terminal() {
+    fn control_characters_are_escaped() {
         assert_eq!(visible("a\u{1b}[31mb\n\té"), "a\\u{1b}[31mb\\n\\té");
         assert_eq!(
             visible("\u{9b}31m\u{7f}"),

@@ -7,18 +7,18 @@ use duramen_types::batch::RecordRef;
 use duramen_types::{Clock as _, CursorName, HybridTime, Offset, StreamName, SystemClock};
 
 use crate::cli::ReadArgs;
-use crate::failure::Failure;
+use crate::error::CommandError;
 use crate::output;
-use crate::wait::{Awaited, Patience};
+use crate::wait::{AwaitedResponse, ResponseWaiter};
 
 /// The possible reasons for a slow read, as shown to the user.
-const LATE: &str = "the node fetches what is no longer on its disk from the archive, which does not answer so far, or is \
+const SLOW_READ_REASONS: &str = "the node fetches what is no longer on its disk from the archive, which does not answer so far, or is \
                     busy, or holds the tenant to a limit; in a cluster, the shard may have no leader";
 
 /// Converts the arguments to read options.
-pub fn options(args: &ReadArgs) -> Result<ReadOptions, Failure> {
+pub fn options(args: &ReadArgs) -> Result<ReadOptions, CommandError> {
     let now = SystemClock::new().now();
-    let as_of = args.as_of.as_deref().map(instant).transpose()?;
+    let as_of = args.as_of.as_deref().map(parse_as_of).transpose()?;
     Ok(ReadOptions {
         from: from(&args.from, now)?,
         limit_records: args.limit,
@@ -29,30 +29,30 @@ pub fn options(args: &ReadArgs) -> Result<ReadOptions, Failure> {
 }
 
 /// Parses the value of `--as-of`.
-pub fn instant(as_of: &str) -> Result<HybridTime, Failure> {
+pub fn parse_as_of(as_of: &str) -> Result<HybridTime, CommandError> {
     when::parse(as_of, SystemClock::new().now())
-        .map_err(|error| Failure::usage(format!("--as-of: {error}"), "name an instant of the past"))
+        .map_err(|error| CommandError::usage(format!("--as-of: {error}"), "name an instant of the past"))
 }
 
-pub fn from(text: &str, now: HybridTime) -> Result<ReadFrom, Failure> {
+pub fn from(text: &str, now: HybridTime) -> Result<ReadFrom, CommandError> {
     match text {
         "earliest" => return Ok(ReadFrom::Earliest),
         "tail" => return Ok(ReadFrom::Tail),
         _ => {}
     }
     if let Some(name) = text.strip_prefix("cursor:") {
-        return Ok(ReadFrom::Cursor(CursorName::parse(name).map_err(|error| wrong("--from", error))?));
+        return Ok(ReadFrom::Cursor(CursorName::parse(name).map_err(|error| usage_error("--from", error))?));
     }
     if let Ok(offset) = text.parse::<Offset>() {
         return Ok(ReadFrom::Offset(offset));
     }
-    let instant = when::parse(text, now).map_err(|error| wrong("--from", error))?;
+    let time = when::parse(text, now).map_err(|error| usage_error("--from", error))?;
     // Round up to a whole millisecond.
-    Ok(ReadFrom::Timestamp(i64::try_from(instant.as_micros().div_ceil(1000)).unwrap_or(i64::MAX)))
+    Ok(ReadFrom::Timestamp(i64::try_from(time.as_micros().div_ceil(1000)).unwrap_or(i64::MAX)))
 }
 
-fn wrong(option: &str, error: impl std::fmt::Display) -> Failure {
-    Failure::usage(format!("{option}: {error}"), "see `duramenctl read --help` for what it takes")
+fn usage_error(option: &str, error: impl std::fmt::Display) -> CommandError {
+    CommandError::usage(format!("{option}: {error}"), "see `duramenctl read --help` for what it takes")
 }
 
 /// Prints the records.
@@ -60,9 +60,9 @@ pub async fn run(
     client: &Client,
     stream: &StreamName,
     options: ReadOptions,
-    patience: Patience,
+    waiter: ResponseWaiter,
     as_json: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let follows = options.follow;
     let mut reader = client.reader(stream, options);
     let mut out = io::BufWriter::with_capacity(64 << 10, io::stdout());
@@ -76,8 +76,9 @@ pub async fn run(
                 Some(at) => format!("records of {stream} from offset {at}"),
                 None => format!("records of {stream}"),
             };
-            let awaited = Awaited { what: &what, why: &|| LATE.to_owned(), is_change: false };
-            patience.wait(awaited, reader.next_batch()).await??
+            let awaited =
+                AwaitedResponse { what: &what, why: &|| SLOW_READ_REASONS.to_owned(), is_change: false };
+            waiter.wait(awaited, reader.next_batch()).await??
         };
         let Some(batch) = batch else { break };
         for record in &batch.decode()? {
@@ -87,9 +88,9 @@ pub async fn run(
             }
             let written =
                 if as_json { jsonl::write_ref(&mut out, &record) } else { write_line(&mut out, &record) };
-            written.map_err(|error| Failure::output(&error))?;
+            written.map_err(|error| CommandError::output(&error))?;
         }
-        out.flush().map_err(|error| Failure::output(&error))?;
+        out.flush().map_err(|error| CommandError::output(&error))?;
     }
     Ok(())
 }
@@ -118,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_begins_where_it_is_told() {
+    fn from_option_parses_every_kind_of_position() {
         let now = HybridTime::from_micros(1_000_000_000_000_001);
         let cases = [
             ("earliest", ReadFrom::Earliest),
@@ -133,7 +134,7 @@ mod tests {
             assert_eq!(from(text, now).unwrap(), expected, "{text}");
         }
         for text in ["", "cursor:", "head", "-1", "1.5"] {
-            assert_eq!(from(text, now).unwrap_err().exit, crate::failure::USAGE, "{text}");
+            assert_eq!(from(text, now).unwrap_err().exit, crate::error::USAGE, "{text}");
         }
     }
 }

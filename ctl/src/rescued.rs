@@ -4,16 +4,16 @@ use duramen_types::HybridTime;
 use reqwest::Method;
 use serde_json::Value;
 
-use crate::admin::{LONG_TIMEOUT, TIMEOUT, call};
+use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, call};
 use crate::cluster::{items, size, text};
 use crate::connection::Connection;
-use crate::failure::Failure;
+use crate::error::CommandError;
 use crate::output;
 
-pub async fn run(to: &Connection, give_up: Option<u64>, as_json: bool) -> Result<(), Failure> {
+pub async fn run(to: &Connection, give_up: Option<u64>, as_json: bool) -> Result<(), CommandError> {
     let (method, path, limit) = match give_up {
-        Some(node) => (Method::POST, format!("/admin/nodes/{node}/give-up"), LONG_TIMEOUT),
-        None => (Method::GET, "/rescued".to_owned(), TIMEOUT),
+        Some(node) => (Method::POST, format!("/admin/nodes/{node}/give-up"), ADMIN_ACTION_TIMEOUT),
+        None => (Method::GET, "/rescued".to_owned(), ADMIN_TIMEOUT),
     };
     let windows = call(to, method, &path, limit).await?.document(&path)?;
     if as_json {

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::cluster::text;
 use crate::connection::Connection;
-use crate::failure::Failure;
+use crate::error::CommandError;
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -36,7 +36,7 @@ pub struct AuditArgs {
     follow: bool,
 }
 
-pub async fn audit(client: &Client, to: &Connection, args: &AuditArgs) -> Result<(), Failure> {
+pub async fn audit(client: &Client, to: &Connection, args: &AuditArgs) -> Result<(), CommandError> {
     let (tenant, stream) =
         RESERVED_TENANT.parse().ok().zip(AUDIT_STREAM.parse().ok()).expect("reserved names keep the rules");
     let from = crate::read::from(&args.from, SystemClock::new().now())?;
@@ -46,7 +46,7 @@ pub async fn audit(client: &Client, to: &Connection, args: &AuditArgs) -> Result
     let tenant = to.tenant.as_ref().map(ToString::to_string);
     let filters = [("tenant", &tenant), ("stream", &args.stream), ("actor", &args.actor), ("act", &args.act)];
     let explained = |error: duramen_client::Error| match error.code() {
-        ErrorCode::UnknownTenant | ErrorCode::UnknownStream => Failure::failed(
+        ErrorCode::UnknownTenant | ErrorCode::UnknownStream => CommandError::failed(
             ErrorCode::UnknownStream.as_str(),
             "there is no audit trail: it begins with the first act once access.tokens is \"accept\" or \"require\"",
             "look for lines with the target `audit` in the node's log",

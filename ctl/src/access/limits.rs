@@ -6,9 +6,9 @@ use duramen_types::TenantName;
 use reqwest::Method;
 use serde_json::{Map, Value};
 
-use crate::admin::{TIMEOUT, call, post};
+use crate::admin::{ADMIN_TIMEOUT, call, post};
 use crate::connection::Connection;
-use crate::failure::Failure;
+use crate::error::CommandError;
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -44,7 +44,7 @@ fn bytes(text: &str) -> Result<Value, &'static str> {
     size.map(|size| size.as_u64().into()).or(number(text)).or(Err("write a size like 10MiB, none or default"))
 }
 
-pub async fn limit(to: &Connection, args: &LimitArgs) -> Result<(), Failure> {
+pub async fn limit(to: &Connection, args: &LimitArgs) -> Result<(), CommandError> {
     let all = [
         ("append_rate", &args.append_rate),
         ("read_rate", &args.read_rate),
@@ -55,21 +55,21 @@ pub async fn limit(to: &Connection, args: &LimitArgs) -> Result<(), Failure> {
     let changes: Map<_, _> =
         all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value.clone()?))).collect();
     let path = format!("/admin/tenants/{}/limits", args.name);
-    let answer = if changes.is_empty() {
-        call(to, Method::GET, &path, TIMEOUT).await?.document(&path)?
+    let response = if changes.is_empty() {
+        call(to, Method::GET, &path, ADMIN_TIMEOUT).await?.document(&path)?
     } else {
         post(to, &path, &changes.into()).await?
     };
-    let shown = |name| match (name, answer["limits"][name].as_u64()) {
+    let shown = |name| match (name, response["limits"][name].as_u64()) {
         (_, None) => "none".to_owned(),
         ("append_rate" | "read_rate", Some(rate)) => format!("{}/s", ByteSize(rate)),
         (_, Some(most)) => most.to_string(),
     };
     if to.as_json {
-        output::json(&answer)?;
+        output::json(&response)?;
     } else {
         output::fields(all.map(|(name, _)| (name, shown(name))).into())?;
-        super::show_spread(&answer)?;
+        super::show_propagation(&response)?;
     }
-    super::check_spread(&answer, "some nodes may lack the limit")
+    super::check_propagation(&response, "some nodes may lack the limit")
 }

@@ -11,10 +11,10 @@ use duramen_types::{TenantName, TokenName};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::admin::{LONG_TIMEOUT, TIMEOUT, call, post};
+use crate::admin::{ADMIN_ACTION_TIMEOUT, ADMIN_TIMEOUT, call, post};
 use crate::cluster::{items, text};
 use crate::connection::{Connection, timeout};
-use crate::failure::Failure;
+use crate::error::CommandError;
 use crate::output;
 
 #[derive(Debug, Subcommand)]
@@ -57,14 +57,14 @@ pub struct CreateArgs {
     out: Option<PathBuf>,
 }
 
-pub async fn token(to: &Connection, command: &TokenCommand) -> Result<(), Failure> {
-    type Show = fn(&Value) -> Result<(), Failure>;
+pub async fn token(to: &Connection, command: &TokenCommand) -> Result<(), CommandError> {
+    type Show = fn(&Value) -> Result<(), CommandError>;
     let (method, path, show): (_, String, Show) = match command {
         TokenCommand::Create(args) => return create(to, args).await,
         TokenCommand::List => (Method::GET, "/admin/tokens".into(), show_list),
         TokenCommand::Revoke { name } => {
-            (Method::POST, format!("/admin/tokens/{}/revoke", parse(name)?), |answer| {
-                super::show_spread(answer).and_then(|()| show_open(answer))
+            (Method::POST, format!("/admin/tokens/{}/revoke", parse(name)?), |response| {
+                super::show_propagation(response).and_then(|()| show_unprotected_nodes(response))
             })
         }
         TokenCommand::Whoami => {
@@ -73,35 +73,36 @@ pub async fn token(to: &Connection, command: &TokenCommand) -> Result<(), Failur
         TokenCommand::Missing => (Method::GET, "/admin/access/missing".into(), show_missing),
         TokenCommand::AcceptRestored => (Method::POST, "/admin/access/accept-restored".into(), show_list),
     };
-    let usual = if method == Method::GET { TIMEOUT } else { LONG_TIMEOUT };
-    let answer = call(to, method, &path, usual).await?.document(&path)?;
-    if to.as_json { output::json(&answer) } else { show(&answer) }?;
+    let default = if method == Method::GET { ADMIN_TIMEOUT } else { ADMIN_ACTION_TIMEOUT };
+    let response = call(to, method, &path, default).await?.document(&path)?;
+    if to.as_json { output::json(&response) } else { show(&response) }?;
     if matches!(command, TokenCommand::Revoke { .. }) {
-        super::check_spread(&answer, "the token may still open some nodes")?;
+        super::check_propagation(&response, "the token may still open some nodes")?;
     }
     Ok(())
 }
 
 /// Parses a token name. This is not left to clap, whose error would echo a secret that was passed as the name by mistake.
-fn parse(name: &str) -> Result<TokenName, Failure> {
+fn parse(name: &str) -> Result<TokenName, CommandError> {
     TokenName::parse(name).map_err(|error| {
-        Failure::usage(
+        CommandError::usage(
             error.to_string(),
             "give a name like shop-2027; `duramenctl token whoami` tells a token's name",
         )
     })
 }
 
-async fn create(to: &Connection, args: &CreateArgs) -> Result<(), Failure> {
+async fn create(to: &Connection, args: &CreateArgs) -> Result<(), CommandError> {
     let (name, mut random) = (parse(&args.name)?, [0; 32]);
     let filled = rustls::crypto::ring::default_provider().secure_random.fill(&mut random);
-    filled
-        .map_err(|_| Failure::failed("runtime", "this machine gives no random bytes", "try another one"))?;
+    filled.map_err(|_| {
+        CommandError::failed("runtime", "this machine gives no random bytes", "try another one")
+    })?;
     let mut secret = Secret::from_random(random);
     let made = secret.hash();
     if let Some(file) = &args.out {
-        secret = keep(file, secret).map_err(|error| {
-            Failure::usage(format!("{}: {error}", file.display()), "name another file with --out")
+        secret = load_or_store_secret(file, secret).map_err(|error| {
+            CommandError::usage(format!("{}: {error}", file.display()), "name another file with --out")
         })?;
     }
     let new = json!({
@@ -110,7 +111,7 @@ async fn create(to: &Connection, args: &CreateArgs) -> Result<(), Failure> {
     });
     let is_new = secret.hash() == made;
     let mut token = post(to, "/admin/tokens", &new).await.inspect_err(|failure| {
-        if let Some(file) = args.out.as_ref().filter(|_| is_new && failure.is_refusal()) {
+        if let Some(file) = args.out.as_ref().filter(|_| is_new && failure.is_permanent_rejection()) {
             // A retry would mistake the file for an existing client's token. If the removal fails, the leftover secret grants no access.
             let _ = std::fs::remove_file(file);
         }
@@ -131,7 +132,7 @@ async fn create(to: &Connection, args: &CreateArgs) -> Result<(), Failure> {
 }
 
 /// Returns the secret in `file`. If the file doesn't exist, creates it with the secret `new` and returns that.
-fn keep(file: &Path, new: Secret) -> io::Result<Secret> {
+fn load_or_store_secret(file: &Path, new: Secret) -> io::Result<Secret> {
     match std::fs::File::options().write(true).create_new(true).mode(0o600).open(file) {
         Ok(mut file) => writeln!(file, "{}", new.expose()).and_then(|()| file.sync_all()).map(|()| new),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -150,9 +151,9 @@ fn row(token: &Value) -> [String; 5] {
     [or("name", ""), rights, or("tenant", "(all)"), or("streams", "(all)"), or("expires", "never") + expired]
 }
 
-fn show_list(answer: &Value) -> Result<(), Failure> {
-    output::table(&HEADINGS, items(&answer["tokens"]).map(|token| row(token).into()).collect())?;
-    for node in items(&answer["nodes"]) {
+fn show_list(response: &Value) -> Result<(), CommandError> {
+    output::table(&HEADINGS, items(&response["tokens"]).map(|token| row(token).into()).collect())?;
+    for node in items(&response["nodes"]) {
         match text(&node["state"]).as_str() {
             "first_token" => output::line(&format!(
                 "node {} still accepts its revoked first token: replace that file, and reload it",
@@ -162,13 +163,13 @@ fn show_list(answer: &Value) -> Result<(), Failure> {
             _ => {}
         }
     }
-    show_open(answer)
+    show_unprotected_nodes(response)
 }
 
 /// Prints the nodes that don't require a token. One such node gives access to the whole cluster.
-fn show_open(answer: &Value) -> Result<(), Failure> {
+fn show_unprotected_nodes(response: &Value) -> Result<(), CommandError> {
     for node in
-        items(&answer["nodes"]).filter(|node| node["mode"].as_str().is_some_and(|mode| mode != "require"))
+        items(&response["nodes"]).filter(|node| node["mode"].as_str().is_some_and(|mode| mode != "require"))
     {
         output::line(&format!(
             "node {} lets everybody in: its access.tokens is {}",
@@ -178,11 +179,11 @@ fn show_open(answer: &Value) -> Result<(), Failure> {
     Ok(())
 }
 
-fn show_missing(answer: &Value) -> Result<(), Failure> {
+fn show_missing(response: &Value) -> Result<(), CommandError> {
     let headings = ["host", "tenant", "reason", "count"];
     let rows: Vec<_> =
-        items(&answer["missing"]).map(|row| headings.map(|name| text(&row[name])).into()).collect();
-    match &answer["mode"] {
+        items(&response["missing"]).map(|row| headings.map(|name| text(&row[name])).into()).collect();
+    match &response["mode"] {
         mode if mode != "accept" => {
             output::line(&format!("nothing is counted: access.tokens is {mode}, not \"accept\""))
         }

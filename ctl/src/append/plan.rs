@@ -6,15 +6,15 @@ use duramen_client::AppenderOptions;
 use duramen_types::batch::{Limits, MAX_BATCH_BYTES};
 use duramen_types::{StreamName, TenantName};
 
-use super::targets::Place;
+use super::targets::QualifiedStream;
 use crate::cli::AppendArgs;
-use crate::failure::Failure;
-use crate::input::{Named, Shape};
+use crate::error::CommandError;
+use crate::input::{LineDestination, LineFormat};
 
 /// The name suffix of a system stream that holds another stream's rescued records.
-const RESCUED: &str = "~rescued";
+const RESCUED_SUFFIX: &str = "~rescued";
 /// The suffix that replaces it when such a stream is imported as an ordinary stream.
-const IMPORTED: &str = ".rescued";
+const IMPORTED_SUFFIX: &str = ".rescued";
 
 /// The validated arguments of `append`.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub struct Plan {
     /// `None` means that each line names its own stream.
     pub stream: Option<StreamName>,
     pub file: Option<PathBuf>,
-    pub shape: Shape,
+    pub line_format: LineFormat,
     /// Whether lines name their tenant as well as their stream.
     pub all: bool,
     /// Whether the records of `~rescued` system streams are imported into ordinary streams.
@@ -32,7 +32,7 @@ pub struct Plan {
 
 impl Plan {
     /// Validates the arguments. `with_tenant` says whether `--tenant` was given.
-    pub fn new(args: &AppendArgs, with_tenant: bool) -> Result<Self, Failure> {
+    pub fn new(args: &AppendArgs, with_tenant: bool) -> Result<Self, CommandError> {
         let each_its_own = match (args.all, &args.stream_field) {
             (true, _) => Some("--all"),
             (false, Some(_)) => Some("--stream-field"),
@@ -40,12 +40,12 @@ impl Plan {
         };
         if args.all && with_tenant {
             let what = "with --all each line names its tenant";
-            return Err(Failure::usage(what, "leave --tenant out, or --all"));
+            return Err(CommandError::usage(what, "leave --tenant out, or --all"));
         }
         let (stream, file) = if let Some(option) = each_its_own {
             if args.second.is_some() {
                 let what = format!("{option} takes the place of STREAM: only a FILE may follow");
-                return Err(Failure::usage(what, format!("leave STREAM out, or {option}")));
+                return Err(CommandError::usage(what, format!("leave STREAM out, or {option}")));
             }
             (None, args.first.as_ref().map(PathBuf::from))
         } else {
@@ -53,15 +53,15 @@ impl Plan {
                 let what = "no stream is named";
                 let advice =
                     "give STREAM, or --stream-field NAME or --import --all to take it from each line";
-                return Err(Failure::usage(what, advice));
+                return Err(CommandError::usage(what, advice));
             };
             let stream = StreamName::parse(name).map_err(|error| {
-                Failure::usage(error.to_string(), "give a stream's name first, then the file")
+                CommandError::usage(error.to_string(), "give a stream's name first, then the file")
             })?;
             // Many file names are valid stream names. Without this check, `append --import FILE` would wait for standard input.
             if args.import && args.second.is_none() && std::path::Path::new(name).is_file() {
                 let what = format!("{name} is a file, and no stream is named to import it into");
-                return Err(Failure::usage(
+                return Err(CommandError::usage(
                     what,
                     format!(
                         "write --all to import it into the streams that its lines name, or STREAM {name}"
@@ -70,7 +70,7 @@ impl Plan {
             }
             (Some(stream), args.second.clone())
         };
-        let shape = Shape {
+        let line_format = LineFormat {
             stream_field: args.stream_field.clone(),
             key_field: args.key_field.clone(),
             timestamp_field: args.timestamp_field.clone(),
@@ -90,29 +90,35 @@ impl Plan {
             },
             ..AppenderOptions::default()
         };
-        Ok(Self { stream, file, shape, all: args.all, rename_rescued: args.rename_rescued, options })
+        Ok(Self { stream, file, line_format, all: args.all, rename_rescued: args.rename_rescued, options })
     }
 
     /// Returns the destination of a record, given the tenant and stream that its line names. `own` is the client's tenant. `None` means the
     /// stream that was named on the command line.
-    pub fn destination(&self, named: Named, own: &TenantName) -> Result<Option<Place>, Failure> {
+    pub fn destination(
+        &self,
+        named: LineDestination,
+        own: &TenantName,
+    ) -> Result<Option<QualifiedStream>, CommandError> {
         match (&self.stream, named.stream) {
-            (None, None) => {
-                Err(Failure::failed("input", "the line names no stream", "give STREAM in the place of --all"))
-            }
+            (None, None) => Err(CommandError::failed(
+                "input",
+                "the line names no stream",
+                "give STREAM in the place of --all",
+            )),
             (None, Some(stream)) => {
                 let tenant = named.tenant.unwrap_or_else(|| own.clone());
-                let place = match stream.as_str().strip_suffix(RESCUED) {
+                let destination = match stream.as_str().strip_suffix(RESCUED_SUFFIX) {
                     None => (tenant, stream),
-                    Some(origin) => self.rescued(tenant, &stream, &format!("{origin}{IMPORTED}"))?,
+                    Some(origin) => self.rescued(tenant, &stream, &format!("{origin}{IMPORTED_SUFFIX}"))?,
                 };
-                Ok(Some(place))
+                Ok(Some(destination))
             }
             (Some(wanted), Some(found))
                 if *wanted != found || named.tenant.as_ref().is_some_and(|tenant| tenant != own) =>
             {
                 let tenant = named.tenant.as_ref().unwrap_or(own);
-                Err(Failure::failed(
+                Err(CommandError::failed(
                     "input",
                     format!("the line is of stream {tenant}/{found}, not of {own}/{wanted}"),
                     "give --all in the place of STREAM, and each record goes to its own",
@@ -123,14 +129,19 @@ impl Plan {
     }
 
     /// Returns the ordinary stream into which a `~rescued` stream is imported, because clients can't append to system streams.
-    fn rescued(&self, tenant: TenantName, stream: &StreamName, plain: &str) -> Result<Place, Failure> {
+    fn rescued(
+        &self,
+        tenant: TenantName,
+        stream: &StreamName,
+        plain: &str,
+    ) -> Result<QualifiedStream, CommandError> {
         if !self.rename_rescued {
             let what = format!("the line is of stream {tenant}/{stream}, which only the system appends to");
             let advice = format!("--rename-rescued imports it as {plain}");
-            return Err(Failure::failed("input", what, advice));
+            return Err(CommandError::failed("input", what, advice));
         }
         let plain = StreamName::parse(plain).map_err(|error| {
-            Failure::failed(
+            CommandError::failed(
                 "input",
                 error.to_string(),
                 "export this stream alone, and import it by another name",
@@ -146,7 +157,7 @@ mod tests {
     use crate::cli::{Cli, Command};
     use clap::Parser as _;
 
-    fn plan(args: &[&str]) -> Result<Plan, Failure> {
+    fn plan(args: &[&str]) -> Result<Plan, CommandError> {
         let args = ["duramenctl", "append"].iter().chain(args);
         let Command::Append { args, .. } = Cli::try_parse_from(args).unwrap().command else {
             panic!("no append")
@@ -155,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stream_field_takes_the_place_of_the_stream() {
+    fn stream_field_and_all_replace_the_stream_argument() {
         let named = plan(&["orders", "file"]).unwrap();
         assert_eq!(named.stream.unwrap().as_str(), "orders");
         assert_eq!(named.file, Some(PathBuf::from("file")));
@@ -170,7 +181,7 @@ mod tests {
             &["--stream-field", "net", "orders", "file"],
             &["--import", "--all", "orders", "file"],
         ] {
-            assert_eq!(plan(wrong).unwrap_err().exit, crate::failure::USAGE, "{wrong:?}");
+            assert_eq!(plan(wrong).unwrap_err().exit, crate::error::USAGE, "{wrong:?}");
         }
     }
 }

@@ -8,7 +8,7 @@ use duramen_types::counted;
 use indicatif::{ProgressBar, ProgressStyle};
 
 /// How often a progress line is printed if standard error is not a terminal.
-const REPORT_EVERY: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A progress display on standard error: a bar on a terminal, and otherwise a periodic line.
 pub enum Progress {
@@ -20,7 +20,7 @@ pub enum Progress {
 impl Progress {
     pub fn new(size: Option<u64>, as_json: bool) -> Self {
         if !std::io::stderr().is_terminal() {
-            return if as_json { Self::Silent } else { Self::Lines { next: REPORT_EVERY } };
+            return if as_json { Self::Silent } else { Self::Lines { next: REPORT_INTERVAL } };
         }
         let (bar, template) = match size {
             Some(size) => {
@@ -43,7 +43,7 @@ impl Progress {
                 }
             }
             Self::Lines { next } if elapsed >= *next => {
-                *next = elapsed + REPORT_EVERY;
+                *next = elapsed + REPORT_INTERVAL;
                 let records = counted(records, "record");
                 eprintln!("{records}, {} after {:.0} s", ByteSize(bytes), elapsed.as_secs_f64());
             }

@@ -7,20 +7,20 @@ use duramen_types::{HybridTime, Offset, StreamName, TenantName};
 use serde_json::{Value, json};
 
 /// The maximum number of open appenders. Each has its own session with the node.
-const OPEN: usize = 1024;
+const MAX_OPEN_APPENDERS: usize = 1024;
 
 /// A stream name with its tenant. The streams of one run may belong to different tenants.
-pub type Place = (TenantName, StreamName);
+pub type QualifiedStream = (TenantName, StreamName);
 
 /// A destination stream, with statistics about the records that were appended to it.
 #[derive(Debug)]
 pub struct Target {
-    pub place: Place,
+    pub destination: QualifiedStream,
     appender: Option<Appender>,
     /// The number of unacknowledged records.
-    waiting: u64,
+    in_flight: u64,
     /// The number of the last line that was sent to this stream. The least recently used appenders are closed first.
-    used: u64,
+    last_used_line: u64,
     pub records: u64,
     /// How many of `records` were acknowledged before they were committed.
     pub provisional: u64,
@@ -31,7 +31,7 @@ pub struct Target {
 #[derive(Debug, Default)]
 pub struct Targets {
     all: Vec<Target>,
-    numbers: HashMap<Place, usize>,
+    numbers: HashMap<QualifiedStream, usize>,
     tenants: HashSet<TenantName>,
     /// The indexes of the targets that have an open appender.
     open: Vec<usize>,
@@ -39,16 +39,16 @@ pub struct Targets {
 
 impl Targets {
     /// Registers a destination stream.
-    pub fn add(&mut self, place: Place) {
-        if !self.tenants.contains(&place.0) {
-            self.tenants.insert(place.0.clone());
+    pub fn add(&mut self, destination: QualifiedStream) {
+        if !self.tenants.contains(&destination.0) {
+            self.tenants.insert(destination.0.clone());
         }
-        self.numbers.entry(place.clone()).or_insert_with(|| {
+        self.numbers.entry(destination.clone()).or_insert_with(|| {
             self.all.push(Target {
-                place,
+                destination,
                 appender: None,
-                waiting: 0,
-                used: 0,
+                in_flight: 0,
+                last_used_line: 0,
                 records: 0,
                 provisional: 0,
                 offsets: None,
@@ -62,56 +62,67 @@ impl Targets {
         self.tenants.contains(tenant)
     }
 
-    pub fn number(&self, place: &Place) -> Option<usize> {
-        self.numbers.get(place).copied()
+    pub fn number(&self, destination: &QualifiedStream) -> Option<usize> {
+        self.numbers.get(destination).copied()
     }
 
     /// Returns the streams that are not registered yet, each with the first line that names it.
-    pub fn unknown<'a>(&self, named: impl Iterator<Item = (u64, &'a Place)>) -> Vec<(u64, Place)> {
+    pub fn unknown<'a>(
+        &self,
+        named: impl Iterator<Item = (u64, &'a QualifiedStream)>,
+    ) -> Vec<(u64, QualifiedStream)> {
         let mut seen = HashSet::new();
-        let new = named.filter(|(_, place)| !self.numbers.contains_key(*place) && seen.insert(*place));
-        new.map(|(line, place)| (line, place.clone())).collect()
+        let new = named
+            .filter(|(_, destination)| !self.numbers.contains_key(*destination) && seen.insert(*destination));
+        new.map(|(line, destination)| (line, destination.clone())).collect()
     }
 
     /// Ensures that the target can have an appender, closing idle appenders if the limit is reached. Returns `false` if the limit is
     /// reached and every appender has records in flight.
-    pub fn make_room(&mut self, number: usize) -> bool {
-        if self.open.len() < OPEN || self.all.get(number).is_some_and(|target| target.appender.is_some()) {
+    pub fn reserve_appender(&mut self, number: usize) -> bool {
+        if self.open.len() < MAX_OPEN_APPENDERS
+            || self.all.get(number).is_some_and(|target| target.appender.is_some())
+        {
             return true;
         }
         let all = &mut self.all;
-        self.open.sort_unstable_by_key(|number| (all[*number].waiting > 0, all[*number].used));
-        let idle = self.open.partition_point(|number| all[*number].waiting == 0);
-        for number in self.open.drain(..idle.min(OPEN / 2)) {
+        self.open.sort_unstable_by_key(|number| (all[*number].in_flight > 0, all[*number].last_used_line));
+        let idle = self.open.partition_point(|number| all[*number].in_flight == 0);
+        for number in self.open.drain(..idle.min(MAX_OPEN_APPENDERS / 2)) {
             all[number].appender = None;
         }
         idle > 0
     }
 
     /// Returns the target's appender, creating it with `open` if necessary, and marks it as used by `line`.
-    pub fn appender(&mut self, number: usize, line: u64, open: impl FnOnce(&Place) -> Appender) -> &Appender {
+    pub fn appender(
+        &mut self,
+        number: usize,
+        line: u64,
+        open: impl FnOnce(&QualifiedStream) -> Appender,
+    ) -> &Appender {
         let target = &mut self.all[number];
-        target.used = line;
+        target.last_used_line = line;
         target.appender.get_or_insert_with(|| {
             self.open.push(number);
-            open(&target.place)
+            open(&target.destination)
         })
     }
 
     /// Returns the error that is delaying the target's records, if its appender has one.
-    pub fn trouble(&self, number: usize) -> Option<duramen_client::Error> {
+    pub fn last_error(&self, number: usize) -> Option<duramen_client::Error> {
         self.all.get(number)?.appender.as_ref()?.trouble()
     }
 
     /// Counts a record as in flight to the target.
     pub fn sent(&mut self, number: usize) {
-        self.all[number].waiting += 1;
+        self.all[number].in_flight += 1;
     }
 
     /// Counts an in-flight record as finished. `appended` is `None` if it failed.
-    pub fn answered(&mut self, number: usize, appended: Option<&Appended>) {
+    pub fn completed(&mut self, number: usize, appended: Option<&Appended>) {
         let target = &mut self.all[number];
-        target.waiting -= 1;
+        target.in_flight -= 1;
         let Some(appended) = appended else { return };
         let (first, next) = target.offsets.unwrap_or((appended.offsets.start, appended.offsets.end));
         target.offsets = Some((first.min(appended.offsets.start), next.max(appended.offsets.end)));
@@ -121,8 +132,8 @@ impl Targets {
     }
 
     /// Returns all targets, keyed by their display name.
-    pub fn by_name(&self, name: impl Fn(&Place) -> String) -> BTreeMap<String, &Target> {
-        self.all.iter().map(|target| (name(&target.place), target)).collect()
+    pub fn by_name(&self, name: impl Fn(&QualifiedStream) -> String) -> BTreeMap<String, &Target> {
+        self.all.iter().map(|target| (name(&target.destination), target)).collect()
     }
 }
 

@@ -8,93 +8,94 @@ use flate2::bufread::MultiGzDecoder;
 /// A buffered byte stream from any source.
 pub type Source = BufReader<Box<dyn Read + Send>>;
 
-const BUFFER: usize = 256 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
 
 /// How many leading bytes are examined to guess the encoding of a text without a byte order mark.
-const LOOKED_AT: usize = 64;
+const SAMPLE_BYTES: usize = 64;
 
 /// The magic numbers and byte order marks that identify a format.
-const MARKS: [(&[u8], Mark); 10] = [
-    (b"\x1f\x8b", Mark::Gzip),
-    (b"\x28\xb5\x2f\xfd", Mark::Zstd),
-    (b"\xfd7zXZ\0", Mark::Refused("packed with xz", "xz -dc")),
-    (b"BZh91AY&SY", Mark::Refused("packed with bzip2", "bzip2 -dc")),
-    (b"PK\x03\x04", Mark::Refused("packed with zip", "unzip -p")),
-    (b"\xef\xbb\xbf", Mark::Utf8),
+const SIGNATURES: [(&[u8], Format); 10] = [
+    (b"\x1f\x8b", Format::Gzip),
+    (b"\x28\xb5\x2f\xfd", Format::Zstd),
+    (b"\xfd7zXZ\0", Format::Unsupported("packed with xz", "xz -dc")),
+    (b"BZh91AY&SY", Format::Unsupported("packed with bzip2", "bzip2 -dc")),
+    (b"PK\x03\x04", Format::Unsupported("packed with zip", "unzip -p")),
+    (b"\xef\xbb\xbf", Format::Utf8),
     // This must precede the UTF-16LE mark, which is a prefix of it.
     (b"\xff\xfe\0\0", UTF_32),
     (b"\0\0\xfe\xff", UTF_32),
-    (b"\xff\xfe", Mark::Utf16(Order::Little)),
-    (b"\xfe\xff", Mark::Utf16(Order::Big)),
+    (b"\xff\xfe", Format::Utf16(ByteOrder::Little)),
+    (b"\xfe\xff", Format::Utf16(ByteOrder::Big)),
 ];
 
-const UTF_32: Mark = Mark::Refused("written in UTF-32", "iconv -f UTF-32 -t UTF-8");
+const UTF_32: Format = Format::Unsupported("written in UTF-32", "iconv -f UTF-32 -t UTF-8");
 
 #[derive(Debug, Clone, Copy)]
-enum Mark {
+enum Format {
     Gzip,
     Zstd,
     /// An unsupported format, with its description and a shell command that converts it to text.
-    Refused(&'static str, &'static str),
+    Unsupported(&'static str, &'static str),
     Utf8,
-    Utf16(Order),
+    Utf16(ByteOrder),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Order {
+enum ByteOrder {
     Little,
     Big,
 }
 
 pub fn buffered(source: impl Read + Send + 'static) -> Source {
-    BufReader::with_capacity(BUFFER, Box::new(source))
+    BufReader::with_capacity(BUFFER_BYTES, Box::new(source))
 }
 
 /// Whether the first buffered bytes start with a magic number or a byte order mark.
-pub fn is_marked(source: &mut Source) -> bool {
-    source.fill_buf().is_ok_and(|begun| MARKS.iter().any(|(mark, _)| begun.starts_with(mark)))
+pub fn has_signature(source: &mut Source) -> bool {
+    source.fill_buf().is_ok_and(|prefix| SIGNATURES.iter().any(|(mark, _)| prefix.starts_with(mark)))
 }
 
 /// Returns the input as decompressed UTF-8 text without a byte order mark. Blocks until there are enough bytes to identify the format,
 /// which never takes more than one line.
 pub fn text(source: Source, is_json: bool) -> io::Result<Source> {
-    let (mark, source) = begin(source)?;
+    let (mark, source) = detect_format(source)?;
     Ok(match mark {
-        Some(Mark::Gzip) => text(buffered(MultiGzDecoder::new(source)), is_json)?,
-        Some(Mark::Zstd) => text(buffered(zstd::stream::read::Decoder::with_buffer(source)?), is_json)?,
-        Some(Mark::Refused(what, unpack)) => return Err(refused(what, unpack)),
-        Some(Mark::Utf8) => source,
-        Some(Mark::Utf16(order)) => buffered(Utf16::new(source, order)),
-        None => unmarked(source, is_json)?,
+        Some(Format::Gzip) => text(buffered(MultiGzDecoder::new(source)), is_json)?,
+        Some(Format::Zstd) => text(buffered(zstd::stream::read::Decoder::with_buffer(source)?), is_json)?,
+        Some(Format::Unsupported(what, unpack)) => return Err(unsupported(what, unpack)),
+        Some(Format::Utf8) => source,
+        Some(Format::Utf16(order)) => buffered(Utf16::new(source, order)),
+        None => without_signature(source, is_json)?,
     })
 }
 
-fn refused(what: &str, unpack: &str) -> io::Error {
+fn unsupported(what: &str, unpack: &str) -> io::Error {
     let what = format!("it is {what}: `{unpack} FILE | duramenctl append …` appends its lines");
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
 /// Identifies the format from the first bytes. A UTF-8 or UTF-16 byte order mark is consumed.
-fn begin(mut source: Source) -> io::Result<(Option<Mark>, Source)> {
-    let is_open =
-        |begun: &[u8]| MARKS.iter().any(|(mark, _)| mark.len() > begun.len() && mark.starts_with(begun));
-    if is_open(source.fill_buf()?) {
+fn detect_format(mut source: Source) -> io::Result<(Option<Format>, Source)> {
+    let is_ambiguous = |prefix: &[u8]| {
+        SIGNATURES.iter().any(|(mark, _)| mark.len() > prefix.len() && mark.starts_with(prefix))
+    };
+    if is_ambiguous(source.fill_buf()?) {
         // A pipe has delivered only a prefix of a signature so far. Read on until the prefix is no longer ambiguous.
-        let mut begun = Vec::new();
-        while is_open(&begun) {
+        let mut prefix = Vec::new();
+        while is_ambiguous(&prefix) {
             let next = source.fill_buf()?;
             if next.is_empty() {
                 break;
             }
-            begun.extend_from_slice(next);
+            prefix.extend_from_slice(next);
             let taken = next.len();
             source.consume(taken);
         }
-        source = buffered(Cursor::new(begun).chain(source));
+        source = buffered(Cursor::new(prefix).chain(source));
     }
-    let begun = source.fill_buf()?;
-    let found = MARKS.iter().find(|(mark, _)| begun.starts_with(mark));
-    if let Some((mark, Mark::Utf8 | Mark::Utf16(_))) = found {
+    let prefix = source.fill_buf()?;
+    let found = SIGNATURES.iter().find(|(mark, _)| prefix.starts_with(mark));
+    if let Some((mark, Format::Utf8 | Format::Utf16(_))) = found {
         source.consume(mark.len());
     }
     Ok((found.map(|(_, mark)| *mark), source))
@@ -102,19 +103,19 @@ fn begin(mut source: Source) -> io::Result<(Option<Mark>, Source)> {
 
 /// Handles an input without a signature, which may still be a tar archive, UTF-32 or UTF-16. Such UTF-16 is decoded only for JSON, where
 /// the byte pattern is unambiguous. Plain lines could be binary data, so they are rejected with a hint.
-fn unmarked(mut source: Source, is_json: bool) -> io::Result<Source> {
-    let begun = source.fill_buf()?;
-    if begun.get(257..262) == Some(b"ustar") {
-        return Err(refused("a tar archive", "tar -xOf"));
+fn without_signature(mut source: Source, is_json: bool) -> io::Result<Source> {
+    let prefix = source.fill_buf()?;
+    if prefix.get(257..262) == Some(b"ustar") {
+        return Err(unsupported("a tar archive", "tar -xOf"));
     }
-    if let Some(name) = utf32(begun) {
-        return Err(refused("written in UTF-32", &format!("iconv -f {name} -t UTF-8")));
+    if let Some(name) = utf32(prefix) {
+        return Err(unsupported("written in UTF-32", &format!("iconv -f {name} -t UTF-8")));
     }
-    let Some(order) = order_of(begun) else { return Ok(source) };
+    let Some(order) = utf16_byte_order(prefix) else { return Ok(source) };
     if is_json {
         return Ok(buffered(Utf16::new(source, order)));
     }
-    let name = if order == Order::Little { "UTF-16LE" } else { "UTF-16BE" };
+    let name = if order == ByteOrder::Little { "UTF-16LE" } else { "UTF-16BE" };
     let what = format!(
         "every other byte is 0, as in {name} without a byte order mark: `iconv -f {name} -t UTF-8 FILE | duramenctl append …` \
          appends its text"
@@ -123,8 +124,8 @@ fn unmarked(mut source: Source, is_json: bool) -> io::Result<Source> {
 }
 
 /// Returns the name of the UTF-32 variant if the sampled bytes are at least two Latin-1 text characters in that encoding.
-fn utf32(begun: &[u8]) -> Option<&'static str> {
-    let (fours, _) = begun[..begun.len().min(LOOKED_AT)].as_chunks::<4>();
+fn utf32(prefix: &[u8]) -> Option<&'static str> {
+    let (fours, _) = prefix[..prefix.len().min(SAMPLE_BYTES)].as_chunks::<4>();
     match fours {
         [] | [_] => None,
         _ if fours.iter().all(|[low, high @ ..]| *high == [0; 3] && is_text(*low)) => Some("UTF-32LE"),
@@ -138,12 +139,12 @@ const fn is_text(byte: u8) -> bool {
 }
 
 /// Returns the byte order if the sampled bytes are at least two Latin-1 text characters in UTF-16.
-fn order_of(begun: &[u8]) -> Option<Order> {
-    let (pairs, _) = begun[..begun.len().min(LOOKED_AT)].as_chunks::<2>();
+fn utf16_byte_order(prefix: &[u8]) -> Option<ByteOrder> {
+    let (pairs, _) = prefix[..prefix.len().min(SAMPLE_BYTES)].as_chunks::<2>();
     match pairs {
         [] | [_] => None,
-        _ if pairs.iter().all(|[low, high]| *high == 0 && is_text(*low)) => Some(Order::Little),
-        _ if pairs.iter().all(|[high, low]| *high == 0 && is_text(*low)) => Some(Order::Big),
+        _ if pairs.iter().all(|[low, high]| *high == 0 && is_text(*low)) => Some(ByteOrder::Little),
+        _ if pairs.iter().all(|[high, low]| *high == 0 && is_text(*low)) => Some(ByteOrder::Big),
         _ => None,
     }
 }
@@ -151,7 +152,7 @@ fn order_of(begun: &[u8]) -> Option<Order> {
 /// A streaming decoder from UTF-16 to UTF-8.
 struct Utf16 {
     source: Source,
-    order: Order,
+    order: ByteOrder,
     /// The first byte of an incomplete code unit.
     half: Option<u8>,
     /// The code units that are not decoded yet. Between calls, this is at most the first half of a surrogate pair.
@@ -160,7 +161,7 @@ struct Utf16 {
 }
 
 impl Utf16 {
-    const fn new(source: Source, order: Order) -> Self {
+    const fn new(source: Source, order: ByteOrder) -> Self {
         Self { source, order, half: None, units: Vec::new(), decoded: VecDeque::new() }
     }
 
@@ -171,8 +172,8 @@ impl Utf16 {
         for byte in bytes {
             match (self.half.take(), self.order) {
                 (None, _) => self.half = Some(*byte),
-                (Some(first), Order::Little) => self.units.push(u16::from_le_bytes([first, *byte])),
-                (Some(first), Order::Big) => self.units.push(u16::from_be_bytes([first, *byte])),
+                (Some(first), ByteOrder::Little) => self.units.push(u16::from_le_bytes([first, *byte])),
+                (Some(first), ByteOrder::Big) => self.units.push(u16::from_be_bytes([first, *byte])),
             }
         }
         self.source.consume(taken);
@@ -205,9 +206,9 @@ mod tests {
     use super::*;
 
     /// A reader that returns one byte at a time, as a slow pipe may.
-    struct Slowly(Cursor<Vec<u8>>);
+    struct OneByteReader(Cursor<Vec<u8>>);
 
-    impl Read for Slowly {
+    impl Read for OneByteReader {
         fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
             let one = into.len().min(1);
             self.0.read(&mut into[..one])
@@ -223,13 +224,14 @@ mod tests {
         read(Cursor::new(bytes.to_vec()), is_json)
     }
 
-    fn utf16(text: &str, order: Order) -> Vec<u8> {
-        let bytes = |unit: u16| if order == Order::Little { unit.to_le_bytes() } else { unit.to_be_bytes() };
+    fn utf16(text: &str, order: ByteOrder) -> Vec<u8> {
+        let bytes =
+            |unit: u16| if order == ByteOrder::Little { unit.to_le_bytes() } else { unit.to_be_bytes() };
         text.encode_utf16().flat_map(bytes).collect()
     }
 
     #[test]
-    fn a_text_is_the_same_however_it_was_saved() {
+    fn all_supported_formats_decode_to_the_same_text() {
         let text = "{\"a\":\"é𝄞\"}\nb\n";
         let mark = |text: &str| format!("\u{feff}{text}");
         let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
@@ -237,18 +239,18 @@ mod tests {
         for (saved, bytes) in [
             ("plain", text.as_bytes().to_vec()),
             ("UTF-8 with a mark", mark(text).into_bytes()),
-            ("UTF-16LE", utf16(&mark(text), Order::Little)),
-            ("UTF-16BE", utf16(&mark(text), Order::Big)),
+            ("UTF-16LE", utf16(&mark(text), ByteOrder::Little)),
+            ("UTF-16BE", utf16(&mark(text), ByteOrder::Big)),
             ("gzip", packed.finish().unwrap()),
-            ("zstd", zstd::encode_all(&*utf16(&mark(text), Order::Little), 1).unwrap()),
+            ("zstd", zstd::encode_all(&*utf16(&mark(text), ByteOrder::Little), 1).unwrap()),
         ] {
             for is_json in [true, false] {
                 assert_eq!(at_once(&bytes, is_json).unwrap(), text.as_bytes(), "{saved}");
-                let slowly = Slowly(Cursor::new(bytes.clone()));
+                let slowly = OneByteReader(Cursor::new(bytes.clone()));
                 assert_eq!(read(slowly, is_json).unwrap(), text.as_bytes(), "{saved}, slowly");
             }
         }
-        for order in [Order::Little, Order::Big] {
+        for order in [ByteOrder::Little, ByteOrder::Big] {
             let bytes = utf16("{\"a\":\"x\"}\n", order);
             assert_eq!(at_once(&bytes, true).unwrap(), b"{\"a\":\"x\"}\n");
             assert!(at_once(&bytes, false).unwrap_err().to_string().contains("iconv -f UTF-16"));
@@ -256,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn any_other_bytes_stay_as_they_are() {
+    fn unrecognised_bytes_pass_through_unchanged() {
         for bytes in [
             &b""[..],
             b"\x1f",
@@ -270,12 +272,12 @@ mod tests {
             b"ab\0\0",
         ] {
             assert_eq!(at_once(bytes, false).unwrap(), bytes);
-            assert_eq!(read(Slowly(Cursor::new(bytes.to_vec())), false).unwrap(), bytes);
+            assert_eq!(read(OneByteReader(Cursor::new(bytes.to_vec())), false).unwrap(), bytes);
         }
     }
 
     #[test]
-    fn what_is_packed_otherwise_or_cut_short_is_refused() {
+    fn unsupported_or_truncated_input_is_rejected() {
         let mut tar = vec![0; 512];
         tar[..5].copy_from_slice(b"a.txt");
         tar[257..262].copy_from_slice(b"ustar");

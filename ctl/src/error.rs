@@ -6,21 +6,22 @@ use std::{fmt, io};
 use duramen_client::{Error, ErrorCode, when};
 use serde_json::{Value, json};
 
-use crate::wait::Awaited;
+use crate::wait::AwaitedResponse;
 
 pub const FAILED: u8 = 1;
 pub const USAGE: u8 = 2;
 pub const UNKNOWN_OUTCOME: u8 = 3;
 
-const NO_TOKEN: &str = "give a valid token with --token-file or DURAMEN_TOKEN_FILE; the first one is admin.token in the node's data directory";
-const NO_RIGHT: &str =
+const UNAUTHENTICATED_ADVICE: &str = "give a valid token with --token-file or DURAMEN_TOKEN_FILE; the first one is admin.token in the node's data directory";
+const PERMISSION_DENIED_ADVICE: &str =
     "name the token's tenant with --tenant, or use another token; `duramenctl token whoami` shows its rights";
 
-const CHECK_FIRST: &str = "the change may have happened, or may still happen: check before you repeat it";
+const UNKNOWN_OUTCOME_ADVICE: &str =
+    "the change may have happened, or may still happen: check before you repeat it";
 
 /// The reason why a command exits early or unsuccessfully.
 #[derive(Debug)]
-pub struct Failure {
+pub struct CommandError {
     what: String,
     advice: String,
     code: &'static str,
@@ -31,7 +32,7 @@ pub struct Failure {
     pub exit: u8,
 }
 
-impl Failure {
+impl CommandError {
     /// Creates a usage error, which means that nothing was done.
     pub fn usage(what: impl Into<String>, advice: impl Into<String>) -> Self {
         Self { exit: USAGE, ..Self::failed("usage", what, advice) }
@@ -51,13 +52,13 @@ impl Failure {
     }
 
     /// Adds the code and flags of the node's error response, and adjusts the advice and exit code to them.
-    pub fn of_node(self, code: ErrorCode, retryable: bool, may_have_had_effect: bool) -> Self {
+    pub fn with_node_error(self, code: ErrorCode, retryable: bool, may_have_had_effect: bool) -> Self {
         let exit = if may_have_had_effect { UNKNOWN_OUTCOME } else { self.exit };
         let advice = match code {
-            ErrorCode::Unauthenticated => NO_TOKEN.to_owned(),
+            ErrorCode::Unauthenticated => UNAUTHENTICATED_ADVICE.to_owned(),
             ErrorCode::PermissionDenied => "use a token with that right".to_owned(),
             ErrorCode::InvalidArgument => "nothing was changed; correct the command".to_owned(),
-            ErrorCode::UnknownOutcome => CHECK_FIRST.to_owned(),
+            ErrorCode::UnknownOutcome => UNKNOWN_OUTCOME_ADVICE.to_owned(),
             _ => self.advice,
         };
         Self { code: code.as_str(), advice, retryable, may_have_had_effect, exit, ..self }
@@ -65,12 +66,12 @@ impl Failure {
 
     /// Marks the outcome as unknown, for a change whose connection broke after the request may have been sent.
     pub fn with_unknown_outcome(self) -> Self {
-        let advice = format!("{CHECK_FIRST}; {}", self.advice);
+        let advice = format!("{UNKNOWN_OUTCOME_ADVICE}; {}", self.advice);
         Self { advice, retryable: true, may_have_had_effect: true, exit: UNKNOWN_OUTCOME, ..self }
     }
 
     /// Creates the error for a response that didn't arrive within `timeout`.
-    pub fn timeout(awaited: &Awaited<'_>, timeout: Duration) -> Self {
+    pub fn timeout(awaited: &AwaitedResponse<'_>, timeout: Duration) -> Self {
         let longest = when::format_duration(timeout);
         let (code, effect, exit, outcome) = match awaited.is_change {
             true => (
@@ -95,20 +96,20 @@ impl Failure {
     }
 
     /// Creates an error that only sets the exit code, for a command that has already printed its result.
-    pub fn verdict(exit: u8) -> Self {
+    pub fn exit_only(exit: u8) -> Self {
         Self { exit, ..Self::failed("", "", "") }
     }
 
     /// Converts an error from writing the output. A broken pipe, as caused by `head`, exits silently with code 0.
     pub fn output(error: &io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
-            return Self::verdict(0);
+            return Self::exit_only(0);
         }
         Self::failed("output", format!("the output can't be written: {error}"), "check where it goes to")
     }
 
     /// Whether authentication or authorization failed, so that a different token is needed.
-    pub fn is_of_access(&self) -> bool {
+    pub fn is_access_denied(&self) -> bool {
         matches!(self.code.parse(), Ok(ErrorCode::Unauthenticated | ErrorCode::PermissionDenied))
     }
 
@@ -118,7 +119,7 @@ impl Failure {
     }
 
     /// Whether the node rejected the request permanently and without any effect.
-    pub fn is_refusal(&self) -> bool {
+    pub fn is_permanent_rejection(&self) -> bool {
         self.code.parse::<ErrorCode>().is_ok() && !self.retryable && !self.may_have_had_effect
     }
 
@@ -144,7 +145,7 @@ impl Failure {
     }
 
     /// Replaces "record N of the batch" in the message with "the record", for errors that already name the input line.
-    pub fn of_one_record(mut self) -> Self {
+    pub fn without_batch_position(mut self) -> Self {
         const BATCH: &str = " of the batch";
         let Some(record) = self.what.find("record ") else { return self };
         let number = record + "record ".len();
@@ -182,13 +183,13 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for CommandError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "error: {}\n  what to do: {}", self.what, self.advice)
     }
 }
 
-impl From<Error> for Failure {
+impl From<Error> for CommandError {
     fn from(error: Error) -> Self {
         let code = error.code();
         let effect = error.may_have_had_effect();
@@ -209,7 +210,7 @@ impl From<Error> for Failure {
 }
 
 /// Returns advice if `reason` describes a known TLS handshake failure.
-pub fn about_tls(reason: &str) -> Option<&'static str> {
+pub fn tls_advice(reason: &str) -> Option<&'static str> {
     let known = [
         ("not valid for name", "use a name that is in the node's certificate"),
         ("certificate expired", "renew the node's certificate"),
@@ -227,7 +228,7 @@ fn advice(error: &Error) -> String {
         position.map(|position| format!("; {what} is {position}")).unwrap_or_default()
     };
     if let Error::Unreachable { reason, .. } = error {
-        return about_tls(reason)
+        return tls_advice(reason)
             .unwrap_or("start the node, or name its address with --endpoint or DURAMEN_ENDPOINT")
             .to_owned();
     }
@@ -287,8 +288,8 @@ fn advice(error: &Error) -> String {
             "run `duramen doctor` on the node's data and `duramen-restore verify` on the archive".to_owned()
         }
         ErrorCode::Unimplemented => "use a client and a node of the same release".to_owned(),
-        ErrorCode::Unauthenticated => NO_TOKEN.to_owned(),
-        ErrorCode::PermissionDenied => NO_RIGHT.to_owned(),
+        ErrorCode::Unauthenticated => UNAUTHENTICATED_ADVICE.to_owned(),
+        ErrorCode::PermissionDenied => PERMISSION_DENIED_ADVICE.to_owned(),
         ErrorCode::RateLimited => {
             "try again later; `duramenctl tenant limit TENANT` shows the limits".to_owned()
         }
@@ -301,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_with_a_line_of_its_own_has_no_place_in_a_batch() {
+    fn batch_position_is_removed_from_the_message() {
         for (what, expected) in [
             (
                 "record 4 of the batch is 2 bytes, the limit is 1: split it",
@@ -311,7 +312,7 @@ mod tests {
             ("record of the batch", "record of the batch"),
             ("record 4", "record 4"),
         ] {
-            let failure = Failure::failed("x", what, "").of_one_record();
+            let failure = CommandError::failed("x", what, "").without_batch_position();
             assert_eq!(failure.what, expected);
         }
     }

@@ -6,21 +6,21 @@ use duramen_client::when::{self, Unit};
 use duramen_types::batch::Record;
 use duramen_types::{StreamName, TenantName};
 
-use super::Lines;
+use super::LineMode;
 
 /// A byte order mark in UTF-8.
-const MARK: &[u8] = "\u{feff}".as_bytes();
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// The tenant and stream that a line names, if any.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Named {
+pub struct LineDestination {
     pub tenant: Option<TenantName>,
     pub stream: Option<StreamName>,
 }
 
 /// The options that control how a line is converted to a record.
 #[derive(Debug, Default, Clone)]
-pub struct Shape {
+pub struct LineFormat {
     pub stream_field: Option<String>,
     pub key_field: Option<String>,
     pub timestamp_field: Option<String>,
@@ -31,30 +31,30 @@ pub struct Shape {
     pub keep_cr: bool,
 }
 
-impl Shape {
+impl LineFormat {
     /// Returns how the input must be split into lines.
-    pub const fn lines(&self) -> Lines {
+    pub const fn lines(&self) -> LineMode {
         if self.import
             || self.stream_field.is_some()
             || self.key_field.is_some()
             || self.timestamp_field.is_some()
         {
-            Lines::Json
+            LineMode::Json
         } else if self.keep_cr {
-            Lines::Bytes
+            LineMode::Bytes
         } else {
-            Lines::Plain
+            LineMode::Plain
         }
     }
 
     /// Parses a line into its record and the tenant and stream that it names. Returns `None` for a blank line in JSON input.
     ///
     /// `now` is the default timestamp, in milliseconds since 1970.
-    pub fn record(&self, mut line: Vec<u8>, now: i64) -> Result<Option<(Named, Record)>, String> {
-        let is_json = self.lines() == Lines::Json;
-        if is_json && line.starts_with(MARK) {
+    pub fn record(&self, mut line: Vec<u8>, now: i64) -> Result<Option<(LineDestination, Record)>, String> {
+        let is_json = self.lines() == LineMode::Json;
+        if is_json && line.starts_with(BYTE_ORDER_MARK) {
             // Concatenating files leaves a byte order mark in the middle of the input.
-            line.drain(..MARK.len());
+            line.drain(..BYTE_ORDER_MARK.len());
         }
         if is_json && line.trim_ascii().is_empty() {
             return Ok(None);
@@ -62,11 +62,11 @@ impl Shape {
         if self.import {
             let line = jsonl::parse(&line).map_err(|error| error.to_string())?;
             let timestamp = if line.has_timestamp { line.record.timestamp } else { now };
-            let named = Named { tenant: line.tenant, stream: line.stream };
+            let named = LineDestination { tenant: line.tenant, stream: line.stream };
             return Ok(Some((named, Record { timestamp, ..line.record })));
         }
         let mut record = Record { timestamp: now, ..Record::default() };
-        let mut named = Named::default();
+        let mut named = LineDestination::default();
         if is_json {
             let fields = Fields::parse(&line)?;
             if let Some(name) = &self.stream_field {
@@ -95,7 +95,7 @@ impl Shape {
         };
         if let Some(unit) = self.timestamp_unit {
             match unit.millis(text) {
-                Some(millis) if millis.unsigned_abs() > LATEST => {
+                Some(millis) if millis.unsigned_abs() > MAX_TIMESTAMP_MILLIS => {
                     return Err(format!(
                         "its field {name:?} is {text}, which is no time in {unit} since 1970"
                     ));
@@ -134,68 +134,68 @@ pub const fn option(unit: Unit) -> &'static str {
 }
 
 /// The end of the year 9999, in milliseconds since 1970.
-const LATEST: u64 = 253_402_300_799_999;
+const MAX_TIMESTAMP_MILLIS: u64 = 253_402_300_799_999;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn shape(fields: &[&str]) -> Shape {
+    fn line_format(fields: &[&str]) -> LineFormat {
         let field = |name: &str| fields.contains(&name).then(|| name.to_owned());
-        Shape {
+        LineFormat {
             stream_field: field("net"),
             key_field: field("id"),
             timestamp_field: field("time"),
-            ..Shape::default()
+            ..LineFormat::default()
         }
     }
 
     #[test]
-    fn a_plain_line_is_a_value() {
-        let (named, record) = Shape::default().record(b"a\xff b".to_vec(), 7).unwrap().unwrap();
-        assert_eq!((named, record.timestamp), (Named::default(), 7));
+    fn plain_line_becomes_the_record_value() {
+        let (named, record) = LineFormat::default().record(b"a\xff b".to_vec(), 7).unwrap().unwrap();
+        assert_eq!((named, record.timestamp), (LineDestination::default(), 7));
         assert_eq!((record.key, record.value.as_deref()), (None, Some(&b"a\xff b"[..])));
-        let (_, empty) = Shape::default().record(Vec::new(), 7).unwrap().unwrap();
+        let (_, empty) = LineFormat::default().record(Vec::new(), 7).unwrap().unwrap();
         assert_eq!(empty.value.as_deref(), Some(&b""[..]), "an empty line is an empty record");
     }
 
     #[test]
-    fn fields_of_a_json_line_give_stream_key_and_timestamp() {
+    fn json_fields_set_stream_key_and_timestamp() {
         let line = br#"{"id":"uw1","net":"uw","time":1517363399650,"mag":0.31}"#.to_vec();
-        let (named, record) = shape(&["net", "id", "time"]).record(line.clone(), 7).unwrap().unwrap();
+        let (named, record) = line_format(&["net", "id", "time"]).record(line.clone(), 7).unwrap().unwrap();
         assert_eq!(named.stream.unwrap().as_str(), "uw");
         assert_eq!((record.key.as_deref(), record.timestamp), (Some(&b"uw1"[..]), 1_517_363_399_650));
         assert_eq!(record.value.as_deref(), Some(&line[..]), "the value is the line as it is");
         let line = br#"{"id":5,"time":"2018-01-31T01:49:59.650Z"}"#.to_vec();
-        let (_, record) = shape(&["id", "time"]).record(line, 7).unwrap().unwrap();
+        let (_, record) = line_format(&["id", "time"]).record(line, 7).unwrap().unwrap();
         assert_eq!((record.key.as_deref(), record.timestamp), (Some(&b"5"[..]), 1_517_363_399_650));
-        assert_eq!(shape(&["net"]).record(b" \r".to_vec(), 7), Ok(None));
+        assert_eq!(line_format(&["net"]).record(b" \r".to_vec(), 7), Ok(None));
     }
 
     #[test]
-    fn a_line_without_what_was_asked_for_is_refused() {
-        for (shape, line, part) in [
-            (shape(&["net"]), r#"{"id":"a"}"#, "names no stream"),
-            (shape(&["net"]), r#"{"net":"a/b"}"#, "contains '/'"),
-            (shape(&["id"]), r#"{"net":"a"}"#, "no field \"id\""),
-            (shape(&["time"]), r#"{"time":1.5}"#, "no whole number"),
-            (shape(&["time"]), r#"{"time":"soon"}"#, "not a time"),
-            (shape(&["time"]), r#"{"net":"a"}"#, "is no time"),
-            (shape(&["time"]), "[1]", "no JSON object"),
-            (Shape { import: true, ..Shape::default() }, r#"{"id":"a"}"#, "unknown field"),
+    fn line_with_missing_or_invalid_field_is_rejected() {
+        for (line_format, line, part) in [
+            (line_format(&["net"]), r#"{"id":"a"}"#, "names no stream"),
+            (line_format(&["net"]), r#"{"net":"a/b"}"#, "contains '/'"),
+            (line_format(&["id"]), r#"{"net":"a"}"#, "no field \"id\""),
+            (line_format(&["time"]), r#"{"time":1.5}"#, "no whole number"),
+            (line_format(&["time"]), r#"{"time":"soon"}"#, "not a time"),
+            (line_format(&["time"]), r#"{"net":"a"}"#, "is no time"),
+            (line_format(&["time"]), "[1]", "no JSON object"),
+            (LineFormat { import: true, ..LineFormat::default() }, r#"{"id":"a"}"#, "unknown field"),
         ] {
-            let message = shape.record(line.into(), 7).unwrap_err();
+            let message = line_format.record(line.into(), 7).unwrap_err();
             assert!(message.contains(part), "{line} gave {message}");
         }
     }
 
     #[test]
-    fn an_imported_line_is_a_whole_record() {
-        let import = Shape { import: true, ..Shape::default() };
+    fn imported_line_sets_all_record_fields() {
+        let import = LineFormat { import: true, ..LineFormat::default() };
         let line =
             br#"{"offset":3,"timestamp":5,"key":null,"value":{"base64":"/w=="},"headers":[["a","b"]]}"#;
         let (named, record) = import.record(line.to_vec(), 7).unwrap().unwrap();
-        assert_eq!((named, record.timestamp, record.key), (Named::default(), 5, None));
+        assert_eq!((named, record.timestamp, record.key), (LineDestination::default(), 5, None));
         assert_eq!(record.value.as_deref(), Some(&b"\xff"[..]));
         assert_eq!(record.headers, [("a".to_owned(), Some(Bytes::from("b")))]);
         let (_, record) = import.record(br#"{"value":"x"}"#.to_vec(), 7).unwrap().unwrap();
@@ -206,11 +206,11 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_looks_like_another_unit_is_refused_unless_its_unit_is_said() {
+    fn non_millisecond_timestamp_needs_an_explicit_unit() {
         let time = |text: &str, timestamp_unit| {
-            let shape = Shape { timestamp_unit, ..shape(&["time"]) };
+            let line_format = LineFormat { timestamp_unit, ..line_format(&["time"]) };
             let line = format!("{{\"time\":{text}}}").into_bytes();
-            shape.record(line, 7).map(|record| record.unwrap().1.timestamp)
+            line_format.record(line, 7).map(|record| record.unwrap().1.timestamp)
         };
         for (text, unit) in [
             ("1509575121", Unit::Seconds),
@@ -220,12 +220,12 @@ mod tests {
             ("1509575121648000", Unit::Microseconds),
             ("1509575121648000999", Unit::Nanoseconds),
         ] {
-            let refused = time(text, None).unwrap_err();
+            let message = time(text, None).unwrap_err();
             let advice = format!(
                 "looks like {unit} since 1970, not milliseconds: say --timestamp-unit {}",
                 option(unit)
             );
-            assert!(refused.contains(&advice), "{text} gave {refused}");
+            assert!(message.contains(&advice), "{text} gave {message}");
             assert_eq!(time(text, Some(unit)).unwrap() / 1000, 1_509_575_121, "{text}");
         }
         assert!(time("1509575121648", Some(Unit::Seconds)).unwrap_err().contains("no time in seconds"));
