@@ -12,7 +12,7 @@ use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Response, Status};
 
-use crate::connections::{Connections, Place};
+use crate::connections::{CallSlot, Connections};
 use crate::credentials::Credentials;
 use crate::error::{Error, chain};
 use crate::leaders::Leaders;
@@ -25,7 +25,7 @@ const STREAM_WINDOW: u32 = 8 << 20;
 const CONNECTION_WINDOW: u32 = 32 << 20;
 
 /// The largest HTTP/2 frame that the node may send. With the default of 16 KiB, a batch would be handled in many small pieces.
-const FRAME: u32 = 256 << 10;
+const MAX_FRAME_BYTES: u32 = 256 << 10;
 
 /// The timeouts and retry settings of a [`Client`].
 #[derive(Debug, Clone)]
@@ -173,31 +173,36 @@ impl Client {
     }
 
     /// Reserves a slot for one streaming call. Keep the slot for as long as the call is open.
-    pub(crate) fn place(&self) -> (LogClient<Channel>, Place) {
-        self.shared.connections.place()
+    pub(crate) fn reserve_slot(&self) -> (LogClient<Channel>, CallSlot) {
+        self.shared.connections.reserve_slot()
     }
 
     /// Returns the number of failovers so far. A call reads it before it starts, so that concurrent errors cause only one failover.
-    pub(crate) fn moves(&self) -> u64 {
-        self.shared.connections.moves()
+    pub(crate) fn failovers(&self) -> u64 {
+        self.shared.connections.failovers()
     }
 
     /// Fails over if the error is specific to the node, which may be cut off from its cluster or have a full disk.
-    pub(crate) fn move_on_after(&self, error: &Error, moves: u64) {
-        if is_of_one_node(error) {
-            self.shared.connections.move_on(moves);
+    pub(crate) fn fail_over_after(&self, error: &Error, failovers: u64) {
+        if is_node_specific(error) {
+            self.shared.connections.fail_over(failovers);
         }
     }
 
-    /// Like [`Self::move_on_after`], but for a call that may have gone to a stream's `leader`. After a transport error or a node-specific
+    /// Like [`Self::fail_over_after`], but for a call that may have gone to a stream's `leader`. After a transport error or a node-specific
     /// error, that leader is forgotten and avoided.
-    pub(crate) fn leave_after(&self, error: &Error, moves: u64, leader: Option<(&StreamName, usize)>) {
+    pub(crate) fn fail_over_from_leader_after(
+        &self,
+        error: &Error,
+        failovers: u64,
+        leader: Option<(&StreamName, usize)>,
+    ) {
         match leader {
-            Some((stream, node)) if error.node().is_none() || is_of_one_node(error) => {
+            Some((stream, node)) if error.node().is_none() || is_node_specific(error) => {
                 self.forget_leader(stream);
-                self.shared.connections.move_from(node, moves);
+                self.shared.connections.fail_over_from(node, failovers);
             }
-            _ => self.move_on_after(error, moves),
+            _ => self.fail_over_after(error, failovers),
         }
     }
 
@@ -261,12 +266,13 @@ impl Client {
         let started = self.clock().monotonic();
         let attempt = || async {
             let request = self.request(message.clone(), Some(options.request_timeout));
-            let (moves, leader) = (self.moves(), stream.and_then(|stream| self.leader_of(stream)));
+            let (failovers, leader) = (self.failovers(), stream.and_then(|stream| self.leader_of(stream)));
             let response = send(self.connections(leader).log(), request)
                 .await
                 .map_err(|status| self.error(name, effect, &status));
-            let response =
-                response.inspect_err(|error| self.leave_after(error, moves, stream.zip(leader)))?;
+            let response = response.inspect_err(|error| {
+                self.fail_over_from_leader_after(error, failovers, stream.zip(leader))
+            })?;
             self.note_metadata(response.metadata());
             Ok(response.into_inner())
         };
@@ -282,7 +288,7 @@ impl Client {
     }
 }
 
-fn is_of_one_node(error: &Error) -> bool {
+fn is_node_specific(error: &Error) -> bool {
     let code = error.node().filter(|_| !error.is_appended()).and_then(|error| error.code);
     matches!(code, Some(ErrorCode::Unavailable | ErrorCode::UnknownOutcome | ErrorCode::DiskFull))
 }
@@ -314,7 +320,7 @@ fn endpoint(url: &Uri, options: &ConnectOptions) -> Endpoint {
         .tcp_nodelay(true)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_frame_size(FRAME)
+        .max_frame_size(MAX_FRAME_BYTES)
         .http2_keep_alive_interval(Duration::from_secs(10))
         .keep_alive_timeout(Duration::from_secs(10))
 }

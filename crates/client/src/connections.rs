@@ -16,18 +16,18 @@ use crate::nodes::Nodes;
 
 /// The maximum number of streaming calls on one connection. HTTP/2 recommends that servers allow at least 100 concurrent calls. The
 /// remainder is left for unary calls.
-const OPEN_CALLS: usize = 64;
+const MAX_STREAMING_CALLS: usize = 64;
 
 /// The maximum size of a received message: the largest possible batch plus its metadata.
-const MESSAGE_BYTES: usize = MAX_BATCH_BYTES + (64 << 10);
+const MAX_MESSAGE_BYTES: usize = MAX_BATCH_BYTES + (64 << 10);
 
 /// A pool of connections. The first connection also carries the unary calls, and is never removed from the pool.
 #[derive(Debug)]
 pub(crate) struct Connections {
     nodes: Nodes,
     /// The number of failovers so far.
-    moves: AtomicU64,
-    places: Mutex<Vec<Connection>>,
+    failovers: AtomicU64,
+    pool: Mutex<Vec<Connection>>,
 }
 
 #[derive(Debug)]
@@ -38,7 +38,7 @@ struct Connection {
 
 /// A reservation for one streaming call on a connection. Keep it for as long as the call is open.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct CallSlot {
     connections: Arc<Connections>,
     /// The index of the connection. It stays valid, because connections are removed only from the end of the pool.
     number: usize,
@@ -46,63 +46,63 @@ pub(crate) struct Place {
 
 impl Connections {
     pub(crate) fn new(nodes: Nodes, first: Channel) -> Arc<Self> {
-        let places = Mutex::new(vec![Connection { log: log(first), open_calls: 0 }]);
-        Arc::new(Self { nodes, moves: AtomicU64::new(0), places })
+        let pool = Mutex::new(vec![Connection { log: log(first), open_calls: 0 }]);
+        Arc::new(Self { nodes, failovers: AtomicU64::new(0), pool })
     }
 
     /// Returns the gRPC client for unary calls.
     pub(crate) fn log(&self) -> LogClient<Channel> {
-        self.places.lock()[0].log.clone()
+        self.pool.lock()[0].log.clone()
     }
 
-    pub(crate) fn moves(&self) -> u64 {
-        self.moves.load(Ordering::Acquire)
+    pub(crate) fn failovers(&self) -> u64 {
+        self.failovers.load(Ordering::Acquire)
     }
 
-    /// Sends later calls to another node, unless a failover has happened since `moves` was read. Calls in flight stay on their connections.
-    pub(crate) fn move_on(&self, moves: u64) {
-        let mut places = self.places.lock();
-        if self.nodes.are_several() && self.moves() == moves {
-            places.iter_mut().for_each(|connection| connection.log = log(self.nodes.connect_lazy()));
-            self.moves.store(moves + 1, Ordering::Release);
+    /// Sends later calls to another node, unless a failover has happened since `failovers` was read. Calls in flight stay on their connections.
+    pub(crate) fn fail_over(&self, failovers: u64) {
+        let mut pool = self.pool.lock();
+        if self.nodes.is_multi_node() && self.failovers() == failovers {
+            pool.iter_mut().for_each(|connection| connection.log = log(self.nodes.connect_lazy()));
+            self.failovers.store(failovers + 1, Ordering::Release);
         }
     }
 
-    /// Like [`Self::move_on`], but tries `node` last.
-    pub(crate) fn move_from(&self, node: usize, moves: u64) {
+    /// Like [`Self::fail_over`], but tries `node` last.
+    pub(crate) fn fail_over_from(&self, node: usize, failovers: u64) {
         self.nodes.avoid(node);
-        self.move_on(moves);
+        self.fail_over(failovers);
     }
 
     /// Reserves a slot for one streaming call. If that needs a new connection, the call itself establishes it.
-    pub(crate) fn place(self: &Arc<Self>) -> (LogClient<Channel>, Place) {
-        let mut places = self.places.lock();
-        let free = places.iter().position(|connection| connection.open_calls < OPEN_CALLS);
+    pub(crate) fn reserve_slot(self: &Arc<Self>) -> (LogClient<Channel>, CallSlot) {
+        let mut pool = self.pool.lock();
+        let free = pool.iter().position(|connection| connection.open_calls < MAX_STREAMING_CALLS);
         let number = free.unwrap_or_else(|| {
-            places.push(Connection { log: log(self.nodes.connect_lazy()), open_calls: 0 });
-            places.len() - 1
+            pool.push(Connection { log: log(self.nodes.connect_lazy()), open_calls: 0 });
+            pool.len() - 1
         });
-        let connection = &mut places[number];
+        let connection = &mut pool[number];
         connection.open_calls += 1;
-        (connection.log.clone(), Place { connections: Arc::clone(self), number })
+        (connection.log.clone(), CallSlot { connections: Arc::clone(self), number })
     }
 }
 
-impl Drop for Place {
+impl Drop for CallSlot {
     fn drop(&mut self) {
-        let mut places = self.connections.places.lock();
-        if let Some(connection) = places.get_mut(self.number) {
+        let mut pool = self.connections.pool.lock();
+        if let Some(connection) = pool.get_mut(self.number) {
             connection.open_calls -= 1;
         }
         // Keep one idle connection, so that short-lived calls don't each open a new one.
-        while let [_, .., before, last] = places.as_slice()
+        while let [_, .., before, last] = pool.as_slice()
             && before.open_calls + last.open_calls == 0
         {
-            places.pop();
+            pool.pop();
         }
     }
 }
 
 fn log(channel: Channel) -> LogClient<Channel> {
-    LogClient::new(channel).max_decoding_message_size(MESSAGE_BYTES)
+    LogClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
 }

@@ -90,7 +90,7 @@ impl Credentials {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(self.trusted.clone());
             let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
-            Arc::new(Trusted {
+            Arc::new(PinningVerifier {
                 pinned: self.trusted.clone(),
                 signed: signed.map_err(|error| failed(&error))?,
             })
@@ -118,14 +118,14 @@ pub fn is_on_this_machine(url: &str) -> bool {
 
 /// Accepts the pinned certificates themselves, and the certificates that they have signed.
 #[derive(Debug)]
-struct Trusted {
+struct PinningVerifier {
     pinned: Vec<CertificateDer<'static>>,
     signed: Arc<WebPkiServerVerifier>,
 }
 
-type Signed = Result<HandshakeSignatureValid, rustls::Error>;
+type SignatureResult = Result<HandshakeSignatureValid, rustls::Error>;
 
-impl ServerCertVerifier for Trusted {
+impl ServerCertVerifier for PinningVerifier {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,
@@ -145,7 +145,7 @@ impl ServerCertVerifier for Trusted {
         text: &[u8],
         of: &CertificateDer<'_>,
         by: &DigitallySignedStruct,
-    ) -> Signed {
+    ) -> SignatureResult {
         self.signed.verify_tls12_signature(text, of, by)
     }
 
@@ -154,7 +154,7 @@ impl ServerCertVerifier for Trusted {
         text: &[u8],
         of: &CertificateDer<'_>,
         by: &DigitallySignedStruct,
-    ) -> Signed {
+    ) -> SignatureResult {
         self.signed.verify_tls13_signature(text, of, by)
     }
 
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_leaves_the_machine_only_with_tls() {
+    fn token_is_sent_to_remote_hosts_only_over_tls() {
         let credentials = Credentials::default().with_token(Secret::from_random([1; 32]));
         for url in ["https://log.invalid", "http://localhost:1", "http://127.0.0.2:1", "http://[::1]:1"] {
             assert!(credentials.token_for(url).is_ok(), "{url}");

@@ -268,7 +268,7 @@ mod tests {
 
     /// This happens when a node shuts down gracefully just before a session is opened.
     #[tokio::test]
-    async fn a_request_that_waited_for_a_connection_that_closed_had_no_effect() {
+    async fn request_queued_on_a_closed_connection_had_no_effect() {
         let (near, _far) = tokio::io::duplex(1 << 16);
         let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near));
         let (mut sender, connection) = handshake.await.unwrap();

@@ -15,23 +15,23 @@ use crate::connections::Connections;
 use crate::nodes::Nodes;
 
 /// The client looks up a stream's leader after this many acknowledgements in one term, and again each time their number doubles.
-const WORTHWHILE: u64 = 8;
+const MIN_ACKS_FOR_LOOKUP: u64 = 8;
 /// The maximum number of streams in the cache. If it is exceeded, the cache is cleared.
-const STREAMS: usize = 10_000;
+const MAX_CACHED_STREAMS: usize = 10_000;
 /// How long a node may take to report whether it is the leader.
-const ASKED: Duration = Duration::from_millis(500);
+const LEADER_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(crate) struct Leaders {
     /// A separate connector and connection pool for each node. This is empty if there is only one node.
     nodes: Vec<(Nodes, OnceLock<Arc<Connections>>)>,
-    streams: Mutex<HashMap<(TenantName, StreamName), Known>>,
+    streams: Mutex<HashMap<(TenantName, StreamName), LeaderEntry>>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct LeaderEntry {
     term: Term,
-    answers: u64,
+    acks: u64,
     /// The leader's index in `Leaders::nodes`.
     leader: Option<usize>,
 }
@@ -41,7 +41,7 @@ impl Leaders {
         Self { nodes: nodes.each().map(|node| (node, OnceLock::new())).collect(), streams: Mutex::default() }
     }
 
-    pub(crate) const fn are_several(&self) -> bool {
+    pub(crate) const fn is_multi_node(&self) -> bool {
         !self.nodes.is_empty()
     }
 
@@ -53,10 +53,10 @@ impl Leaders {
 
 impl Client {
     /// Calls `look` with the stream's cache entry. Returns `None` if there is only one node.
-    fn known<T>(&self, stream: &StreamName, look: impl FnOnce(&mut Known) -> T) -> Option<T> {
-        self.leaders().are_several().then(|| {
+    fn with_entry<T>(&self, stream: &StreamName, look: impl FnOnce(&mut LeaderEntry) -> T) -> Option<T> {
+        self.leaders().is_multi_node().then(|| {
             let mut streams = self.leaders().streams.lock();
-            if streams.len() > STREAMS {
+            if streams.len() > MAX_CACHED_STREAMS {
                 streams.clear();
             }
             look(streams.entry((self.tenant().clone(), stream.clone())).or_default())
@@ -64,19 +64,19 @@ impl Client {
     }
 
     pub(crate) fn leader_of(&self, stream: &StreamName) -> Option<usize> {
-        self.known(stream, |known| known.leader)?
+        self.with_entry(stream, |entry| entry.leader)?
     }
 
     pub(crate) fn forget_leader(&self, stream: &StreamName) {
-        self.known(stream, std::mem::take);
+        self.with_entry(stream, std::mem::take);
     }
 
     /// Counts an acknowledgement in `term`. If a leader lookup is due, it runs in the background, so no append waits for it.
     pub(crate) fn note_term(&self, stream: &StreamName, term: Term) {
-        let is_due = self.known(stream, |known| {
-            known.answers = if term > known.term { 1 } else { known.answers + 1 };
-            known.term = known.term.max(term);
-            known.answers >= WORTHWHILE && known.answers.is_power_of_two()
+        let is_due = self.with_entry(stream, |entry| {
+            entry.acks = if term > entry.term { 1 } else { entry.acks + 1 };
+            entry.term = entry.term.max(term);
+            entry.acks >= MIN_ACKS_FOR_LOOKUP && entry.acks.is_power_of_two()
         });
         if is_due == Some(true) {
             let (client, stream) = (self.clone(), stream.clone());
@@ -93,16 +93,17 @@ impl Client {
                 as_of: None,
             };
             let mut log = self.leaders().connections(node).log();
-            let answer = tokio::time::timeout(ASKED, log.describe_stream(self.request(message, None)))
-                .await
-                .ok()?
-                .ok()?;
-            answer.metadata().contains_key(LEADS_HEADER).then_some(node)
+            let response =
+                tokio::time::timeout(LEADER_QUERY_TIMEOUT, log.describe_stream(self.request(message, None)))
+                    .await
+                    .ok()?
+                    .ok()?;
+            response.metadata().contains_key(LEADS_HEADER).then_some(node)
         };
-        let mut answers: FuturesUnordered<_> = (0..self.leaders().nodes.len()).map(ask).collect();
+        let mut responses: FuturesUnordered<_> = (0..self.leaders().nodes.len()).map(ask).collect();
         loop {
-            if let Some(node) = answers.next().await? {
-                self.known(stream, |known| known.leader = Some(node));
+            if let Some(node) = responses.next().await? {
+                self.with_entry(stream, |entry| entry.leader = Some(node));
                 return Some(node);
             }
         }

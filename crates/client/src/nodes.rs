@@ -18,19 +18,19 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::{Credentials, Error};
 
 /// If there are several nodes, an unresponsive one is abandoned after a fifth of the connect timeout, but no sooner than this.
-const LEAST_PATIENCE: Duration = Duration::from_secs(1);
+const MIN_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
-type Connected = io::Result<TokioIo<Either<TcpStream, Box<TlsStream<TcpStream>>>>>;
+type ConnectResult = io::Result<TokioIo<Either<TcpStream, Box<TlsStream<TcpStream>>>>>;
 
 /// A connector that tries each node in turn.
 #[derive(Debug, Clone)]
 pub(crate) struct Nodes {
     endpoint: Endpoint,
     hosts: Arc<[Host]>,
-    are_several: bool,
+    is_multi_node: bool,
     /// The index of the node to try first. It advances after each connection, because the previous node may have caused the reconnect.
     next: Arc<AtomicUsize>,
-    patience: Duration,
+    node_timeout: Duration,
 }
 
 #[derive(Debug, Clone)]
@@ -52,7 +52,7 @@ impl Host {
         })
     }
 
-    async fn connect(&self) -> Connected {
+    async fn connect(&self) -> ConnectResult {
         let stream = TcpStream::connect((self.name.as_str(), self.port)).await?;
         stream.set_nodelay(true)?;
         let Some(tls) = self.tls.clone() else { return Ok(TokioIo::new(Either::Left(stream))) };
@@ -70,25 +70,25 @@ impl Nodes {
         connect_timeout: Duration,
     ) -> Result<Self, Error> {
         let hosts = urls.iter().map(|url| Host::new(url, credentials)).collect::<Result<_, _>>()?;
-        let (are_several, mut patience) = (urls.len() > 1, connect_timeout);
-        if are_several {
-            patience = (connect_timeout / 5).max(LEAST_PATIENCE);
-            let for_all = patience.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX));
+        let (is_multi_node, mut node_timeout) = (urls.len() > 1, connect_timeout);
+        if is_multi_node {
+            node_timeout = (connect_timeout / 5).max(MIN_NODE_TIMEOUT);
+            let for_all = node_timeout.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX));
             endpoint = endpoint
                 .connect_timeout(for_all)
-                .http2_keep_alive_interval(patience / 2)
-                .keep_alive_timeout(patience);
+                .http2_keep_alive_interval(node_timeout / 2)
+                .keep_alive_timeout(node_timeout);
         }
-        Ok(Self { endpoint, hosts, are_several, next: Arc::default(), patience })
+        Ok(Self { endpoint, hosts, is_multi_node, next: Arc::default(), node_timeout })
     }
 
-    pub(crate) const fn are_several(&self) -> bool {
-        self.are_several
+    pub(crate) const fn is_multi_node(&self) -> bool {
+        self.is_multi_node
     }
 
     /// Returns a separate connector for each node, or none if there is only one node.
     pub(crate) fn each(&self) -> impl Iterator<Item = Self> {
-        let hosts = self.hosts.iter().filter(|_| self.are_several);
+        let hosts = self.hosts.iter().filter(|_| self.is_multi_node);
         hosts.map(|host| Self { hosts: [host.clone()].into(), next: Arc::default(), ..self.clone() })
     }
 
@@ -99,7 +99,7 @@ impl Nodes {
 
     /// Whether there is a single node without TLS. In that case tonic's own connector is used, which tries IPv4 and IPv6 in parallel.
     fn is_simple(&self) -> bool {
-        !self.are_several && self.hosts.iter().all(|host| host.tls.is_none())
+        !self.is_multi_node && self.hosts.iter().all(|host| host.tls.is_none())
     }
 
     pub(crate) fn connect(&self) -> BoxFuture<'_, Result<Channel, tonic::transport::Error>> {
@@ -118,19 +118,20 @@ impl Nodes {
         self.endpoint.connect_with_connector_lazy(tower::service_fn(self.connector()))
     }
 
-    fn connector(&self) -> impl Fn(Uri) -> BoxFuture<'static, Connected> + Send + use<> {
+    fn connector(&self) -> impl Fn(Uri) -> BoxFuture<'static, ConnectResult> + Send + use<> {
         let nodes = self.clone();
-        move |_| nodes.clone().any().boxed()
+        move |_| nodes.clone().connect_any().boxed()
     }
 
-    async fn any(self) -> Connected {
-        let (first, patience, mut failed) =
-            (self.next.load(Ordering::Relaxed), self.patience, io::Error::other("there is no address"));
+    async fn connect_any(self) -> ConnectResult {
+        let (first, node_timeout, mut failed) =
+            (self.next.load(Ordering::Relaxed), self.node_timeout, io::Error::other("there is no address"));
         for at in first..first + self.hosts.len() {
             let host = &self.hosts[at % self.hosts.len()];
-            let late =
-                |_| Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {patience:?}")));
-            match tokio::time::timeout(patience, host.connect()).await.unwrap_or_else(late) {
+            let late = |_| {
+                Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {node_timeout:?}")))
+            };
+            match tokio::time::timeout(node_timeout, host.connect()).await.unwrap_or_else(late) {
                 Ok(stream) => {
                     self.next.store((at + 1) % self.hosts.len(), Ordering::Relaxed);
                     return Ok(stream);

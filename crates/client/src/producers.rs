@@ -10,18 +10,18 @@ use tokio::sync::Mutex;
 use crate::{Client, Error};
 
 /// The maximum number of streams that share an id, which bounds the set that the client has to remember.
-const STREAMS: usize = 10_000;
+const MAX_STREAMS_PER_ID: usize = 10_000;
 
 /// Hands out producer ids to a client's appenders.
 #[derive(Debug, Default)]
 pub(crate) struct Producers {
-    last: Mutex<Last>,
+    last: Mutex<LastAllocation>,
     /// The number of failed allocations.
     failures: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct Last {
+struct LastAllocation {
     id: Option<ProducerId>,
     /// The streams that have used `id`.
     streams: HashSet<(TenantName, StreamName)>,
@@ -37,7 +37,7 @@ impl Producers {
         let failures = self.failures.load(Ordering::Acquire);
         let mut last = self.last.lock().await;
         if let Some(id) = last.id
-            && last.streams.len() < STREAMS
+            && last.streams.len() < MAX_STREAMS_PER_ID
             && !last.streams.contains(&stream)
         {
             last.streams.insert(stream);
@@ -50,7 +50,7 @@ impl Producers {
         }
         match client.allocate_producer().await {
             Ok(id) => {
-                *last = Last { id: Some(id), streams: HashSet::from([stream]), error: None };
+                *last = LastAllocation { id: Some(id), streams: HashSet::from([stream]), error: None };
                 Ok(id)
             }
             Err(error) => {

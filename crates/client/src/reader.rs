@@ -12,14 +12,14 @@ use duramen_types::{CursorName, HybridTime, Offset, StreamName};
 use futures::Stream;
 use tonic::Streaming;
 
-use crate::connections::Place;
+use crate::connections::CallSlot;
 use crate::retry::{self, Effect};
 use crate::{Client, Error};
 
 const CALL: &str = "the read";
 
 /// The minimum timeout between messages of a read. It is three times the longest interval between a node's messages to a tailing reader.
-const LONGEST_SILENCE: Duration = Duration::from_secs(15);
+const MIN_MESSAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Where a read begins.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -118,7 +118,7 @@ pub struct Reader {
     client: Client,
     stream: StreamName,
     options: ReadOptions,
-    call: Option<(Streaming<v1::ReadResponse>, Place)>,
+    call: Option<(Streaming<v1::ReadResponse>, CallSlot)>,
     /// Whether the current call has not delivered a response yet.
     is_fresh: bool,
     /// The offset at which to resume. It is `None` until the node has reported where the read begins.
@@ -132,14 +132,14 @@ pub struct Reader {
     /// Whether any requested record has been received.
     began: bool,
     finished: bool,
-    trouble: Option<Trouble>,
-    /// The value of [`Client::moves`] when the call began.
-    moves: u64,
+    retry_state: Option<RetryState>,
+    /// The value of [`Client::failovers`] when the call began.
+    failovers: u64,
 }
 
 /// The state of the current series of failed attempts, which lasts until the read makes progress again.
 #[derive(Debug)]
-struct Trouble {
+struct RetryState {
     /// The monotonic time at which the first failed attempt began.
     since: Duration,
     backoff: ExponentialBackoff,
@@ -162,8 +162,8 @@ impl Client {
             first_readable: Offset::ZERO,
             began: false,
             finished: false,
-            trouble: None,
-            moves: 0,
+            retry_state: None,
+            failovers: 0,
         }
     }
 }
@@ -242,7 +242,7 @@ impl Reader {
             Ok(Some(response)) => {
                 // The first response of a call doesn't reset the backoff, because a failing node may accept reads and end them immediately.
                 if !std::mem::take(&mut self.is_fresh) {
-                    self.trouble = None;
+                    self.retry_state = None;
                 }
                 self.take(response).inspect_err(|_| self.finish())?;
                 Ok(true)
@@ -277,18 +277,18 @@ impl Reader {
     async fn receive(&mut self) -> Result<Option<v1::ReadResponse>, Error> {
         if self.call.is_none() {
             let request = self.client.request(self.request(), None);
-            self.moves = self.client.moves();
-            let (mut log, place) = self.client.place();
+            self.failovers = self.client.failovers();
+            let (mut log, slot) = self.client.reserve_slot();
             let opened = within(self.client.options().request_timeout, log.read(request)).await?;
             let response = opened.map_err(|status| self.client.error(CALL, Effect::None, &status))?;
             self.client.note_metadata(response.metadata());
-            self.call = Some((response.into_inner(), place));
+            self.call = Some((response.into_inner(), slot));
             self.is_fresh = true;
         }
         let (call, _) = self.call.as_mut().expect("the call was opened above");
-        let answer =
-            within(LONGEST_SILENCE.max(self.client.options().request_timeout), call.message()).await?;
-        answer.map_err(|status| self.client.error(CALL, Effect::None, &status))
+        let response =
+            within(MIN_MESSAGE_TIMEOUT.max(self.client.options().request_timeout), call.message()).await?;
+        response.map_err(|status| self.client.error(CALL, Effect::None, &status))
     }
 
     fn request(&self) -> v1::ReadRequest {
@@ -317,12 +317,14 @@ impl Reader {
         self.client.note_seen(HybridTime::from_micros(response.time));
         self.tail = Offset::new(response.tail);
         self.first_readable = Offset::new(response.first_readable);
-        let told = Offset::new(response.next_offset);
+        let reported_next = Offset::new(response.next_offset);
         let Some(mut next) = self.next else {
             if !response.batches.is_empty() {
-                return Err(broken("its first message must say where it begins, and hold no records"));
+                return Err(protocol_error(
+                    "its first message must say where it begins, and hold no records",
+                ));
             }
-            self.next = Some(told);
+            self.next = Some(reported_next);
             self.end = (!self.options.follow).then_some(self.tail);
             return Ok(());
         };
@@ -332,7 +334,7 @@ impl Reader {
             let (base, batch) = decode(stored.data)?;
             let end = base.plus(u64::from(batch.count()));
             if !(base..end).contains(&sent) {
-                return Err(broken(format!(
+                return Err(protocol_error(format!(
                     "it holds a batch of offsets {base}..{end} where {sent} was due"
                 )));
             }
@@ -352,8 +354,8 @@ impl Reader {
                 self.waiting.push_back(ReadBatch { batch, base, wanted, time });
             }
         }
-        if told > sent {
-            return Err(broken(format!("it goes on at {told} where {sent} was due")));
+        if reported_next > sent {
+            return Err(protocol_error(format!("it goes on at {reported_next} where {sent} was due")));
         }
         self.next = Some(next);
         Ok(())
@@ -369,23 +371,25 @@ impl Reader {
     async fn try_again(&mut self, error: Error, began: Duration) -> Result<bool, Error> {
         self.call = None;
         let now = self.client.clock().monotonic();
-        self.client.move_on_after(&error, self.moves);
-        let since = self.trouble.as_ref().map_or(began, |trouble| trouble.since);
+        self.client.fail_over_after(&error, self.failovers);
+        let since = self.retry_state.as_ref().map_or(began, |retry_state| retry_state.since);
         if !error.is_retryable() || now.saturating_sub(since) >= self.client.options().retry_for {
             self.finish();
             return Err(error);
         }
-        let trouble = self
-            .trouble
-            .get_or_insert_with(|| Trouble { since, backoff: retry::backoff(self.client.clock()).build() });
-        let delay = trouble.backoff.next().unwrap_or_default().max(error.retry_after().unwrap_or_default());
+        let retry_state = self.retry_state.get_or_insert_with(|| RetryState {
+            since,
+            backoff: retry::backoff(self.client.clock()).build(),
+        });
+        let delay =
+            retry_state.backoff.next().unwrap_or_default().max(error.retry_after().unwrap_or_default());
         tracing::debug!(stream = %self.stream, %error, ?delay, "reading again");
         tokio::time::sleep(delay).await;
         Ok(true)
     }
 }
 
-fn broken(reason: impl Into<String>) -> Error {
+fn protocol_error(reason: impl Into<String>) -> Error {
     Error::protocol(CALL, Effect::None, reason)
 }
 

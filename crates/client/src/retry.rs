@@ -5,8 +5,8 @@ use std::time::Duration;
 use backon::ExponentialBuilder;
 use duramen_types::Clock;
 
-const FIRST_DELAY: Duration = Duration::from_millis(20);
-const LONGEST_DELAY: Duration = Duration::from_secs(2);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The effect of a call, which determines whether it may be retried after a lost response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,8 +24,8 @@ pub(crate) enum Effect {
 /// The jitter is seeded from the clock, so that a simulation with its own clock is deterministic.
 pub(crate) fn backoff(clock: &dyn Clock) -> ExponentialBuilder {
     ExponentialBuilder::new()
-        .with_min_delay(FIRST_DELAY)
-        .with_max_delay(LONGEST_DELAY)
+        .with_min_delay(MIN_RETRY_DELAY)
+        .with_max_delay(MAX_RETRY_DELAY)
         .with_jitter()
         .with_jitter_seed(clock.now().as_micros())
         .without_max_times()

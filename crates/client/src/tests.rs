@@ -55,7 +55,7 @@ fn in_order(count: u64) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn records_get_their_offsets_in_the_order_of_the_calls() {
+async fn appender_assigns_offsets_in_call_order() {
     for idempotent in [true, false] {
         let node = Node::start().await;
         let options = AppenderOptions { idempotent, ..AppenderOptions::default() };
@@ -68,7 +68,7 @@ async fn records_get_their_offsets_in_the_order_of_the_calls() {
 }
 
 #[tokio::test]
-async fn a_batch_stays_together_and_a_linger_gathers() {
+async fn linger_groups_records_and_explicit_batches_stay_separate() {
     let node = Node::start().await;
     let client = client(&node).await;
     let options = AppenderOptions { linger: Duration::from_secs(3600), ..AppenderOptions::default() };
@@ -86,10 +86,10 @@ async fn a_batch_stays_together_and_a_linger_gathers() {
 }
 
 #[tokio::test]
-async fn an_idempotent_appender_survives_lost_answers_without_loss_double_or_disorder() {
-    use Fault::{ApplyThenBreak, Break, Refuse};
+async fn idempotent_appender_is_exactly_once_despite_lost_acks() {
+    use Fault::{ApplyThenBreak, Break, Reject};
     let node = Node::start().await;
-    let unavailable = Refuse(ErrorCode::Unavailable);
+    let unavailable = Reject(ErrorCode::Unavailable);
     node.fail(&[
         (2, ApplyThenBreak),
         (4, Break),
@@ -105,7 +105,7 @@ async fn an_idempotent_appender_survives_lost_answers_without_loss_double_or_dis
 }
 
 #[tokio::test]
-async fn appenders_of_many_streams_share_an_id_and_those_of_one_stream_do_not() {
+async fn producer_id_is_shared_across_streams_but_not_within_one() {
     let node = Node::start().await;
     let client = client(&node).await;
     let id = async |name: &str| {
@@ -117,10 +117,10 @@ async fn appenders_of_many_streams_share_an_id_and_those_of_one_stream_do_not() 
 }
 
 #[tokio::test]
-async fn a_record_that_is_refused_for_good_fails_alone() {
+async fn permanently_rejected_record_does_not_fail_others() {
     for idempotent in [true, false] {
         let node = Node::start().await;
-        node.fail(&[(3, Fault::Refuse(ErrorCode::BatchTooLarge))]);
+        node.fail(&[(3, Fault::Reject(ErrorCode::BatchTooLarge))]);
         let offsets = append_all(&client(&node).await, single(idempotent), 10).await;
         let failed: Vec<_> = offsets.iter().enumerate().filter(|(_, offset)| offset.is_err()).collect();
         assert_eq!(failed.len(), 1);
@@ -135,7 +135,7 @@ async fn a_record_that_is_refused_for_good_fails_alone() {
 }
 
 #[tokio::test]
-async fn without_idempotence_a_lost_answer_is_an_unknown_outcome_and_is_not_repeated() {
+async fn non_idempotent_lost_ack_is_unknown_and_not_retried() {
     let node = Node::start().await;
     node.fail(&[(0, Fault::ApplyThenBreak)]);
     let client = client(&node).await;
@@ -148,11 +148,11 @@ async fn without_idempotence_a_lost_answer_is_an_unknown_outcome_and_is_not_repe
 }
 
 #[tokio::test]
-async fn a_unary_append_is_repeated_only_where_it_is_safe() {
+async fn unary_append_is_retried_only_if_safe() {
     let node = Node::start().await;
     let client = client(&node).await;
     let plain = AppendOptions::default();
-    node.fail(&[(0, Fault::Refuse(ErrorCode::Unavailable)), (2, Fault::ApplyThenBreak)]);
+    node.fail(&[(0, Fault::Reject(ErrorCode::Unavailable)), (2, Fault::ApplyThenBreak)]);
     let appended = client.append(&stream(), &[record(0)], &plain).await.unwrap();
     assert_eq!(appended.offsets, Offset::ZERO..Offset::new(1), "refused without effect, so repeated");
     let error = client.append(&stream(), &[record(1)], &plain).await.unwrap_err();
@@ -204,7 +204,7 @@ async fn forgotten_producer_warns_once_and_continues() {
 }
 
 #[tokio::test]
-async fn no_node_is_an_error_that_had_no_effect() {
+async fn unreachable_node_gives_an_error_without_effect() {
     let node = Node::start().await;
     let options = ConnectOptions { retry_for: Duration::ZERO, ..ConnectOptions::default() };
     let url = node.url();
@@ -224,7 +224,7 @@ async fn no_node_is_an_error_that_had_no_effect() {
 }
 
 #[tokio::test]
-async fn a_record_over_the_limit_is_refused_before_it_is_sent() {
+async fn oversized_record_is_rejected_before_sending() {
     let node = Node::start().await;
     let client = client(&node).await;
     let appender = client.appender(&stream(), AppenderOptions::default());
@@ -236,7 +236,7 @@ async fn a_record_over_the_limit_is_refused_before_it_is_sent() {
 }
 
 #[tokio::test]
-async fn a_full_buffer_holds_its_callers_back_until_there_are_answers() {
+async fn full_buffer_blocks_appends_until_acks_arrive() {
     let node = Node::start().await;
     let client = client(&node).await;
     let options = AppenderOptions { buffer_bytes: 1000, ..single(true) };
@@ -269,7 +269,7 @@ async fn read(client: &Client, options: ReadOptions) -> Vec<u64> {
 }
 
 /// Starts a node with 20 records in batches of 3.
-async fn filled() -> (Node, Client) {
+async fn node_with_records() -> (Node, Client) {
     let node = Node::start().await;
     let client = client(&node).await;
     let records: Vec<Record> = (0..20).map(record).collect();
@@ -280,8 +280,8 @@ async fn filled() -> (Node, Client) {
 }
 
 #[tokio::test]
-async fn a_read_gives_exactly_what_was_asked_for() {
-    let (_node, client) = filled().await;
+async fn read_honours_start_position_and_limits() {
+    let (_node, client) = node_with_records().await;
     let from = |offset| ReadOptions { from: ReadFrom::Offset(Offset::new(offset)), ..ReadOptions::default() };
     assert_eq!(read(&client, ReadOptions::default()).await, in_order(20));
     assert_eq!(read(&client, from(4)).await, (4..20).collect::<Vec<_>>());
@@ -298,9 +298,9 @@ async fn a_read_gives_exactly_what_was_asked_for() {
 }
 
 #[tokio::test]
-async fn a_read_goes_on_where_the_connection_broke() {
+async fn read_resumes_after_a_broken_connection() {
     for limit in [None, Some(11)] {
-        let (node, client) = filled().await;
+        let (node, client) = node_with_records().await;
         node.break_reads(&[0, 1, 2, 2, 1]);
         let from = ReadFrom::Offset(Offset::new(1));
         let options = ReadOptions { from, limit_records: limit, ..ReadOptions::default() };
@@ -311,8 +311,8 @@ async fn a_read_goes_on_where_the_connection_broke() {
 }
 
 #[tokio::test]
-async fn a_follower_sees_what_is_appended_later_across_broken_connections() {
-    let (node, client) = filled().await;
+async fn tailing_reader_sees_new_records_across_reconnects() {
+    let (node, client) = node_with_records().await;
     let options = ReadOptions { from: ReadFrom::Tail, follow: true, ..ReadOptions::default() };
     let mut follower = client.reader(&stream(), options);
     assert_eq!(follower.start().await.unwrap(), Offset::new(20));
@@ -320,7 +320,7 @@ async fn a_follower_sees_what_is_appended_later_across_broken_connections() {
     for n in 20..30 {
         client.append(&stream(), &[record(n)], &AppendOptions::default()).await.unwrap();
         if n % 3 == 0 {
-            node.cut_reads();
+            node.break_open_reads();
         }
         let read = follower.next().await.unwrap().unwrap();
         assert_eq!((read.offset.get(), fake::value(&read.record)), (n, n));
@@ -328,16 +328,16 @@ async fn a_follower_sees_what_is_appended_later_across_broken_connections() {
 }
 
 #[tokio::test]
-async fn a_batch_that_was_altered_on_the_way_is_refused() {
-    let (node, client) = filled().await;
+async fn batch_corrupted_in_transit_is_rejected() {
+    let (node, client) = node_with_records().await;
     node.corrupt();
     let error = client.reader(&stream(), ReadOptions::default()).next().await.unwrap_err();
     assert_eq!(error.code(), ErrorCode::Corruption);
 }
 
 #[tokio::test]
-async fn the_highest_time_seen_is_passed_on() {
-    let (node, client) = filled().await;
+async fn highest_seen_time_is_sent_with_requests() {
+    let (node, client) = node_with_records().await;
     let appended = client.append(&stream(), &[record(20)], &AppendOptions::default()).await.unwrap();
     assert_eq!(client.seen(), appended.time);
     let other = client.with_tenant("other".parse().unwrap());
@@ -349,7 +349,7 @@ async fn the_highest_time_seen_is_passed_on() {
 }
 
 #[tokio::test]
-async fn any_number_of_appenders_and_readers_is_open_at_once() {
+async fn open_calls_can_exceed_the_per_connection_limit() {
     let node = Node::start().await;
     let client = client(&node).await;
     let tail = ReadOptions { from: ReadFrom::Tail, follow: true, ..ReadOptions::default() };
@@ -370,9 +370,9 @@ async fn any_number_of_appenders_and_readers_is_open_at_once() {
 }
 
 #[tokio::test]
-async fn a_halting_appender_ends_at_the_record_that_is_refused() {
+async fn halting_appender_stops_at_the_rejected_record() {
     let node = Node::start().await;
-    node.fail(&[(1, Fault::Refuse(ErrorCode::BatchTooLarge))]);
+    node.fail(&[(1, Fault::Reject(ErrorCode::BatchTooLarge))]);
     let appender = client(&node).await.halting_appender(&stream(), single(true));
     let mut acks = Vec::new();
     for n in 0..4 {

@@ -24,7 +24,7 @@ fn generate(into: &Path) {
 }
 
 #[test]
-fn the_committed_code_is_what_the_proto_files_give() {
+fn generated_code_matches_the_proto_files() {
     let committed = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/generated");
     if std::env::var_os("DURAMEN_REGENERATE_PROTO").is_some_and(|value| value == "1") {
         generate(&committed);

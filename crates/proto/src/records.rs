@@ -5,7 +5,7 @@ use prost::Message;
 use prost::encoding::{self, DecodeContext, WireType};
 
 /// The field number of `records`, the message's only field.
-const FIELD: u32 = 1;
+const RECORDS_FIELD: u32 = 1;
 
 /// The `Records` message: a list of records, kept in their wire encoding.
 ///
@@ -32,7 +32,7 @@ impl FromIterator<crate::v1::Record> for Records {
     fn from_iter<T: IntoIterator<Item = crate::v1::Record>>(records: T) -> Self {
         let mut encoded = Vec::new();
         for record in records {
-            encoding::message::encode(FIELD, &record, &mut encoded);
+            encoding::message::encode(RECORDS_FIELD, &record, &mut encoded);
         }
         Self { encoded }
     }
@@ -50,12 +50,12 @@ impl Message for Records {
         buffer: &mut impl bytes::Buf,
         context: DecodeContext,
     ) -> Result<(), prost::DecodeError> {
-        if field != FIELD {
+        if field != RECORDS_FIELD {
             return encoding::skip_field(kind, field, buffer, context);
         }
         let mut record = Bytes::new();
         encoding::bytes::merge(kind, &mut record, buffer, context)?;
-        encoding::bytes::encode(FIELD, &record, &mut self.encoded);
+        encoding::bytes::encode(RECORDS_FIELD, &record, &mut self.encoded);
         Ok(())
     }
 

@@ -3,7 +3,7 @@ use prost::Message as _;
 use crate::{ErrorCode, FILE_DESCRIPTOR_SET, error_of, status_of, v1};
 
 #[test]
-fn an_error_survives_its_way_through_a_status() {
+fn error_round_trips_through_a_grpc_status() {
     for &code in ErrorCode::ALL {
         let error = v1::Error { tail: Some(42), ..v1::Error::from_code(code, "what happened. What to do.") };
         let status = status_of(&error);
@@ -14,14 +14,14 @@ fn an_error_survives_its_way_through_a_status() {
 }
 
 #[test]
-fn a_status_of_something_else_carries_no_error() {
+fn foreign_status_contains_no_error() {
     assert_eq!(error_of(&tonic::Status::unavailable("connection refused")), None);
     let garbage = tonic::Status::with_details(tonic::Code::Internal, "x", vec![0xff; 7].into());
     assert_eq!(error_of(&garbage), None);
 }
 
 #[test]
-fn the_documented_table_of_codes_is_the_list() {
+fn documented_code_table_matches_error_code() {
     let table = include_str!("../proto/duramen/v1/error.proto");
     for &code in ErrorCode::ALL {
         let grpc = format!("{:?}", code.grpc());
@@ -35,7 +35,7 @@ fn the_documented_table_of_codes_is_the_list() {
 
 /// `protoc-gen-go` fails on a file without a `go_package` option.
 #[test]
-fn all_files_are_of_one_go_package() {
+fn all_proto_files_declare_the_same_go_package() {
     let set = prost_types::FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap();
     for file in set.file.iter().filter(|file| file.package() == "duramen.v1") {
         let options = file.options.clone().unwrap_or_default();
@@ -45,7 +45,7 @@ fn all_files_are_of_one_go_package() {
 
 /// Every message, field, enum value and call carries a comment.
 #[test]
-fn everything_in_the_interface_is_documented() {
+fn every_proto_definition_has_a_comment() {
     let set = prost_types::FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap();
     let ours: Vec<_> = set.file.iter().filter(|file| file.package() == "duramen.v1").collect();
     assert_eq!(ours.len(), 3);
@@ -84,19 +84,19 @@ fn everything_in_the_interface_is_documented() {
 }
 
 #[test]
-fn records_travel_as_the_message_that_the_interface_describes() {
+fn records_encoding_matches_the_generated_message() {
     /// `Records` as a standard code generator would produce it.
     #[derive(Clone, PartialEq, prost::Message)]
     struct Generated {
         #[prost(message, repeated, tag = "1")]
         records: Vec<v1::Record>,
         #[prost(string, tag = "9")]
-        of_a_later_version: String,
+        unknown_field: String,
     }
     let record = |value: &'static [u8]| v1::Record { value: Some(value.into()), ..v1::Record::default() };
     let records = vec![record(b"one"), v1::Record::default(), record(&[7; 300])];
     let ours: v1::Records = records.iter().cloned().collect();
-    let theirs = Generated { records: records.clone(), of_a_later_version: "?".to_owned() };
+    let theirs = Generated { records: records.clone(), unknown_field: "?".to_owned() };
     assert_eq!(v1::Records::decode(&*theirs.encode_to_vec()).unwrap(), ours);
     assert_eq!(Generated::decode(&*ours.encode_to_vec()).unwrap().records, records);
     let decoded: Vec<_> = ours.into_encoded().map(|record| v1::Record::decode(record).unwrap()).collect();

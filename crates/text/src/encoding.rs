@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_the_same_however_it_was_saved() {
+    fn utf8_and_utf16_decode_to_the_same_text() {
         let text = "a = \"é\"\r\n";
         let marked = format!("\u{feff}{text}");
         let little = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();

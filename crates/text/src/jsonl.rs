@@ -56,7 +56,7 @@ pub struct Line {
 
 /// Writes a record as one line, including the line feed.
 pub fn write(out: &mut impl io::Write, offset: Offset, record: &Record) -> io::Result<()> {
-    let line = Written {
+    let line = OutputLine {
         offset: offset.get(),
         timestamp: record.timestamp,
         key: record.key.as_deref().map(Value::of),
@@ -72,7 +72,7 @@ pub fn write(out: &mut impl io::Write, offset: Offset, record: &Record) -> io::R
 
 /// Like [`write()`], but for a record that is borrowed from a batch, which avoids copying it.
 pub fn write_ref(out: &mut impl io::Write, record: &RecordRef<'_>) -> io::Result<()> {
-    let line = Written {
+    let line = OutputLine {
         offset: record.offset.get(),
         timestamp: record.timestamp,
         key: record.key.map(Value::of),
@@ -169,7 +169,7 @@ pub fn timestamp(name: &str, value: Option<&serde_json::Value>) -> Result<i64, S
 }
 
 #[derive(Serialize)]
-struct Written<'a> {
+struct OutputLine<'a> {
     offset: u64,
     timestamp: i64,
     key: Option<Value<'a>>,
@@ -177,7 +177,7 @@ struct Written<'a> {
     headers: Vec<(&'a str, Option<Value<'a>>)>,
 }
 
-impl Written<'_> {
+impl OutputLine<'_> {
     fn write(&self, out: &mut impl io::Write) -> io::Result<()> {
         serde_json::to_writer(&mut *out, self)?;
         out.write_all(b"\n")
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shape_is_the_documented_one() {
+    fn output_matches_the_documented_format() {
         let record = Record {
             key: Some("uw61345682".into()),
             value: Some(Bytes::from_static(b"\xff\x00")),
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_person_writes_may_leave_things_out() {
+    fn optional_members_may_be_omitted() {
         let read = parse(br#"{"value":"x"}"#).unwrap();
         assert_eq!(read.record, Record { value: Some("x".into()), ..Record::default() });
         assert_eq!((read.offset, read.has_timestamp), (None, false));
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_record_is_refused_with_the_reason() {
+    fn invalid_line_is_rejected_with_the_reason() {
         for (text, part) in [
             ("", "EOF"),
             ("5", "invalid type"),
@@ -343,7 +343,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_written_record_is_read_back(record in record(), offset in any::<u64>()) {
+        fn record_round_trips(record in record(), offset in any::<u64>()) {
             let text = line(offset, &record);
             prop_assert_eq!(text.find('\n'), Some(text.len() - 1), "one line each");
             let read = parse(text.as_bytes()).unwrap();
@@ -352,7 +352,7 @@ mod tests {
         }
 
         #[test]
-        fn a_record_of_a_batch_is_written_as_the_record_itself(record in record(), offset in any::<u32>()) {
+        fn write_ref_matches_write(record in record(), offset in any::<u32>()) {
             let mut builder = BatchBuilder::new(Limits::default());
             builder.push_record(&record).unwrap();
             let records =
@@ -363,7 +363,7 @@ mod tests {
         }
 
         #[test]
-        fn any_line_gives_a_record_or_an_error(line in proptest::collection::vec(any::<u8>(), 0..60)) {
+        fn parse_never_panics(line in proptest::collection::vec(any::<u8>(), 0..60)) {
             let _ = parse(&line);
         }
     }

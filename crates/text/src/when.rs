@@ -33,7 +33,7 @@ pub struct Error {
 
 /// The smallest number that is accepted as microseconds since 1970, which is a time in 2001. A smaller number is most likely in seconds or
 /// milliseconds, and no Duramen data is that old.
-const SMALLEST_MICROS: u64 = 1_000_000_000_000_000;
+const MIN_NUMERIC_MICROS: u64 = 1_000_000_000_000_000;
 
 /// Parses a point in time. The accepted formats are RFC 3339 with a time zone, `now`, a duration before `now` (such as `-15m`, `-1h30m` or
 /// `-2days`), and microseconds since 1970, as in a node's responses.
@@ -45,27 +45,27 @@ pub fn parse(text: &str, now: HybridTime) -> Result<HybridTime, Error> {
         return Ok(now);
     }
     if let Some(ago) = text.strip_prefix('-') {
-        let ago = humantime::parse_duration(ago).map_err(|error| wrong(text, error.to_string()))?;
+        let ago = humantime::parse_duration(ago).map_err(|error| invalid_time(text, error.to_string()))?;
         return match u64::try_from(ago.as_micros()) {
             Ok(ago) if ago <= now.as_micros() => Ok(now.before(std::time::Duration::from_micros(ago))),
-            _ => Err(wrong(text, "it lies before 1970")),
+            _ => Err(invalid_time(text, "it lies before 1970")),
         };
     }
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return match text.parse::<u64>() {
-            Ok(micros) if micros >= SMALLEST_MICROS => Ok(HybridTime::from_micros(micros)),
-            Ok(_) => Err(wrong(
+            Ok(micros) if micros >= MIN_NUMERIC_MICROS => Ok(HybridTime::from_micros(micros)),
+            Ok(_) => Err(invalid_time(
                 text,
                 "a number is one of microseconds since 1970, and this one is too small (are they seconds or milliseconds?)",
             )),
-            Err(error) => Err(wrong(text, error.to_string())),
+            Err(error) => Err(invalid_time(text, error.to_string())),
         };
     }
     // Discard jiff's error, which describes the expected digits and not the expected time format.
-    let instant: Timestamp = text.parse().map_err(|_| wrong(text, without_zone(text)))?;
-    match u64::try_from(instant.as_microsecond()) {
+    let timestamp: Timestamp = text.parse().map_err(|_| invalid_time(text, without_zone(text)))?;
+    match u64::try_from(timestamp.as_microsecond()) {
         Ok(micros) => Ok(HybridTime::from_micros(micros)),
-        Err(_) => Err(wrong(text, "it lies before 1970")),
+        Err(_) => Err(invalid_time(text, "it lies before 1970")),
     }
 }
 
@@ -76,8 +76,9 @@ pub fn parse_millis(text: &str) -> Result<i64, Error> {
         return Ok(millis);
     }
     let others = " or milliseconds since 1970";
-    let instant: Timestamp = text.parse().map_err(|_| Error { others, ..wrong(text, without_zone(text)) })?;
-    Ok(instant.as_millisecond())
+    let timestamp: Timestamp =
+        text.parse().map_err(|_| Error { others, ..invalid_time(text, without_zone(text)) })?;
+    Ok(timestamp.as_millisecond())
 }
 
 fn without_zone(text: &str) -> &'static str {
@@ -88,14 +89,14 @@ fn without_zone(text: &str) -> &'static str {
 /// Formats a time as RFC 3339 in UTC with microsecond precision, which [`parse`] reads back exactly. A time after the year 9999 is
 /// formatted as a plain number.
 pub fn format(time: HybridTime) -> String {
-    let instant =
+    let timestamp =
         i64::try_from(time.as_micros()).ok().and_then(|micros| Timestamp::from_microsecond(micros).ok());
-    instant.map_or_else(|| time.to_string(), |instant| instant.to_string())
+    timestamp.map_or_else(|| time.to_string(), |timestamp| timestamp.to_string())
 }
 
 /// Formats a record timestamp, in milliseconds since 1970, as RFC 3339 in UTC. A value out of that range is formatted as a plain number.
 pub fn format_millis(millis: i64) -> String {
-    Timestamp::from_millisecond(millis).map_or_else(|_| millis.to_string(), |instant| instant.to_string())
+    Timestamp::from_millisecond(millis).map_or_else(|_| millis.to_string(), |timestamp| timestamp.to_string())
 }
 
 /// Formats a duration for people, such as "7 days" or "1h 30m".
@@ -125,7 +126,7 @@ pub fn format_days(duration: Duration) -> String {
     }
 }
 
-fn wrong(text: &str, reason: impl Into<String>) -> Error {
+fn invalid_time(text: &str, reason: impl Into<String>) -> Error {
     let reason = reason.into();
     let reason = if reason.is_empty() { reason } else { format!(": {reason}") };
     // Untrusted input may be long, so the error shows only its beginning.
@@ -140,7 +141,7 @@ mod tests {
     const NOW: HybridTime = HybridTime::from_micros(1_763_735_399_123_456);
 
     #[test]
-    fn a_duration_has_its_words_apart_from_its_numbers() {
+    fn duration_has_a_space_before_word_units() {
         let format = |seconds| format_duration(Duration::from_secs(seconds));
         assert_eq!(format(7 * 86_400), "7 days");
         assert_eq!(format(86_400 + 5400), "1 day 1h 30m");
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instant_is_read_in_any_zone() {
+    fn rfc_3339_is_parsed_in_any_time_zone() {
         assert_eq!(micros("2025-11-21T14:29:59Z"), 1_763_735_399_000_000);
         assert_eq!(micros("2025-11-21T16:29:59.5+02:00"), 1_763_735_399_500_000);
         assert_eq!(micros("2025-11-21 14:29:59.000001Z"), 1_763_735_399_000_001);
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_one_of_microseconds() {
+    fn number_is_parsed_as_microseconds() {
         assert_eq!(micros("1763735399000001"), 1_763_735_399_000_001);
         assert_eq!(micros(&NOW.to_string()), NOW.as_micros());
         for (text, part) in [
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relative_time_counts_back_from_now() {
+    fn relative_time_counts_back_from_now() {
         assert_eq!(micros("now"), NOW.as_micros());
         assert_eq!(micros("-15m"), NOW.as_micros() - 900_000_000);
         assert_eq!(micros("-1h30m"), NOW.as_micros() - 5_400_000_000);
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_time_is_refused_with_what_would_be_one() {
+    fn invalid_time_is_rejected_with_the_accepted_formats() {
         for (text, part) in [
             ("", "not a time"),
             ("-", "not a time"),
@@ -221,13 +222,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_formatted_instant_is_read_back(micros in 0_u64..253_402_300_799_000_000) {
+        fn formatted_time_round_trips(micros in 0_u64..253_402_300_799_000_000) {
             let time = HybridTime::from_micros(micros);
             prop_assert_eq!(parse(&format(time), NOW).unwrap(), time);
         }
 
         #[test]
-        fn any_text_gives_a_time_or_an_error(text in "\\PC*") {
+        fn parsing_never_panics(text in "\\PC*") {
             let _ = parse(&text, NOW);
             let _ = parse(&format!("-{text}"), NOW);
             let _ = parse_millis(&text);

@@ -20,16 +20,16 @@ pub(super) struct Waiter {
     /// The index of the range's first record in the batch.
     first: u32,
     count: u32,
-    answer: oneshot::Sender<Result<Appended, Error>>,
+    sender: oneshot::Sender<Result<Appended, Error>>,
 }
 
 impl Waiter {
     pub(super) const fn new(
         first: u32,
         count: u32,
-        answer: oneshot::Sender<Result<Appended, Error>>,
+        sender: oneshot::Sender<Result<Appended, Error>>,
     ) -> Self {
-        Self { first, count, answer }
+        Self { first, count, sender }
     }
 
     /// The index of the range's first record in the batch.
@@ -42,32 +42,32 @@ impl Waiter {
         self.first.saturating_add(self.count)
     }
 
-    pub(super) fn tell(self, result: &Result<Appended, Error>) {
+    pub(super) fn notify(self, result: &Result<Appended, Error>) {
         let result = result.clone().map(|appended| {
             let first: Offset = appended.offsets.start.plus(self.first.into());
             Appended { offsets: first..first.plus(self.count.into()), ..appended }
         });
         // The caller may have dropped its `AckFuture`.
-        let _ = self.answer.send(result);
+        let _ = self.sender.send(result);
     }
 }
 
 /// A batch that accepts no more records.
 #[derive(Debug)]
-pub(super) struct Collected {
+pub(super) struct SealedBatch {
     /// The batch's number within its appender, starting at 1.
     pub(super) number: u64,
     pub(super) records: BatchBuilder,
     pub(super) waiters: Vec<Waiter>,
     /// The batch's share of the buffer capacity, which is held until the batch is acknowledged or fails.
-    pub(super) room: Option<OwnedSemaphorePermit>,
+    pub(super) permit: Option<OwnedSemaphorePermit>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenBatch {
     records: BatchBuilder,
     waiters: Vec<Waiter>,
-    room: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
     since: Duration,
 }
 
@@ -75,8 +75,8 @@ struct Open {
 struct State {
     /// The number of the last batch that was sealed.
     sealed: u64,
-    ready: VecDeque<Collected>,
-    open: Option<Open>,
+    ready: VecDeque<SealedBatch>,
+    open: Option<OpenBatch>,
     closed: bool,
 }
 
@@ -85,11 +85,11 @@ struct State {
 pub(super) struct Buffer {
     state: Mutex<State>,
     wake: Notify,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
     /// Every batch up to and including this number has been acknowledged or has failed.
-    answered: watch::Sender<u64>,
+    completed_through: watch::Sender<u64>,
     /// The error that caused the current retries. The next acknowledgement clears it.
-    trouble: Mutex<Option<Error>>,
+    last_error: Mutex<Option<Error>>,
     clock: Arc<dyn Clock>,
     limits: Limits,
     batch_bytes: usize,
@@ -104,9 +104,9 @@ impl Buffer {
         Self {
             state: Mutex::default(),
             wake: Notify::new(),
-            room: Arc::new(Semaphore::new(usize::try_from(buffer_bytes).unwrap_or(usize::MAX >> 4))),
-            answered: watch::Sender::new(0),
-            trouble: Mutex::default(),
+            capacity: Arc::new(Semaphore::new(usize::try_from(buffer_bytes).unwrap_or(usize::MAX >> 4))),
+            completed_through: watch::Sender::new(0),
+            last_error: Mutex::default(),
             clock,
             limits: options.limits,
             batch_bytes: options.batch_bytes.min(options.limits.max_batch_bytes),
@@ -124,17 +124,17 @@ impl Buffer {
     }
 
     /// Waits until `bytes` of capacity are free, and reserves them. A request that exceeds the whole capacity reserves all of it.
-    pub(super) async fn room(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
+    pub(super) async fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.buffer_bytes);
-        Arc::clone(&self.room).acquire_many_owned(bytes).await.map_err(|_| Error::Closed)
+        Arc::clone(&self.capacity).acquire_many_owned(bytes).await.map_err(|_| Error::Closed)
     }
 
     /// Adds a record to the open batch, or to a new batch if it doesn't fit.
     pub(super) fn add(
         &self,
         record: &Record,
-        answer: oneshot::Sender<Result<Appended, Error>>,
-        room: OwnedSemaphorePermit,
+        sender: oneshot::Sender<Result<Appended, Error>>,
+        permit: OwnedSemaphorePermit,
     ) -> Result<(), Error> {
         let mut state = self.state.lock();
         if state.closed {
@@ -147,8 +147,8 @@ impl Buffer {
         let first = open.records.count();
         let pushed = open.records.push_record(record);
         if pushed.is_ok() {
-            open.waiters.push(Waiter::new(first, 1, answer));
-            open.take_room(room);
+            open.waiters.push(Waiter::new(first, 1, sender));
+            open.add_permit(permit);
         }
         let is_full = open.records.size() >= self.batch_bytes || open.records.count() >= self.batch_records;
         if !open.records.is_empty() {
@@ -166,8 +166,8 @@ impl Buffer {
     pub(super) fn add_batch(
         &self,
         records: &[Record],
-        answer: oneshot::Sender<Result<Appended, Error>>,
-        room: OwnedSemaphorePermit,
+        sender: oneshot::Sender<Result<Appended, Error>>,
+        permit: OwnedSemaphorePermit,
     ) -> Result<(), Error> {
         let mut own = self.open();
         for record in records {
@@ -176,8 +176,8 @@ impl Buffer {
         if own.records.is_empty() {
             return Err(duramen_types::batch::Error::Empty.into());
         }
-        own.waiters.push(Waiter::new(0, own.records.count(), answer));
-        own.take_room(room);
+        own.waiters.push(Waiter::new(0, own.records.count(), sender));
+        own.add_permit(permit);
         let mut state = self.state.lock();
         if state.closed {
             return Err(Error::Closed);
@@ -190,18 +190,18 @@ impl Buffer {
         Ok(())
     }
 
-    fn open(&self) -> Open {
-        Open {
+    fn open(&self) -> OpenBatch {
+        OpenBatch {
             records: BatchBuilder::new(self.limits),
             waiters: Vec::new(),
-            room: None,
+            permit: None,
             since: self.clock.monotonic(),
         }
     }
 
     /// Waits for the next batch that is sealed or has lingered long enough. Returns `None` once the buffer is closed and empty. This method
     /// is cancel-safe.
-    pub(super) async fn next(&self) -> Option<Collected> {
+    pub(super) async fn next(&self) -> Option<SealedBatch> {
         loop {
             let woken = self.wake.notified();
             let wait = {
@@ -233,7 +233,7 @@ impl Buffer {
     }
 
     /// Takes all batches, including one that is still lingering.
-    pub(super) fn take_all(&self) -> VecDeque<Collected> {
+    pub(super) fn take_all(&self) -> VecDeque<SealedBatch> {
         let mut state = self.state.lock();
         state.seal();
         std::mem::take(&mut state.ready)
@@ -242,7 +242,7 @@ impl Buffer {
     /// Rejects further records.
     pub(super) fn close(&self) {
         self.state.lock().closed = true;
-        self.room.close();
+        self.capacity.close();
         self.wake.notify_one();
     }
 
@@ -254,46 +254,46 @@ impl Buffer {
             state.sealed
         };
         self.wake.notify_one();
-        let mut answered = self.answered.subscribe();
+        let mut completed_through = self.completed_through.subscribe();
         // The sender lives as long as this buffer.
-        let _ = answered.wait_for(|answered| *answered >= target).await;
+        let _ = completed_through.wait_for(|completed_through| *completed_through >= target).await;
     }
 
-    pub(super) fn set_trouble(&self, trouble: Option<Error>) {
-        *self.trouble.lock() = trouble;
+    pub(super) fn set_last_error(&self, last_error: Option<Error>) {
+        *self.last_error.lock() = last_error;
     }
 
-    pub(super) fn trouble(&self) -> Option<Error> {
-        self.trouble.lock().clone()
+    pub(super) fn last_error(&self) -> Option<Error> {
+        self.last_error.lock().clone()
     }
 
     /// Records that every batch before `oldest` is complete. `None` means that every batch that the task has taken is complete.
-    pub(super) fn set_oldest_unanswered(&self, oldest: Option<u64>) {
+    pub(super) fn set_oldest_pending(&self, oldest: Option<u64>) {
         let state = self.state.lock();
         let waiting = oldest.or_else(|| state.ready.front().map(|batch| batch.number));
         let through = waiting.map_or(state.sealed, |oldest| oldest.saturating_sub(1));
-        self.answered.send_if_modified(|answered| {
-            let is_new = *answered != through;
-            *answered = through;
+        self.completed_through.send_if_modified(|completed_through| {
+            let is_new = *completed_through != through;
+            *completed_through = through;
             is_new
         });
     }
 }
 
-impl Open {
-    fn take_room(&mut self, room: OwnedSemaphorePermit) {
-        match &mut self.room {
-            None => self.room = Some(room),
-            Some(held) => held.merge(room),
+impl OpenBatch {
+    fn add_permit(&mut self, permit: OwnedSemaphorePermit) {
+        match &mut self.permit {
+            None => self.permit = Some(permit),
+            Some(held) => held.merge(permit),
         }
     }
 }
 
 impl State {
     fn seal(&mut self) {
-        if let Some(Open { records, waiters, room, since: _ }) = self.open.take() {
+        if let Some(OpenBatch { records, waiters, permit, since: _ }) = self.open.take() {
             self.sealed += 1;
-            self.ready.push_back(Collected { number: self.sealed, records, waiters, room });
+            self.ready.push_back(SealedBatch { number: self.sealed, records, waiters, permit });
         }
     }
 }

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use duramen_types::batch::{self, Batch, BatchBuilder, Codec, Limits};
 use duramen_types::{Producer, ProducerId};
 
-use super::buffer::{Collected, Waiter};
+use super::buffer::{SealedBatch, Waiter};
 use crate::append::APPEND;
 use crate::retry::Effect;
 use crate::{Appended, Error, ErrorCode};
@@ -31,57 +31,57 @@ pub(super) const REMEMBERED_BATCHES: usize = 5;
 
 /// Sequence numbers have 31 bits and wrap around (KIP-98). Epochs have 15 bits.
 const SEQUENCE_MASK: u32 = 0x7fff_ffff;
-const LAST_EPOCH: u16 = 0x7fff;
+const MAX_EPOCH: u16 = 0x7fff;
 
 /// A batch that has left the buffer and whose outcome is not known yet.
 #[derive(Debug)]
-struct Pending {
+struct PendingBatch {
     content: Content,
     number: u64,
     count: u32,
     waiters: Vec<Waiter>,
-    room: Option<tokio::sync::OwnedSemaphorePermit>,
+    permit: Option<tokio::sync::OwnedSemaphorePermit>,
     /// The monotonic time of the last send.
     sent: Duration,
     /// The monotonic time of the first rejection.
-    refused: Option<Duration>,
+    first_rejected: Option<Duration>,
     /// Whether an unacknowledged copy of this batch may have been appended, or may still be.
-    has_copies: bool,
+    may_have_copies: bool,
     /// Whether the batch must be resent with its current stamp, to learn its outcome, before a new epoch can begin.
-    is_adrift: bool,
+    is_in_doubt: bool,
 }
 
 #[derive(Debug)]
 enum Content {
-    Collected(Box<BatchBuilder>),
+    Plain(Box<BatchBuilder>),
     Encoded(Batch),
 }
 
 /// A batch whose outcome is known. Dropping it releases its buffer capacity.
 #[derive(Debug)]
-pub(super) struct Done {
+pub(super) struct CompletedBatch {
     waiters: Vec<Waiter>,
     result: Result<Appended, Error>,
-    _room: Option<tokio::sync::OwnedSemaphorePermit>,
+    _permit: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
-impl Done {
-    pub(super) fn tell(self) {
+impl CompletedBatch {
+    pub(super) fn notify(self) {
         for waiter in self.waiters {
-            waiter.tell(&self.result);
+            waiter.notify(&self.result);
         }
     }
 }
 
-impl Pending {
-    fn done(self, result: Result<Appended, Error>) -> Done {
-        Done { waiters: self.waiters, result, _room: self.room }
+impl PendingBatch {
+    fn done(self, result: Result<Appended, Error>) -> CompletedBatch {
+        CompletedBatch { waiters: self.waiters, result, _permit: self.permit }
     }
 
     /// Fails the batch with the error of its last attempt. If an earlier attempt may have had an effect, the outcome is reported as
     /// unknown.
-    fn fail(self, error: Error) -> Done {
-        let error = if self.has_copies && !error.may_have_had_effect() {
+    fn fail(self, error: Error) -> CompletedBatch {
+        let error = if self.may_have_copies && !error.may_have_had_effect() {
             Error::lost(
                 APPEND,
                 Effect::Once,
@@ -97,18 +97,18 @@ impl Pending {
 /// Whether later records are still appended after a record fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AfterFailure {
-    GoOn,
+    Continue,
     Halt,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Stamps {
+struct ProducerState {
     id: ProducerId,
     epoch: u16,
     next: u32,
 }
 
-impl Stamps {
+impl ProducerState {
     /// Returns the stamp of the next batch.
     const fn stamp(self) -> Producer {
         Producer { id: self.id, epoch: self.epoch, sequence: self.next }
@@ -120,7 +120,7 @@ impl Stamps {
 
     /// Returns the state for the producer's next epoch, or `None` if its epochs are exhausted.
     fn next_epoch(self) -> Option<Self> {
-        (self.epoch < LAST_EPOCH).then(|| Self { epoch: self.epoch + 1, next: 0, ..self })
+        (self.epoch < MAX_EPOCH).then(|| Self { epoch: self.epoch + 1, next: 0, ..self })
     }
 }
 
@@ -129,14 +129,14 @@ impl Stamps {
 struct Drain {
     new_epoch: bool,
     /// Whether the batch that left the sequence gap may still be appended. If so, copies of later batches may be appended too.
-    hole_may_close: bool,
+    gap_may_close: bool,
     /// The minimum time to wait before sending again.
     delay: Duration,
 }
 
 /// A response that is not for the oldest batch in flight.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct OutOfTurn {
+pub(super) struct UnexpectedResponse {
     pub(super) expected: Option<u64>,
 }
 
@@ -146,10 +146,10 @@ pub(super) struct Pipeline {
     compression: Codec,
     max_in_flight: usize,
     retry_for: Duration,
-    stamps: Option<Stamps>,
-    queue: VecDeque<Pending>,
-    in_flight: VecDeque<Pending>,
-    again: VecDeque<Pending>,
+    producer_state: Option<ProducerState>,
+    queue: VecDeque<PendingBatch>,
+    in_flight: VecDeque<PendingBatch>,
+    to_resend: VecDeque<PendingBatch>,
     drain: Option<Drain>,
     after_failure: AfterFailure,
     /// In halting mode, the number of the first batch that failed. No later batch may be appended.
@@ -166,16 +166,16 @@ impl Pipeline {
     ) -> Self {
         // Halting needs sequence numbers: only the gap makes the node reject batches that are in flight after a failure.
         let idempotent = idempotent || after_failure == AfterFailure::Halt;
-        let most = if idempotent { REMEMBERED_BATCHES } else { usize::MAX };
+        let limit = if idempotent { REMEMBERED_BATCHES } else { usize::MAX };
         Self {
             idempotent,
             compression,
-            max_in_flight: max_in_flight.clamp(1, most),
+            max_in_flight: max_in_flight.clamp(1, limit),
             retry_for,
-            stamps: None,
+            producer_state: None,
             queue: VecDeque::new(),
             in_flight: VecDeque::new(),
-            again: VecDeque::new(),
+            to_resend: VecDeque::new(),
             drain: None,
             after_failure,
             halted_at: None,
@@ -198,16 +198,16 @@ impl Pipeline {
 
     /// Whether a producer must be allocated before anything can be sent.
     pub(super) const fn needs_producer(&self) -> bool {
-        self.idempotent && self.stamps.is_none()
+        self.idempotent && self.producer_state.is_none()
     }
 
     /// Uses this newly allocated producer id for all further stamps.
     pub(super) fn set_producer(&mut self, id: ProducerId) {
-        self.stamps = Some(Stamps { id, epoch: 0, next: 0 });
+        self.producer_state = Some(ProducerState { id, epoch: 0, next: 0 });
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.queue.is_empty() && self.in_flight.is_empty() && self.again.is_empty()
+        self.queue.is_empty() && self.in_flight.is_empty() && self.to_resend.is_empty()
     }
 
     pub(super) fn is_in_flight(&self) -> bool {
@@ -216,7 +216,7 @@ impl Pipeline {
 
     /// Returns the number of the oldest batch whose outcome is not known yet.
     pub(super) fn oldest(&self) -> Option<u64> {
-        let fronts = [&self.again, &self.in_flight, &self.queue];
+        let fronts = [&self.to_resend, &self.in_flight, &self.queue];
         fronts.into_iter().filter_map(|batches| batches.front().map(|batch| batch.number)).min()
     }
 
@@ -230,46 +230,46 @@ impl Pipeline {
         self.drain.is_none() && self.queue.is_empty() && self.in_flight.len() < self.max_in_flight
     }
 
-    pub(super) fn push(&mut self, collected: Collected) {
-        let Collected { number, records, waiters, room } = collected;
-        self.queue.push_back(Pending {
+    pub(super) fn push(&mut self, sealed: SealedBatch) {
+        let SealedBatch { number, records, waiters, permit } = sealed;
+        self.queue.push_back(PendingBatch {
             count: records.count(),
-            content: Content::Collected(Box::new(records)),
+            content: Content::Plain(Box::new(records)),
             number,
             waiters,
-            room,
+            permit,
             sent: Duration::ZERO,
-            refused: None,
-            has_copies: false,
-            is_adrift: false,
+            first_rejected: None,
+            may_have_copies: false,
+            is_in_doubt: false,
         });
     }
 
     /// Returns the next batch to send, with its number, and marks it as in flight. `Err` is a batch that fails without being sent, because
     /// it can't be encoded or the pipeline has halted.
-    pub(super) fn send(&mut self, now: Duration) -> Option<Result<(u64, Bytes), Done>> {
-        let is_paused = self.drain.is_some() && !self.is_front_adrift();
+    pub(super) fn send(&mut self, now: Duration) -> Option<Result<(u64, Bytes), CompletedBatch>> {
+        let is_paused = self.drain.is_some() && !self.is_front_in_doubt();
         if is_paused || self.in_flight.len() >= self.max_in_flight || self.needs_producer() {
             return None;
         }
         let mut batch = self.queue.pop_front_if(|batch| {
             // The stream must still remember the oldest unacknowledged batch if that batch is resent.
-            let unanswered = [self.in_flight.front(), self.again.front()].into_iter().flatten();
+            let unanswered = [self.in_flight.front(), self.to_resend.front()].into_iter().flatten();
             let oldest = unanswered.map(|other| other.number).min().unwrap_or(batch.number);
             !self.idempotent || batch.number.saturating_sub(oldest) < REMEMBERED_BATCHES as u64
         })?;
-        if self.halted_at.is_some_and(|at| batch.number > at) && !batch.is_adrift {
+        if self.halted_at.is_some_and(|at| batch.number > at) && !batch.is_in_doubt {
             return Some(Err(batch.fail(Error::Closed)));
         }
-        if let Err(error) = batch.content.encode(self.stamps, self.compression) {
+        if let Err(error) = batch.content.encode(self.producer_state, self.compression) {
             self.halt(batch.number);
             return Some(Err(batch.done(Err(error.into()))));
         }
         let Content::Encoded(encoded) = &batch.content else { return None };
-        if let Some(stamps) = &mut self.stamps
-            && encoded.producer() == Some(stamps.stamp())
+        if let Some(producer_state) = &mut self.producer_state
+            && encoded.producer() == Some(producer_state.stamp())
         {
-            stamps.advance(batch.count);
+            producer_state.advance(batch.count);
         }
         let next = (batch.number, encoded.bytes().clone());
         batch.sent = now;
@@ -278,15 +278,15 @@ impl Pipeline {
     }
 
     /// Handles the response to the oldest batch in flight. Returns the batch, or parts of it, if this decides the outcome.
-    pub(super) fn answered(
+    pub(super) fn on_response(
         &mut self,
         number: u64,
         result: Result<Appended, Error>,
         now: Duration,
-    ) -> Result<Vec<Done>, OutOfTurn> {
+    ) -> Result<Vec<CompletedBatch>, UnexpectedResponse> {
         let expected = self.in_flight.front().map(|batch| batch.number);
         let Some(mut batch) = self.in_flight.pop_front_if(|batch| batch.number == number) else {
-            return Err(OutOfTurn { expected });
+            return Err(UnexpectedResponse { expected });
         };
         let error = match result {
             Ok(appended) if appended.offsets.end.since(appended.offsets.start) == u64::from(batch.count) => {
@@ -300,67 +300,68 @@ impl Pipeline {
             }
             Err(error) => error,
         };
-        let is_patient = now.saturating_sub(*batch.refused.get_or_insert(now)) < self.retry_for;
+        let is_within_retry_time =
+            now.saturating_sub(*batch.first_rejected.get_or_insert(now)) < self.retry_for;
         if !self.idempotent {
             // A retry preserves the order only if no later batch is in flight.
-            if !(is_patient && self.in_flight.is_empty() && error.may_retry(Effect::Once)) {
+            if !(is_within_retry_time && self.in_flight.is_empty() && error.may_retry(Effect::Once)) {
                 return Ok(vec![batch.done(Err(error))]);
             }
             self.drain(error.retry_after());
-            self.keep(batch);
+            self.keep_for_resend(batch);
             return Ok(Vec::new());
         }
         if let Some(drain) = self.drain
             && error.code() == ErrorCode::OutOfOrderSequence
         {
             // The cause of this rejection is an earlier gap, not the batch itself. The batch has not been appended so far.
-            if drain.hole_may_close && batch.has_copies {
+            if drain.gap_may_close && batch.may_have_copies {
                 return Ok(vec![batch.fail(error)]);
             }
-            batch.is_adrift = false;
-            self.keep(batch);
+            batch.is_in_doubt = false;
+            self.keep_for_resend(batch);
             return Ok(Vec::new());
         }
         // The producer has expired, or a restore has rolled back all its batches.
-        let is_forgotten = error.code() == ErrorCode::UnknownProducer && !batch.has_copies;
+        let is_forgotten = error.code() == ErrorCode::UnknownProducer && !batch.may_have_copies;
         let drain = self.drain(error.retry_after());
-        if is_patient && (is_forgotten || error.is_retryable()) {
+        if is_within_retry_time && (is_forgotten || error.is_retryable()) {
             drain.new_epoch |= is_forgotten;
-            batch.has_copies |= error.may_have_had_effect();
-            batch.is_adrift = batch.has_copies;
-            self.keep(batch);
+            batch.may_have_copies |= error.may_have_had_effect();
+            batch.is_in_doubt = batch.may_have_copies;
+            self.keep_for_resend(batch);
             return Ok(Vec::new());
         }
         drain.new_epoch = true;
-        drain.hole_may_close |= batch.has_copies || error.may_have_had_effect();
+        drain.gap_may_close |= batch.may_have_copies || error.may_have_had_effect();
         if error.code() == ErrorCode::ProducerFenced {
-            self.stamps = None;
+            self.producer_state = None;
         }
         let is_first = self.halted_at.is_none_or(|at| number <= at);
         self.halt(number);
-        if self.has_halted() && is_first && !batch.has_copies && !error.may_have_had_effect() {
-            return Ok(self.spare_those_before(batch, error));
+        if self.has_halted() && is_first && !batch.may_have_copies && !error.may_have_had_effect() {
+            return Ok(self.split_at_rejected_record(batch, error));
         }
         Ok(vec![batch.fail(error)])
     }
 
     /// Fails a batch that was rejected because of one record, but keeps the records before that one to be resent.
-    fn spare_those_before(&mut self, mut batch: Pending, error: Error) -> Vec<Done> {
-        let refused = error.node().and_then(|node| node.record).unwrap_or_default();
-        let spared = batch.waiters.partition_point(|waiter| waiter.end() <= refused);
-        let count = batch.waiters.get(spared).map_or(0, Waiter::first);
+    fn split_at_rejected_record(&mut self, mut batch: PendingBatch, error: Error) -> Vec<CompletedBatch> {
+        let rejected_record = error.node().and_then(|node| node.record).unwrap_or_default();
+        let kept_waiters = batch.waiters.partition_point(|waiter| waiter.end() <= rejected_record);
+        let count = batch.waiters.get(kept_waiters).map_or(0, Waiter::first);
         let Content::Encoded(encoded) = &batch.content else { return vec![batch.fail(error)] };
         let Some(Ok(kept)) = (count > 0).then(|| first_records(encoded, count)) else {
             return vec![batch.fail(error)];
         };
-        batch.content = Content::Collected(Box::new(kept));
-        let mut rest = batch.waiters.split_off(spared);
-        let behind = rest.split_off(1);
+        batch.content = Content::Plain(Box::new(kept));
+        let mut rest = batch.waiters.split_off(kept_waiters);
+        let later = rest.split_off(1);
         batch.count = count;
-        batch.refused = None;
-        self.keep(batch);
-        let done = |waiters, error| Done { waiters, result: Err(error), _room: None };
-        vec![done(rest, error), done(behind, Error::Closed)]
+        batch.first_rejected = None;
+        self.keep_for_resend(batch);
+        let done = |waiters, error| CompletedBatch { waiters, result: Err(error), _permit: None };
+        vec![done(rest, error), done(later, Error::Closed)]
     }
 
     /// In halting mode, prevents any batch after this failed one from being appended.
@@ -373,58 +374,58 @@ impl Pipeline {
     /// Ends a drain once all batches in flight have their responses. Returns the minimum delay before sending again, and the batches that
     /// failed because they can't be stamped again. If a new epoch is due and some batches are in doubt, those are resent first and the
     /// drain continues.
-    pub(super) fn resume(&mut self) -> Option<(Duration, Vec<Done>)> {
-        let drain = self.drain.filter(|_| self.in_flight.is_empty() && !self.is_front_adrift())?;
+    pub(super) fn resume(&mut self) -> Option<(Duration, Vec<CompletedBatch>)> {
+        let drain = self.drain.filter(|_| self.in_flight.is_empty() && !self.is_front_in_doubt())?;
         let mut in_doubt = false;
-        for batch in &mut self.again {
+        for batch in &mut self.to_resend {
             // If an earlier batch may still be appended, then so may the copies of this one.
-            batch.is_adrift |= in_doubt && batch.has_copies;
-            in_doubt |= batch.is_adrift;
+            batch.is_in_doubt |= in_doubt && batch.may_have_copies;
+            in_doubt |= batch.is_in_doubt;
         }
         if drain.new_epoch && in_doubt {
             // A batch that may have been appended can be safely resent only with its old stamp.
-            let (adrift, rest) =
-                std::mem::take(&mut self.again).into_iter().partition(|batch| batch.is_adrift);
-            self.again = rest;
-            self.put_first(adrift);
+            let (doubtful, rest) =
+                std::mem::take(&mut self.to_resend).into_iter().partition(|batch| batch.is_in_doubt);
+            self.to_resend = rest;
+            self.requeue(doubtful);
             return Some((drain.delay, Vec::new()));
         }
         self.drain = None;
-        let again = std::mem::take(&mut self.again);
-        self.put_first(again);
+        let to_resend = std::mem::take(&mut self.to_resend);
+        self.requeue(to_resend);
         let failed = if drain.new_epoch { self.begin_epoch() } else { Vec::new() };
         Some((drain.delay, failed))
     }
 
     /// Handles a broken session. `was_open` says whether the batches in flight may have reached the node.
-    pub(super) fn disconnected(&mut self, was_open: bool, reason: &str) -> Vec<Done> {
+    pub(super) fn disconnected(&mut self, was_open: bool, reason: &str) -> Vec<CompletedBatch> {
         let mut in_flight = std::mem::take(&mut self.in_flight);
         if was_open && !self.idempotent {
             let lost = || Err(Error::lost(APPEND, Effect::Once, reason));
             return in_flight.into_iter().map(|batch| batch.done(lost())).collect();
         }
         for batch in &mut in_flight {
-            batch.is_adrift |= was_open;
-            batch.has_copies |= was_open;
+            batch.is_in_doubt |= was_open;
+            batch.may_have_copies |= was_open;
         }
-        self.put_first(in_flight);
+        self.requeue(in_flight);
         if self.drain.is_some_and(|drain| !drain.new_epoch) {
             // Resend all batches in their original order.
             self.drain = None;
-            let again = std::mem::take(&mut self.again);
-            self.put_first(again);
+            let to_resend = std::mem::take(&mut self.to_resend);
+            self.requeue(to_resend);
         }
         Vec::new()
     }
 
     /// Fails all batches with `error`, because nothing can be sent.
-    pub(super) fn give_up(&mut self, error: &Error) -> Vec<Done> {
-        let mut batches = std::mem::take(&mut self.again);
+    pub(super) fn give_up(&mut self, error: &Error) -> Vec<CompletedBatch> {
+        let mut batches = std::mem::take(&mut self.to_resend);
         batches.append(&mut self.in_flight);
         batches.append(&mut self.queue);
         self.halt(0);
         self.drain = None;
-        self.stamps = self.stamps.and_then(Stamps::next_epoch);
+        self.producer_state = self.producer_state.and_then(ProducerState::next_epoch);
         batches.into_iter().map(|batch| batch.fail(error.clone())).collect()
     }
 
@@ -436,17 +437,17 @@ impl Pipeline {
     }
 
     /// Keeps a batch to be resent after the drain, sorted by batch number.
-    fn keep(&mut self, batch: Pending) {
-        let place = self.again.partition_point(|other| other.number < batch.number);
-        self.again.insert(place, batch);
+    fn keep_for_resend(&mut self, batch: PendingBatch) {
+        let index = self.to_resend.partition_point(|other| other.number < batch.number);
+        self.to_resend.insert(index, batch);
     }
 
-    fn is_front_adrift(&self) -> bool {
-        self.queue.front().is_some_and(|batch| batch.is_adrift)
+    fn is_front_in_doubt(&self) -> bool {
+        self.queue.front().is_some_and(|batch| batch.is_in_doubt)
     }
 
     /// Returns batches to the queue, which stays sorted by batch number.
-    fn put_first(&mut self, mut batches: VecDeque<Pending>) {
+    fn requeue(&mut self, mut batches: VecDeque<PendingBatch>) {
         batches.append(&mut self.queue);
         batches.make_contiguous().sort_by_key(|batch| batch.number);
         self.queue = batches;
@@ -454,11 +455,11 @@ impl Pipeline {
 
     /// Starts a new epoch, or requires a new producer id if the epochs are exhausted. Removes the stamps of all queued batches, and returns
     /// the batches for which that fails.
-    fn begin_epoch(&mut self) -> Vec<Done> {
-        self.stamps = self.stamps.and_then(Stamps::next_epoch);
+    fn begin_epoch(&mut self) -> Vec<CompletedBatch> {
+        self.producer_state = self.producer_state.and_then(ProducerState::next_epoch);
         let mut failed = Vec::new();
         for mut batch in std::mem::take(&mut self.queue) {
-            (batch.is_adrift, batch.has_copies) = (false, false);
+            (batch.is_in_doubt, batch.may_have_copies) = (false, false);
             match batch.content.remove_stamp() {
                 Ok(()) => self.queue.push_back(batch),
                 Err(error) => failed.push(batch.done(Err(error.into()))),
@@ -470,10 +471,18 @@ impl Pipeline {
 
 impl Content {
     /// Encodes the batch with the next stamp, unless it is already encoded.
-    fn encode(&mut self, stamps: Option<Stamps>, compression: Codec) -> Result<(), batch::Error> {
-        if let Self::Collected(records) = self {
+    fn encode(
+        &mut self,
+        producer_state: Option<ProducerState>,
+        compression: Codec,
+    ) -> Result<(), batch::Error> {
+        if let Self::Plain(records) = self {
             let empty = BatchBuilder::new(Limits::default());
-            let options = batch::Options { compression, producer: stamps.map(Stamps::stamp), arrival: None };
+            let options = batch::Options {
+                compression,
+                producer: producer_state.map(ProducerState::stamp),
+                arrival: None,
+            };
             *self = Self::Encoded(std::mem::replace(&mut **records, empty).finish(options)?);
         }
         Ok(())
@@ -482,7 +491,7 @@ impl Content {
     /// Decodes the batch to plain records, so that it can be encoded with another stamp.
     fn remove_stamp(&mut self) -> Result<(), batch::Error> {
         if let Self::Encoded(encoded) = self {
-            *self = Self::Collected(Box::new(first_records(encoded, u32::MAX)?));
+            *self = Self::Plain(Box::new(first_records(encoded, u32::MAX)?));
         }
         Ok(())
     }

@@ -12,13 +12,13 @@ use tonic::Streaming;
 
 use super::AppenderOptions;
 use super::buffer::Buffer;
-use super::pipeline::{AfterFailure, Done, Pipeline};
+use super::pipeline::{AfterFailure, CompletedBatch, Pipeline};
 use crate::append::APPEND;
 use crate::retry::{self, Effect};
 use crate::{Appended, Client, Error, ErrorCode};
 
 /// How long to wait for a response before checking whether another node has become the leader.
-const SUSPICIOUS: Duration = Duration::from_millis(500);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 struct Task {
     client: Client,
@@ -26,15 +26,15 @@ struct Task {
     options: AppenderOptions,
     buffer: Arc<Buffer>,
     pipeline: Pipeline,
-    trouble: Option<Trouble>,
-    /// The value of [`Client::moves`] when the session began.
-    moves: u64,
+    retry_state: Option<RetryState>,
+    /// The value of [`Client::failovers`] when the session began.
+    failovers: u64,
     /// The index of the leader that the session was opened to, if the leader was known.
     leader: Option<usize>,
 }
 
 /// The start time and the backoff of the current series of failed attempts.
-struct Trouble {
+struct RetryState {
     since: Duration,
     backoff: ExponentialBackoff,
 }
@@ -42,18 +42,18 @@ struct Trouble {
 /// The two directions of an `AppendSession` call.
 struct Session {
     requests: mpsc::Sender<v1::AppendSessionRequest>,
-    answers: Streaming<v1::AppendSessionResponse>,
+    responses: Streaming<v1::AppendSessionResponse>,
 }
 
 /// The reason why a session ended.
-enum End {
+enum SessionEnd {
     /// The buffer is closed and every batch is complete.
     Finished,
     /// The session ended with no batch in flight.
     Idle,
     Broken(Error),
     /// The session's node is not responding, and another node is the leader.
-    Overtaken,
+    LeaderChanged,
 }
 
 /// Runs until the buffer is closed and empty.
@@ -72,13 +72,15 @@ pub(super) async fn run(
         retry_for,
         after_failure,
     );
-    Task { client, stream, options, buffer, pipeline, trouble: None, moves: 0, leader: None }.run().await;
+    Task { client, stream, options, buffer, pipeline, retry_state: None, failovers: 0, leader: None }
+        .run()
+        .await;
 }
 
 /// Completes when a node other than `leader` leads the stream's shard.
-async fn overtaken(client: &Client, stream: &StreamName, leader: Option<usize>) {
+async fn leader_changed(client: &Client, stream: &StreamName, leader: Option<usize>) {
     loop {
-        tokio::time::sleep(SUSPICIOUS).await;
+        tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
         if client.find_leader(stream).await.is_some_and(|found| Some(found) != leader) {
             return;
         }
@@ -104,91 +106,91 @@ impl Task {
                 }
             }
             match self.session().await {
-                End::Finished => return,
-                End::Idle | End::Overtaken => {}
-                End::Broken(error) => self.wait_before_retry(error).await,
+                SessionEnd::Finished => return,
+                SessionEnd::Idle | SessionEnd::LeaderChanged => {}
+                SessionEnd::Broken(error) => self.wait_before_retry(error).await,
             }
         }
     }
 
     /// Opens a session and runs it until it ends.
-    async fn session(&mut self) -> End {
+    async fn session(&mut self) -> SessionEnd {
         // The channel can hold every batch in flight, so sending never waits. The pipeline does the flow control.
         let (requests, queued) = mpsc::channel(self.pipeline.max_in_flight() + 1);
         self.send(&requests);
-        self.moves = self.client.moves();
+        self.failovers = self.client.failovers();
         self.leader = self.client.leader_of(&self.stream);
-        let (mut log, _place) = self.client.connections(self.leader).place();
+        let (mut log, _slot) = self.client.connections(self.leader).reserve_slot();
         let call = log.append_session(self.client.request(ReceiverStream::new(queued), None));
         let opened = match tokio::time::timeout(self.client.options().request_timeout, call).await {
             Ok(opened) => opened.map_err(|status| self.client.error(APPEND, Effect::Once, &status)),
             Err(_) => Err(Error::lost(APPEND, Effect::Once, "the session was not opened in time")),
         };
-        let answers = match opened {
+        let responses = match opened {
             Ok(response) => {
                 self.client.note_metadata(response.metadata());
                 response.into_inner()
             }
             Err(error) => {
                 let done = self.pipeline.disconnected(error.may_have_had_effect(), &error.reason());
-                self.tell(done);
-                return End::Broken(error);
+                self.notify(done);
+                return SessionEnd::Broken(error);
             }
         };
-        let end = self.work(Session { requests, answers }).await;
-        let (may_be_taken, reason) = match &end {
+        let end = self.work(Session { requests, responses }).await;
+        let (may_have_arrived, reason) = match &end {
             // A node that shuts down gracefully ends the session with `unavailable` after its last response. It has not processed the
             // remaining batches.
-            End::Broken(error) => {
+            SessionEnd::Broken(error) => {
                 (error.node().is_none() || error.code() != ErrorCode::Unavailable, error.reason())
             }
-            End::Overtaken => (true, "another node leads by now".to_owned()),
-            End::Finished | End::Idle => return end,
+            SessionEnd::LeaderChanged => (true, "another node leads by now".to_owned()),
+            SessionEnd::Finished | SessionEnd::Idle => return end,
         };
-        let done = self.pipeline.disconnected(may_be_taken, &reason);
-        self.tell(done);
+        let done = self.pipeline.disconnected(may_have_arrived, &reason);
+        self.notify(done);
         end
     }
 
-    async fn work(&mut self, mut session: Session) -> End {
+    async fn work(&mut self, mut session: Session) -> SessionEnd {
         let mut is_open = true;
         loop {
             if let Some((delay, failed)) = self.pipeline.resume() {
-                self.tell(failed);
+                self.notify(failed);
                 if self.pipeline.needs_producer() {
-                    return End::Idle;
+                    return SessionEnd::Idle;
                 }
                 tokio::time::sleep(self.next_delay().max(delay)).await;
-                if self.moves != self.client.moves() && !self.pipeline.is_in_flight() {
-                    return End::Idle;
+                if self.failovers != self.client.failovers() && !self.pipeline.is_in_flight() {
+                    return SessionEnd::Idle;
                 }
             }
             // To preserve the order, switch to a new leader only when no batch is in flight.
             if self.client.leader_of(&self.stream) == self.leader {
                 self.send(&session.requests);
             } else if !self.pipeline.is_in_flight() {
-                return End::Idle;
+                return SessionEnd::Idle;
             }
             if !is_open && self.pipeline.is_empty() {
-                return End::Finished;
+                return SessionEnd::Finished;
             }
             let deadline = self.deadline();
-            let may_leave =
-                self.options.idempotent && deadline.is_some() && self.client.leaders().are_several();
+            let may_fail_over =
+                self.options.idempotent && deadline.is_some() && self.client.leaders().is_multi_node();
             tokio::select! {
-                () = overtaken(&self.client, &self.stream, self.leader), if may_leave => return End::Overtaken,
-                answer = session.answers.message() => match answer {
-                    Ok(Some(answer)) => {
-                        if let Err(error) = self.answer(answer) {
-                            return End::Broken(error);
+                () = leader_changed(&self.client, &self.stream, self.leader), if may_fail_over => return SessionEnd::LeaderChanged,
+                response = session.responses.message() => match response {
+                    Ok(Some(response)) => {
+                        if let Err(error) = self.handle_response(response) {
+                            return SessionEnd::Broken(error);
                         }
                     }
-                    Ok(None) if !self.pipeline.is_in_flight() => return End::Idle,
+                    Ok(None) if !self.pipeline.is_in_flight() => return SessionEnd::Idle,
                     Ok(None) => {
-                        return End::Broken(Error::lost(APPEND, Effect::Once, "the node ended the session"));
+                        return SessionEnd::Broken(Error::lost(APPEND, Effect::Once, "the node ended the session"));
                     }
-                    Err(_) if !self.pipeline.is_in_flight() => return End::Idle,
-                    Err(status) => return End::Broken(self.client.error(APPEND, Effect::Once, &status)),
+                    Err(_) if !self.pipeline.is_in_flight() => return SessionEnd::Idle,
+                    Err(status) => return SessionEnd::Broken(self.client.error(APPEND, Effect::Once, &status)),
                 },
                 batch = self.buffer.next(), if is_open && self.pipeline.has_room() => match batch {
                     Some(batch) => self.pipeline.push(batch),
@@ -197,7 +199,7 @@ impl Task {
                 () = tokio::time::sleep(deadline.unwrap_or_default()), if deadline.is_some() => {
                     let longest = self.client.options().request_timeout;
                     let reason = format!("no answer for {longest:?}");
-                    return End::Broken(Error::lost(APPEND, Effect::Once, reason));
+                    return SessionEnd::Broken(Error::lost(APPEND, Effect::Once, reason));
                 }
             }
         }
@@ -209,7 +211,7 @@ impl Task {
             let (number, batch) = match next {
                 Ok(next) => next,
                 Err(failed) => {
-                    self.tell(vec![failed]);
+                    self.notify(vec![failed]);
                     continue;
                 }
             };
@@ -228,10 +230,10 @@ impl Task {
         }
     }
 
-    fn answer(&mut self, answer: v1::AppendSessionResponse) -> Result<(), Error> {
+    fn handle_response(&mut self, response: v1::AppendSessionResponse) -> Result<(), Error> {
         use v1::append_session_response::Outcome;
-        self.client.note_seen(HybridTime::from_micros(answer.time));
-        let result = match answer.outcome {
+        self.client.note_seen(HybridTime::from_micros(response.time));
+        let result = match response.outcome {
             Some(Outcome::Ack(ack)) => Ok(Appended::from(ack)),
             Some(Outcome::Error(error)) => Err(Error::from_node(error)),
             None => return Err(Error::lost(APPEND, Effect::Once, "an answer of the session is empty")),
@@ -239,10 +241,10 @@ impl Task {
         if let Ok(appended) = &result {
             self.client.note_seen(appended.time);
             self.client.note_term(&self.stream, appended.term);
-            self.trouble = None;
+            self.retry_state = None;
         }
         match &result {
-            Ok(_) => self.buffer.set_trouble(None),
+            Ok(_) => self.buffer.set_last_error(None),
             // This is only a consequence of an earlier batch's failure, so keep reporting that batch's error.
             Err(error) if error.code() == ErrorCode::OutOfOrderSequence => {}
             Err(error) => {
@@ -255,34 +257,38 @@ impl Task {
                          restored, records that were acknowledged earlier are missing: check the stream's tail"
                     );
                 }
-                self.leave_after(error);
-                self.buffer.set_trouble(Some(error.clone()));
+                self.fail_over_from_leader_after(error);
+                self.buffer.set_last_error(Some(error.clone()));
             }
         }
         let now = self.client.clock().monotonic();
-        match self.pipeline.answered(answer.request, result, now) {
+        match self.pipeline.on_response(response.request, result, now) {
             Ok(done) => {
-                self.tell(done);
+                self.notify(done);
                 Ok(())
             }
             Err(turn) => {
-                let found = answer.request;
+                let found = response.request;
                 let reason = format!("the answer to batch {found} came where {:?} was due", turn.expected);
                 Err(Error::lost(APPEND, Effect::Once, reason))
             }
         }
     }
 
-    fn leave_after(&self, error: &Error) {
-        self.client.leave_after(error, self.moves, self.leader.map(|node| (&self.stream, node)));
+    fn fail_over_from_leader_after(&self, error: &Error) {
+        self.client.fail_over_from_leader_after(
+            error,
+            self.failovers,
+            self.leader.map(|node| (&self.stream, node)),
+        );
     }
 
-    fn tell(&mut self, done: impl IntoIterator<Item = Done>) {
-        done.into_iter().for_each(Done::tell);
+    fn notify(&mut self, done: impl IntoIterator<Item = CompletedBatch>) {
+        done.into_iter().for_each(CompletedBatch::notify);
         if self.pipeline.has_halted() {
             self.buffer.close();
         }
-        self.buffer.set_oldest_unanswered(self.pipeline.oldest());
+        self.buffer.set_oldest_pending(self.pipeline.oldest());
     }
 
     /// Returns the time that remains until the oldest batch in flight times out.
@@ -293,19 +299,19 @@ impl Task {
 
     fn next_delay(&mut self) -> Duration {
         let clock = self.client.clock();
-        let trouble = self.trouble.get_or_insert_with(|| Trouble {
+        let retry_state = self.retry_state.get_or_insert_with(|| RetryState {
             since: clock.monotonic(),
             backoff: retry::backoff(clock).build(),
         });
-        trouble.backoff.next().unwrap_or_default()
+        retry_state.backoff.next().unwrap_or_default()
     }
 
     async fn wait_before_retry(&mut self, error: Error) {
-        self.leave_after(&error);
-        self.buffer.set_trouble(Some(error.clone()));
+        self.fail_over_from_leader_after(&error);
+        self.buffer.set_last_error(Some(error.clone()));
         let delay = self.next_delay().max(error.retry_after().unwrap_or_default());
         let now = self.client.clock().monotonic();
-        let since = self.trouble.as_ref().map_or(now, |trouble| trouble.since);
+        let since = self.retry_state.as_ref().map_or(now, |retry_state| retry_state.since);
         if !error.is_retryable() || now.saturating_sub(since) >= self.client.options().retry_for {
             self.give_up(&error);
             return;
@@ -316,11 +322,11 @@ impl Task {
 
     /// Fails every record that the appender has accepted so far. Later records get a fresh attempt, unless this halts the appender.
     fn give_up(&mut self, error: &Error) {
-        self.trouble = None;
+        self.retry_state = None;
         for batch in self.buffer.take_all() {
             self.pipeline.push(batch);
         }
         let failed = self.pipeline.give_up(error);
-        self.tell(failed);
+        self.notify(failed);
     }
 }

@@ -9,19 +9,19 @@ use duramen_types::batch::{self, BatchBuilder, Codec, Limits, Record};
 use proptest::prelude::*;
 use tokio::sync::oneshot;
 
-use super::buffer::{Collected, Waiter};
-use super::pipeline::{AfterFailure, Done, Pipeline};
+use super::buffer::{SealedBatch, Waiter};
+use super::pipeline::{AfterFailure, CompletedBatch, Pipeline};
 use crate::tests::fake::FakeLog;
 use crate::{Appended, Error, ErrorCode};
 
 /// The next event on the simulated connection.
 #[derive(Debug, Clone, Copy)]
 enum Event {
-    Answer,
+    Respond,
     /// A retryable rejection without effect.
     Busy,
     /// A permanent rejection without effect, caused by this record of the batch.
-    Refused {
+    Rejected {
         record: u32,
     },
     /// A timeout. The batch is appended immediately if `appended` is set, and otherwise later or never.
@@ -38,16 +38,16 @@ enum Event {
 
 fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
-        6 => Just(Event::Answer),
+        6 => Just(Event::Respond),
         1 => Just(Event::Busy),
-        1 => (0_u32..4).prop_map(|record| Event::Refused { record }),
+        1 => (0_u32..4).prop_map(|record| Event::Rejected { record }),
         1 => any::<bool>().prop_map(|appended| Event::TimedOut { appended }),
         2 => (0_usize..5).prop_map(|appended| Event::Broken { appended }),
         2 => Just(Event::Late),
     ]
 }
 
-struct World {
+struct Model {
     pipeline: Pipeline,
     log: FakeLog,
     wire: VecDeque<(u64, bytes::Bytes)>,
@@ -55,34 +55,39 @@ struct World {
     allocated: u64,
 }
 
-type Fate = oneshot::Receiver<Result<Appended, Error>>;
+type AckReceiver = oneshot::Receiver<Result<Appended, Error>>;
 
-impl World {
+impl Model {
     /// Queues `count` records, in batches of one, or of three in halting mode.
-    fn new(idempotent: bool, after: AfterFailure, max_in_flight: usize, count: u64) -> (Self, Vec<Fate>) {
-        let patience = Duration::from_secs(3600);
-        let mut pipeline = Pipeline::new(idempotent, Codec::None, max_in_flight, patience, after);
-        let mut fates = Vec::new();
+    fn new(
+        idempotent: bool,
+        after: AfterFailure,
+        max_in_flight: usize,
+        count: u64,
+    ) -> (Self, Vec<AckReceiver>) {
+        let retry_for = Duration::from_secs(3600);
+        let mut pipeline = Pipeline::new(idempotent, Codec::None, max_in_flight, retry_for, after);
+        let mut outcomes = Vec::new();
         let values: Vec<u64> = (0..count).collect();
         let together = if after == AfterFailure::Halt { 3 } else { 1 };
         for (batch, number) in values.chunks(together).zip(1..) {
             let mut records = BatchBuilder::new(Limits::default());
             let mut waiters = Vec::new();
             for value in batch {
-                let (sender, fate) = oneshot::channel();
-                fates.push(fate);
+                let (sender, outcome) = oneshot::channel();
+                outcomes.push(outcome);
                 waiters.push(Waiter::new(records.count(), 1, sender));
                 let record = Record { value: Some(value.to_string().into()), ..Record::default() };
                 records.push_record(&record).unwrap();
             }
-            pipeline.push(Collected { number, records, waiters, room: None });
+            pipeline.push(SealedBatch { number, records, waiters, permit: None });
         }
         let (log, wire, late) = (FakeLog::default(), VecDeque::new(), VecDeque::new());
-        (Self { pipeline, log, wire, late, allocated: 0 }, fates)
+        (Self { pipeline, log, wire, late, allocated: 0 }, outcomes)
     }
 
-    fn tell(done: impl IntoIterator<Item = Done>) {
-        done.into_iter().for_each(Done::tell);
+    fn notify(done: impl IntoIterator<Item = CompletedBatch>) {
+        done.into_iter().for_each(CompletedBatch::notify);
     }
 
     fn apply(&mut self, batch: bytes::Bytes) -> Result<Appended, Error> {
@@ -97,8 +102,10 @@ impl World {
         appended.map(|appended| ack(appended).into()).map_err(Error::from_node)
     }
 
-    fn answer(&mut self, number: u64, result: Result<Appended, Error>) {
-        Self::tell(self.pipeline.answered(number, result, Duration::ZERO).expect("answers come in order"));
+    fn respond(&mut self, number: u64, result: Result<Appended, Error>) {
+        Self::notify(
+            self.pipeline.on_response(number, result, Duration::ZERO).expect("answers come in order"),
+        );
     }
 
     fn step(&mut self, event: Event) {
@@ -107,12 +114,12 @@ impl World {
             self.pipeline.set_producer(ProducerId::new(self.allocated));
         }
         if let Some((_, failed)) = self.pipeline.resume() {
-            Self::tell(failed);
+            Self::notify(failed);
         }
         while let Some(sent) = self.pipeline.send(Duration::ZERO) {
             match sent {
                 Ok(sent) => self.wire.push_back(sent),
-                Err(failed) => Self::tell([failed]),
+                Err(failed) => Self::notify([failed]),
             }
         }
         let code = |code| Err(Error::from_node(v1::Error::from_code(code, "by the test")));
@@ -131,13 +138,13 @@ impl World {
                     self.late.push_back(batch);
                 }
             }
-            Self::tell(self.pipeline.disconnected(true, "broken by the test"));
+            Self::notify(self.pipeline.disconnected(true, "broken by the test"));
             return;
         }
         let Some((number, batch)) = self.wire.pop_front() else { return };
         let result = match event {
             Event::Busy => code(ErrorCode::ResourceExhausted),
-            Event::Refused { record } => {
+            Event::Rejected { record } => {
                 let error = v1::Error::from_code(ErrorCode::RecordTooLarge, "by the test");
                 Err(Error::from_node(v1::Error { record: Some(record), ..error }))
             }
@@ -149,9 +156,9 @@ impl World {
                 }
                 code(ErrorCode::UnknownOutcome)
             }
-            Event::Answer | Event::Broken { .. } | Event::Late => self.apply(batch),
+            Event::Respond | Event::Broken { .. } | Event::Late => self.apply(batch),
         };
-        self.answer(number, result);
+        self.respond(number, result);
     }
 }
 
@@ -163,28 +170,29 @@ fn run(
     events: &[Event],
 ) -> (Vec<u64>, Vec<Result<Appended, Error>>) {
     const COUNT: u64 = 20;
-    let (mut world, fates) = World::new(idempotent, after, max, COUNT);
+    let (mut model, outcomes) = Model::new(idempotent, after, max, COUNT);
     for event in events {
-        world.step(*event);
+        model.step(*event);
     }
     let mut steps = 0;
-    while !world.pipeline.is_empty() {
-        world.step(Event::Answer);
+    while !model.pipeline.is_empty() {
+        model.step(Event::Respond);
         steps += 1;
-        assert!(steps < 1000, "it must come to an end; the oldest is {:?}", world.pipeline.oldest());
+        assert!(steps < 1000, "it must come to an end; the oldest is {:?}", model.pipeline.oldest());
     }
-    while !world.late.is_empty() {
-        world.step(Event::Late);
+    while !model.late.is_empty() {
+        model.step(Event::Late);
     }
-    let fates = fates.into_iter().map(|mut fate| fate.try_recv().expect("every batch is told its fate"));
-    (world.log.values(), fates.collect())
+    let outcomes =
+        outcomes.into_iter().map(|mut outcome| outcome.try_recv().expect("every batch is told its fate"));
+    (model.log.values(), outcomes.collect())
 }
 
-fn check(values: &[u64], fates: &[Result<Appended, Error>]) -> Result<(), TestCaseError> {
-    for (n, fate) in (0_u64..).zip(fates) {
+fn check(values: &[u64], outcomes: &[Result<Appended, Error>]) -> Result<(), TestCaseError> {
+    for (n, outcome) in (0_u64..).zip(outcomes) {
         let at: Vec<usize> = (0..values.len()).filter(|at| values[*at] == n).collect();
         prop_assert!(at.len() <= 1, "{} is there {} times in {:?}", n, at.len(), values);
-        match fate {
+        match outcome {
             Ok(appended) => {
                 let offset = usize::try_from(appended.offsets.start.get()).unwrap();
                 prop_assert_eq!(at, vec![offset], "{} was acknowledged", n);
@@ -202,34 +210,34 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn idempotent_batches_are_appended_at_most_once_and_in_order(
+    fn idempotent_batches_are_appended_at_most_once_in_order(
         max in 1_usize..8,
         events in proptest::collection::vec(event(), 0..80),
     ) {
-        let (values, fates) = run(true, AfterFailure::GoOn, max, &events);
-        check(&values, &fates)?;
+        let (values, outcomes) = run(true, AfterFailure::Continue, max, &events);
+        check(&values, &outcomes)?;
         prop_assert!(values.is_sorted(), "out of order: {:?}", values);
     }
 
     #[test]
-    fn batches_without_a_stamp_are_never_sent_where_they_might_be_there_already(
+    fn non_idempotent_batches_are_never_duplicated(
         max in 1_usize..8,
         events in proptest::collection::vec(event(), 0..80),
     ) {
-        let (values, fates) = run(false, AfterFailure::GoOn, max, &events);
-        check(&values, &fates)?;
+        let (values, outcomes) = run(false, AfterFailure::Continue, max, &events);
+        check(&values, &outcomes)?;
     }
 
     #[test]
-    fn nothing_is_appended_behind_a_failure_where_that_is_asked_for_and_all_before_it_is(
+    fn halting_appends_exactly_the_records_before_a_failure(
         max in 1_usize..8,
         events in proptest::collection::vec(event(), 0..80),
     ) {
-        let (values, fates) = run(true, AfterFailure::Halt, max, &events);
-        check(&values, &fates)?;
+        let (values, outcomes) = run(true, AfterFailure::Halt, max, &events);
+        check(&values, &outcomes)?;
         prop_assert!(values.is_sorted(), "out of order: {:?}", values);
-        let failed = fates.iter().position(Result::is_err).unwrap_or(fates.len());
-        let is_unknown = matches!(fates.get(failed), Some(Err(error)) if error.may_have_had_effect());
+        let failed = outcomes.iter().position(Result::is_err).unwrap_or(outcomes.len());
+        let is_unknown = matches!(outcomes.get(failed), Some(Err(error)) if error.may_have_had_effect());
         if !is_unknown {
             prop_assert_eq!(values, (0..u64::try_from(failed).unwrap()).collect::<Vec<_>>());
         }
@@ -237,31 +245,33 @@ proptest! {
 }
 
 #[test]
-fn without_final_refusals_every_idempotent_batch_is_appended() {
-    use Event::{Answer, Broken, Busy, Late, TimedOut};
+fn idempotent_batches_survive_all_transient_faults() {
+    use Event::{Broken, Busy, Late, Respond, TimedOut};
     let events = [
-        Answer,
+        Respond,
         Broken { appended: 2 },
-        Answer,
+        Respond,
         Busy,
         Broken { appended: 0 },
         TimedOut { appended: true },
         Late,
     ];
-    let (values, fates) = run(true, AfterFailure::GoOn, 5, &events.repeat(5));
-    assert!(fates.iter().all(Result::is_ok), "{fates:?}");
+    let (values, outcomes) = run(true, AfterFailure::Continue, 5, &events.repeat(5));
+    assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
     assert_eq!(values, (0..20).collect::<Vec<u64>>());
 }
 
 #[test]
-fn giving_up_tells_what_was_sent_from_what_was_not() {
-    let (mut world, mut fates) = World::new(true, AfterFailure::GoOn, 2, 4);
-    world.step(Event::Broken { appended: 1 });
+fn give_up_reports_unknown_outcome_only_for_sent_batches() {
+    let (mut model, mut outcomes) = Model::new(true, AfterFailure::Continue, 2, 4);
+    model.step(Event::Broken { appended: 1 });
     let error = Error::Unreachable { endpoint: "http://x".into(), reason: "refused".into() };
-    World::tell(world.pipeline.give_up(&error));
-    let told: Vec<bool> =
-        fates.iter_mut().map(|fate| fate.try_recv().unwrap().unwrap_err().may_have_had_effect()).collect();
-    assert_eq!(told, [true, true, false, false]);
-    assert!(world.pipeline.is_empty());
-    assert_eq!(world.log.tail, 1);
+    Model::notify(model.pipeline.give_up(&error));
+    let had_effect: Vec<bool> = outcomes
+        .iter_mut()
+        .map(|outcome| outcome.try_recv().unwrap().unwrap_err().may_have_had_effect())
+        .collect();
+    assert_eq!(had_effect, [true, true, false, false]);
+    assert!(model.pipeline.is_empty());
+    assert_eq!(model.log.tail, 1);
 }

@@ -19,13 +19,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 /// The limit on concurrent calls per connection, which is the minimum that HTTP/2 recommends.
-const CALLS: u32 = 100;
+const MAX_CONCURRENT_CALLS: u32 = 100;
 
 /// A fault to inject into an append.
 #[derive(Debug, Clone, Copy)]
 pub enum Fault {
     /// The append is rejected with this code and its default flags.
-    Refuse(ErrorCode),
+    Reject(ErrorCode),
     /// The batch is appended, but the connection breaks before the response.
     ApplyThenBreak,
     /// The connection breaks before the batch is appended.
@@ -33,14 +33,14 @@ pub enum Fault {
 }
 
 /// The sequence number, record count and first offset of a batch.
-type Remembered = (u32, u32, u64);
+type RecentBatch = (u32, u32, u64);
 
 /// A model of the state machine's stream, including producer deduplication.
 #[derive(Debug, Default)]
 pub struct FakeLog {
     pub batches: Vec<(u64, Batch)>,
     pub tail: u64,
-    producers: HashMap<u64, (u16, VecDeque<Remembered>)>,
+    producers: HashMap<u64, (u16, VecDeque<RecentBatch>)>,
 }
 
 impl FakeLog {
@@ -48,11 +48,11 @@ impl FakeLog {
     pub fn append(&mut self, batch: Batch) -> Result<(u64, u64, bool), v1::Error> {
         let count = batch.count();
         if let Some(Producer { id, epoch, sequence }) = batch.producer() {
-            let refuse = |code| Err(v1::Error::from_code(code, "refused"));
+            let reject = |code| Err(v1::Error::from_code(code, "refused"));
             let known = self.producers.get(&id.get());
             let expected = match known {
-                None if sequence != 0 => return refuse(ErrorCode::UnknownProducer),
-                Some((current, _)) if epoch < *current => return refuse(ErrorCode::ProducerFenced),
+                None if sequence != 0 => return reject(ErrorCode::UnknownProducer),
+                Some((current, _)) if epoch < *current => return reject(ErrorCode::ProducerFenced),
                 Some((current, batches)) if epoch == *current => {
                     if let Some(same) = batches.iter().find(|same| (same.0, same.1) == (sequence, count)) {
                         return Ok((same.2, same.2 + u64::from(count), true));
@@ -62,7 +62,7 @@ impl FakeLog {
                 _ => 0,
             };
             if sequence != expected {
-                return refuse(ErrorCode::OutOfOrderSequence);
+                return reject(ErrorCode::OutOfOrderSequence);
             }
             let state = self.producers.entry(id.get()).or_insert((epoch, VecDeque::new()));
             if state.0 != epoch {
@@ -144,7 +144,7 @@ impl Node {
         let (stop, stopped) = oneshot::channel::<()>();
         let incoming = tonic::transport::server::TcpIncoming::from(listener).with_nodelay(Some(true));
         let server = tokio::spawn(async move {
-            let mut server = tonic::transport::Server::builder().max_concurrent_streams(CALLS);
+            let mut server = tonic::transport::Server::builder().max_concurrent_streams(MAX_CONCURRENT_CALLS);
             let serve = server.add_service(service);
             let stopped = async {
                 let _ = stopped.await;
@@ -176,7 +176,7 @@ impl Node {
     }
 
     /// Breaks the reads that are in progress.
-    pub fn cut_reads(&self) {
+    pub fn break_open_reads(&self) {
         self.shared.cut.send_modify(|cuts| *cuts += 1);
     }
 
@@ -225,7 +225,7 @@ impl Shared {
         state.appends += 1;
         let fault = state.faults.remove(&number);
         match fault {
-            Some(Fault::Refuse(code)) => return Err(Some(v1::Error::from_code(code, "refused by the test"))),
+            Some(Fault::Reject(code)) => return Err(Some(v1::Error::from_code(code, "refused by the test"))),
             Some(Fault::Break) => return Err(None),
             Some(Fault::ApplyThenBreak) | None => {}
         }
@@ -289,7 +289,7 @@ fn broken() -> Status {
 
 struct Service(Arc<Shared>);
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The methods that no test uses are left unimplemented.
 #[tonic::async_trait]
@@ -311,12 +311,12 @@ impl log_server::Log for Service {
     async fn append_session(
         &self,
         request: Request<Streaming<v1::AppendSessionRequest>>,
-    ) -> Result<Response<Answers<v1::AppendSessionResponse>>, Status> {
+    ) -> Result<Response<ResponseStream<v1::AppendSessionResponse>>, Status> {
         use v1::append_session_response::Outcome;
         self.0.note(request.metadata());
         self.0.state.lock().sessions += 1;
         let (shared, mut requests) = (Arc::clone(&self.0), request.into_inner());
-        let (sender, answers) = mpsc::channel(16);
+        let (sender, responses) = mpsc::channel(16);
         tokio::spawn(async move {
             while let Some(Ok(request)) = requests.next().await {
                 let outcome = match shared.append(request.append.unwrap()).await {
@@ -328,20 +328,20 @@ impl log_server::Log for Service {
                     }
                 };
                 let time = shared.state.lock().time();
-                let answer =
+                let message =
                     v1::AppendSessionResponse { request: request.request, outcome: Some(outcome), time };
-                if sender.send(Ok(answer)).await.is_err() {
+                if sender.send(Ok(message)).await.is_err() {
                     return;
                 }
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(responses))))
     }
 
     async fn read(
         &self,
         request: Request<v1::ReadRequest>,
-    ) -> Result<Response<Answers<v1::ReadResponse>>, Status> {
+    ) -> Result<Response<ResponseStream<v1::ReadResponse>>, Status> {
         self.0.note(request.metadata());
         let request = request.into_inner();
         let (shared, mut tail, mut cut) =
@@ -352,7 +352,7 @@ impl log_server::Log for Service {
             (state.start(request.from).map_err(|error| status_of(&error))?, state.read_breaks.pop_front())
         };
         cut.mark_unchanged();
-        let (sender, answers) = mpsc::channel(1);
+        let (sender, responses) = mpsc::channel(1);
         tokio::spawn(async move {
             let first = shared.state.lock().response(next);
             let end = first.tail;
@@ -388,10 +388,10 @@ impl log_server::Log for Service {
                     })
                 };
                 match found {
-                    Some((end, answer)) => {
+                    Some((end, message)) => {
                         records += end - next;
                         next = end;
-                        response = Some(answer);
+                        response = Some(message);
                     }
                     None => {
                         let is_cut = tokio::select! {
@@ -407,7 +407,7 @@ impl log_server::Log for Service {
                 }
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(responses))))
     }
 
     async fn allocate_producer(

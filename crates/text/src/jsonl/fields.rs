@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_has_the_characters_that_stand_in_the_line() {
+    fn key_preserves_the_original_json_text() {
         let key = |value: &str| {
             let line = format!("{{\"id\":\"another\", \"id\" : {value} ,\"x\":[1]}}\r\n");
             let key = Fields::parse(line.as_bytes()).unwrap().key("id").unwrap();
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_no_object_is_explained_by_how_it_was_saved() {
+    fn parse_error_names_the_likely_cause() {
         for (line, part) in [
             (&b"5"[..], "expected an object"),
             (b"{\"a\":1} {}", "trailing characters"),

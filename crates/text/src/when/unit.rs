@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_whole_number_is_one_however_it_is_written() {
+    fn whole_millis_accepts_any_decimal_notation() {
         for number in ["1509575121000", "1509575121000.0", "1.509575121e12"] {
             assert_eq!(Unit::whole_millis(number), Some(1_509_575_121_000), "{number}");
         }
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_date_is_told_from_a_number() {
+    fn is_date_recognises_compact_dates() {
         for (number, expected) in [
             ("20171101", true),
             ("20171101120000", true),
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_of_any_unit_becomes_milliseconds() {
+    fn every_unit_converts_to_milliseconds() {
         use Unit::{Microseconds, Milliseconds, Nanoseconds, Seconds};
         for (unit, number, expected) in [
             (Seconds, "1509575121", Some(1_509_575_121_000)),
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_size_of_a_number_tells_its_likely_unit() {
+    fn likely_unit_follows_from_the_magnitude() {
         use Unit::{Microseconds, Milliseconds, Nanoseconds, Seconds};
         for (number, expected) in [
             ("0", None),

@@ -86,13 +86,13 @@ pub struct Appender {
 #[derive(Debug)]
 #[must_use = "whether the records were appended is known when this is ready"]
 pub struct AckFuture {
-    answer: oneshot::Receiver<Result<Appended, Error>>,
+    receiver: oneshot::Receiver<Result<Appended, Error>>,
 }
 
 impl Client {
     /// Creates an appender for `stream`, which opens its session when it gets its first record. Must be called within a tokio runtime.
     pub fn appender(&self, stream: &StreamName, options: AppenderOptions) -> Appender {
-        self.new_appender(stream, options, AfterFailure::GoOn)
+        self.new_appender(stream, options, AfterFailure::Continue)
     }
 
     /// Creates an appender that stops at the first failed record. All earlier records are appended, and no later ones.
@@ -117,18 +117,18 @@ impl Appender {
     /// An error means that the record was not queued, because it exceeds a limit or the appender is closed. If this method's future is
     /// dropped before it completes, the record is not queued either.
     pub async fn append(&self, record: &Record) -> Result<AckFuture, Error> {
-        let room = self.buffer.room(Buffer::cost(record)).await?;
-        let (sender, answer) = oneshot::channel();
-        self.buffer.add(record, sender, room)?;
-        Ok(AckFuture { answer })
+        let permit = self.buffer.reserve(Buffer::cost(record)).await?;
+        let (sender, receiver) = oneshot::channel();
+        self.buffer.add(record, sender, permit)?;
+        Ok(AckFuture { receiver })
     }
 
     /// Queues records as a separate batch, which is appended atomically at consecutive offsets.
     pub async fn append_batch(&self, records: &[Record]) -> Result<AckFuture, Error> {
-        let room = self.buffer.room(records.iter().map(Buffer::cost).sum()).await?;
-        let (sender, answer) = oneshot::channel();
-        self.buffer.add_batch(records, sender, room)?;
-        Ok(AckFuture { answer })
+        let permit = self.buffer.reserve(records.iter().map(Buffer::cost).sum()).await?;
+        let (sender, receiver) = oneshot::channel();
+        self.buffer.add_batch(records, sender, permit)?;
+        Ok(AckFuture { receiver })
     }
 
     /// Sends the queued records without lingering, and waits until each of them is acknowledged or has failed.
@@ -138,7 +138,7 @@ impl Appender {
 
     /// Returns the error of the last failed attempt, which explains why acknowledgements are delayed. The next acknowledgement clears it.
     pub fn trouble(&self) -> Option<Error> {
-        self.buffer.trouble()
+        self.buffer.last_error()
     }
 
     /// Stops accepting records, and waits until each queued record is acknowledged or has failed.
@@ -158,8 +158,8 @@ impl Future for AckFuture {
     type Output = Result<Appended, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let answer = ready!(Pin::new(&mut self.answer).poll(context));
-        Poll::Ready(answer.unwrap_or_else(|_| {
+        let result = ready!(Pin::new(&mut self.receiver).poll(context));
+        Poll::Ready(result.unwrap_or_else(|_| {
             Err(Error::lost(APPEND, Effect::Once, "the runtime that the appender ran on was shut down"))
         }))
     }
