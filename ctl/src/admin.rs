@@ -338,7 +338,8 @@ mod tests {
         };
         let failure = response.document("/admin/archive/status").unwrap_err();
         assert_eq!(failure.exit, FAILED);
-        let shown = format!("{failure:?}");
-        assert!(shown.contains("no archive is configured") && shown.contains("\"unavailable\""), "{shown}");
+        let error = failure.document();
+        assert_eq!(error["code"], "unavailable");
+        assert!(error["message"].as_str().unwrap().contains("no archive is configured"), "{error}");
     }
 }
