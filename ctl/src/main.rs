@@ -13,6 +13,8 @@ mod input;
 mod local_node;
 mod output;
 mod read;
+#[cfg(test)]
+mod released_client_api;
 mod rescued;
 mod wait;
 

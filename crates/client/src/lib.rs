@@ -40,5 +40,9 @@ pub use model::{ConfigChange, CursorInfo, Page, RestorePoint, StreamInfo, Tenant
 pub use past::Past;
 pub use reader::{ReadBatch, ReadFrom, ReadOptions, ReadRecord, Reader};
 
+// The check of the released API names this crate as an outside program does.
+#[cfg(test)]
+extern crate self as duramen_client;
+
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,7 @@
 //! Tests of the client against a fake node with fault injection.
 
 pub(crate) mod fake;
+mod released_api;
 
 use std::sync::Arc;
 use std::time::Duration;
