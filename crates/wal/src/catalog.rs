@@ -1,4 +1,5 @@
-//! What the written log holds, and in which segment: the fold of all records that reached the disk.
+//! The in-memory index of the written WAL: each shard's state and the segment that holds each entry, built by applying every written
+//! record.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,7 +12,7 @@ use crate::disk::File;
 use crate::format::{RECORD_HEAD_BYTES, RecordView, Row, Run, SegmentHeader, ShardSummary, Summary};
 use crate::table::SegmentTable;
 
-/// The segments and, per shard, which of them holds what.
+/// The WAL segments, and for each shard the segment that holds each of its entries.
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
     pub(crate) segments: BTreeMap<u64, Segment>,
@@ -26,19 +27,19 @@ pub(crate) struct Segment {
     pub(crate) file: File,
     /// The file's length.
     pub(crate) bytes: u64,
-    /// The sequence number behind its last frame.
+    /// The sequence number after the segment's last frame.
     pub(crate) end_frame: u64,
     pub(crate) index: SegmentIndex,
 }
 
-/// Where a segment's records are.
+/// The index of a segment's records.
 #[derive(Debug)]
 pub(crate) enum SegmentIndex {
     Open(SegmentTable),
     Sealed(Summary),
 }
 
-/// Where an entry's record is to be found.
+/// The location of an entry's record.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Place {
     Row(Row),
@@ -65,8 +66,8 @@ impl Segment {
         }
     }
 
-    /// The sum of the payloads' lengths of the entries of one term in `range`; and, of runs that are only partly in it, which
-    /// rows of their pages are.
+    /// Sums the payload lengths of the entries of `term` in `range`. Runs that only partly overlap `range` are not summed. They are
+    /// returned with the overlapping rows of their pages.
     pub(crate) fn payload_bytes(
         &self,
         shard: ShardId,
@@ -93,7 +94,7 @@ impl Segment {
         (bytes, parts)
     }
 
-    /// Per shard, the average bytes of an entry's record in a sealed segment.
+    /// The average size in bytes of an entry's record, per shard. Empty unless the segment is sealed.
     pub(crate) fn average_payloads(&self) -> BTreeMap<ShardId, u64> {
         let SegmentIndex::Sealed(summary) = &self.index else { return BTreeMap::new() };
         let mut averages = BTreeMap::new();
@@ -132,13 +133,13 @@ pub(crate) struct ShardLog {
     pub(crate) vote: Option<Bytes>,
     pub(crate) committed: Option<EntryId>,
     pub(crate) purged: Option<EntryId>,
-    /// By first index.
+    /// The extents of the log, keyed by first index.
     pub(crate) pieces: BTreeMap<Index, Piece>,
     /// The segment that holds a displaced entry.
     pub(crate) displaced: BTreeMap<EntryId, u64>,
 }
 
-/// Entries with dense indexes and one term that lie in one segment.
+/// Consecutive entries of one term in one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Piece {
     pub(crate) end: Index,
@@ -173,7 +174,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Applies all that a segment does to the log, as [`Catalog::apply`] of its records would.
+    /// Applies a sealed segment's summary. The result is the same as calling [`Catalog::apply`] for each of its records.
     pub(crate) fn apply_summary(&mut self, summary: &Summary, segment: u64) -> Result<(), String> {
         for (shard, summary) in &summary.0 {
             self.shard(*shard)
@@ -183,7 +184,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Checks that no entry is missing between what was purged and the last one.
+    /// Checks that no entry is missing between the purged prefix and the last entry.
     pub(crate) fn check(&self) -> Result<(), String> {
         for (shard, log) in &self.shards {
             let mut expected = log.first();
@@ -208,18 +209,18 @@ impl ShardLog {
         self.purged.map_or(Index::ZERO, |purged| purged.index.next())
     }
 
-    /// The index behind the last entry.
+    /// The index after the last entry.
     pub(crate) fn end(&self) -> Index {
         self.pieces.last_key_value().map_or(self.first(), |(_, piece)| piece.end)
     }
 
-    /// The piece that holds an index, and its first index.
+    /// The extent that contains `index`, with its first index.
     pub(crate) fn piece(&self, index: Index) -> Option<(Index, Piece)> {
         let (first, piece) = self.pieces.range(..=index).next_back()?;
         (index < piece.end).then_some((*first, *piece))
     }
 
-    /// The pieces that hold entries of `range`, each with its part of it.
+    /// The extents that overlap `range`, each with the overlapping part, from last to first.
     pub(crate) fn pieces_of(&self, range: &Range<Index>) -> Vec<(Range<Index>, Piece)> {
         let before_end = self.pieces.range(..range.end).rev();
         before_end
@@ -228,7 +229,7 @@ impl ShardLog {
             .collect()
     }
 
-    /// Adds entries, or moves those that are there already under the same ids.
+    /// Adds entries. Entries that already exist with the same ids are relocated to `segment`.
     pub(crate) fn insert(&mut self, range: Range<Index>, term: Term, segment: u64) -> Result<(), String> {
         if let Some(mut last) = self.pieces.last_entry() {
             let piece = last.get_mut();
@@ -242,7 +243,7 @@ impl ShardLog {
         Ok(())
     }
 
-    /// Makes room for `range` among the pieces; they must have its term.
+    /// Removes `range` from the existing extents. Fails if an overlapping extent has a different term.
     fn carve(&mut self, range: &Range<Index>, term: Term) -> Result<(), String> {
         let overlapping: Vec<(Index, Piece)> = self
             .pieces
@@ -299,7 +300,7 @@ impl ShardLog {
         let held = segment.or_else(|| {
             self.piece(id.index).filter(|(_, piece)| piece.term == id.term).map(|(_, piece)| piece.segment)
         });
-        // Without a place there is nothing to keep: the entry was displaced before, or never written.
+        // Without a location there is nothing to record: the entry was displaced earlier, or never written.
         if let Some(held) = held {
             self.displaced.insert(id, held);
         }

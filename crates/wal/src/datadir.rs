@@ -1,20 +1,20 @@
-//! What lies in a node's data directory.
+//! The layout of a node's data directory.
 //!
 //! ```text
-//! LOCK              held by the running process, its pid inside
-//! node.json         who the directory belongs to
-//! restore.json      written first by a restore: its source and how far it is
-//! activated.json    written last by a restore: from then on the directory is whole
+//! LOCK              held by the running process; contains its pid
+//! node.json         the directory's owner
+//! restore.json      written first by a restore: its source and progress
+//! activated.json    written last by a restore: marks the directory as complete
 //! wal/              the write-ahead log
 //! index/            one rebuildable index file per sealed segment
 //! checkpoint/       applied state, for a fast restart
 //! hydrated/         archived segments that a restore put here
-//! outline/          what the archive's manifests said of them then: enough to read them without the archive
-//! archive.url       where the archive was when it was last used, for messages
-//! archived.json     the node's note of how far it is archived, for what it shows; means nothing else
-//! peers.json        what a node of a cluster remembers of the others
-//! admin.token       the first token; only the node's user can read it
-//! access.json       a copy of the table of tokens and limits, and what is still to get into it
+//! outline/          manifest data for those segments, enough to read them without the archive
+//! archive.url       the archive's last known URL, for messages
+//! archived.json     cached archive watermarks, used only for display
+//! peers.json        a cluster member's record of its peers
+//! admin.token       the bootstrap token; only the node's user can read it
+//! access.json       a copy of the table of tokens and limits, and the changes that are not yet in the table
 //! single-node       a flag: the directory has served as a single node, and has no other voter yet
 //! rejoin.json       why a member's files are no longer usable, until they are moved to .lost/
 //! .lost/            the files of a corrupt member that has rejoined its cluster
@@ -36,34 +36,34 @@ use crate::durable;
 pub use others::others_in;
 pub use set_aside::{LOST, RejoinMarker};
 
-/// The newest data directory format that this program reads and writes.
+/// The newest data directory format that this release reads and writes.
 pub const FORMAT_VERSION: u32 = 1;
 
-/// The version of [`NODE`] in a directory that is one of a cluster's: its replicas are in the log, and `node` is a number that no other
-/// one ever had. An earlier release would take itself for the only one there, and refuses it.
+/// The version of [`NODE`] in a cluster member's directory. A member's replicas are listed in the Raft log, and its `node` number has never
+/// been used by another node. An earlier release would assume that it is the only node, so this version makes it reject the directory.
 pub const MEMBER_VERSION: u32 = 2;
 
 const LOCK: &str = "LOCK";
-/// The file that says who a data directory belongs to; a directory without it is new.
+/// The file that identifies the owner of a data directory. A directory without it is new.
 pub const NODE: &str = "node.json";
 const RESTORE: &str = "restore.json";
 const ACTIVATED: &str = "activated.json";
 const ARCHIVE_URL: &str = "archive.url";
 const PEERS: &str = "peers.json";
-/// The file with the first token.
+/// The file that holds the bootstrap token.
 pub const ADMIN_TOKEN: &str = "admin.token";
 /// The node's copy of the table of tokens and limits.
 pub const ACCESS: &str = "access.json";
 const ARCHIVED: &str = "archived.json";
 const SINGLE_NODE: &str = "single-node";
 const REJOIN: &str = "rejoin.json";
-/// No description comes near this: a larger file is not one.
+/// The size limit for metadata files. No valid file comes close to it.
 const MAX_JSON_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Why a data directory can't be used, and what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The operating system refused a file operation.
+    /// A file operation failed.
     #[error("cannot {action} {path}")]
     Io {
         action: &'static str,
@@ -77,32 +77,32 @@ pub enum Error {
         holder.map(|pid| format!(" by process {pid}")).unwrap_or_default()
     )]
     InUse { dir: PathBuf, holder: Option<u32> },
-    /// A file in it is not what it should be.
+    /// A file in the directory is malformed.
     #[error(
         "{file} can't be read: {reason}; restore it from a copy. Otherwise rebuild a single node with \
          `duramen-restore hydrate`, or replace a cluster member (runbook, \"Cluster node replaced\")"
     )]
     Malformed { file: PathBuf, reason: String },
-    /// A newer release wrote it.
+    /// A newer release wrote the directory.
     #[error("{dir} has format version {found}, this program reads up to {newest}: use a newer release")]
     Newer { dir: PathBuf, found: u32, newest: u32 },
-    /// It belongs to another node, cluster or archive.
+    /// The directory belongs to another node, cluster or archive.
     #[error("{dir} belongs to {what} {found}, but this is {what} {expected}: use that one's data directory")]
     Foreign { dir: PathBuf, what: &'static str, found: String, expected: String },
-    /// It was made with another number of shards.
+    /// The directory was created with a different number of shards.
     #[error(
         "{dir} belongs to a cluster with shard count {found}, and cluster.shards is {expected}: leave \
          cluster.shards out. The number is fixed when a cluster is created; the runbook's section \"More \
          shards\" says how to move to a new one"
     )]
     Shards { dir: PathBuf, found: u16, expected: u16 },
-    /// A restore into it has not finished.
+    /// A restore into the directory has not finished.
     #[error(
         "{dir} is half restored (from {from}, {progress}): run `duramen-restore hydrate --to {dir}` again, \
          which goes on where it stopped"
     )]
     HalfRestored { dir: PathBuf, from: String, progress: String },
-    /// It is no node's, and has other things in it.
+    /// The directory belongs to no node and contains unrelated files.
     #[error(
         "{dir} is no node's data directory, and has other things in it ({found:?}): name an empty \
          directory or a new one (--data), and a node is made there"
@@ -123,7 +123,7 @@ impl Error {
     }
 }
 
-/// Who a data directory belongs to.
+/// The owner of a data directory (`node.json`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeDescription {
@@ -135,12 +135,12 @@ pub struct NodeDescription {
     pub archive: Option<ArchiveId>,
     /// The branch of that archive.
     pub branch: Option<String>,
-    /// How many shards besides shard 0 the cluster has; never changes.
+    /// The number of data shards, which excludes shard 0. It never changes.
     pub shards: u16,
-    /// When the directory was made.
+    /// When the directory was created.
     pub created: HybridTime,
-    /// Whatever is stamped here is later: than the cut at which the branch begins, if it has ancestors, and than what was
-    /// closed before the directory was repaired.
+    /// A lower bound for new timestamps. They must be later than the restore position at which the branch starts, if it has ancestors, and
+    /// later than the closed timestamp from before the directory was repaired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cut: Option<HybridTime>,
 }
@@ -148,7 +148,7 @@ pub struct NodeDescription {
 impl NodeDescription {
     /// Rejects values that no release writes to the directory `root`.
     ///
-    /// One flipped bit turns a member's version 2 into 0, with which it would take itself for the only voter.
+    /// One flipped bit turns a member's version 2 into 0, and the member would then assume that it is the only voter.
     pub fn validated(self, root: &Path) -> Result<Self, Error> {
         let reason = match (self.format_version, self.shards) {
             (0, _) => "format_version is 0",
@@ -159,7 +159,7 @@ impl NodeDescription {
     }
 }
 
-/// What a restore brings into the directory, and how far it is.
+/// The source and progress of a restore into the directory (`restore.json`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreDescription {
@@ -169,9 +169,9 @@ pub struct RestoreDescription {
     pub source: String,
     /// The branch restored from.
     pub branch: String,
-    /// For people: what is done and what is left.
+    /// A human-readable summary of the progress.
     pub progress: String,
-    /// The restore's own notes, to go on where it stopped.
+    /// The restore's own state, from which it resumes after an interruption.
     pub details: serde_json::Value,
 }
 
@@ -191,7 +191,8 @@ pub struct DataDir {
 impl DataDir {
     /// Opens the directory for a node, creating it if it doesn't exist, and locks it.
     ///
-    /// Refuses one that is in use, half restored, of a newer release, or that is no node's and has [`others_in`] it.
+    /// Rejects a directory that is in use, half restored or written by a newer release. Also rejects one that belongs to no node and
+    /// contains unrelated files (see [`others_in`]).
     pub fn open(disk: Arc<dyn Disk>, root: &Path) -> Result<Self, Error> {
         let is_described = [NODE, RESTORE].iter().any(|name| disk.open_read(&root.join(name)).is_ok());
         if !is_described {
@@ -215,7 +216,7 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// Opens and locks the directory whether or not a restore into it has finished: for the restore itself.
+    /// Opens and locks the directory even if a restore into it has not finished. The restore itself uses this.
     pub fn open_unfinished(disk: Arc<dyn Disk>, root: &Path) -> Result<Self, Error> {
         let io = |action, source| Error::Io { action, path: root.to_owned(), source };
         disk.create_dir(root).map_err(|source| io("create", source))?;
@@ -227,8 +228,8 @@ impl DataDir {
                 source,
             })?;
         }
-        // An earlier process may have ended between a rename and its fsync. What is read from here on is built upon, so it
-        // must outlive a power cut.
+        // An earlier process may have exited between a rename and its fsync. This process builds on what it reads from here on, so that
+        // must survive a power cut.
         for folder in [dir.root.clone(), dir.index(), dir.checkpoint()] {
             dir.disk.sync_dir(&folder).map_err(|source| Error::Io {
                 action: "fsync",
@@ -239,10 +240,10 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// Locks the directory, which must exist, and makes nothing in it but the lock's file.
+    /// Locks an existing directory for inspection. Creates nothing in it except the lock file.
     pub fn open_to_look(disk: Arc<dyn Disk>, root: &Path) -> Result<Self, Error> {
         let dir = Self::open_unchecked(disk, root)?;
-        // Whatever is refused is refused now.
+        // Fail now if `node.json` is invalid or too new.
         dir.node()?;
         Ok(dir)
     }
@@ -258,7 +259,7 @@ impl DataDir {
         &self.root
     }
 
-    /// The disk it is on.
+    /// The disk that holds the directory.
     pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
@@ -283,34 +284,34 @@ impl DataDir {
         self.root.join("hydrated")
     }
 
-    /// The folder of what the archive said of the segments in [`hydrated`](Self::hydrated); directories that earlier releases
-    /// restored have none.
+    /// The folder of the manifest data that describes the segments in [`hydrated`](Self::hydrated). Directories restored by earlier
+    /// releases don't have it.
     pub fn outline(&self) -> PathBuf {
         self.root.join("outline")
     }
 
-    /// The file in which the node notes how far it is archived.
+    /// The file in which the node caches its archive watermarks.
     pub fn archived(&self) -> PathBuf {
         self.root.join(ARCHIVED)
     }
 
-    /// The file in which a node of a cluster remembers the others.
+    /// The file in which a cluster member stores its peers.
     pub fn peers(&self) -> PathBuf {
         self.root.join(PEERS)
     }
 
-    /// Who the directory belongs to; `None` while it is new.
+    /// The directory's owner, or `None` if the directory is new.
     pub fn node(&self) -> Result<Option<NodeDescription>, Error> {
         let node = self.read_versioned::<NodeDescription>(NODE, MEMBER_VERSION)?;
         node.map(|node| node.validated(&self.root)).transpose()
     }
 
-    /// Whether the directory is one of a cluster's.
+    /// Whether the directory belongs to a cluster member.
     pub fn is_member(&self) -> Result<bool, Error> {
         Ok(self.node()?.is_some_and(|node| node.format_version == MEMBER_VERSION))
     }
 
-    /// Makes a lone node's directory one of a cluster's; durable when it returns.
+    /// Converts a single node's directory into a cluster member's; durable when it returns.
     pub fn become_member(&self) -> Result<(), Error> {
         match self.node()? {
             Some(node) => self.write(NODE, &NodeDescription { format_version: MEMBER_VERSION, ..node }),
@@ -323,7 +324,7 @@ impl DataDir {
         Ok(self.read(SINGLE_NODE)?.is_some())
     }
 
-    /// Sets or clears that flag; durable when it returns.
+    /// Sets or clears the single-node flag; durable when it returns.
     pub fn set_single_node_flag(&self, is_set: bool) -> Result<(), Error> {
         let path = self.root.join(SINGLE_NODE);
         let (action, done) = match is_set {
@@ -334,7 +335,7 @@ impl DataDir {
         done.map_err(|source| Error::Io { action, path, source })
     }
 
-    /// Makes a directory new again, in which no node has written anything yet.
+    /// Removes `node.json`, which makes the directory new again. Use this only if no node has written data to it yet.
     pub fn forget(&self) -> Result<(), Error> {
         let path = self.root.join(NODE);
         let removed = match self.disk.remove(&path) {
@@ -344,10 +345,10 @@ impl DataDir {
         removed.map_err(|source| Error::Io { action: "remove", path, source })
     }
 
-    /// Checks that the directory belongs to this node, or makes it this node's; durable when it returns.
+    /// Checks that the directory belongs to this node, or assigns a new directory to this node; durable when it returns.
     ///
-    /// Node, cluster and number of shards must agree; an archive and a branch that are already written down must,
-    /// too, and are written down otherwise. Gives what is written down then.
+    /// The node, cluster and number of shards must match. The archive and branch must match if they are already recorded, and are recorded
+    /// otherwise. Returns the stored description.
     pub fn bind(&self, wanted: &NodeDescription) -> Result<NodeDescription, Error> {
         let Some(found) = self.node()? else {
             self.write(NODE, wanted)?;
@@ -380,7 +381,7 @@ impl DataDir {
         Ok(bound)
     }
 
-    /// Has whatever is stamped here be later than `time`; durable when it returns. Only of a directory with a node.
+    /// Records that new timestamps must be later than `time`; durable when it returns. Does nothing if the directory has no owner.
     pub fn stamp_after(&self, time: HybridTime) -> Result<(), Error> {
         match self.node()? {
             Some(node) if node.cut.is_none_or(|cut| cut < time) => {
@@ -390,7 +391,7 @@ impl DataDir {
         }
     }
 
-    /// Notes where the archive is, for people who forget to say so one day. It means nothing else, so a failure costs nothing.
+    /// Records the archive's URL, for error messages when an operator later omits it. Nothing else uses it, so a failure is harmless.
     pub fn note_archive_url(&self, url: &str) -> Result<(), Error> {
         if self.archive_url().as_deref() == Some(url) {
             return Ok(());
@@ -403,7 +404,7 @@ impl DataDir {
         })
     }
 
-    /// Where the archive was when it was last used; `None` where that was never noted.
+    /// The URL of the archive when it was last used, or `None` if it was never recorded.
     pub fn archive_url(&self) -> Option<String> {
         let bytes = self.read(ARCHIVE_URL).ok()??;
         String::from_utf8(bytes).ok().map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
@@ -414,9 +415,9 @@ impl DataDir {
         self.read_versioned(RESTORE, FORMAT_VERSION)
     }
 
-    /// Starts a restore, or notes how far it is; durable when it returns. The first thing a restore writes.
+    /// Records the start or progress of a restore; durable when it returns. A restore must write this first.
     ///
-    /// Refuses a directory that a node uses already.
+    /// Rejects a directory that already belongs to a node.
     pub fn note_restore(&self, restore: &RestoreDescription) -> Result<(), Error> {
         if self.restore()?.is_none()
             && let Some(found) = self.node()?
@@ -426,7 +427,7 @@ impl DataDir {
         self.write(RESTORE, restore)
     }
 
-    /// Declares the restore finished; durable when it returns. The last thing a restore writes.
+    /// Marks the restore as finished; durable when it returns. A restore must write this last.
     pub fn activate(&self, at: HybridTime) -> Result<(), Error> {
         self.write(ACTIVATED, &Activated { format_version: FORMAT_VERSION, at })
     }
@@ -462,8 +463,8 @@ impl DataDir {
         }
     }
 
-    /// The description in a file, if there is one. A newer release's may have fields that this one doesn't know, so its
-    /// version is looked at first.
+    /// Reads a versioned JSON file, if it exists. The version is checked first, because a newer release may write fields that this release
+    /// doesn't know.
     fn read_versioned<T: for<'de> Deserialize<'de>>(
         &self,
         name: &str,
@@ -514,7 +515,7 @@ fn lock(disk: &dyn Disk, root: &Path) -> Result<LockGuard, Error> {
         }
         Err(source) => return Err(Error::Io { action: "lock", path, source }),
     };
-    // Of use to people only, and only while the process lives: no fsync.
+    // No fsync is needed, because the pid is only used in messages and only while the process runs.
     let pid = format!("{}\n", std::process::id());
     let noted = disk.open(&path).and_then(|file| {
         file.set_len(0)?;

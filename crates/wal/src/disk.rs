@@ -1,4 +1,4 @@
-//! The disk seam: everything the log does to files goes through [`Disk`].
+//! The file system abstraction. All of the WAL's file operations go through [`Disk`].
 
 mod real;
 
@@ -9,8 +9,7 @@ use std::sync::Arc;
 
 pub use real::RealDisk;
 
-/// An open file; shared by the writer and by readers, and valid until the last holder drops it even if the file
-/// was removed meanwhile.
+/// An open file, shared by the writer and by readers. It stays valid until the last handle is dropped, even if the file is removed.
 pub type File = Arc<dyn DiskFile>;
 
 /// A held lock on a file; dropping it releases the lock.
@@ -18,8 +17,8 @@ pub type LockGuard = Box<dyn Debug + Send + Sync>;
 
 /// A file system, real ([`RealDisk`]) or simulated ([`crate::sim::SimDisk`]).
 ///
-/// A create, rename or remove survives a power cut only after [`Disk::sync_dir`] of its directory; what was
-/// written to a file only after [`DiskFile::sync_data`].
+/// A create, rename or remove survives a power cut only after [`Disk::sync_dir`] on its directory. Data written to a file survives only
+/// after [`DiskFile::sync_data`].
 pub trait Disk: Debug + Send + Sync + 'static {
     /// Creates an empty file for reading and writing; fails if one exists.
     fn create(&self, path: &Path) -> io::Result<File>;
@@ -35,10 +34,10 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Opens an existing file for reading only.
     fn open_read(&self, path: &Path) -> io::Result<File>;
 
-    /// Opens an existing file for writes that go past the page cache; `None` where there is no such thing.
+    /// Opens an existing file for direct writes, which bypass the page cache. Returns `None` if direct I/O is not supported.
     ///
-    /// Positions, lengths and the memory that is written from are multiples of 4 KiB. Nothing of it is durable before
-    /// [`DiskFile::sync_data`], which finds little left to do then.
+    /// Positions, lengths and buffer addresses must be multiples of 4 KiB. The data is still not durable before [`DiskFile::sync_data`],
+    /// but that call has little left to do.
     fn open_direct(&self, path: &Path) -> io::Result<Option<File>>;
 
     /// Renames a file atomically, replacing the target.
@@ -62,29 +61,29 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// How many bytes can still be written to the file system that holds `dir`.
     fn available(&self, dir: &Path) -> io::Result<u64>;
 
-    /// Takes an exclusive lock on a file, which is created if need be, without waiting.
+    /// Takes an exclusive lock on a file, which is created if necessary. Doesn't wait indefinitely for another holder.
     ///
-    /// Fails with [`io::ErrorKind::WouldBlock`] when another process holds it. The lock goes with the guard or
-    /// with the process, whatever ends first.
+    /// Fails with [`io::ErrorKind::WouldBlock`] if another process holds the lock. The lock is released when the guard is dropped or the
+    /// process exits.
     fn lock(&self, path: &Path) -> io::Result<LockGuard>;
 }
 
 /// A file of a [`Disk`]; positions are in bytes, all calls may run concurrently.
 pub trait DiskFile: Debug + Send + Sync {
-    /// Fills `buffer` from `offset`; [`io::ErrorKind::UnexpectedEof`] when the file ends before.
+    /// Fills `buffer` from `offset`. Fails with [`io::ErrorKind::UnexpectedEof`] if the file is too short.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 
-    /// The `length` bytes from `offset` on; [`io::ErrorKind::UnexpectedEof`] when the file ends before.
+    /// Reads `length` bytes at `offset`. Fails with [`io::ErrorKind::UnexpectedEof`] if the file is too short.
     fn read(&self, length: usize, offset: u64) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; length];
         self.read_exact_at(&mut bytes, offset)?;
         Ok(bytes)
     }
 
-    /// Writes all of `bytes` at `offset`, extending the file if need be. On an error any part may be written.
+    /// Writes all of `bytes` at `offset`, extending the file if necessary. After an error, any part of them may have been written.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Makes what was written, and the length, durable. After an error nothing is known of what the disk holds.
+    /// Makes the written data and the length durable. After an error, the state on disk is unknown.
     fn sync_data(&self) -> io::Result<()>;
 
     /// The file's length in bytes.
@@ -95,7 +94,7 @@ pub trait DiskFile: Debug + Send + Sync {
         self.len().map(|len| len == 0)
     }
 
-    /// Cuts or extends (with zeros) the file; durable after [`DiskFile::sync_data`].
+    /// Truncates the file or extends it with zeros; durable after [`DiskFile::sync_data`].
     fn set_len(&self, len: u64) -> io::Result<()>;
 }
 

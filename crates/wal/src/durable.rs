@@ -1,7 +1,7 @@
-//! Whole files that a power cut leaves either as they were or as they were meant to be.
+//! Atomic file replacement: after a power cut, a file has either its old content or its new content.
 //!
-//! The only module that writes whole files and renames them into place: write a temporary file, fsync it, rename
-//! it, fsync the directory.
+//! This is the only module that writes whole files and renames them into place. The steps are: write a temporary file, fsync it, rename it,
+//! and fsync the directory.
 
 use std::ffi::OsString;
 use std::io;
@@ -11,22 +11,22 @@ use std::sync::Arc;
 use crate::Error;
 use crate::disk::{Disk, File};
 
-/// What ends the name of a file that is still being written; such a file may be removed at start.
+/// The suffix of a file that is still being written. Such files may be removed at startup.
 pub const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// Replaces (or creates) the file at `path` with `bytes`.
 ///
-/// When it returns, the new content survives a power cut; when the power goes before, the old content does.
+/// Once this returns, the new content survives a power cut. An earlier power cut leaves the old content or the new content.
 pub fn write_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = temporary_path(path);
     let file = create_over(disk, &temporary)?;
     file.write_all_at(bytes, 0)?;
-    // Before the rename: a name that points to unwritten data is what a reader must never see.
+    // Fsync before the rename, so that a power cut can't leave the name pointing to unwritten data.
     file.sync_data()?;
     publish(disk, &temporary, path)
 }
 
-/// Like [`write_file`], for a secret: nobody but its owner can open the file at any moment.
+/// Like [`write_file`], for a secret. Only its owner can open the file, even while it is being written.
 pub fn write_private(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = temporary_path(path);
     remove_file(disk, &temporary)?;
@@ -50,9 +50,9 @@ pub fn read_file(disk: &dyn Disk, path: &Path, limit: u64) -> io::Result<Vec<u8>
     file.read(len, 0)
 }
 
-/// A file that is written piece by piece and appears under its name only when it is whole.
+/// A file that is written incrementally and appears under its final name only when it is complete.
 ///
-/// Dropped before [`Staged::publish`] it leaves a temporary file behind, which the next one for the same name replaces.
+/// If it is dropped before [`Staged::publish`], the temporary file remains. The next `Staged` for the same path replaces it.
 #[derive(Debug)]
 pub struct Staged {
     disk: Arc<dyn Disk>,
@@ -61,7 +61,7 @@ pub struct Staged {
 }
 
 impl Staged {
-    /// Begins the file that is to appear at `path`, whose directory exists.
+    /// Creates the temporary file for `path`. The directory must exist.
     pub fn create(disk: Arc<dyn Disk>, path: &Path) -> io::Result<Self> {
         let file = create_over(&*disk, &temporary_path(path))?;
         Ok(Self { disk, file, path: path.to_owned() })
@@ -72,20 +72,20 @@ impl Staged {
         &self.file
     }
 
-    /// Gives the file its name, in place of one that is there; when it returns, that survives a power cut.
+    /// Renames the file to its final name, replacing any existing file; durable when it returns.
     pub fn publish(self) -> io::Result<()> {
-        // Before the rename: a name that points to unwritten data is what a reader must never see.
+        // Fsync before the rename, so that a power cut can't leave the name pointing to unwritten data.
         self.file.sync_data()?;
         publish(&*self.disk, &temporary_path(&self.path), &self.path)
     }
 
-    /// Removes the file, which never had its name.
+    /// Removes the temporary file without publishing it.
     pub fn discard(self) -> io::Result<()> {
         self.disk.remove(&temporary_path(&self.path))
     }
 }
 
-/// Moves a directory aside under a name that nothing has, within the same parent; durable when it returns.
+/// Renames a directory to an unused name in the same parent; durable when it returns.
 pub fn move_dir(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     publish(disk, from, to)
 }
@@ -100,7 +100,7 @@ pub fn move_files(disk: &dyn Disk, from: &Path, to: &Path, names: &[&str]) -> io
             renamed => renamed?,
         }
     }
-    // The new names first: a power cut in between must not leave a file without any name.
+    // Sync the new names first, so that a power cut in between can't leave a file without any name.
     disk.sync_dir(to)?;
     disk.sync_dir(from)
 }
@@ -114,8 +114,8 @@ pub fn remove_file(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Like [`publish`] for a file of the log, with an error that tells the rename, which fails and leaves everything as it was,
-/// from the fsync of its directory, after which nothing is known.
+/// Like [`publish`], for a WAL file. The error distinguishes a failed rename, which changes nothing, from a failed fsync of the directory,
+/// which leaves the state unknown.
 pub(crate) fn publish_segment(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> {
     disk.rename(from, to).map_err(|source| Error::io("rename", from, source))?;
     disk.sync_dir(directory_of(to)).map_err(|source| Error::io("fsync the name of", to, source))
@@ -124,11 +124,11 @@ pub(crate) fn publish_segment(disk: &dyn Disk, from: &Path, to: &Path) -> Result
 /// Renames `from`, whose content the caller has fsynced, to `to` in the same directory; durable when it returns.
 fn publish(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     disk.rename(from, to)?;
-    // A rename survives a power cut only once its directory does.
+    // A rename survives a power cut only after its directory has been fsynced.
     disk.sync_dir(directory_of(to))
 }
 
-/// Creates an empty file, in place of one that an interrupted attempt left behind.
+/// Creates an empty file, replacing any file that an interrupted attempt left behind.
 pub(crate) fn create_over(disk: &dyn Disk, path: &Path) -> io::Result<File> {
     match disk.create(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {

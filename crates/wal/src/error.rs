@@ -1,4 +1,4 @@
-//! The one error of this crate.
+//! The WAL's error type.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use duramen_types::{DecodeError, EntryId, Index, ShardId};
 
-/// What went wrong with the log, where, and what to do about it.
+/// A WAL failure, with its location and the remedy.
 ///
-/// Cheap to clone, because one failure answers every append that waits.
+/// Cheap to clone, because one failure is reported to every pending append.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// The operating system refused a file operation.
+    /// A file operation failed.
     #[error("cannot {action} {path}")]
     Io {
         action: &'static str,
@@ -25,7 +25,7 @@ pub enum Error {
          `duramen-restore repair --data DIR`, a replica is rebuilt from its peers"
     )]
     Corrupt { file: PathBuf, offset: u64, reason: String },
-    /// The log can't be put together from the files that are there.
+    /// Files or entries that the WAL needs are missing.
     #[error(
         "{dir} lacks a part of the log: {reason}; nothing was changed. On a single node run \
          `duramen-restore repair --data DIR`, a replica is rebuilt from its peers"
@@ -40,28 +40,28 @@ pub enum Error {
          a whole batch above them; appends go on by themselves once space is freed"
     )]
     DiskFull { dir: PathBuf, available: u64, reserve: u64 },
-    /// An earlier failure stopped the log for good: what the disk holds is unknown until the process restarts.
+    /// An earlier failure stopped the WAL permanently. The state on disk is unknown until the process restarts.
     #[error("the log stopped after a failure: restart the process, which recovers it")]
     Stopped {
         #[source]
         cause: Arc<Error>,
     },
-    /// The log was shut down.
+    /// The WAL was shut down.
     #[error("the log is shut down")]
     Closed,
     /// An entry doesn't follow the last one of its shard; nothing was queued.
     #[error("shard {shard}: entry {found} can't follow, index {expected} was expected")]
     OutOfOrder { shard: ShardId, expected: Index, found: EntryId },
-    /// A record names an entry that the log doesn't hold; nothing was queued.
+    /// A record refers to an entry that is not in the shard's log; nothing was queued.
     #[error("shard {shard}: entry {id} is not in the log")]
     UnknownEntry { shard: ShardId, id: EntryId },
-    /// The entries asked for were purged.
+    /// The requested entries were purged.
     #[error("shard {shard}: index {asked} is purged, the first one held here is {first}")]
     Purged { shard: ShardId, asked: Index, first: Index },
-    /// A record is larger than the log takes; nothing was queued.
+    /// A record exceeds the size limit; nothing was queued.
     #[error("a record of {size} bytes exceeds the limit of {limit}")]
     TooLarge { size: u64, limit: u64 },
-    /// An option has a value that can't work.
+    /// An option has an invalid value.
     #[error("the log's option {option} is invalid: {reason}")]
     Options { option: &'static str, reason: String },
 }
@@ -75,7 +75,7 @@ impl Error {
         Self::Corrupt { file: file.to_owned(), offset, reason: reason.to_string() }
     }
 
-    /// The error of a file whose fixed part does not decode.
+    /// Converts a decode error: a newer format version becomes `Foreign`, and anything else becomes `Corrupt`.
     pub(crate) fn undecodable(file: &Path, offset: u64, cause: &DecodeError) -> Self {
         match cause {
             DecodeError::Version { .. } => Self::Foreign { file: file.to_owned(), reason: cause.to_string() },
@@ -83,7 +83,7 @@ impl Error {
         }
     }
 
-    /// Whether the same call can succeed later without anybody's help.
+    /// Whether the same call can succeed later without operator action.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::DiskFull { .. } => true,
@@ -101,7 +101,7 @@ impl Error {
         }
     }
 
-    /// Whether the records of the failed call may be in the log nevertheless after a restart.
+    /// Whether the records of the failed call may still be in the WAL after a restart.
     pub fn may_have_had_effect(&self) -> bool {
         match self {
             Self::Io { .. } | Self::Stopped { .. } => true,
@@ -118,15 +118,15 @@ impl Error {
         }
     }
 
-    /// Whether it is for want of disk space, and everything is as it was.
+    /// Whether the call failed because the disk is full, and had no effect.
     pub fn is_disk_full(&self) -> bool {
         matches!(self, Self::DiskFull { .. }) || self.is_no_space()
     }
 
-    /// Whether a step failed for want of disk space and left everything as it was.
+    /// Whether a file operation failed for lack of disk space and can safely be retried.
     pub(crate) fn is_no_space(&self) -> bool {
         match self {
-            // An fsync that fails for want of space failed nevertheless: what the disk holds is unknown.
+            // An fsync that fails for lack of space is still a failed fsync: the state on disk is unknown.
             Self::Io { action, source, .. } => {
                 let full =
                     [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded].contains(&source.kind());

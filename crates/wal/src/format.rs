@@ -1,8 +1,8 @@
-//! The bytes of a WAL segment file. Little-endian throughout; CRC-32 is the IEEE one (as in zlib).
+//! The format of a WAL segment file. Integers are little-endian, and CRC-32 is the IEEE variant (as in zlib).
 //!
 //! # File
 //!
-//! A segment is named `{sequence:020}.wal`. Sequences are dense: files disappear at the low end only.
+//! A segment is named `{sequence:020}.wal`. Sequence numbers have no gaps, because only the oldest segment is ever removed.
 //!
 //! ```text
 //! byte 0         4096                                    footer_at         summary_at             length
@@ -13,10 +13,10 @@
 //!                                               `------------- only once sealed -------------------'
 //! ```
 //!
-//! Header, frames, footer and the file's end lie on 4 KiB boundaries, so that no write touches a block that holds
-//! acknowledged bytes. The bytes between the last frame and the end of an unsealed file mean nothing: they are
-//! zeros, or what a recycled file held before. Files named `spare-{n}` are such files waiting for their turn, files
-//! that end in `.tmp` are leftovers of an interrupted step.
+//! The header, the frames, the footer and the end of the file are aligned to 4 KiB, so that no write touches a block that holds
+//! acknowledged bytes. The bytes between the last frame and the end of an unsealed file are meaningless: they are zeros, or stale data of a
+//! recycled file. Files named `spare-{n}` are zeroed or recycled files that are waiting to become segments. Files that end in `.tmp` are
+//! left over from an interrupted step.
 //!
 //! # Header (64 bytes, at byte 0)
 //!
@@ -28,9 +28,8 @@
 //! +-------+---------+-------+-------------+------+---------+----------+-------------+----------+-------+
 //! ```
 //!
-//! The CRC covers bytes 0..60. Flag 1: the file was recycled, so that stale bytes behind the last frame are
-//! expected. `first frame` is the sequence number of the first frame: every earlier frame was fsynced before this
-//! file got its name.
+//! The CRC covers bytes 0..60. Flag 1 means that the file was recycled, so stale bytes are expected after the last frame. `first frame` is
+//! the sequence number of the first frame. Every earlier frame was fsynced before this file got its name.
 //!
 //! # Frame (one per group commit, on a 4 KiB boundary)
 //!
@@ -42,11 +41,11 @@
 //! +-------+--------+----------+----------------+---------+----------+----------+--------------+---------+---
 //! ```
 //!
-//! `sequence` counts frames across segments without a gap, from 1. `synced_through` is the last frame known to be
-//! fsynced when this one was written (0: none). An idle writer publishes it in a frame without records. The header
-//! CRC covers the segment id (16 bytes), the frame's position in the file (u64) and bytes 0..36: a frame of the
-//! file's former life, or one that strayed, never passes. The body CRC covers the `length` bytes of records. Two
-//! CRCs rather than one tell a torn frame (its header is there) from a place that never held one.
+//! `sequence` numbers the frames across all segments, from 1 and without gaps. `synced_through` is the last frame known to be fsynced when
+//! this frame was written (0: none). An idle writer publishes it in a frame without records. The header CRC covers the segment id (16
+//! bytes), the frame's position in the file (u64) and bytes 0..36, so a stale frame in a recycled file or a misdirected write never passes.
+//! The body CRC covers the `length` bytes of records. Having two CRCs distinguishes a torn frame, whose header is valid, from a position
+//! that never held a frame.
 //!
 //! # Record
 //!
@@ -71,8 +70,8 @@
 //! | 7 | released | its id | none | that displaced entry's bytes are no longer needed |
 //! | 8 | displaced copy | its id | the entry | that displaced entry moved here |
 //!
-//! Write order is replay order. The first frame of each segment begins with every shard's vote, committed and
-//! purged.
+//! Records are replayed in write order. The first frame of each segment starts with every shard's hard state: its vote, committed and
+//! purged records.
 //!
 //! # Footer
 //!
@@ -80,7 +79,8 @@
 //! `gap` (bytes from the end of the previous entry's record, or from byte 0 for the first, to the start of this
 //! record) and `length` (of the payload).
 //!
-//! The **summary** is what the segment as a whole does to the log. `count u16`, then per shard, ascending:
+//! The **summary** is the combined effect of the segment's records on each shard's log. It has `count u16`, then for each shard in
+//! ascending order:
 //!
 //! ```text
 //! shard u16 | flags u8
@@ -93,8 +93,8 @@
 //! released  u32 count, each: index u64 | term u64
 //! ```
 //!
-//! It is replayed in this order: displaced, truncated_from, runs, released, then the hard state. Runs hold only
-//! what was still in the log when the segment was sealed.
+//! The summary is replayed in this order: displaced, truncated_from, runs, released, then the hard state. Runs omit entries that were
+//! truncated before the segment was sealed, and runs that were purged completely.
 //!
 //! # Trailer (the last 64 bytes)
 //!
@@ -106,8 +106,8 @@
 //! +-------+---------+----------+-----------+------------+-------------+-----------+-------------+-------------+----------+-------+
 //! ```
 //!
-//! The CRC covers the segment id, the trailer's position (u64) and bytes 0..60. It is written after everything before
-//! it was fsynced: where it is valid, so is the rest, or it rotted.
+//! The CRC covers the segment id, the trailer's position (u64) and bytes 0..60. The trailer is written after everything before it has been
+//! fsynced. So if the trailer is valid, any invalid data before it is corruption and not a torn write.
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
 mod footer;
@@ -128,7 +128,7 @@ pub(crate) use record::{RecordView, decode_record, encode_record, encoded_len};
 #[expect(clippy::indexing_slicing, clippy::arithmetic_side_effects, reason = "tests may fail by panicking")]
 mod tests;
 
-/// What headers, frames, footers and the file's end are aligned to.
+/// The alignment of headers, frames, footers and the end of the file.
 pub(crate) const BLOCK: u64 = 4096;
 /// The size of a segment's header.
 pub(crate) const HEADER_BYTES: usize = 64;
@@ -138,9 +138,10 @@ pub(crate) const FRAME_HEADER_BYTES: usize = 40;
 pub(crate) const RECORD_HEAD_BYTES: usize = 27;
 /// The size of a sealed segment's trailer.
 pub(crate) const TRAILER_BYTES: usize = 64;
-/// Segments and frames have sequence numbers below this. No log gets there, and whoever reads a number can count on from it.
+/// The exclusive upper bound on segment and frame sequence numbers. No real WAL reaches it, and any accepted number can be incremented
+/// without overflow.
 pub(crate) const SEQUENCES_END: u64 = 1 << 63;
-/// The most bytes of records that a reader accepts in one frame.
+/// The maximum size of the records in one frame that a reader accepts.
 pub(crate) const MAX_FRAME_BODY_BYTES: u64 = 256 * 1024 * 1024;
 
 /// `n` rounded up to a whole number of blocks; saturates.

@@ -1,4 +1,4 @@
-//! Looking at a log offline without changing it: what is there, up to where it is good, what is damaged.
+//! Offline, read-only inspection of a WAL: its contents, its valid prefix and any corruption.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,29 +14,29 @@ use crate::segment::{Footer, Frame, ScanEnd};
 use crate::table::SegmentTable;
 use crate::{Error, LogState, TailCut, segment};
 
-/// What a log's directory holds.
+/// The contents of a WAL directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     /// The segments, oldest first.
     pub segments: Vec<SegmentReport>,
-    /// Per shard, the log that all valid records up to the first damage add up to.
+    /// Each shard's log, as replayed from all valid records up to the first corruption.
     pub shards: BTreeMap<ShardId, LogState>,
-    /// Everything that keeps the log from being opened. Empty: it opens.
+    /// Every corruption that was found. If this is empty, the WAL can be opened.
     pub damage: Vec<Damage>,
-    /// The newest segment, if nothing of it, or not all of it, can be read: what it held and nobody else has is not known.
+    /// The newest segment, if it is missing or is partly or completely unreadable. It may have held entries that exist nowhere else.
     pub unread: Option<PathBuf>,
-    /// The unsynced end that opening the log would cut off. Nothing acknowledged, so not damage.
+    /// The unsynced tail that opening the WAL would truncate. It is not known to have been fsynced, so it is not reported as corruption.
     pub cut: Option<TailCut>,
 }
 
 impl Report {
-    /// Whether the log opens as it is.
+    /// Whether the WAL can be opened without repair.
     pub fn is_sound(&self) -> bool {
         self.damage.is_empty()
     }
 }
 
-/// What one segment file holds.
+/// The contents of one segment file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentReport {
     pub path: PathBuf,
@@ -46,46 +46,46 @@ pub struct SegmentReport {
     pub created: HybridTime,
     /// The file's length in bytes.
     pub bytes: u64,
-    /// Whether a valid footer is there.
+    /// Whether the segment has a valid footer.
     pub sealed: bool,
-    /// Frames up to the first invalid one, by sequence number.
+    /// The sequence numbers of the frames before the first invalid frame.
     pub frames: Range<u64>,
-    /// The byte behind them.
+    /// The position after those frames.
     pub good_through: u64,
-    /// Per shard, the range from the first to the last entry in those frames that was not truncated there.
+    /// For each shard, the range from the first to the last entry in those frames, excluding entries that those frames truncate.
     pub ranges: BTreeMap<ShardId, Range<Index>>,
 }
 
-/// Something that was once durable and can't be read back.
+/// Corruption: data that was once durable and can't be read back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damage {
     pub file: PathBuf,
-    /// The byte at which it begins.
+    /// The position at which the corruption starts.
     pub offset: u64,
     pub kind: DamageKind,
     pub reason: String,
 }
 
-/// What is damaged.
+/// The part of the WAL that is corrupt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DamageKind {
-    /// The header: nothing of the file can be trusted.
+    /// The segment header. Nothing in the file can be trusted.
     Header,
     /// A frame that was fsynced.
     Frame,
-    /// A footer; the frames may be whole.
+    /// A footer. The frames may be intact.
     Footer,
-    /// A file, or entries, that must be there are not.
+    /// A required file or required entries are missing.
     Missing,
 }
 
-/// Reads every byte of the log in `dir` and says what is there; changes nothing.
+/// Reads the whole WAL in `dir` and reports its contents. Changes nothing.
 ///
-/// An error means that the directory can't be read at all; damage is part of the report, and so is a file that can't be read.
+/// An error means that the directory can't be read at all. Corruption and unreadable files are part of the report.
 pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<Report, Error> {
     let mut report = Report::default();
     let mut catalog = Catalog::default();
-    // Behind the first damage the log is not what the records add up to.
+    // After the first corruption, replaying further records would not give the real log.
     let mut sound = true;
     let mend_headers = false;
     let opened = open_all(disk, dir, &mut report, mend_headers)?;
@@ -123,10 +123,10 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<Report, Error> {
     Ok(report)
 }
 
-/// Hands every record of every valid frame to `visit`, in write order, damage or not; changes nothing.
+/// Passes every record of every valid frame to `visit` in write order, even if the WAL is corrupt. Changes nothing.
 ///
-/// Frames behind a damaged one are visited too, so what is given may have gaps. `visit` gets the file, the byte at
-/// which the record starts, and the record.
+/// Frames after a corrupt frame are visited too, so the records may have gaps. Intact entries of corrupt frames are also included. `visit`
+/// receives the file, the record's position and the record.
 pub fn salvage(
     disk: &dyn Disk,
     dir: &Path,
@@ -138,7 +138,7 @@ pub fn salvage(
         let scanned = segment::scan_all(&file, &path, &header, len, &mut |frame, valid| {
             if valid { visit_records(frame, &path, visit) } else { visit_entries(frame, &path, visit) }
         });
-        // What the disk does not give is as good as damaged.
+        // Treat a read error like corruption, and continue with the next segment.
         if let Err(error) = scanned {
             unreadable(error)?;
         }
@@ -146,7 +146,7 @@ pub fn salvage(
     Ok(())
 }
 
-/// What is wrong with a file that the disk can't read; any other error stays one.
+/// Converts a read error into a reason for the report, and passes any other error through.
 fn unreadable(error: Error) -> Result<String, Error> {
     match error {
         Error::Io { action: "read", source, .. } => Ok(format!("it can't be read: {source}")),
@@ -161,7 +161,7 @@ fn visit_records(
 ) -> Result<(), Error> {
     let mut at = 0;
     while at < frame.body.len() {
-        // The frame's checksum held; a record of an unknown kind ends what can be read of it.
+        // The frame's checksum is valid, so this is a record of an unknown kind. Skip the rest of the frame.
         let Ok((record, len)) = decode_record(&frame.body[at..]) else { return Ok(()) };
         visit(path, frame.position_of(at), record.to_record(&frame.body))?;
         at += len;
@@ -169,10 +169,10 @@ fn visit_records(
     Ok(())
 }
 
-/// The entries of a damaged frame whose own checksums hold.
+/// Visits the entries of a corrupt frame whose own checksums are valid.
 ///
-/// Only entries: they say where they belong, and whoever takes them sees whether they continue their log. A truncation or
-/// a vote from a frame that isn't whole could be left over from an earlier use of the file.
+/// Other records are skipped. An entry carries its id, so the caller can check whether it continues the log. A truncation or a vote in a
+/// corrupt frame could be stale data from an earlier use of the file.
 fn visit_entries(
     frame: &Frame,
     path: &Path,
@@ -190,8 +190,8 @@ fn visit_entries(
     Ok(())
 }
 
-/// The segments whose headers are valid; the others are put down as damage, and with `mended` given too where one bit of the
-/// header turned.
+/// Opens the segments whose headers are valid, and reports the others as corrupt. With `mended`, a segment whose header has one flipped bit
+/// is returned too, with the repaired header.
 fn open_all(
     disk: &dyn Disk,
     dir: &Path,

@@ -1,10 +1,10 @@
-//! The write-ahead log of one disk: segments, frames, group commit, recovery.
+//! The write-ahead log (WAL) of one disk: segments, frames, group commit and recovery.
 //!
-//! Synchronous, with no clock and no randomness of its own, and the disk behind one small trait ([`Disk`]): driven
-//! inline it does the same for the same calls, byte for byte.
+//! The crate is synchronous and has no clock or randomness of its own. It accesses the disk through one small trait ([`Disk`]). When the
+//! WAL is driven inline, the same calls produce the same bytes.
 //!
-//! Invariant: a record whose completion ran with `Ok` under [`Fsync::Always`] is there after any crash, in order,
-//! and what recovery shows was either submitted whole or is not there at all.
+//! Invariant: under [`Fsync::Always`], a record whose completion ran with `Ok` survives any crash, in order. Recovery returns each
+//! submission that fits in a frame either completely or not at all.
 
 mod catalog;
 mod disk;

@@ -1,8 +1,8 @@
-//! How far the log went, in the name of an empty file: what tells that its newest segment is gone.
+//! A marker file whose name records the newest segment, so that the loss of that segment can be detected.
 //!
-//! Segments follow each other, so a missing one in between is seen; that the last one is missing is seen by this alone. The
-//! file `newest-{sequence}` is renamed after the first fsync of a segment, and no fsync of its own makes that durable:
-//! after a power cut it may name an earlier segment, never one that held nothing.
+//! Sequence numbers are consecutive, so a missing segment in the middle shows as a gap. Only this marker shows that the last segment is
+//! missing. The empty file `newest-{sequence}` is renamed after the first fsync of a segment. The rename is not fsynced, so after a power
+//! cut the marker may name an earlier segment, but never a segment without durable data.
 
 use std::path::{Path, PathBuf};
 
@@ -12,19 +12,19 @@ use crate::{durable, segment};
 
 const PREFIX: &str = "newest-";
 
-/// What is written down, and what is to be.
+/// The sequence number that the marker file records, if there is a marker.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Newest {
     recorded: Option<u64>,
 }
 
 impl Newest {
-    /// The one that the log's directory has; of several the highest.
+    /// Finds the marker among the file names of the WAL's directory. If there are several, the highest wins.
     pub(crate) fn of(names: &[String]) -> Self {
         Self { recorded: names.iter().filter_map(|name| sequence_of(name)).max() }
     }
 
-    /// What is missing where the last segment there is has this sequence number; `None` if nothing is.
+    /// Describes the missing segments, given that `last` is the last existing segment. Returns `None` if none is missing.
     pub(crate) fn missing_after(self, last: Option<u64>) -> Option<String> {
         let recorded = self.recorded?;
         let first = last.map_or(recorded, |last| last + 1);
@@ -34,18 +34,18 @@ impl Newest {
         })
     }
 
-    /// The file of the segment that was the newest.
+    /// The path of the segment that the marker names.
     pub(crate) fn segment(self, dir: &Path) -> PathBuf {
         segment::path(dir, self.recorded.unwrap_or_default())
     }
 
-    /// The frame up to which a segment is known to have been fsynced, by sequence number, at least.
+    /// A lower bound on the end of the segment's fsynced frames. The marker proves that the first frame of its segment was fsynced.
     pub(crate) fn synced_end(self, header: &SegmentHeader) -> u64 {
         if self.recorded == Some(header.sequence) { header.first_frame + 1 } else { 0 }
     }
 
-    /// Writes down that the segment `sequence` holds something durable. Where that fails, the next call tries again: what
-    /// was fsynced stays so.
+    /// Records that segment `sequence` holds durable data. A failure is ignored because the fsynced data is safe regardless, and the next
+    /// call tries again.
     pub(crate) fn record(&mut self, disk: &dyn Disk, dir: &Path, sequence: u64) {
         if self.recorded.is_some_and(|recorded| recorded >= sequence) {
             return;
@@ -57,7 +57,7 @@ impl Newest {
         };
         match written {
             Ok(()) => self.recorded = Some(sequence),
-            // Somebody took it away.
+            // The marker was removed. The next call creates it again.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => self.recorded = None,
             Err(_) => {}
         }

@@ -1,4 +1,4 @@
-//! What a log can be told about how to work.
+//! WAL options.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,16 +14,17 @@ const MIB: u64 = 1024 * 1024;
 /// When a frame is fsynced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fsync {
-    /// Each frame, before its completions run: what was acknowledged survives a power cut.
+    /// Every frame is fsynced before its completions run, so acknowledged records survive a power cut.
     Always,
-    /// At most this long after it was written; completions run before. A power cut loses what was acknowledged in
-    /// that time, a crash of the process alone does not.
+    /// A frame is fsynced at most this long after it was written, and its completions run without waiting for that. A power cut can lose
+    /// the records acknowledged in this interval, but a process crash can't.
     Interval(Duration),
 }
 
-/// How much of the disk's reserve ([`WalOptions::reserve_bytes`]) an entry leaves to others.
+/// How much of the disk's reserve ([`WalOptions::reserve_bytes`]) an entry must leave free.
 ///
-/// What leaves less goes on for longer on a full disk: no number of entries of one kind can take what the next kind needs.
+/// Entries that leave less are still accepted on a fuller disk. No number of entries at one level can use the space that the next level
+/// needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keep {
     All,
@@ -46,9 +47,9 @@ impl Keep {
 /// One frame that was written, for metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrameWritten {
-    /// How many records shared it.
+    /// The number of records in the frame.
     pub records: u64,
-    /// How many submissions shared it.
+    /// The number of submissions in the frame.
     pub group: u64,
     /// Bytes written, with header and padding.
     pub bytes: u64,
@@ -58,34 +59,35 @@ pub struct FrameWritten {
     pub sync: Option<Duration>,
 }
 
-/// Called by the writer after each frame; must return quickly and not call the log.
+/// Called by the writer after each frame. It must return quickly and must not call the WAL.
 pub type FrameObserver = Arc<dyn Fn(&FrameWritten) + Send + Sync>;
 
-/// How a log works; every size is in bytes.
+/// The options of a WAL. Sizes are in bytes, and defaults are given in parentheses.
 #[derive(Clone)]
 pub struct WalOptions {
-    /// The node that owns the log; a log of another node is refused.
+    /// The node that owns the WAL. Another node's WAL is rejected.
     pub node: NodeId,
-    /// The size files are written ahead to, at which a segment is sealed (64 MiB).
+    /// The size to which files are preallocated, and at which a segment is sealed (64 MiB).
     pub segment_bytes: u64,
-    /// The most bytes of records that group commit puts into one frame (4 MiB); one larger record still gets one.
+    /// The maximum size of the records that group commit puts in one frame (4 MiB). A larger record gets its own frame.
     pub max_frame_bytes: u64,
     /// Payload bytes of the newest entries that are kept in memory for readers (64 MiB).
     pub cache_bytes: u64,
     /// Memory for row pages of sealed segments (16 MiB).
     pub index_cache_bytes: u64,
-    /// Free disk space that entries leave alone, some of them only a part of it (256 MiB, [`Keep`]); votes and purges may use it all.
+    /// Free disk space that entries must not use (256 MiB). Some entries may use part of it ([`Keep`]), and votes and purges may use all of
+    /// it.
     pub reserve_bytes: u64,
-    /// The most live bytes of the oldest segment that are written anew to free the rest of it (1 MiB).
+    /// The maximum size of the live entries that are copied forward to free the oldest segment (1 MiB).
     pub copy_forward_bytes: u64,
-    /// How many files are kept written ahead, zeroed or recycled (1), with one more of those that are given back. None is
-    /// written behind a writer of large frames, and with 0 none at all: each fsync costs more.
+    /// How many preallocated files, zeroed or recycled, are kept ready (1). One additional recycled file may be kept. Preallocation pauses
+    /// while the writer writes large frames. With 0 nothing is preallocated, which makes each fsync more expensive.
     pub spare_files: usize,
     /// When frames are fsynced ([`Fsync::Always`]).
     pub fsync: Fsync,
-    /// How long the writing thread looks for more after a small frame before it sleeps; not at all by default.
+    /// How long the writer thread spins for more records after a small frame before it sleeps (zero).
     pub spin: Duration,
-    /// Called after each frame (nobody).
+    /// Called after each frame (none).
     pub on_frame: Option<FrameObserver>,
 }
 
@@ -107,8 +109,8 @@ impl WalOptions {
         }
     }
 
-    /// How many files are kept at most: a segment that is given back comes when the file in its place was just begun,
-    /// and without room for one more it would be removed each time, and another one written.
+    /// The maximum number of spare files. A segment is typically reclaimed just after the preallocation of a new spare has started. Without
+    /// one extra slot, the reclaimed file would be deleted every time and another file would be written instead.
     pub(crate) fn most_spares(&self) -> usize {
         if self.spare_files == 0 { 0 } else { self.spare_files + 1 }
     }

@@ -8,7 +8,7 @@ use crate::format::Row;
 /// The page's segment and its position there.
 type Key = (u64, u64);
 
-/// Row pages of sealed segments, the least recently used one is dropped first.
+/// An LRU cache of the row pages of sealed segments.
 #[derive(Debug)]
 pub(crate) struct PageCache {
     pages: HashMap<Key, (Arc<[Row]>, u64)>,
@@ -35,7 +35,7 @@ impl PageCache {
         if let Some((replaced, _)) = self.pages.insert(key, (page, self.clock)) {
             self.bytes -= size(&replaced);
         }
-        // A page is up to 64 KiB, so the cache holds few enough to look through.
+        // A page is up to 64 KiB, so the cache holds few enough pages for a linear search.
         while self.bytes > self.budget && self.pages.len() > 1 {
             let Some(oldest) = self.pages.iter().min_by_key(|(_, (_, used))| *used).map(|(key, _)| *key)
             else {

@@ -1,4 +1,4 @@
-//! Reading entries: from memory where they are, else from their files, with their checksums verified.
+//! Reads entries from the cache if possible, and otherwise from segment files with checksum verification.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -14,12 +14,12 @@ use crate::shared::Shared;
 use crate::stats::add;
 use crate::{Error, segment};
 
-/// The most bytes that one read from a file takes when it reads for several entries.
+/// The maximum size of a file read that covers several entries.
 const MAX_READ: u64 = 4 * 1024 * 1024;
-/// The most foreign bytes between two entries that are read along rather than skipped.
+/// The largest gap between two entries that one read covers. A larger gap ends the read.
 const MAX_GAP: u64 = 64 * 1024;
 
-/// Entries of one term that lie in one segment.
+/// A request to read entries of one term from one segment.
 #[derive(Debug, Clone)]
 pub(crate) struct Wanted {
     pub(crate) shard: ShardId,
@@ -28,7 +28,7 @@ pub(crate) struct Wanted {
     pub(crate) max_bytes: u64,
 }
 
-/// A segment's file, pinned: it keeps its bytes while this lives.
+/// A handle that pins a segment's file: the file is not recycled while the handle exists.
 #[derive(Debug, Clone)]
 struct Pinned {
     sequence: u64,
@@ -48,7 +48,7 @@ enum Rows {
 }
 
 impl Shared {
-    /// The entries of `range` from its start on, until the next one would exceed `max_bytes`; at least one if any.
+    /// Reads the entries of `range` in order, until the next entry would exceed `max_bytes`. Returns at least one if the range has any.
     pub(crate) fn entries(
         &self,
         shard: ShardId,
@@ -61,7 +61,7 @@ impl Shared {
         loop {
             let left = max_bytes.saturating_sub(bytes);
             let step = match self.step(shard, next..range.end, left, entries.is_empty()) {
-                // What was read before a purge overtook the reader is still true.
+                // A purge overtook the reader. The entries that were already read are still valid.
                 Err(Error::Purged { .. }) if !entries.is_empty() => return Ok(entries),
                 step => step?,
             };
@@ -74,7 +74,7 @@ impl Shared {
                 Step::File { sequence, wanted } => {
                     let more = match self.read_segment(sequence, &wanted) {
                         Ok(more) => more,
-                        // It was reclaimed between the two looks at the catalogue: look again.
+                        // The segment was reclaimed between the two catalog lookups, so retry.
                         Err(Error::Incomplete { .. }) if !self.is_current(sequence) => continue,
                         Err(error) => {
                             self.note_unreadable(sequence, &wanted);
@@ -97,7 +97,7 @@ impl Shared {
         }
     }
 
-    /// The entries of `range` from its start on that are in memory; `None` if the first one is only in a file.
+    /// Returns the cached entries from the start of `range`, or `None` if the first entry is not cached.
     pub(crate) fn entries_in_memory(
         &self,
         shard: ShardId,
@@ -115,7 +115,7 @@ impl Shared {
         })
     }
 
-    /// The sum of the lengths of the payloads of `range`.
+    /// The total payload size of the entries in `range`.
     pub(crate) fn payload_bytes(&self, shard: ShardId, range: Range<Index>) -> Result<u64, Error> {
         let (mut bytes, mut begun) = (0_u64, Vec::new());
         {
@@ -144,7 +144,7 @@ impl Shared {
         Ok(bytes)
     }
 
-    /// After a read of several entries failed: finds and remembers the first of them that can't be read by itself.
+    /// After a read of several entries has failed, finds and records the first entry that can't be read on its own.
     pub(crate) fn note_unreadable(&self, sequence: u64, wanted: &Wanted) {
         let indexes = (wanted.range.start.get()..wanted.range.end.get()).take(RUN_ROWS).map(Index::new);
         for id in indexes.map(|index| EntryId { index, term: wanted.term }) {
@@ -239,7 +239,7 @@ impl Shared {
                 let page = self.page(&pinned, &run)?;
                 let skip = usize::try_from(wanted.range.start.since(run.first)).unwrap_or(usize::MAX);
                 let take = usize::try_from(wanted.range.end.since(wanted.range.start)).unwrap_or(usize::MAX);
-                // Nothing would have its reader ask for the same again, forever.
+                // An empty result would make the caller retry the same read forever.
                 let rows = page.get(skip..).filter(|rows| !rows.is_empty());
                 let rows = rows.ok_or_else(|| self.not_there(wanted.shard, first))?;
                 pinned.read(&rows[..rows.len().min(take)], wanted)
@@ -289,7 +289,7 @@ impl Shared {
 }
 
 impl Pinned {
-    /// Reads the records at `rows`, neighbours with one call, as far as the limits go.
+    /// Reads a prefix of `rows` with a single file read, taking as many nearby records as the limits allow.
     fn read(&self, rows: &[Row], wanted: &Wanted) -> Result<Vec<(EntryId, Bytes)>, Error> {
         let Some(first) = rows.first() else { return Ok(Vec::new()) };
         let (start, mut end) = (first.position, first.end());
@@ -303,7 +303,7 @@ impl Pinned {
             end = row.end();
             count += 1;
         }
-        // A page's checksum held, so this is the length of records that were written: far below the file's.
+        // The row page's checksum was valid, so this is the length of records that were really written, and it is bounded.
         let len = usize::try_from(end - start).unwrap_or(usize::MAX);
         let file_len = self.file.len().map_err(|source| Error::io("look at", &self.path, source))?;
         if end > file_len {
@@ -350,8 +350,8 @@ impl Pinned {
     }
 }
 
-/// The entries that were read in `len` bytes; on their own where they are less than half of these. Whoever keeps them would keep
-/// what lies between them too: the padding of small frames, and all that other shards wrote.
+/// Copies the payloads into a new buffer if they make up less than half of the `len` bytes that were read. Otherwise a caller that keeps
+/// them would also pin the bytes between them: the padding of small frames, and the records of other shards.
 fn compacted(mut entries: Vec<(EntryId, Bytes)>, len: usize) -> Vec<(EntryId, Bytes)> {
     let total = entries.iter().map(|(_, payload)| payload.len()).sum();
     if total >= len / 2 {

@@ -1,7 +1,7 @@
-//! Giving back the space of segments that nobody needs, oldest first.
+//! Reclaims the space of segments that are no longer needed, oldest first.
 //!
-//! Only the oldest segment ever goes, and its going is durable before the next one's turn: a truncation can then
-//! never vanish before the entries that it removed, and a gap among the files is always damage.
+//! Only the oldest segment is ever removed, and its removal is durable before the next segment is considered. So a truncation record never
+//! disappears before the entries that it removed, and a gap between files always means corruption.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::stats::add;
 use crate::writer::{Progress, Writer};
 use crate::{Error, durable, segment};
 
-/// What the log still needs of one segment.
+/// The entries of one segment that are still needed.
 #[derive(Debug, Default)]
 struct Live {
     entries: Vec<(ShardId, std::ops::Range<Index>, Term)>,
@@ -27,7 +27,7 @@ struct Live {
 }
 
 impl Writer {
-    /// Deletes, recycles or empties the oldest segment if it is due.
+    /// Deletes or recycles the oldest segment, or copies its live entries forward, if that is due.
     pub(crate) fn reclaim(&mut self, shared: &Shared) -> Result<Progress, Error> {
         if !std::mem::take(&mut shared.state.lock().reclaim) {
             return Ok(Progress::Idle);
@@ -39,7 +39,7 @@ impl Writer {
                 shared.state.lock().reclaim = true;
                 Ok(Progress::Wrote)
             }
-            // Nothing was lost. The next purge tries again; where the log itself waits for space, its next turn does.
+            // No data was lost. The next purge retries. If the WAL is blocked on disk space, the writer's next turn retries.
             Err(error) if error.is_no_space() => {
                 let mut state = shared.state.lock();
                 state.reclaim |= state.room.is_blocked();
@@ -59,7 +59,7 @@ impl Writer {
             (*sequence, live_in(&state.catalog, *sequence), oldest.bytes)
         };
         if live.entries.is_empty() && live.displaced.is_empty() {
-            // The purge that freed it, and the hard state that it holds, must outlive it.
+            // The purge that freed the segment, and a newer copy of its hard state, must be durable before the segment is removed.
             self.sync(shared)?;
             if !self.has_synced_hard_state() {
                 return Ok(false);
@@ -69,8 +69,8 @@ impl Writer {
             duramen_failpoint::reached(Point::ReclaimDone);
             return Ok(true);
         }
-        // Where the disk is nearly full segments are as small as can be, and a copy that begins one may take as much as it
-        // frees: the log would go round for ever.
+        // On a nearly full disk, segments have the minimum size, and a copy that opens a new segment may use as much space as it frees.
+        // Without the last condition, the WAL would copy the same entries forever.
         let worth_it = live.bytes <= shared.options.copy_forward_bytes
             && live.bytes.saturating_mul(16) <= bytes
             && self.takes(shared, live.bytes) < bytes;
@@ -83,10 +83,10 @@ impl Writer {
         Ok(true)
     }
 
-    /// Writes the few live entries of a segment anew, so that nothing in it is needed any more.
+    /// Rewrites a segment's few live entries at the end of the WAL, so that the segment is no longer needed.
     fn copy_forward(&mut self, shared: &Shared, records: &[Record]) -> Result<(), Error> {
-        // Submissions may have truncated or purged some of them since; those records are not yet written, so in
-        // write order the copies come first and go the same way.
+        // Queued submissions may truncate or purge some of these entries. Those records are not written yet, so they come after the copies
+        // in write order and apply to the copies too.
         let (group, sync) = (0, true);
         self.write_frame(shared, &[records], group, sync)?;
         self.sync(shared)?;
@@ -100,8 +100,8 @@ impl Writer {
         let (gone, recycle, number) = {
             let mut state = shared.state.lock();
             let Some(gone) = state.catalog.segments.remove(&sequence) else { return Ok(()) };
-            // A reader that still holds the file must find in it what it was promised. Readers take it under this
-            // lock, and from the catalogue, which just lost it: from here on the count can only fall.
+            // A file must not be recycled while a reader holds it. Readers clone the handle from the catalog under this lock, and the
+            // segment has just left the catalog, so the reference count can only fall from here on.
             let unread = std::sync::Arc::strong_count(&gone.file) == 1;
             let fit = gone.bytes >= options.segment_bytes / 2 && gone.bytes <= options.segment_bytes * 2;
             let wanted = state.spares.len() < options.most_spares();
@@ -112,7 +112,7 @@ impl Writer {
         let path = segment::spare_path(&shared.dir, number);
         let renamed = if recycle {
             match durable::publish_segment(&*shared.disk, &gone.path, &path) {
-                // Even a new name takes space. Without it the file still goes.
+                // Even a rename can need space. If there is none, delete the file instead.
                 Err(error) if error.is_no_space() => false,
                 renamed => renamed.map(|()| true)?,
             }
@@ -125,7 +125,7 @@ impl Writer {
         }
         let mut bytes = gone.bytes.max(options.segment_bytes) / BLOCK * BLOCK;
         if spare::fill(&gone.file, &path, gone.bytes, bytes).is_err() {
-            // As short as it is it will do.
+            // The file could not be extended, but it is usable at its current size.
             bytes = gone.bytes / BLOCK * BLOCK;
         }
         shared.state.lock().spares.push(Spare {
@@ -140,7 +140,7 @@ impl Writer {
     }
 }
 
-/// Reads the live entries of a segment as the records that copy them.
+/// Reads a segment's live entries and returns the records that copy them.
 fn read_live(shared: &Shared, sequence: u64, live: Live) -> Result<Vec<Record>, Error> {
     let mut records = Vec::new();
     for (shard, range, term) in live.entries {

@@ -1,8 +1,8 @@
-//! Opening a log: what is there, up to where it is good, and making that durable before anything else.
+//! WAL recovery: finds the valid prefix of the WAL and makes it durable before the WAL is used.
 //!
-//! Nothing is changed before everything was checked. Then leftovers are removed, the valid frames of a segment
-//! that was not sealed are written anew and fsynced under a new segment id, and only after that the log is used:
-//! what the page cache showed after a crash proves nothing about the disk.
+//! Nothing is changed until everything has been checked. Then leftover files are removed, and the valid frames of an unsealed segment are
+//! rewritten and fsynced under a new segment id. The rewrite is needed because data that is readable from the page cache after a crash may
+//! not be on the disk.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,36 +20,36 @@ use crate::sync_mark::{self, SyncMark, SyncMarkPolicy, TailState, TailStatus};
 use crate::table::SegmentTable;
 use crate::{Error, SegmentIdSource, WalOptions, durable, segment};
 
-/// What opening the log found and did.
+/// What recovery found and did.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
-    /// Segments that hold something.
+    /// The number of non-empty segments.
     pub segments: usize,
-    /// Their files' bytes.
+    /// The total size of their files in bytes.
     pub bytes: u64,
     /// Frames that were read one by one, because their segment was not sealed.
     pub frames_scanned: u64,
-    /// What was cut off behind the last valid frame, if anything was there: a torn write, or a corrupted last frame.
+    /// The data that was truncated after the last valid frame, if any: a torn write, or a corrupted last frame.
     pub cut: Option<TailCut>,
-    /// Segments whose valid frames were written anew, by sequence number.
+    /// The sequence numbers of the segments whose valid frames were rewritten.
     pub rewritten: Vec<u64>,
-    /// Names of leftovers that were removed.
+    /// The names of the leftover files that were removed.
     pub removed: Vec<String>,
 }
 
-/// The unsynced end of the log, which recovery cut off.
+/// The unsynced tail of the WAL, which recovery truncated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TailCut {
     pub file: PathBuf,
-    /// The byte at which the log now ends.
+    /// The position at which the WAL now ends.
     pub offset: u64,
     /// Why the frame there is not valid.
     pub reason: String,
-    /// Valid frames behind it, which were lost with it.
+    /// The number of valid frames after that position, which were lost too.
     pub unreachable_frames: u64,
 }
 
-/// A recovered log, ready to be written to.
+/// A recovered WAL that is ready for writes.
 #[derive(Debug)]
 pub(crate) struct Recovered {
     pub(crate) catalog: Catalog,
@@ -64,7 +64,7 @@ pub(crate) struct Recovered {
     pub(crate) was_mark_exact: bool,
 }
 
-/// A segment file that was looked at.
+/// A segment file that recovery has examined.
 struct Found {
     path: PathBuf,
     file: File,
@@ -78,7 +78,7 @@ enum FoundState {
         summary: crate::format::Summary,
         end_frame: u64,
     },
-    /// Its footer is missing or invalid; these are its frames.
+    /// The footer is missing or invalid, so the frames were scanned.
     Scanned {
         table: SegmentTable,
         scan: Scan,
@@ -94,7 +94,7 @@ impl Found {
     }
 }
 
-/// Recovers the log in `dir`, which is created if it doesn't exist.
+/// Recovers the WAL in `dir`, which is created if it doesn't exist.
 pub(crate) fn recover(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -121,7 +121,7 @@ pub(crate) fn recover(
     let is_tail_suspect = mark.map_or(Ok(false), |mark| check_tail(dir, &mark, found.last()))?;
     let was_suspect = mark.is_some() && sync_mark::has_suspect_flag(&names);
 
-    // Checked: from here on files are changed, each step so that a power cut leads back to the same log.
+    // All checks passed. From here on files are changed, and a power cut at any step recovers to the same WAL.
     for name in names.iter().filter(|name| name.ends_with(durable::TEMPORARY_SUFFIX)) {
         let path = dir.join(name);
         disk.remove(&path).map_err(|source| Error::io("remove", &path, source))?;
@@ -199,7 +199,7 @@ fn check_tail(dir: &Path, mark: &SyncMark, last: Option<&Found>) -> Result<bool,
     }
 }
 
-/// Reads every segment's ends, and the frames of those that are not sealed; changes nothing.
+/// Reads every segment's header and footer, and the frames of unsealed segments. Changes nothing.
 fn look(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -240,7 +240,7 @@ fn look(
     Ok(found)
 }
 
-/// Reads one segment. `next_frame` is where the following segment begins, if there is one.
+/// Reads one segment. `next_frame` is the first frame of the following segment, if there is one.
 fn look_at(
     file: &File,
     path: &Path,
@@ -289,7 +289,7 @@ fn look_at(
     Ok(FoundState::Scanned { table, scan })
 }
 
-/// The segment as the running log uses it; an unsealed one is written anew and sealed first.
+/// Prepares a segment for the running WAL. An unsealed segment is rewritten and sealed first.
 fn settle(
     disk: &Arc<dyn Disk>,
     found: Found,
@@ -315,7 +315,7 @@ fn settle(
     copy.write_all_at(&block, 0).map_err(|source| Error::io("write the header of", &temporary, source))?;
     // A file that was still growing may end in the padding of its last frame.
     segment::scan(&file, &path, &header, scan.end.min(len), &mut |frame| {
-        // The rename happens after the fsync: where this file is under its name, all of it is durable.
+        // The rename follows the fsync, so the whole file is durable once it has its final name.
         let head = FrameHeader { synced_through: scan.end_frame - 1, ..frame.header };
         let mut bytes = Vec::with_capacity(usize::try_from(head.size()).unwrap_or(FRAME_HEADER_BYTES));
         bytes.extend_from_slice(&head.encode(id, frame.position));
@@ -329,7 +329,7 @@ fn settle(
     Ok(Segment { header: anew, path, file: copy, bytes, end_frame: scan.end_frame, index })
 }
 
-/// The files that are written ahead already; superfluous ones are removed.
+/// Opens the existing spare files, and removes those that are incomplete or surplus.
 fn spares(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -341,13 +341,13 @@ fn spares(
     for number in names.iter().filter_map(|name| segment::spare_of(name)) {
         let path = segment::spare_path(dir, number);
         let file = match disk.open(&path) {
-            // A log in this process that was dropped just now gave it up.
+            // Another WAL instance in this process was just dropped and removed the file.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             file => file.map_err(|source| Error::io("open", &path, source))?,
         };
         let bytes = file.len().map_err(|source| Error::io("look at", &path, source))?;
         if bytes >= options.segment_bytes && bytes % BLOCK == 0 && spares.len() < options.most_spares() {
-            // Whether it was recycled is not known any more.
+            // Whether the file was recycled is no longer known, so assume that it was.
             spares.push(Spare { number, path, file, bytes, ahead: true, recycled: true });
         } else {
             give_up(disk, &path, number, report)?;
@@ -356,8 +356,8 @@ fn spares(
     Ok(spares)
 }
 
-/// Gives up files that are written ahead where what has to be written anew would else find no place: a full disk must not keep
-/// a log from its own space.
+/// Removes spare files until there is enough free space to rewrite the unsealed segments. Recovery must not fail on a full disk while the
+/// WAL's own spares hold the space that it needs.
 fn make_room(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -371,7 +371,7 @@ fn make_room(
         }
         FoundState::Scanned { .. } | FoundState::Sealed { .. } => None,
     });
-    // One after the other, and each takes the place of the file that it was copied from.
+    // Segments are rewritten one at a time and each copy replaces its original, so only the largest matters.
     let Some(needed) = unsealed.max() else { return Ok(()) };
     while !spares.is_empty() {
         if disk.available(dir).map_err(|source| Error::io("look at the space of", dir, source))? >= needed {

@@ -1,4 +1,4 @@
-//! Disk space: what records take of it, now and soon, and what it has left for them.
+//! Disk space accounting and admission control.
 
 use parking_lot::MutexGuard;
 
@@ -7,37 +7,37 @@ use crate::shared::{Shared, State};
 use crate::spare::Spare;
 use crate::{Error, Keep};
 
-/// The most that a segment takes beside its frames: header, footer, and what they waste.
+/// The maximum size of a segment beyond its frames: the header, the footer and their padding.
 pub(crate) const SEGMENT_OVERHEAD: u64 = 4 * BLOCK;
 
-/// With room for fewer segments than this, the log asks for some to be given back.
+/// The WAL reports a shortage when its headroom is less than this many segments.
 const AMPLE_SEGMENTS: u64 = 2;
 
-/// The account of one log's disk space, in bytes of file.
+/// The disk space account of one WAL. All amounts are in file bytes.
 #[derive(Debug)]
 pub(crate) struct Room {
-    /// The most that queued records can take.
+    /// An upper bound on the space that queued records need.
     queued: u64,
-    /// The same of the group that is being written.
+    /// An upper bound on the space that the group being written needs.
     writing: u64,
-    /// The same of entries that were promised their place and are not queued yet.
+    /// An upper bound on the space needed by entries that have a reservation but are not queued yet.
     promised: u64,
-    /// Free in the open segment.
+    /// The free space in the open segment.
     open: u64,
     /// The size that the open segment has, or will have once it is full.
     open_size: u64,
-    /// Whether it takes its disk space already.
+    /// Whether the open segment is preallocated.
     is_open_ahead: bool,
-    /// Free on the disk when last looked at, less what the log itself took since.
+    /// The disk's free space at the last check, minus what the WAL has used since.
     available: u64,
-    /// What was asked for since then.
+    /// The space requested since the last check.
     asked: u64,
-    /// The disk has no space for what waits, not even in the reserve.
+    /// The disk has no space for the queued records, not even in the reserve.
     is_blocked: bool,
 }
 
 impl Room {
-    /// Of a log that writes nothing yet, on a disk that was not looked at yet.
+    /// Creates the account of a WAL with no open segment, before the first check of free space.
     pub(crate) const fn new() -> Self {
         Self {
             queued: 0,
@@ -60,25 +60,25 @@ impl Room {
         self.queued
     }
 
-    /// What was queued is being written.
+    /// Moves `cost` from the queue to the group being written.
     pub(crate) const fn begin(&mut self, cost: u64) {
         self.queued -= cost;
         self.writing += cost;
     }
 
-    /// The group that was being written, of `cost` together, is queued again.
+    /// Returns the group being written, whose total cost is `cost`, to the queue.
     pub(crate) const fn put_back(&mut self, cost: u64) {
         self.writing = 0;
         self.queued += cost;
     }
 
-    /// The group that was being written is.
+    /// Records that the current group has been written.
     pub(crate) const fn written(&mut self) {
         self.writing = 0;
         self.is_blocked = false;
     }
 
-    /// What waits finds no place.
+    /// Records that there is no space for the queued records.
     pub(crate) const fn block(&mut self) {
         self.is_blocked = true;
     }
@@ -95,14 +95,14 @@ impl Room {
         self.promised = self.promised.saturating_sub(cost);
     }
 
-    /// The file is the open segment now, with nothing but its header.
+    /// Records that `file` is now the open segment, and contains only its header.
     pub(crate) const fn opened(&mut self, file: &Spare) {
         self.open = file.bytes - BLOCK;
         self.open_size = file.bytes;
         self.is_open_ahead = file.ahead;
     }
 
-    /// A frame was written to `from..to` of the open segment, which has `capacity`.
+    /// Records that a frame was written to `from..to` of the open segment, whose size is `capacity`.
     pub(crate) fn wrote(&mut self, from: u64, to: u64, capacity: u64) {
         self.open = capacity.saturating_sub(to);
         let ahead = if self.is_open_ahead { capacity } else { 0 };
@@ -113,38 +113,38 @@ impl Room {
         self.open = 0;
     }
 
-    /// Whether the open segment will be full before a file that grows as fast, and has `at` of its `to` bytes.
+    /// Whether the open segment will be full before a spare file that has `at` of its `to` bytes, if both advance at the same relative
+    /// rate.
     pub(crate) const fn fills_before(&self, at: u64, to: u64) -> bool {
         self.open * to < (to - at) * self.open_size
     }
 
-    /// What records that wait, or were promised a place, can still take.
+    /// The space that queued, in-flight and reserved records may still need.
     pub(crate) const fn claimed(&self) -> u64 {
         self.queued.saturating_add(self.writing).saturating_add(self.promised)
     }
 
-    /// What records may take, those that wait or were promised a place included: files written ahead, and the disk's free space
-    /// above the `kept` bytes.
+    /// The total space for records, before subtracting claims: the preallocated files, plus the disk's free space above `kept` bytes.
     fn space(&self, spares: &[Spare], kept: u64) -> u64 {
         let spares = spares.iter().filter(|spare| spare.ahead);
         let spares: u64 = spares.map(|spare| spare.bytes.saturating_sub(BLOCK)).sum();
-        // The rest of a file that isn't written ahead is among the free space.
+        // If the open segment is not preallocated, its remainder is already part of the disk's free space.
         let open = if self.is_open_ahead { self.open } else { 0 };
         open.saturating_add(spares).saturating_add(self.available.saturating_sub(kept))
     }
 }
 
 impl State {
-    /// What records may still take and leave the `kept` bytes of the disk alone.
+    /// The unclaimed space for new records, if `kept` bytes of the disk must stay free.
     pub(crate) fn headroom(&self, kept: u64) -> u64 {
         self.room.space(&self.spares, kept).saturating_sub(self.room.claimed())
     }
 }
 
 impl Shared {
-    /// Looks at the disk's free space again.
+    /// Queries the disk's free space and returns it.
     pub(crate) fn refresh_space(&self) -> u64 {
-        // A disk that can't say how full it is must not stop appends: the write itself will tell.
+        // A failure to query free space must not block appends. If the disk is full, the write itself will fail.
         let available = self.disk.available(&self.dir).unwrap_or(u64::MAX);
         let room = &mut self.state.lock().room;
         room.available = available;
@@ -152,12 +152,12 @@ impl Shared {
         available
     }
 
-    /// Refuses entries that would take `cost` bytes of file, or for which the disk has less than what they are to `keep`. There is
-    /// place for them while the lock is held that it gives.
+    /// Checks that there is space for `cost` more file bytes while the part of the reserve given by `keep` stays free. The space remains
+    /// available while the returned guard is held.
     pub(crate) fn admit(&self, cost: u64, keep: Keep) -> Result<MutexGuard<'_, State>, Error> {
         let options = &self.options;
         let kept = keep.of(options.reserve_bytes);
-        // Large or small, appends are refused from the same moment on: the one that `Space::full` names.
+        // Require space for a full frame, so that large and small appends are rejected from the same moment, as reported by `Space::full`.
         let least = if keep == Keep::All { FrameHeader::size_of(options.max_frame_bytes) } else { 0 };
         let fits = |state: &State, margin: u64| {
             let wanted = state.room.claimed().saturating_add(cost.max(least));
@@ -170,11 +170,11 @@ impl Shared {
         let mut state = self.state.lock();
         state.refuse()?;
         if state.room.is_blocked {
-            // What waits already finds no place, whatever there is room for on paper.
+            // The queued records are already blocked, so the accounted space doesn't really exist.
             return Err(self.disk_full(&state));
         }
         state.room.asked = state.room.asked.saturating_add(cost);
-        // Others write to the disk as well: near the reserve, and every now and then, a fresh look is needed.
+        // Other processes write to the disk too, so query the free space again periodically and when close to the reserve.
         if !fits(&state, options.segment_bytes) || state.room.asked > options.segment_bytes / 8 {
             drop(state);
             self.refresh_space();
@@ -186,7 +186,7 @@ impl Shared {
         Ok(state)
     }
 
-    /// How many bytes are to be given back so that entries have room for [`AMPLE_SEGMENTS`] above the reserve.
+    /// How many bytes must be freed to leave space for [`AMPLE_SEGMENTS`] segments above the reserve.
     pub(crate) fn shortage(&self, state: &State) -> u64 {
         let ample = AMPLE_SEGMENTS * self.options.segment_bytes;
         ample.saturating_sub(state.headroom(self.options.reserve_bytes))

@@ -1,4 +1,4 @@
-//! Segment files as a whole: reading their ends, scanning their frames, sealing them.
+//! Operations on segment files: reading headers and footers, scanning frames, and sealing.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ pub(crate) fn sequence_of(name: &str) -> Option<u64> {
     digits.parse().ok().filter(|sequence| is_sequence && *sequence < SEQUENCES_END)
 }
 
-/// A file that waits to become a segment.
+/// The path of a spare file, which is waiting to become a segment.
 pub(crate) fn spare_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{SPARE_PREFIX}{number}"))
 }
@@ -46,7 +46,7 @@ pub(crate) fn read_header(file: &File, path: &Path) -> Result<SegmentHeader, Err
     SegmentHeader::decode(&bytes).map_err(|cause| Error::undecodable(path, 0, &cause))
 }
 
-/// The header that the file had before one bit of it turned, if that is what happened: its checksum tells every one of them.
+/// Repairs a header with a single flipped bit, by trying each bit until the checksum matches. Returns `None` for other corruption.
 pub(crate) fn mended_header(file: &File, path: &Path) -> Option<SegmentHeader> {
     let mut bytes = [0; HEADER_BYTES];
     fill(file, path, &mut bytes, 0).ok()?;
@@ -94,7 +94,7 @@ pub(crate) fn read_footer(
     Ok(decoded.map(|summary| Footer { trailer, summary }).map_err(|cause| (trailer.summary_at, cause)))
 }
 
-/// Writes the footer behind the frames, which end at `footer_at`, and cuts the file there; durable when it returns.
+/// Writes the footer after the frames, which end at `footer_at`, and truncates the file after it; durable when it returns.
 pub(crate) fn seal(
     file: &File,
     path: &Path,
@@ -120,13 +120,13 @@ pub(crate) fn seal(
     let io = |action| move |source| Error::io(action, path, source);
     file.write_all_at(&bytes, footer_at).map_err(io("write the footer of"))?;
     file.set_len(len).map_err(io("cut"))?;
-    // The trailer vouches for all that is before it. Written along with it, it could survive a power cut that frames
-    // not yet fsynced, or a row page, do not.
+    // A valid trailer implies that everything before it is durable. If it were written in the same fsync, it could survive a power cut that
+    // loses unsynced frames or a row page.
     file.sync_data().map_err(io("fsync"))?;
     file.write_all_at(&trailer.encode(header.id, trailer_at), trailer_at)
         .map_err(io("write the trailer of"))?;
-    // After this the segment is known to be complete without reading its frames. A power cut before leaves it
-    // unsealed, and recovery scans it.
+    // After this fsync, the segment is known to be complete without reading its frames. An earlier power cut may leave it unsealed, and
+    // recovery then scans it.
     file.sync_data().map_err(io("fsync"))?;
     Ok((summary, len))
 }
@@ -146,32 +146,32 @@ impl Frame {
     }
 }
 
-/// Where the valid frames of a segment end, and what is behind them.
+/// The result of scanning a segment: where its valid frames end, and what follows them.
 #[derive(Debug)]
 pub(crate) struct Scan {
-    /// The byte behind the last valid frame of the unbroken sequence.
+    /// The position after the last frame of the valid prefix.
     pub(crate) end: u64,
-    /// The sequence number behind it.
+    /// The sequence number after that frame.
     pub(crate) end_frame: u64,
     /// The highest `synced_through` found anywhere in the file.
     pub(crate) synced_through: u64,
     pub(crate) tail: ScanEnd,
-    /// Valid frames behind the first invalid one.
+    /// The number of valid frames after the first invalid frame.
     pub(crate) unreachable: u64,
 }
 
-/// What is found where the next frame would be.
+/// The content at the position where the next frame would start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ScanEnd {
-    /// Nothing that was ever a frame of this segment.
+    /// No trace of a frame of this segment.
     Clean,
-    /// Something else; the text says what.
+    /// Invalid data, with a description.
     Broken(String),
 }
 
-/// Reads all frames of a segment in order and hands the valid ones, up to the first invalid one, to `visit`.
+/// Reads a segment's frames in order, and passes each to `visit` until it reaches an invalid frame.
 ///
-/// Behind that it looks on for frames of this segment, because one of them may tell that the broken one was synced.
+/// It then searches the rest of the file for frames of this segment, because a later frame may prove that the invalid frame was fsynced.
 pub(crate) fn scan(
     file: &File,
     path: &Path,
@@ -219,7 +219,7 @@ pub(crate) fn scan(
                 scan.synced_through = scan.synced_through.max(frame.header.synced_through);
                 scan.unreachable += u64::from(frame.header.sequence > end_frame);
             }
-            // Its header is intact, so what it says of earlier frames holds.
+            // The header is intact, so its `synced_through` can be trusted.
             Found::Torn(torn, _) => scan.synced_through = scan.synced_through.max(torn.synced_through),
             Found::Nothing { .. } => {}
         }
@@ -231,7 +231,7 @@ pub(crate) fn scan(
     Ok(scan)
 }
 
-/// Hands every frame of a segment whose header is valid to `visit`, and whether its records are, whatever lies between.
+/// Passes every frame with a valid header to `visit`, with a flag that says whether its body is valid. Skips any invalid data in between.
 pub(crate) fn scan_all(
     file: &File,
     path: &Path,
@@ -246,7 +246,7 @@ pub(crate) fn scan_all(
         }
         Found::Torn(header, _) => {
             let body_at = position + FRAME_HEADER_BYTES as u64;
-            // As far as the file goes, which bounds what is read.
+            // Read only up to the end of the file, which also bounds the allocation.
             let length = limit.saturating_sub(body_at).min(header.length.into());
             let body = read(file, path, usize::try_from(length).unwrap_or(usize::MAX), body_at)?;
             let is_valid = false;
@@ -256,7 +256,7 @@ pub(crate) fn scan_all(
     })
 }
 
-/// Looks for frames from `position` on: behind a valid one at its end, else in the next block.
+/// Searches for frames from `position` on. After a valid frame it continues at the frame's end, and otherwise at the next block.
 fn each_found(
     file: &File,
     path: &Path,
@@ -278,7 +278,7 @@ fn each_found(
 
 enum Found {
     Frame(Frame),
-    /// A header of this place with a body that isn't its own.
+    /// A header that is valid for this position, with an incomplete or invalid body.
     Torn(FrameHeader, String),
     Nothing {
         zero: bool,
@@ -347,12 +347,12 @@ pub(crate) fn fold(frame: &Frame, path: &Path, table: &mut SegmentTable) -> Resu
     Ok(())
 }
 
-/// The `length` bytes from `offset` on; a file that ends before is damaged.
+/// Reads `length` bytes at `offset`. A file that is too short is reported as corrupt.
 pub(crate) fn read(file: &File, path: &Path, length: usize, offset: u64) -> Result<Vec<u8>, Error> {
     file.read(length, offset).map_err(|source| not_read(path, length, offset, source))
 }
 
-/// The same into a buffer, which is filled.
+/// Like [`read`], but fills `buffer`.
 fn fill(file: &File, path: &Path, buffer: &mut [u8], offset: u64) -> Result<(), Error> {
     file.read_exact_at(buffer, offset).map_err(|source| not_read(path, buffer.len(), offset, source))
 }
@@ -365,7 +365,7 @@ fn not_read(path: &Path, length: usize, offset: u64, source: io::Error) -> Error
     }
 }
 
-/// The bytes of a record whose payload has this length.
+/// The encoded size of a record whose payload has `length` bytes.
 pub(crate) fn record_len(length: u32) -> usize {
     RECORD_HEAD_BYTES + usize::try_from(length).unwrap_or(usize::MAX - RECORD_HEAD_BYTES)
 }

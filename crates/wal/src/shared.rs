@@ -1,4 +1,4 @@
-//! What the handles, the writer and the readers of one log share.
+//! The state shared by a WAL's handles, its writer and its readers.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -32,7 +32,7 @@ pub(crate) struct Shared {
     pub(crate) state: Mutex<State>,
     /// Signalled when the writer has something to do.
     pub(crate) work: Condvar,
-    /// Called as well, for an owner that drives inline and sleeps in between.
+    /// Also called when there is work, for an owner that drives the WAL inline and sleeps in between.
     pub(crate) wake: OnceLock<Wake>,
     /// Signalled when a spare file is wanted.
     pub(crate) spare_wanted: Condvar,
@@ -55,13 +55,13 @@ pub(crate) struct State {
     pub(crate) tails: Tails,
     pub(crate) catalog: Catalog,
     pub(crate) queue: VecDeque<Item>,
-    /// How many of the queue's items ask for a frame.
+    /// The number of queued items that need a frame to be written now.
     pub(crate) urgent: usize,
     pub(crate) room: Room,
     pub(crate) next_ticket: Ticket,
     pub(crate) stopped: Option<Error>,
     pub(crate) closed: bool,
-    /// The writer's threads are to end.
+    /// The WAL's threads must exit.
     pub(crate) stop_threads: bool,
     pub(crate) threads: usize,
     /// A segment may have become deletable.
@@ -120,12 +120,12 @@ impl State {
         }
     }
 
-    /// The spare that waits longest.
+    /// Takes the oldest spare file.
     pub(crate) fn take_spare(&mut self) -> Option<Spare> {
         if self.spares.is_empty() { None } else { Some(self.spares.remove(0)) }
     }
 
-    /// Queues admitted records, in pieces that each fit into a frame.
+    /// Queues admitted records, split into items that each fit in a frame.
     pub(crate) fn enqueue(
         &mut self,
         records: Vec<Record>,
@@ -162,7 +162,7 @@ impl State {
         self.queue.push_back(item);
     }
 
-    /// Takes what goes into the next frame: as much as fits, and at least one item.
+    /// Takes the items for the next frame: as many as fit, and at least one.
     pub(crate) fn take_group(&mut self, max_frame_bytes: u64) -> Vec<Item> {
         let mut group = Vec::new();
         let mut bytes = 0;
@@ -177,7 +177,7 @@ impl State {
         group
     }
 
-    /// Puts a group back that could not be written yet.
+    /// Returns a group that could not be written to the front of the queue.
     pub(crate) fn put_back(&mut self, group: Vec<Item>) {
         self.room.put_back(group.iter().map(Item::cost).sum());
         for item in group.into_iter().rev() {
@@ -186,7 +186,7 @@ impl State {
         }
     }
 
-    /// The error that every call gets once the log is closed or stopped.
+    /// Fails if the WAL is closed or stopped.
     pub(crate) fn refuse(&self) -> Result<(), Error> {
         match &self.stopped {
             Some(cause) => Err(Error::Stopped { cause: Arc::new(cause.clone()) }),
@@ -197,7 +197,7 @@ impl State {
 }
 
 impl Shared {
-    /// Tells an owner that drives inline that there is something to do; no lock is held.
+    /// Notifies an owner that drives the WAL inline that there is work. The caller must not hold the state lock.
     pub(crate) fn wake(&self) {
         if let Some(Wake(wake)) = self.wake.get() {
             wake();

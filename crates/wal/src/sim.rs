@@ -1,20 +1,19 @@
-//! A simulated disk that forgets what was not synced, and fails on command.
+//! A simulated disk that can lose unsynced changes and inject faults.
 //!
-//! Seeded: the same calls with the same seed give the same disk. What a power cut does:
+//! It is deterministic: the same calls with the same seed have the same result. A power cut has these effects:
 //!
 //! - writes and length changes since a file's last [`DiskFile::sync_data`](crate::DiskFile::sync_data) are each kept, dropped, or torn at
 //!   512-byte sectors, and where they overlap any of them may have come last;
 //! - creates, renames and removes since a directory's last [`Disk::sync_dir`] are each kept or dropped.
 //!
-//! What a sync that fails does, of which the next one knows nothing and succeeds:
+//! A failed sync has these effects, and the next sync succeeds without reporting them:
 //!
-//! - of a file, what it was to make durable is each kept, dropped or torn, and nobody writes it again; what was dropped is still
-//!   read, or is not;
-//! - of a directory, its changes stay as they were: file systems keep those in a journal, and the next sync makes them durable.
+//! - for a file, each unsynced change is kept, dropped or torn, and is never written again. Dropped data may or may not remain readable
+//!   from the cache;
+//! - for a directory, the changes stay pending. File systems journal them, and the next sync makes them durable.
 //!
-//! What a full disk does: a file or a directory is not created, a write that makes a file longer is cut short somewhere, and
-//! some renames fail, because a directory too takes space. What is within a file's length is written; nothing that is
-//! there goes.
+//! On a full disk, creating a file or a directory fails, and a write that extends a file stops at a random point. Some renames fail,
+//! because directories need space too. Writes within a file's length succeed, and no existing data is lost.
 
 mod handle;
 mod held;
@@ -36,7 +35,7 @@ use crate::disk::{Disk, File, LockGuard};
 #[derive(Debug, Clone)]
 pub struct SimDisk {
     inner: Arc<Mutex<Inner>>,
-    /// The life in which whoever has this may use the disk; any, where it is `None`.
+    /// The process generation in which this handle is valid, or `None` for all generations.
     life: Option<u64>,
 }
 
@@ -75,19 +74,19 @@ impl SimDisk {
         }
     }
 
-    /// The disk as one process has it, which is of no use to it any more once it was killed or lost its power.
+    /// Returns a handle for the current process, which stops working after a kill or a power cut.
     ///
-    /// For what has threads: they may go on for a moment after the test killed them, and must not get at the files of
-    /// the process that comes next.
+    /// Use it for code with threads. They may keep running briefly after the test has killed the process, and must not access the files of
+    /// the next process.
     #[must_use]
     pub fn of_process(&self) -> Self {
         let life = Some(self.inner.lock().life);
         Self { inner: Arc::clone(&self.inner), life }
     }
 
-    /// A disk of its own that holds what this one does, unsynced changes included; nobody has files of it open or locked.
+    /// Returns an independent copy of the disk, including unsynced changes. The copy has no open files or locks.
     ///
-    /// What the next power cut keeps of unsynced changes is decided by `seed`.
+    /// `seed` decides which unsynced changes survive the next power cut.
     #[must_use]
     pub fn fork(&self, seed: u64) -> Self {
         let inner = self.inner.lock();
@@ -112,8 +111,8 @@ impl SimDisk {
         self.inner.lock().operations
     }
 
-    /// Lets the power fail during the operation with this number (see [`SimDisk::operations`]): it and all later
-    /// ones fail until [`SimDisk::power_cut`]. A write or rename that it hits may yet have happened.
+    /// Makes the power fail during the operation with this number (see [`SimDisk::operations`]). That operation and all later ones fail
+    /// until [`SimDisk::power_cut`]. An interrupted write or rename may still take effect.
     pub fn fail_power_at(&self, operation: u64) {
         self.inner.lock().power_until = Some(operation);
     }
@@ -123,7 +122,7 @@ impl SimDisk {
         !self.inner.lock().powered
     }
 
-    /// Cuts the power, if it is still on, and switches it on again. Open handles are dead from then on.
+    /// Cuts the power, if it is still on, and switches it on again. All open handles become invalid.
     pub fn power_cut(&self) {
         let mut inner = self.inner.lock();
         let Inner { rng, inodes, durable_names, pending_names, .. } = &mut *inner;
@@ -145,7 +144,7 @@ impl SimDisk {
         inner.life += 1;
     }
 
-    /// Kills the process but not the machine: handles and locks are gone, everything written is still there.
+    /// Kills the process but not the machine. Handles and locks become invalid, and all written data remains.
     pub fn kill(&self) {
         let mut inner = self.inner.lock();
         inner.locks.clear();
@@ -153,39 +152,38 @@ impl SimDisk {
         inner.life += 1;
     }
 
-    /// Lets one sync fail, of a file or of a directory: the first one from that operation on, unless the process is killed or the
-    /// power is cut before.
+    /// Makes one file or directory sync fail: the first one at or after this operation number. A kill or a power cut cancels the fault.
     pub fn fail_sync_at(&self, operation: u64) {
         self.inner.lock().sync_fails_from = Some(operation);
     }
 
-    /// The operation that was the sync which failed, by [`SimDisk::fail_sync_at`]; until the process is killed or the power is cut.
+    /// The operation number of the sync that [`SimDisk::fail_sync_at`] made fail. A kill or a power cut resets it.
     pub fn failed_sync(&self) -> Option<u64> {
         self.inner.lock().failed_sync
     }
 
-    /// Lets the disk be full from the operation with this number on (see [`SimDisk::operations`]), until
-    /// [`SimDisk::give_space`]: nothing more is free, whatever is removed.
+    /// Makes the disk full from the operation with this number on (see [`SimDisk::operations`]), until [`SimDisk::give_space`]. Removing
+    /// files frees no space during that time.
     pub fn fail_space_at(&self, operation: u64) {
         self.inner.lock().full_from = Some(operation);
     }
 
-    /// Ends what [`SimDisk::fail_space_at`] began, or was to begin.
+    /// Cancels [`SimDisk::fail_space_at`], whether or not it has taken effect.
     pub fn give_space(&self) {
         self.inner.lock().full_from = None;
     }
 
-    /// Whether the disk has become full, by [`SimDisk::fail_space_at`].
+    /// Whether [`SimDisk::fail_space_at`] has taken effect.
     pub fn is_full(&self) -> bool {
         self.inner.lock().is_full()
     }
 
-    /// Limits the bytes that all files may have together.
+    /// Limits the total size of all files.
     pub fn set_capacity(&self, bytes: u64) {
         self.inner.lock().capacity = bytes;
     }
 
-    /// The bytes that all files have together.
+    /// The total size of all files.
     pub fn used(&self) -> u64 {
         self.inner.lock().used()
     }
@@ -200,7 +198,7 @@ impl SimDisk {
         })
     }
 
-    /// Cuts a file off after `length` bytes, durably. A shorter file stays as it is.
+    /// Truncates a file to `length` bytes, durably. A shorter file is unchanged.
     pub fn truncate(&self, path: &Path, length: u64) -> io::Result<()> {
         let length = position(length)?;
         self.corrupt(path, |data| data.truncate(length))
@@ -241,7 +239,7 @@ impl SimDisk {
         inner.dirs.retain(|path| !path.starts_with(dir));
     }
 
-    /// Lets every read of a file fail, as where its sectors have gone bad, or lets them succeed again.
+    /// Makes every read of a file fail, as with bad sectors, or makes reads succeed again.
     pub fn set_unreadable(&self, path: &Path, unreadable: bool) -> io::Result<()> {
         let mut inner = self.inner.lock();
         let inode = *inner.names.get(path).ok_or(io::ErrorKind::NotFound)?;
@@ -265,7 +263,7 @@ impl SimDisk {
         Ok(inner.inodes.get(inode).map(|inode| inode.live.clone()).unwrap_or_default())
     }
 
-    /// The disk, for a process that still runs.
+    /// Locks the disk. Fails if the power is off or this handle's process was killed.
     fn alive(&self) -> io::Result<MutexGuard<'_, Inner>> {
         let inner = self.inner.lock();
         inner.check_power()?;

@@ -1,4 +1,4 @@
-//! Files written ahead, so that a frame's fsync has no metadata to write.
+//! Preallocated spare files, which let a frame's fsync avoid writing file metadata.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,29 +11,29 @@ use crate::format::{BLOCK, HEADER_BYTES, SegmentHeader};
 use crate::shared::Shared;
 use crate::{Error, durable, segment};
 
-/// Aligned as a write past the page cache must be.
+/// Aligned for direct I/O.
 #[repr(align(4096))]
 struct Zeros([u8; 256 * 1024]);
 
 static ZEROS: Zeros = Zeros([0; 256 * 1024]);
-/// What is written ahead at once while the log may be in use, past the page cache or with an fsync. What is left in the cache to
-/// one fsync of the whole file would hold up the log's own for as long as that takes.
+/// The size of one preallocation write while the WAL may be in use. Each chunk uses direct I/O or is fsynced. A single fsync of the whole
+/// file would stall the WAL's own fsyncs until it finished.
 const PIECE: u64 = 256 * 1024;
-/// How often what was written past the page cache is flushed.
+/// The number of bytes between fsyncs when direct I/O is used.
 const FLUSH_EVERY: u64 = 4 * 1024 * 1024;
-/// The shortest pause between two pieces, unless the open segment would be full before the file is.
+/// The minimum pause between two chunks. The pause is skipped if the open segment would fill up before the spare is ready.
 const PAUSE: Duration = Duration::from_millis(3);
 
-/// The average frame from which a writer is better off with files that grow: their fsyncs take longer, but a disk that such frames
-/// keep busy writes each byte once, not twice. Whether they do is not looked at: one that is less busy has time for longer fsyncs.
+/// The average frame size at which preallocation pauses. Fsyncs of a growing file take longer, but a disk that is saturated by large frames
+/// then writes each byte once instead of twice. Actual disk load is not checked, because a less busy disk has time for longer fsyncs.
 const LARGE_FRAME: u64 = 128 * 1024;
-/// How long such a writer is left alone; then the frames of that time are looked at.
+/// How long preallocation pauses for large frames. The frames written during the pause then decide whether it continues.
 pub(crate) const LEAVE_ALONE: Duration = Duration::from_secs(1);
 
-/// How long after a file that could not be made, for want of space or because there was one, the next is begun.
+/// The delay before retrying a preallocation that failed for lack of space, or was abandoned because another spare became available.
 const TRY_AGAIN: Duration = Duration::from_secs(60);
 
-/// A file that is written ahead and waits to become a segment.
+/// A file that is waiting to become a segment, normally preallocated.
 #[derive(Debug)]
 pub(crate) struct Spare {
     pub(crate) number: u64,
@@ -46,19 +46,19 @@ pub(crate) struct Spare {
     pub(crate) recycled: bool,
 }
 
-/// How a file is written ahead.
+/// How a file is preallocated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ahead {
-    /// Not at all: it grows with what is written to it.
+    /// Not at all. The file grows as it is written.
     No,
-    /// At once, for a writer that waits.
+    /// In one go, because the writer is waiting for the file.
     AtOnce,
-    /// In pieces, and as long as there is time for it with pauses, so that a writer at work has most of the disk; and not
-    /// while it writes large frames.
+    /// In chunks, with pauses if time allows, so that an active writer gets most of the disk's bandwidth. Suspended while the writer writes
+    /// large frames.
     InPieces,
 }
 
-/// Creates a file for `bytes`, zeroed if it is to be written ahead, else empty.
+/// Creates a file for a segment of `bytes` bytes. It is filled with zeros if it is preallocated, and empty otherwise.
 pub(crate) fn prepare(shared: &Shared, bytes: u64, ahead: Ahead) -> Result<Spare, Error> {
     let number = {
         let mut state = shared.state.lock();
@@ -74,11 +74,11 @@ pub(crate) fn prepare(shared: &Shared, bytes: u64, ahead: Ahead) -> Result<Spare
         Ahead::InPieces => fill_in_pieces(shared, &created, &path, bytes),
     };
     if let Err(error) = filled {
-        // A stop does not wait for the disk once more: the next start removes what was begun.
+        // Don't delay a shutdown with more I/O. The next start removes the partial file.
         if matches!(error, Error::Closed) {
             return Err(error);
         }
-        // Its space is what others wait for. If this fails too the file is found again at the next start.
+        // Free the space, which others may be waiting for. If this fails too, the next start finds the file.
         let _ = shared.disk.remove(&path);
         return Err(error);
     }
@@ -100,10 +100,10 @@ pub(crate) fn fill(file: &File, path: &Path, from: u64, to: u64) -> Result<(), E
     Ok(())
 }
 
-/// The same from 0, in pieces, and durable when it returns.
+/// Writes zeros from 0 to `to` in chunks; durable when it returns.
 ///
-/// [`Error::Closed`] when the log is stopped meanwhile, [`Error::DiskFull`] when only the reserve would be left, which
-/// is not for this, or when a segment that was given back is as good.
+/// Fails with [`Error::Closed`] if the WAL stops meanwhile. Fails with [`Error::DiskFull`] if finishing would use the reserve, or if a
+/// recycled segment has made this file unnecessary.
 fn fill_in_pieces(shared: &Shared, file: &File, path: &Path, to: u64) -> Result<(), Error> {
     let mut direct = shared.disk.open_direct(path).map_err(|source| Error::io("open", path, source))?;
     let (mut at, mut seen) = (0, frames(shared));
@@ -111,7 +111,7 @@ fn fill_in_pieces(shared: &Shared, file: &File, path: &Path, to: u64) -> Result<
         let next = to.min(at + PIECE);
         let start = shared.clock.monotonic();
         match fill(direct.as_ref().unwrap_or(file), path, at, next) {
-            // A file system that wants larger blocks than ours says so only now.
+            // A file system that needs a larger alignment for direct I/O reports that only on a write.
             Err(Error::Io { source, .. })
                 if direct.is_some() && source.kind() == io::ErrorKind::InvalidInput =>
             {
@@ -124,7 +124,7 @@ fn fill_in_pieces(shared: &Shared, file: &File, path: &Path, to: u64) -> Result<
         if at == to {
             return sync(file, path);
         }
-        // Some file systems take writes past the cache and put them there all the same: what gathers is kept small.
+        // Some file systems accept direct writes but cache them anyway, so sync periodically to limit the dirty data.
         if direct.is_none() || at.is_multiple_of(FLUSH_EVERY) {
             sync(file, path)?;
         }
@@ -133,14 +133,14 @@ fn fill_in_pieces(shared: &Shared, file: &File, path: &Path, to: u64) -> Result<
     }
 }
 
-/// How many frames were written, and their bytes.
+/// The number of frames written, and their total size in bytes.
 fn frames(shared: &Shared) -> (u64, u64) {
     let counters = &shared.counters;
     (counters.frames.load(Ordering::Relaxed), counters.frame_bytes.load(Ordering::Relaxed))
 }
 
-/// Waits until the next piece may be written, of a file that has `at` of its `to` bytes; the last piece took `took`, and
-/// `seen` are the [`frames`] at the last look.
+/// Waits until the next chunk may be written to a file that has `at` of its `to` bytes. `took` is the duration of the last chunk, and
+/// `seen` is the value of [`frames`] at the last check.
 fn wait_for_turn(
     shared: &Shared,
     at: u64,
@@ -181,14 +181,14 @@ pub(crate) fn promote(shared: &Shared, spare: &Spare, header: &SegmentHeader) ->
         .file
         .write_all_at(&block, 0)
         .map_err(|source| Error::io("write the header of", &spare.path, source))?;
-    // Before the name: a segment without a valid header would look like damage.
+    // Fsync before the rename, because a power cut must not leave a segment without a valid header. That would look like corruption.
     spare.file.sync_data().map_err(|source| Error::io("fsync", &spare.path, source))?;
     let path = segment::path(&shared.dir, header.sequence);
     durable::publish_segment(&*shared.disk, &spare.path, &path)?;
     Ok(path)
 }
 
-/// Keeps `spare_files` files ready until the log is told to stop: the body of the preparing thread.
+/// The body of the preallocation thread. Keeps `spare_files` files ready until the WAL stops.
 pub(crate) fn keep_ready(shared: &Arc<Shared>) {
     loop {
         {
@@ -209,8 +209,8 @@ pub(crate) fn keep_ready(shared: &Arc<Shared>) {
         let mut state = shared.state.lock();
         match prepared {
             Some(spare) => state.spares.push(spare),
-            // Nothing is lost: the writer makes its own file where there is none at the next rotation. One that was given
-            // back, and made this one needless, may be in use already.
+            // This is harmless, because the writer creates its own file if no spare exists at the next rotation. Retry later, because a
+            // recycled segment that made this file unnecessary may already be in use.
             None if !state.stop_threads => drop(shared.spare_wanted.wait_for(&mut state, TRY_AGAIN)),
             None => {}
         }

@@ -1,30 +1,31 @@
-//! The writing thread stays awake for a moment after a frame: waking it can cost as much as a sync.
+//! Lets the writer thread spin briefly after a frame, because waking it can cost as much as an fsync.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::shared::Shared;
 
-/// After larger frames a wake-up is small beside the write, and the processor is needed elsewhere.
+/// The largest frame after which the thread spins. After a larger frame, a wake-up is cheap compared with the write, and the CPU is needed
+/// elsewhere.
 const SMALL: u64 = 32 << 10;
-/// Most frames that go by without spinning, after it was in vain again and again.
+/// The maximum number of frames without spinning, after repeated unsuccessful spins.
 const LONGEST_REST: u32 = 64;
-/// Frames without spinning after records came during a write: several producers are at work, and need the processor.
+/// The number of frames without spinning after records arrived during a write. Several producers are then active and need the CPU.
 const BUSY_REST: u32 = 8;
-/// Ends a spin whose clock stands still.
+/// Bounds a spin in case the clock doesn't advance.
 const LOOKS: u32 = 10_000;
 
-/// Spins only as long as that pays: each time in vain doubles the frames until the next attempt.
+/// Adaptive spinning. Each unsuccessful spin doubles the number of frames until the next attempt.
 #[derive(Debug, Default)]
 pub(crate) struct Spin {
-    /// Bytes of all frames when it was last called.
+    /// The total size of all frames at the last call.
     written: u64,
     rest: u32,
     rested: u32,
 }
 
 impl Spin {
-    /// Returns when records wait, or when it is time to sleep.
+    /// Returns when records are queued, or when the thread should sleep.
     pub(crate) fn after_frame(&mut self, shared: &Shared) {
         let before =
             std::mem::replace(&mut self.written, shared.counters.frame_bytes.load(Ordering::Relaxed));
@@ -42,7 +43,7 @@ impl Spin {
             return;
         }
         let until = shared.clock.monotonic() + shared.options.spin;
-        // Whoever else wants this core gets it.
+        // Yield, so that other threads can use this core.
         let looks = (0..LOOKS).map(|_| std::thread::yield_now());
         let has_paid = looks.take_while(|()| shared.clock.monotonic() < until).any(|()| submitted() != seen);
         self.rest = if has_paid { 0 } else { (self.rest * 2).clamp(1, LONGEST_REST) };

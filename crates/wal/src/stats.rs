@@ -3,14 +3,14 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// What the log did since it was opened.
+/// The WAL's activity since it was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Frames written, those without records included.
     pub frames: u64,
     /// Records written.
     pub records: u64,
-    /// Submissions that were written; divided by `frames` it is the average group of a group commit.
+    /// Submissions written. Divide by `frames` to get the average group commit size.
     pub submissions: u64,
     /// Bytes written in frames, with headers and padding.
     pub frame_bytes: u64,
@@ -18,7 +18,7 @@ pub struct Stats {
     pub payload_bytes: u64,
     /// Fsyncs of frames.
     pub syncs: u64,
-    /// Time spent in them.
+    /// Time spent in those fsyncs.
     pub sync_time: Duration,
     /// Segments sealed.
     pub sealed: u64,
@@ -32,9 +32,9 @@ pub struct Stats {
     pub cache_hits: u64,
     /// Payload bytes held in memory for readers, those not yet written included.
     pub cached_bytes: u64,
-    /// Bytes submitted and not yet written.
+    /// The file bytes that queued submissions may need, counting each as a padded frame of its own.
     pub queued_bytes: u64,
-    /// How long the fsync that runs now has been running.
+    /// The elapsed time of the fsync in progress, if there is one.
     pub sync_pending: Option<Duration>,
 }
 

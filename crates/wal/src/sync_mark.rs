@@ -54,7 +54,7 @@ pub(crate) struct TailState {
     pub(crate) frame: u64,
     /// The highest frame that the segments themselves show to have been fsynced.
     pub(crate) synced_through: u64,
-    /// Bytes that are no valid frame follow the last valid frame.
+    /// The last valid frame is followed by invalid data.
     pub(crate) is_cut: bool,
     /// The sequence number and file length of the last segment, if it is not sealed.
     pub(crate) unsealed: Option<(u64, u64)>,

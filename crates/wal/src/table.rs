@@ -1,4 +1,4 @@
-//! What one segment that is being written (or scanned) does to the log: the fold of its records.
+//! The in-memory index of a segment that is being written or scanned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -8,7 +8,7 @@ use duramen_types::{EntryId, Index, ShardId, Term};
 
 use crate::format::{DisplacedRow, RUN_ROWS, RecordView, Row, Run, ShardSummary, Summary, encode_page};
 
-/// The fold of a segment's records: becomes its footer.
+/// The combined effect of a segment's records, which becomes its footer when the segment is sealed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SegmentTable {
     shards: BTreeMap<ShardId, ShardTable>,
@@ -38,7 +38,7 @@ impl OpenRun {
 }
 
 impl SegmentTable {
-    /// Applies the record that starts at byte `position` of the segment; an error says why it can't be there.
+    /// Applies the record at byte `position` of the segment. The error explains why the record is inconsistent with earlier ones.
     pub(crate) fn apply(&mut self, record: &RecordView<'_>, position: u64) -> Result<(), String> {
         match *record {
             RecordView::Entry { shard, id, payload } => self
@@ -94,7 +94,7 @@ impl SegmentTable {
         table.row(id).or_else(|| table.displaced.get(&id).copied().flatten())
     }
 
-    /// The rows of `from..end` of one term that this segment holds without a gap, from `from` on, at most `limit`.
+    /// Returns up to `limit` consecutive rows of `term` in `from..end`, starting at `from`. All of them come from one run.
     pub(crate) fn rows(&self, shard: ShardId, term: Term, from: Index, end: Index, limit: usize) -> Vec<Row> {
         let Some((first, run)) =
             self.shards.get(&shard).and_then(|table| table.runs.range(..=from).next_back())
@@ -109,7 +109,7 @@ impl SegmentTable {
         run.rows.iter().skip(skip).take(wanted).copied().collect()
     }
 
-    /// The sum of the payloads' lengths of the entries of one term in `range`.
+    /// The total payload size of the entries of `term` in `range`.
     pub(crate) fn payload_bytes(&self, shard: ShardId, term: Term, range: &Range<Index>) -> u64 {
         let Some(table) = self.shards.get(&shard) else { return 0 };
         let mut bytes = 0_u64;

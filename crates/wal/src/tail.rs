@@ -1,4 +1,4 @@
-//! What the log holds once everything that was submitted is written, and the newest payloads in memory.
+//! The state of each shard's log including submitted but unwritten records, and the cache of recent payloads.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -10,7 +10,7 @@ use crate::catalog::Catalog;
 use crate::format::{MAX_PAYLOAD_BYTES, Record};
 use crate::{Error, LogState};
 
-/// The position of a submission in the order of all; it grows by one each time.
+/// The sequence number of a queued submission. It increases by one each time.
 pub(crate) type Ticket = u64;
 
 /// The submitted log of all shards.
@@ -29,11 +29,11 @@ struct Tail {
     vote: Option<Bytes>,
     committed: Option<EntryId>,
     purged: Option<EntryId>,
-    /// The index behind the last entry.
+    /// The index after the last entry.
     end: Index,
     /// Where each term begins; the first may begin before the first entry.
     terms: VecDeque<(Index, Term)>,
-    /// The newest entries without a gap; those that are not yet written are always among them.
+    /// The newest entries, without gaps. They always include all unwritten entries.
     recent: VecDeque<Recent>,
     /// How many of the newest entries are not yet fsynced.
     unsynced: usize,
@@ -128,7 +128,7 @@ impl Tails {
         tails
     }
 
-    /// Whether the records may follow, in this order; nothing is changed.
+    /// Checks that the records are valid next records in this order. Changes nothing.
     pub(crate) fn admit(&self, records: &[Record]) -> Result<(), Error> {
         let none = Tail::default();
         // The first and end index that a shard would have after the records so far.
@@ -207,7 +207,7 @@ impl Tails {
         }
     }
 
-    /// Notes that everything up to `ticket` is fsynced.
+    /// Records that everything up to and including `ticket` is fsynced.
     pub(crate) fn synced(&mut self, ticket: Ticket) {
         for tail in self.shards.values_mut() {
             while let Some(oldest) = tail.recent.len().checked_sub(tail.unsynced)
@@ -218,7 +218,7 @@ impl Tails {
         }
     }
 
-    /// Forgets the oldest payloads beyond the budget, as far as they are fsynced.
+    /// Evicts the oldest fsynced payloads until the cache is within its budget.
     pub(crate) fn evict(&mut self, synced: Ticket) {
         while self.cached_bytes > self.budget
             && let Some((shard, ticket)) = self.order.pop_front_if(|(_, ticket)| *ticket <= synced)
@@ -229,7 +229,7 @@ impl Tails {
                 self.cached_bytes = self.cached_bytes.saturating_sub(oldest.payload.len() as u64);
             }
         }
-        // Truncated and purged payloads leave their place in the order behind: bound what that costs.
+        // Truncated and purged payloads leave stale items in `order`. Bound the memory that they use.
         let held: usize = self.shards.values().map(|tail| tail.recent.len()).sum();
         if self.order.len() > 2 * held + 1024 {
             self.compact();
@@ -243,7 +243,7 @@ impl Tails {
                 *held.entry((*shard, recent.ticket)).or_default() += 1;
             }
         }
-        // From the back: of one submission's entries the last ones are those a purge left.
+        // Iterate from the back, because a purge leaves the last entries of a submission.
         let mut kept = VecDeque::with_capacity(self.order.len());
         while let Some(place) = self.order.pop_back() {
             if let Some(count) = held.get_mut(&place).filter(|count| **count > 0) {
@@ -265,7 +265,7 @@ impl Tails {
         Some(tail.recent.get(usize::try_from(place).ok()?)?.payload.clone())
     }
 
-    /// The sum of the lengths of the payloads of `range` that are in memory.
+    /// The total size of the cached payloads in `range`.
     pub(crate) fn cached_payload_bytes(&self, shard: ShardId, range: &Range<Index>) -> u64 {
         let Some(tail) = self.shards.get(&shard) else { return 0 };
         let place = |index: Index| usize::try_from(index.since(tail.recent_first())).unwrap_or(usize::MAX);

@@ -1,4 +1,4 @@
-//! The log as a whole: on the real disk, and on the simulated one under every kind of mishap.
+//! Tests of the whole WAL, on the real disk and on the simulated disk with injected faults.
 
 mod crash;
 mod faults;

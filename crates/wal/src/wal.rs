@@ -1,4 +1,4 @@
-//! The handle to one write-ahead log.
+//! The public handle to a WAL.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,19 +23,19 @@ use crate::sync_mark::{self, SyncMark, SyncMarkFile, SyncMarkPolicy};
 use crate::writer::{Progress, Writer};
 use crate::{Error, Keep, UnreadableEntry, WalOptions, spare};
 
-/// Called once with the outcome of a submission: on success after its fsync (see [`Fsync`]), on the thread that
-/// drives, in the order of the submissions. It may submit to the log, but not drive, seal or shut it down.
+/// Called once with the outcome of a submission. On success it runs after the fsync (see [`Fsync`]), on the driving thread, in submission
+/// order. It may submit to the WAL, but must not drive, seal or shut down the WAL.
 pub type Completion = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
-/// Where ids of new segments come from: 16 fresh random bytes each, from the node's seeded source.
+/// The source of new segment ids. Each id is 16 fresh random bytes from the node's seeded generator.
 pub type SegmentIdSource = Box<dyn FnMut() -> SegmentId + Send>;
 
-/// How long the writing thread waits for more before it publishes how far it is synced.
+/// How long the writer thread waits for more records before it publishes its sync position.
 const IDLE: Duration = Duration::from_millis(100);
 
-/// Disk space that was promised to entries; dropping it gives the space back.
+/// Disk space reserved for entries. Dropping the reservation releases the space.
 ///
-/// Keep it until the entries were submitted, and drop it then: from there on they are counted themselves.
+/// Keep it until the entries have been submitted, and then drop it. From then on the queued entries are counted instead.
 #[derive(Debug)]
 #[must_use = "the space is given back when this is dropped"]
 pub struct Reservation {
@@ -45,12 +45,12 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// Whether the log will soon need more room than it has above the reserve.
+    /// Whether the WAL was running out of space above the reserve when this reservation was made.
     pub const fn is_tight(&self) -> bool {
         self.tight
     }
 
-    /// The places of both.
+    /// Merges two reservations into one.
     pub fn and(mut self, mut other: Self) -> Self {
         self.cost = self.cost.saturating_add(std::mem::take(&mut other.cost));
         self
@@ -63,17 +63,17 @@ impl Drop for Reservation {
     }
 }
 
-/// The write-ahead log of one disk, shared by all shards on it. Clones are handles to the same log.
+/// The write-ahead log of one disk, shared by all shards on it. Clones are handles to the same WAL.
 ///
-/// Somebody has to drive it: [`Wal::spawn_writer`] starts threads that do; without them the owner calls
-/// [`Wal::drive`], which makes every step happen on the calling thread in a fixed order.
+/// The WAL must be driven. [`Wal::spawn_writer`] starts threads that do so. Without them, the owner calls [`Wal::drive`], which runs every
+/// step on the calling thread in a fixed order.
 #[derive(Debug, Clone)]
 pub struct Wal {
     shared: Arc<Shared>,
     _stop: Arc<StopWithLastHandle>,
 }
 
-/// Ends the threads when the last handle goes.
+/// Stops the threads when the last handle is dropped.
 #[derive(Debug)]
 struct StopWithLastHandle(Arc<Shared>);
 
@@ -83,20 +83,20 @@ impl Drop for StopWithLastHandle {
     }
 }
 
-/// One shard's log, everything submitted included.
+/// The state of one shard's log, including submitted records that are not written yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogState {
     /// The last entry that was purged.
     pub purged: Option<EntryId>,
     /// The first index that is, or would be, in the log.
     pub first: Index,
-    /// The index behind the last entry: where the next one goes.
+    /// The index after the last entry, which the next entry must have.
     pub end: Index,
     /// The last entry, if the log holds any.
     pub last: Option<EntryId>,
     pub vote: Option<Bytes>,
     pub committed: Option<EntryId>,
-    /// The index behind the last entry that is fsynced here.
+    /// The index after the last locally fsynced entry.
     pub flushed: Index,
 }
 
@@ -110,28 +110,29 @@ pub struct SegmentInfo {
     /// The file's length in bytes.
     pub bytes: u64,
     pub created: HybridTime,
-    /// Per shard, the range from the first to the last index written here that was in the log when it was sealed.
+    /// For each shard, the range from the first to the last index in this segment, excluding entries that were truncated before it was
+    /// sealed.
     pub ranges: BTreeMap<ShardId, Range<Index>>,
 }
 
-/// What the log takes on its disk, in bytes.
+/// The WAL's disk usage, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
-    /// Segment files and files written ahead.
+    /// The size of the segment files and spare files.
     pub used: u64,
-    /// Free on the file system.
+    /// The free space on the file system.
     pub available: u64,
-    /// What entries that leave the reserve alone may still take: files written ahead count, and what is free above the reserve.
+    /// The space left for entries that may not use the reserve. It includes preallocated files and the free space above the reserve.
     pub headroom: u64,
-    /// Whether such entries are refused now.
+    /// Whether such entries are currently rejected.
     pub full: bool,
 }
 
 impl Wal {
-    /// Opens the log in `dir`, or creates it, after recovering it from whatever a crash left.
+    /// Opens or creates the WAL in `dir`, and recovers it from any crash.
     ///
-    /// When it returns, everything it reports is durable. Damage to what was once fsynced is an
-    /// [`Error::Corrupt`] or [`Error::Incomplete`], and nothing was changed then.
+    /// When it returns, everything that the WAL reports is durable. Corruption of fsynced data is reported as [`Error::Corrupt`] or
+    /// [`Error::Incomplete`], and in that case no file has been changed.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -156,7 +157,7 @@ impl Wal {
     ) -> Result<(Self, RecoveryReport), Error> {
         options.validate()?;
         let recovered = recovery::recover(&disk, dir, &options, policy, &*clock, &mut ids)?;
-        // A recovery that ended before its last fsync may have left names that only the page cache knows.
+        // A recovery that was interrupted before its last fsync may have left names that exist only in the page cache.
         let sync_dir = || disk.sync_dir(dir).map_err(|source| Error::io("fsync", dir, source));
         sync_dir()?;
         let mut mark = None;
@@ -189,12 +190,12 @@ impl Wal {
         Ok((Self { shared, _stop: stop }, recovered.report))
     }
 
-    /// Whether this or an earlier recovery cut off frames that may have been acknowledged.
+    /// Whether this or an earlier recovery truncated frames that may have been acknowledged.
     pub fn is_suspect(&self) -> bool {
         self.shared.state.lock().is_suspect
     }
 
-    /// Ends the suspicion durably. Call it once the WAL durably has everything that it may have lost.
+    /// Durably clears the suspect flag. Call it once the WAL again holds, durably, everything that it may have lost.
     pub fn clear_suspect(&self) -> Result<(), Error> {
         sync_mark::clear_suspect_flag(&*self.shared.disk, &self.shared.dir)?;
         self.shared.state.lock().is_suspect = false;
@@ -211,8 +212,8 @@ impl Wal {
         self.is_suspect() || self.shared.incomplete_terms.lock().covers(shard, term)
     }
 
-    /// Chooses whether the sync mark is synced before every acknowledgement, at the cost of a second fsync. A write that tears while
-    /// it is does not make the WAL suspect. Blocks until the choice is durable; an error has stopped the WAL.
+    /// Sets whether the sync mark is fsynced before every acknowledgement, at the cost of a second fsync. With an exact mark, a torn write
+    /// doesn't make the WAL suspect. Blocks until the setting is durable. An error means that the WAL has stopped.
     pub fn set_exact_mark(&self, is_exact: bool) -> Result<(), Error> {
         let mut writer = self.shared.writer.lock();
         self.shared.state.lock().refuse()?;
@@ -227,12 +228,12 @@ impl Wal {
 
     /// Queues records; never blocks on the disk. They are visible to readers at once.
     ///
-    /// Records of one submission are written in order and, up to `max_frame_bytes`, in one frame: after a crash
-    /// all of them are there or none. `completion` runs when they are durable. Where they are refused
-    /// ([`Error::OutOfOrder`], …) nothing was queued, and it runs before this returns.
+    /// The records of one submission are written in order. Up to `max_frame_bytes` they share one frame, so a crash keeps all of them or
+    /// none. `completion` runs when they are durable. If they are rejected ([`Error::OutOfOrder`], …), nothing is queued and `completion`
+    /// runs before this call returns.
     ///
-    /// A full disk refuses nothing here, because a consensus library takes no refusal: entries are to be reserved for
-    /// ([`Wal::reserve`]) before they are proposed. What finds no space all the same waits until there is some.
+    /// A full disk causes no rejection here, because a consensus library can't handle a rejected append. Call [`Wal::reserve`] before
+    /// proposing entries instead. Records that still find no space wait until space is freed.
     pub fn submit(&self, records: Vec<Record>, completion: Completion) {
         if let Err(error) = self.enqueue(records, &mut Some(completion)) {
             let (error, completion) = error;
@@ -242,14 +243,14 @@ impl Wal {
         }
     }
 
-    /// Queues records that ask for no frame of their own: they ride with the next one, or go when the writer idles.
+    /// Queues records without triggering a frame. They are written with the next frame, or when the writer is idle.
     ///
-    /// For what may be lost in a crash, like [`Record::Committed`].
+    /// Use this for records that may be lost in a crash, such as [`Record::Committed`].
     pub fn note(&self, records: Vec<Record>) -> Result<(), Error> {
         self.enqueue(records, &mut None).map_err(|(error, _)| error)
     }
 
-    /// Without a `completion` nobody waits for the records.
+    /// Records without a `completion` don't trigger a frame.
     fn enqueue(
         &self,
         records: Vec<Record>,
@@ -273,10 +274,10 @@ impl Wal {
         Ok(())
     }
 
-    /// Promises disk space to an entry with a payload of `bytes` that leaves so much of the reserve: ask before proposing it.
+    /// Reserves disk space for an entry with a payload of `bytes`. Call it before proposing the entry.
     ///
-    /// [`Error::DiskFull`] where the disk has no more than that, counting what waits and everything promised to others;
-    /// so however many promises are kept at once, there is a place for all of them.
+    /// Fails with [`Error::DiskFull`] if the entry would use the part of the reserve that `keep` protects. Queued records and all other
+    /// reservations are counted, so there is space for all outstanding reservations at once.
     pub fn reserve(&self, bytes: u64, keep: Keep) -> Result<Reservation, Error> {
         let cost = FrameHeader::size_of(bytes.saturating_add(RECORD_HEAD_BYTES as u64));
         let mut state = self.shared.admit(cost, keep)?;
@@ -286,31 +287,30 @@ impl Wal {
         Ok(Reservation { shared: Arc::clone(&self.shared), cost, tight })
     }
 
-    /// Whether entries that leave the reserve alone are taken now, if they fit into a frame; the error says why not.
+    /// Checks whether an entry that fits in a frame and may not use the reserve would be accepted now.
     pub fn check_space(&self) -> Result<(), Error> {
         self.shared.admit(0, Keep::All).map(drop)
     }
 
-    /// How many bytes of segments are to be given back so that the log has ample room above the reserve; 0 where it has.
+    /// How many bytes of segments should be reclaimed to leave ample space above the reserve, or 0 if there is enough.
     pub fn shortage(&self) -> u64 {
         self.shared.refresh_space();
         self.shared.shortage(&self.shared.state.lock())
     }
 
-    /// Why the log can't go on writing for want of disk space, not even of the reserve; it does by itself once there is
-    /// some.
+    /// Returns the error if the WAL can't write because even the reserve is used up. Writing resumes automatically once space is freed.
     pub fn blocked(&self) -> Option<Error> {
         let state = self.shared.state.lock();
         state.room.is_blocked().then(|| self.shared.disk_full(&state))
     }
 
-    /// Submits [`Record::Purged`]; segments that nobody needs any more are then given back.
+    /// Submits [`Record::Purged`]. Segments that are no longer needed are then reclaimed.
     pub fn purge(&self, shard: ShardId, through: EntryId, completion: Completion) {
         self.submit(vec![Record::Purged { shard, id: through }], completion);
     }
 
-    /// Starts the thread that writes and the one that prepares files; they end with [`Wal::shutdown`] or with the
-    /// last handle. `started` threads must not be mixed with [`Wal::drive`].
+    /// Starts the writer thread and the preallocation thread. They exit on [`Wal::shutdown`] or when the last handle is dropped. Don't call
+    /// [`Wal::drive`] once they are started.
     pub fn spawn_writer(&self) -> Result<(), Error> {
         let spawn = |name: &str, body: fn(&Arc<Shared>)| {
             let shared = self.shared.clone();
@@ -329,23 +329,23 @@ impl Wal {
         spawn("wal-prepare", spare::keep_ready)
     }
 
-    /// Has `wake` called whenever records were queued and when the log stops: for an owner that calls [`Wal::drive`] and
-    /// [`Wal::publish`] on a task of its own, and sleeps in between.
+    /// Registers `wake` to be called whenever records are queued, and when the WAL stops. This is for an owner that calls [`Wal::drive`]
+    /// and [`Wal::publish`] from its own task and sleeps in between.
     ///
-    /// It is called on the thread that submits or drives, and must not call the log. Only the first one counts.
+    /// `wake` runs on the thread that submits or drives, and must not call the WAL. Only the first registration takes effect.
     pub fn wake_with(&self, wake: impl Fn() + Send + Sync + 'static) {
         let _ = self.shared.wake.set(Wake(Box::new(wake)));
     }
 
-    /// Takes one turn of the writer on this thread: writes a frame with all that waits, fsyncs it and runs the
-    /// completions; or, when nothing waits, does what is due.
+    /// Runs one turn of the writer on this thread. If records are queued, it writes a frame, fsyncs it and runs the completions. Otherwise
+    /// it does any fsync or reclamation that is due.
     ///
-    /// An error means that the log has stopped for good.
+    /// An error means that the WAL has stopped permanently.
     pub fn drive(&self) -> Result<Progress, Error> {
         self.shared.writer.lock().drive(&self.shared)
     }
 
-    /// Writes what was [`Wal::note`]d, and how far the log is synced, when the writer is idle; for inline use.
+    /// Writes the records queued by [`Wal::note`] and the sync position. An owner that drives the WAL inline calls this when it is idle.
     pub fn publish(&self) -> Result<Progress, Error> {
         self.shared.writer.lock().publish(&self.shared)
     }
@@ -353,14 +353,14 @@ impl Wal {
     /// Fsyncs everything that was written, whatever the [`Fsync`] policy; for inline use.
     pub fn sync(&self) -> Result<(), Error> {
         let mut writer = self.shared.writer.lock();
-        // After an fsync that failed another one succeeds, and what the first was to write is gone all the same.
+        // After a failed fsync, another fsync would succeed even though the data of the first is lost.
         if let Some(cause) = &self.shared.state.lock().stopped {
             return Err(cause.clone());
         }
         writer.sync(&self.shared).map(drop).map_err(|error| writer.stop(&self.shared, error))
     }
 
-    /// Writes what waits and seals the open segment; the next frame opens another one.
+    /// Writes the queued records and seals the open segment. The next frame opens a new segment.
     pub fn seal(&self) -> Result<(), Error> {
         let mut writer = self.shared.writer.lock();
         while writer.drive(&self.shared)? == Progress::Wrote {}
@@ -371,10 +371,9 @@ impl Wal {
         }
     }
 
-    /// Writes what waits, seals, ends the threads and refuses everything from then on.
+    /// Writes the queued records, seals the open segment, stops the threads and rejects all further writes.
     ///
-    /// The next start then reads footers only. Where the disk is full some of it may not be possible; what was
-    /// acknowledged is durable all the same.
+    /// The next start then reads only footers. On a full disk some of these steps may fail, but acknowledged records are still durable.
     pub fn shutdown(&self) -> Result<(), Error> {
         self.shared.state.lock().closed = true;
         let sealed = self.seal();
@@ -385,16 +384,16 @@ impl Wal {
         }
         drop(state);
         let writer = self.shared.writer.lock();
-        // Only a full disk leaves something behind.
+        // Fail any records that are still queued, which happens only on a full disk.
         writer.stop(&self.shared, Error::Closed);
         sealed
     }
 
     /// Entries of `range` in index order, those not yet written included.
     ///
-    /// Stops before `max_bytes` of payload would be exceeded, but gives at least one entry if the range holds any.
-    /// Recent ones come from memory without a copy, others from their files, checksums verified. A range that
-    /// begins with purged entries is an [`Error::Purged`].
+    /// Stops before `max_bytes` of payload would be exceeded, but returns at least one entry if the range has any. Recent entries come from
+    /// memory without a copy. Older entries are read from their files, and their checksums are verified. Fails with [`Error::Purged`] if
+    /// the range starts with purged entries.
     pub fn entries(
         &self,
         shard: ShardId,
@@ -404,7 +403,7 @@ impl Wal {
         self.shared.entries(shard, range, max_bytes)
     }
 
-    /// The same where the first of them is in memory, without touching a file; `None` where it is not.
+    /// Like [`Wal::entries`], but never reads a file. Returns `None` if the first entry is not in memory.
     pub fn entries_in_memory(
         &self,
         shard: ShardId,
@@ -414,19 +413,19 @@ impl Wal {
         self.shared.entries_in_memory(shard, range, max_bytes)
     }
 
-    /// The sum of the payloads' lengths of the entries of `range` that are in the log, those not yet written included.
+    /// The total payload size of the entries of `range` that are in the log, including entries that are not written yet.
     ///
-    /// By the indexes: no entry is read, at most two row pages of each segment.
+    /// It is computed from the indexes. No entry is read, and at most two row pages per segment.
     pub fn payload_bytes(&self, shard: ShardId, range: Range<Index>) -> Result<u64, Error> {
         self.shared.payload_bytes(shard, range)
     }
 
-    /// What the log of a shard holds; all empty for a shard it never heard of.
+    /// The state of a shard's log. It is empty for an unknown shard.
     pub fn log_state(&self, shard: ShardId) -> LogState {
         self.shared.state.lock().tails.state(shard)
     }
 
-    /// The shards that the log ever heard of.
+    /// All shards for which the WAL has ever received a record.
     pub fn shards(&self) -> Vec<ShardId> {
         self.shared.state.lock().tails.shards()
     }
@@ -467,7 +466,7 @@ impl Wal {
         state.catalog.segments.iter().map(info).collect()
     }
 
-    /// What the log takes on its disk, and what is left.
+    /// The WAL's disk usage and remaining space.
     pub fn space(&self) -> Space {
         let available = self.shared.refresh_space();
         let full = self.check_space().is_err();
@@ -478,7 +477,7 @@ impl Wal {
         Space { used: segments + spares, available, headroom, full }
     }
 
-    /// Counters since the log was opened.
+    /// Counters since the WAL was opened.
     pub fn stats(&self) -> Stats {
         let (cached, queued) = {
             let state = self.shared.state.lock();
@@ -487,7 +486,7 @@ impl Wal {
         self.shared.counters.snapshot(cached, queued, self.shared.clock.monotonic())
     }
 
-    /// Why the log stopped for good, if it did.
+    /// The error that stopped the WAL permanently, if any.
     pub fn failure(&self) -> Option<Error> {
         self.shared.state.lock().stopped.clone().filter(|cause| !matches!(cause, Error::Closed))
     }
@@ -506,7 +505,7 @@ fn stop_threads(shared: &Shared) {
     shared.spare_wanted.notify_all();
 }
 
-/// The body of the writing thread.
+/// The body of the writer thread.
 fn write_until_stopped(shared: &Arc<Shared>) {
     let idle = match shared.options.fsync {
         Fsync::Always => IDLE,
@@ -522,7 +521,7 @@ fn write_until_stopped(shared: &Arc<Shared>) {
             state.urgent == 0 && !state.reclaim && shared.work.wait_for(&mut state, idle).timed_out()
         };
         let mut writer = shared.writer.lock();
-        // A failure stopped the log and told everybody who waits; the next look at the state ends this thread.
+        // A failure has already stopped the WAL and notified all waiters. The next check of the state exits this thread.
         let progress = writer.drive(shared);
         if timed_out && matches!(progress, Ok(Progress::Idle)) {
             let _ = writer.publish(shared);

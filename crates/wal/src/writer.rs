@@ -24,21 +24,21 @@ use crate::table::SegmentTable;
 use crate::tail::Ticket;
 use crate::{Error, SegmentIdSource, segment};
 
-/// How far the first segment is written ahead where no spare waits for it, as in a new log; it takes some milliseconds.
+/// How much of the first segment is preallocated if no spare is ready, as in a new WAL. Writing it takes a few milliseconds.
 const FIRST_BYTES: u64 = 16 << 20;
 
-/// What a turn of the writer did.
+/// The outcome of one turn of the writer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
-    /// Nothing waits.
+    /// There is no work.
     Idle,
-    /// A frame was written or a segment was reclaimed; more may wait.
+    /// A frame was written or a segment was reclaimed. There may be more work.
     Wrote,
-    /// The disk is too full to go on; what waits is kept, call again once space is freed.
+    /// The disk is too full to write. The queued records are kept, so call again once space is freed.
     Blocked,
 }
 
-/// The writing end; whoever holds its lock drives.
+/// The write side of the WAL. The thread that holds its lock drives the WAL.
 pub(crate) struct Writer {
     ids: SegmentIdSource,
     open: Option<Open>,
@@ -49,7 +49,7 @@ pub(crate) struct Writer {
     synced_frame: u64,
     /// The highest `synced_through` that a written frame carries.
     published: u64,
-    /// The last frame with records: there is nothing to say of those behind it.
+    /// The last frame with records. The sync position of later, empty frames doesn't need to be published.
     filled: u64,
     written_ticket: Ticket,
     synced_ticket: Ticket,
@@ -70,17 +70,17 @@ impl std::fmt::Debug for Writer {
     }
 }
 
-/// The segment that is written to.
+/// The segment that is being written.
 #[derive(Debug)]
 struct Open {
     header: SegmentHeader,
     path: PathBuf,
     file: File,
-    /// Where the next frame goes.
+    /// The position of the next frame.
     position: u64,
-    /// The size the file was written ahead to.
+    /// The size at which the segment is full.
     capacity: u64,
-    /// The length that the file has for certain: its capacity if it was written ahead.
+    /// The guaranteed length of the file, which is its capacity if it was preallocated.
     allocated: u64,
 }
 
@@ -113,7 +113,7 @@ impl Writer {
         (self.ids)()
     }
 
-    /// Writes one frame with what waits, or reclaims a segment, or fsyncs what is due.
+    /// Writes one frame with the queued records, or does an fsync that is due. Then reclaims a segment if possible.
     pub(crate) fn drive(&mut self, shared: &Shared) -> Result<Progress, Error> {
         let group = {
             let mut state = shared.state.lock();
@@ -128,15 +128,15 @@ impl Writer {
         }
         let sync = true;
         let progress = self.write_group(shared, group, sync)?;
-        // One segment at a time, so that a busy log is neither held up nor starved of space. Where the disk is full,
-        // giving one back is what lets the log go on.
+        // Reclaim one segment per turn, so that a busy WAL is neither stalled nor starved of space. On a full disk, reclaiming is what lets
+        // the WAL continue.
         match self.reclaim(shared)? {
             Progress::Wrote => Ok(Progress::Wrote),
             Progress::Idle | Progress::Blocked => Ok(progress),
         }
     }
 
-    /// Publishes how far the log is synced, and writes what asked for no frame of its own; without an fsync.
+    /// Publishes the sync position and writes the queued records. The frame is fsynced only if it contains an urgent submission.
     pub(crate) fn publish(&mut self, shared: &Shared) -> Result<Progress, Error> {
         let group = {
             let mut state = shared.state.lock();
@@ -148,7 +148,7 @@ impl Writer {
         if group.is_empty()
             && let Some(mark) = &mut self.mark
         {
-            // An idle writer's mark must not stay behind until the next frame.
+            // An idle writer must not leave the mark unsynced until the next frame.
             mark.sync(shared.clock.monotonic()).map_err(|error| self.stop(shared, error))?;
         }
         let fits = self.open.as_ref().is_some_and(|open| open.position + BLOCK <= open.capacity);
@@ -159,7 +159,7 @@ impl Writer {
         self.write_group(shared, group, sync)
     }
 
-    /// Fsyncs what was written and not yet fsynced; after an error the log must be stopped.
+    /// Fsyncs all written frames. After an error, the caller must stop the WAL.
     pub(crate) fn sync(&mut self, shared: &Shared) -> Result<Duration, Error> {
         let Some(open) = &self.open else { return Ok(Duration::ZERO) };
         if self.synced_frame + 1 == self.next_frame {
@@ -170,7 +170,7 @@ impl Writer {
         let synced = open.file.sync_data();
         let now = shared.clock.monotonic();
         shared.counters.sync_started.store(0, Ordering::Relaxed);
-        // What the kernel kept of a failed fsync is unknown, and a second one would lie: the callers stop the log.
+        // After a failed fsync the state on disk is unknown, and a retry could falsely succeed. So the callers stop the WAL.
         synced.map_err(|source| Error::io("fsync", &open.path, source))?;
         let took = now.saturating_sub(start);
         add(&shared.counters.syncs, 1);
@@ -210,7 +210,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Stops the log for good: everything that waits, and all that follows, fails with this cause.
+    /// Stops the WAL permanently. All queued and future submissions fail with this cause.
     pub(crate) fn stop(&self, shared: &Shared, cause: Error) -> Error {
         let mut state = shared.state.lock();
         if state.stopped.is_none() {
@@ -233,7 +233,7 @@ impl Writer {
             Err(error) if error.is_no_space() => {
                 shared.refresh_space();
                 let mut state = shared.state.lock();
-                // A frame that only says how far the log is synced keeps nobody waiting.
+                // Nothing waits for a frame that only publishes the sync position, so it doesn't block the WAL.
                 if !group.is_empty() {
                     state.room.block();
                 }
@@ -241,7 +241,7 @@ impl Writer {
                 return Ok(Progress::Blocked);
             }
             Err(error) => {
-                // Back to the front of the queue, so that all that wait learn of it in order.
+                // Return the group to the front of the queue, so that all completions fail in submission order.
                 shared.state.lock().put_back(group);
                 return Err(self.stop(shared, error));
             }
@@ -266,7 +266,7 @@ impl Writer {
         Ok(Progress::Wrote)
     }
 
-    /// Writes records as one frame, fsyncs it if asked to and if the policy is to, and enters it into the catalogue.
+    /// Writes records as one frame and adds them to the catalog. The frame is fsynced if `sync` is set and the policy is `Fsync::Always`.
     pub(crate) fn write_frame(
         &mut self,
         shared: &Shared,
@@ -303,7 +303,7 @@ impl Writer {
         let write = shared.clock.monotonic().saturating_sub(start);
         let position = open.position;
         if position == BLOCK {
-            // From here on older segments no longer carry the hard state.
+            // The new segment now has a copy of the hard state, so older segments may be reclaimable.
             shared.state.lock().reclaim = true;
         }
         open.position += frame.size();
@@ -327,7 +327,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Enters the records of the frame at `position` into the catalogue.
+    /// Adds the records of the frame at `position` to the catalog.
     fn enter<'r>(
         &self,
         shared: &Shared,
@@ -360,9 +360,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes sure that a frame with `length` bytes of records fits: seals and opens as needed.
+    /// Makes sure that a frame with `length` bytes of records fits, sealing and opening segments as needed.
     ///
-    /// Gives the hard state that the first frame of a segment has to begin with.
+    /// Returns the hard state records if the frame is the first of its segment, because that frame must start with them.
     fn make_room(&mut self, shared: &Shared, length: u64) -> Result<Vec<Record>, Error> {
         if let Some(open) = &self.open {
             if open.position + FrameHeader::size_of(length) <= open.capacity || open.position == BLOCK {
@@ -376,7 +376,7 @@ impl Writer {
         Ok(hard_state)
     }
 
-    /// How much more of the disk is in use once `bytes` of records are written: nothing, where the open segment has room.
+    /// The additional disk space needed to write `bytes` of records. It is zero if they fit in the open segment.
     pub(crate) fn takes(&self, shared: &Shared, bytes: u64) -> u64 {
         let fits = |open: &Open| open.position + FrameHeader::size_of(bytes) <= open.capacity;
         if self.open.as_ref().is_some_and(fits) {
@@ -393,18 +393,17 @@ impl Writer {
             None => {
                 let available = shared.refresh_space();
                 let above = available.saturating_sub(shared.options.reserve_bytes);
-                // Only what may use the reserve gets this far when nothing is above it: it is taken in parts that
-                // hold several frames, but leave most of it.
+                // If there is no space above the reserve, only records that may use the reserve get here. Take a part of the reserve that
+                // holds several frames but leaves most of it free.
                 let part = if above >= needed { above } else { available / 4 };
                 let spares = shared.options.spare_files > 0;
                 let threads = shared.state.lock().threads > 0;
-                // Where the log was just opened the first spare is being written: until it is there, a part of its size
-                // will do.
+                // Right after opening, the first spare is still being preallocated. Use a smaller segment until the spare is ready.
                 let first = spares && threads && self.written_ticket == 0 && above >= FIRST_BYTES.max(needed);
                 let wanted = shared.options.segment_bytes.min(if first { FIRST_BYTES } else { u64::MAX });
                 let bytes = wanted.min(part / BLOCK * BLOCK).max(align(needed));
-                // Behind a busy writer there is no time to write a file twice: its fsyncs cost more, but none waits.
-                // And what is written ahead counts as room for all entries: not of the reserve.
+                // A busy writer has no time to write a file twice. Without preallocation each fsync costs more, but no append stalls. The
+                // reserve is never preallocated, because preallocated space counts as available to all entries.
                 let ahead =
                     if spares && (first || !threads) && above >= needed { Ahead::AtOnce } else { Ahead::No };
                 spare::prepare(shared, bytes, ahead)?
@@ -451,7 +450,7 @@ impl Writer {
     /// Seals the open segment; an empty one stays open.
     pub(crate) fn seal(&mut self, shared: &Shared) -> Result<(), Error> {
         let Some(open) = self.open.take_if(|open| open.position > BLOCK) else { return Ok(()) };
-        // The table is this writer's alone until the segment is sealed, so it may leave the catalogue's lock.
+        // Only this writer changes the table, so a copy stays valid after the state lock is released.
         let table = {
             let state = shared.state.lock();
             let segment = state.catalog.segments.get(&open.header.sequence);
@@ -482,7 +481,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Whether the newest segment holds a fsynced frame, so that older ones no longer carry the hard state.
+    /// Whether the open segment holds an fsynced frame, so that older segments are no longer needed for the hard state.
     pub(crate) fn has_synced_hard_state(&self) -> bool {
         self.open
             .as_ref()
@@ -490,7 +489,7 @@ impl Writer {
     }
 }
 
-/// Every shard's vote, committed and purged, as written so far.
+/// Every shard's vote, committed and purged records, as written so far.
 fn hard_state(shared: &Shared) -> Vec<Record> {
     let state = shared.state.lock();
     let mut records = Vec::new();

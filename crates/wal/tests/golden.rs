@@ -50,7 +50,7 @@ fn vote(shard: ShardId, term: u8) -> Record {
     Record::Vote { shard, bytes: Bytes::copy_from_slice(&bytes) }
 }
 
-/// Frames with every kind of record that is submitted.
+/// Frames that contain every kind of record that callers can submit.
 fn history() -> Vec<Vec<Record>> {
     vec![
         vec![vote(META, 1), entry(META, id(0, 1)), vote(DATA, 1)],
@@ -72,7 +72,7 @@ fn write(wal: &Wal, records: Vec<Record>) {
     while let Ok(Progress::Wrote) = wal.drive() {}
 }
 
-/// What the log writes: a segment that was sealed, and the open one after what is still needed was copied forward to it.
+/// Returns two segments written by the WAL: a sealed segment, and the next open segment after the live entries were copied forward to it.
 fn written() -> [(u64, Vec<u8>); 2] {
     let disk = SimDisk::new(1);
     let options = WalOptions {
@@ -114,7 +114,7 @@ fn disk_with(sequence: u64, bytes: &[u8]) -> SimDisk {
 
 type Found = (Report, Vec<Record>);
 
-/// What is in a log of one segment; an error if anything of it is damaged or cut off.
+/// Reads a WAL of one segment. Fails if any part is corrupt or would be truncated.
 fn read(sequence: u64, bytes: &[u8]) -> Result<Found, String> {
     let disk = disk_with(sequence, bytes);
     let report = inspect(&disk, Path::new(DIR)).map_err(|error| error.to_string())?;
@@ -130,11 +130,11 @@ fn read(sequence: u64, bytes: &[u8]) -> Result<Found, String> {
     Ok((report, records))
 }
 
-/// Most memory is that of the simulated disk's file and of what is read of it at once.
+/// The memory limit for one read. Most of it is used by the simulated disk's file and the read buffer.
 const MOST: usize = 1 << 20;
 
-/// Damage is said, or it is in bytes that mean nothing; an open segment may have lost frames at its end, which were not
-/// known to be synced.
+/// Checks that each corruption is either reported or affects only meaningless bytes. An open segment may also lose trailing frames that
+/// were not known to be synced.
 fn assert_resists_damage(sequence: u64, bytes: &[u8]) -> Found {
     let whole = read(sequence, bytes).unwrap();
     for_each_damage(bytes, |damaged, what| {

@@ -1,4 +1,4 @@
-//! Telling a directory where a node may begin from one that is full of other things.
+//! Detects unrelated files in a directory that is about to become a data directory.
 
 use std::io;
 use std::path::Path;
@@ -23,7 +23,7 @@ const FILES: [&str; 12] = [
     "health.probe",
 ];
 pub(super) const FOLDERS: [&str; 5] = ["wal", "index", "checkpoint", "hydrated", "outline"];
-/// What file systems, file managers and network drives leave in every folder, beside what is hidden.
+/// Names that file systems, file managers and network drives create by themselves, in addition to hidden files.
 const LITTER: [&str; 7] = [
     "lost+found",
     "Thumbs.db",
@@ -34,10 +34,10 @@ const LITTER: [&str; 7] = [
     "System Volume Information",
 ];
 
-/// What is in the directory and has no place in a data directory; nothing where a node may begin, also where there is no such
-/// directory.
+/// Lists the names in `root` that don't belong in a data directory. The list is empty if a node may start there, which includes the case
+/// that `root` doesn't exist.
 ///
-/// Hidden files don't count, nor does what nobody put there: the root of a new volume is never empty.
+/// Hidden files and files created by the system are ignored, because the root of a new volume is never empty.
 pub fn others_in(disk: &dyn Disk, root: &Path) -> io::Result<Vec<String>> {
     let all = || Ok::<_, io::Error>((disk.list(root)?, disk.list_dirs(root)?));
     let (files, folders) = match all() {

@@ -19,9 +19,9 @@ pub const LOST: &str = ".lost";
 pub struct RejoinMarker {
     /// The member that the files belong to.
     pub node: NodeId,
-    /// What is wrong with them, for people.
+    /// A human-readable description of the problem.
     pub reason: String,
-    /// The cluster has proved that it doesn't need the files, and moving them may have begun.
+    /// The cluster has confirmed that it doesn't need the files, and moving them may have begun.
     pub is_released: bool,
 }
 

@@ -72,7 +72,7 @@ fn a_directory_belongs_to_one_node_and_takes_its_archive_once() {
 fn a_new_node_begins_only_where_nothing_else_is() {
     let root = tempfile::tempdir().unwrap();
     let open = || DataDir::open(Arc::new(RealDisk::new()), root.path());
-    // The root of a volume, a share and a Mac's folder are never empty.
+    // The root of a volume, a network share or a macOS folder is never empty.
     for folder in ["lost+found", ".snapshot", "@eaDir", "letters"] {
         std::fs::create_dir(root.path().join(folder)).unwrap();
     }
@@ -85,12 +85,12 @@ fn a_new_node_begins_only_where_nothing_else_is() {
     assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), before, "nothing was made there");
     std::fs::remove_dir(root.path().join("letters")).unwrap();
     open().unwrap().bind(&description()).unwrap();
-    // What somebody puts beside a node's files is no reason to refuse the node.
+    // Unrelated files are tolerated once the directory belongs to a node.
     std::fs::File::create(root.path().join("notes.txt")).unwrap();
     open().unwrap();
 }
 
-/// A start may end at an fsync that fails behind a rename. The next one finds the renamed file, and builds on it.
+/// A start can fail on the fsync after a rename. The next start sees the renamed file and relies on it.
 #[test]
 fn what_an_opened_directory_says_outlives_a_power_cut() {
     let open = |disk: &SimDisk| DataDir::open(Arc::new(disk.clone()), Path::new("/data")).unwrap();
@@ -189,7 +189,7 @@ fn a_power_cut_at_any_step_of_a_restore_never_opens_a_half_restored_directory() 
             disk.power_cut();
             let opened = DataDir::open(Arc::new(disk), Path::new("/data"));
             if let Ok(dir) = &opened {
-                // Either nothing had begun, or everything is there.
+                // Either the restore had not started, or it is complete.
                 assert_eq!(
                     dir.node().unwrap().is_some(),
                     dir.restore().unwrap().is_some(),
@@ -206,8 +206,8 @@ fn a_power_cut_at_any_step_of_a_restore_never_opens_a_half_restored_directory() 
 
 const GOLDEN: duramen_golden::Golden = duramen_golden::golden!();
 
-/// The descriptions have no checksum: they are replaced atomically, and are read by people. Damage is an error or
-/// another text, number or id.
+/// The metadata files have no checksum, because they are replaced atomically and are meant to be human-readable. Corruption causes an error
+/// or changes a text, number or id.
 #[test]
 fn the_descriptions_are_the_golden_ones() {
     let disk = Arc::new(SimDisk::new(1));
@@ -232,14 +232,14 @@ fn the_descriptions_are_the_golden_ones() {
         };
         assert_eq!(open(&bytes).unwrap(), (Some(bound.clone()), Some(restore()), true), "{name}");
         duramen_golden::for_each_damage(&bytes, |damaged, what| {
-            // A file that is cut short is never taken for a whole one.
+            // A truncated file must never be accepted.
             let cut = damaged.len() < bytes.len() && damaged.len() < bytes.trim_ascii_end().len();
             assert!(!(cut && open(damaged).is_ok()), "{name} {what}");
             drop(open(damaged));
         });
         open(&bytes).unwrap();
     }
-    // What is in LOCK is for people: a process, its lock, makes the difference.
+    // The content of LOCK is only informational. The file lock is what excludes other processes.
     let pid = String::from_utf8(read(LOCK)).unwrap();
     assert_eq!(pid, format!("{}\n", std::process::id()));
 }

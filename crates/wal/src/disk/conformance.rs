@@ -1,4 +1,4 @@
-//! One suite that every disk must pass.
+//! The conformance suite that every [`Disk`] implementation must pass.
 
 use std::io::ErrorKind;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The machine's own file system.
+//! The operating system's file system.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -13,11 +13,11 @@ use rustix::io::{pread, retry_on_intr};
 
 use super::{Disk, DiskFile, File, LockGuard};
 
-/// How often a lock is tried that somebody holds, and how long between.
+/// How many times a contended lock is tried, with `LOCK_PAUSE` between attempts.
 const LOCK_ATTEMPTS: u32 = 50;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
-/// The machine's own file system: `pread`, `pwrite`, `fdatasync`.
+/// The operating system's file system, accessed with `pread`, `pwrite` and `fdatasync`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
 
@@ -96,7 +96,7 @@ impl Disk for RealDisk {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
             Err(error) => return Err(error),
         }
-        // The new name lives in the parent: without this a power cut may lose the directory and all in it.
+        // The new name is stored in the parent. Without this fsync, a power cut may lose the directory and its contents.
         let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         self.sync_dir(parent)
     }
@@ -112,7 +112,7 @@ impl Disk for RealDisk {
 
     fn lock(&self, path: &Path) -> io::Result<LockGuard> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        // A process that was just killed holds it until the kernel has taken back its memory.
+        // A process that was just killed holds the lock until the kernel has freed its memory, so retry for a short time.
         for _ in 1..LOCK_ATTEMPTS {
             match flock(&file, FlockOperation::NonBlockingLockExclusive) {
                 Err(rustix::io::Errno::WOULDBLOCK) => std::thread::sleep(LOCK_PAUSE),
@@ -124,7 +124,7 @@ impl Disk for RealDisk {
     }
 }
 
-/// The names in `dir` of those kinds of files.
+/// The sorted names in `dir` whose file type satisfies `kinds`.
 fn names(dir: &Path, kinds: impl Fn(fs::FileType) -> bool) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for item in fs::read_dir(dir)? {
@@ -147,7 +147,7 @@ impl DiskFile for RealFile {
         self.0.read_exact_at(buffer, offset)
     }
 
-    /// Into memory that is not filled with zeros first.
+    /// Reads into uninitialised memory, to avoid zeroing the buffer first.
     fn read(&self, length: usize, offset: u64) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(length);
         while bytes.len() < length {
@@ -156,7 +156,7 @@ impl DiskFile for RealFile {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
-        // There may be room for more than was asked for.
+        // The vector's capacity may exceed `length`, so the read may have returned more bytes than requested.
         bytes.truncate(length);
         Ok(bytes)
     }

@@ -19,10 +19,10 @@ const RUN_BYTES: usize = 44;
 const DISPLACED_BYTES: usize = 28;
 const RELEASED_BYTES: usize = 16;
 
-/// The most entries that one run, and so one row page, describes.
+/// The maximum number of entries in one run, and so in one row page.
 pub(crate) const RUN_ROWS: usize = 4096;
 
-/// Where one entry's record lies in its segment file.
+/// The location of one entry's record in its segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Row {
     /// The byte at which the record starts.
@@ -32,7 +32,7 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    /// The byte behind the record.
+    /// The position after the record.
     pub(crate) fn end(&self) -> u64 {
         self.position.saturating_add(RECORD_HEAD_BYTES as u64).saturating_add(self.length.into())
     }
@@ -57,14 +57,14 @@ impl Run {
     }
 }
 
-/// A displaced entry, and where its record lies if it is in this segment.
+/// A displaced entry, with its record's location if the record is in this segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DisplacedRow {
     pub(crate) id: EntryId,
     pub(crate) row: Option<Row>,
 }
 
-/// What a segment does to one shard's log.
+/// The effect of a segment's records on one shard's log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ShardSummary {
     pub(crate) truncated_from: Option<Index>,
@@ -76,7 +76,7 @@ pub(crate) struct ShardSummary {
     pub(crate) released: BTreeSet<EntryId>,
 }
 
-/// What a segment does to the log, per shard.
+/// The effect of a segment's records on each shard's log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Summary(pub(crate) BTreeMap<ShardId, ShardSummary>);
 
@@ -189,7 +189,7 @@ fn decode_run(input: &mut Input<'_>) -> Result<Run, DecodeError> {
         page_crc: input.u32()?,
         count: input.u32()?,
     };
-    // Every row takes two bytes or more: a count that the page can't hold never sizes an allocation.
+    // Every row takes at least two bytes. Reject a count that the page can't hold, so that it never sizes an allocation.
     if usize::try_from(run.count).unwrap_or(usize::MAX) > RUN_ROWS
         || run.count == 0
         || u64::from(run.page_len) < u64::from(run.count).saturating_mul(2)
@@ -200,7 +200,7 @@ fn decode_run(input: &mut Input<'_>) -> Result<Run, DecodeError> {
     Ok(run)
 }
 
-/// The row page of entries in index order.
+/// Encodes a row page. `rows` must be in index order.
 pub(crate) fn encode_page(rows: &[Row]) -> Vec<u8> {
     let mut out = Vec::with_capacity(rows.len().saturating_mul(4));
     let mut end = 0_u64;
@@ -212,7 +212,7 @@ pub(crate) fn encode_page(rows: &[Row]) -> Vec<u8> {
     out
 }
 
-/// The rows of a page that `run` describes.
+/// Verifies and decodes the row page of `run`.
 pub(crate) fn decode_page(bytes: &[u8], run: &Run) -> Result<Vec<Row>, DecodeError> {
     let computed = crc32fast::hash(bytes);
     if computed != run.page_crc {
@@ -233,14 +233,14 @@ pub(crate) fn decode_page(bytes: &[u8], run: &Run) -> Result<Vec<Row>, DecodeErr
     Ok(rows)
 }
 
-/// Where the parts of a sealed segment are.
+/// The positions of the parts of a sealed segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Trailer {
     /// The end of the frames.
     pub(crate) footer_at: u64,
     pub(crate) summary_at: u64,
     pub(crate) first_frame: u64,
-    /// The sequence number behind the last frame.
+    /// The sequence number after the last frame.
     pub(crate) end_frame: u64,
     pub(crate) summary_len: u32,
     pub(crate) summary_crc: u32,
@@ -264,7 +264,7 @@ impl Trailer {
         out.try_into().expect("the fields add up to 64 bytes")
     }
 
-    /// The trailer at `position` of the segment; an error if none was written there.
+    /// Decodes the trailer at `position` in the segment. Fails if no trailer was written at that position.
     pub(crate) fn decode(
         bytes: &[u8; TRAILER_BYTES],
         segment: SegmentId,

@@ -9,10 +9,10 @@ use super::{FRAME_HEADER_BYTES, MAX_FRAME_BODY_BYTES, align};
 const WHAT: &str = "WAL frame header";
 const MAGIC: &[u8; 4] = b"DFRM";
 
-/// What one group commit says of itself.
+/// The header of a frame, which holds one group commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FrameHeader {
-    /// Bytes of records.
+    /// The size of the records in bytes.
     pub(crate) length: u32,
     pub(crate) sequence: u64,
     /// The last frame known to be fsynced when this one was written; 0 for none.
@@ -36,7 +36,7 @@ impl FrameHeader {
         out.try_into().expect("the fields add up to 40 bytes")
     }
 
-    /// The header of the frame at `position` of the segment; an error if none was written there.
+    /// Decodes the frame header at `position` in the segment. Fails if no frame was written at that position.
     pub(crate) fn decode(
         bytes: &[u8; FRAME_HEADER_BYTES],
         segment: SegmentId,
@@ -67,10 +67,10 @@ impl FrameHeader {
         Ok(header)
     }
 
-    /// The frames whose header an invalid one may have been; 0 stands for none.
+    /// Returns the sequence numbers that an invalid header may have had before it was corrupted; 0 means none.
     ///
-    /// A recycled segment is full of invalid headers, but they have lower numbers than any of its own frames. One flipped bit leaves
-    /// either the sequence number or `synced_through` intact, and the latter is normally one less.
+    /// A recycled segment is full of invalid headers, but their numbers are lower than those of the segment's own frames. One flipped bit
+    /// leaves either the sequence number or `synced_through` intact, and `synced_through` is normally the sequence number minus one.
     pub(crate) fn resembled_frames(bytes: &[u8; FRAME_HEADER_BYTES]) -> [u64; 2] {
         let field = |at: usize| {
             bytes.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |field| u64::from_le_bytes(*field))
@@ -96,7 +96,7 @@ pub(crate) fn body_crc(body: &[u8]) -> u32 {
     crc32fast::hash(body)
 }
 
-/// The CRC of bytes that belong to one place of one segment only.
+/// A CRC that binds `bytes` to one position in one segment.
 pub(super) fn placed_crc(segment: SegmentId, position: u64, bytes: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(segment.as_bytes());

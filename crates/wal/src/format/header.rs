@@ -11,7 +11,7 @@ const MAGIC: &[u8; 4] = b"DWAL";
 const VERSION: u16 = 1;
 const RECYCLED: u16 = 1;
 
-/// Who wrote a segment, and where it belongs in the log.
+/// Identifies a segment, the node that wrote it, and its position in the WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) id: SegmentId,
@@ -76,7 +76,7 @@ impl SegmentHeader {
     }
 }
 
-/// Whether the header is valid except for its version: then a bit has flipped there, and no newer release wrote it.
+/// Whether the header is valid except for its version field. If so, the field is corrupt and was not written by a newer release.
 fn has_corrupt_version(bytes: &[u8; HEADER_BYTES]) -> bool {
     let Some((covered, crc)) = bytes.split_last_chunk::<4>() else { return false };
     let Some(after_version) = covered.get(MAGIC.len().saturating_add(2)..) else { return false };

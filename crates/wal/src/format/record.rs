@@ -1,4 +1,4 @@
-//! Records: what the log is told.
+//! WAL records and their encoding.
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
 use bytes::Bytes;
@@ -12,16 +12,16 @@ const WHAT: &str = "WAL record";
 /// The largest payload of one record, in bytes.
 pub const MAX_PAYLOAD_BYTES: usize = 64 * 1024 * 1024;
 
-/// One thing the log is told about one shard. Write order is replay order.
+/// One change to one shard's log. Records are replayed in write order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record {
     /// Appends an entry. Its index follows the shard's last one.
     Entry { shard: ShardId, id: EntryId, payload: Bytes },
-    /// Removes the entries from `from` on.
+    /// Removes the entries at index `from` and above.
     Truncate { shard: ShardId, from: Index },
     /// Keeps the bytes of an entry that is about to be truncated or purged, until it is [`Record::Released`].
     Displaced { shard: ShardId, id: EntryId },
-    /// Lets go of a displaced entry's bytes.
+    /// Releases a displaced entry's bytes.
     Released { shard: ShardId, id: EntryId },
     /// Replaces the shard's vote.
     Vote { shard: ShardId, bytes: Bytes },
@@ -29,7 +29,7 @@ pub enum Record {
     Committed { shard: ShardId, id: EntryId },
     /// Removes the entries up to and including `id`, which may lie beyond the last one (a snapshot was installed).
     Purged { shard: ShardId, id: EntryId },
-    /// A displaced entry that was moved here from a segment about to be deleted. Only the log itself writes it.
+    /// A displaced entry that was copied from a segment that is about to be deleted. Only the WAL itself writes this record.
     DisplacedCopy { shard: ShardId, id: EntryId, payload: Bytes },
 }
 
@@ -105,7 +105,7 @@ pub(crate) fn encoded_len(record: &Record) -> usize {
     record.payload().len().saturating_add(RECORD_HEAD_BYTES)
 }
 
-/// Appends a record to a frame's body: one copy of its payload, and no allocation when `out` has room.
+/// Appends a record to a frame's body. Copies the payload once, and doesn't allocate if `out` has enough capacity.
 pub(crate) fn encode_record(out: &mut Vec<u8>, record: &Record) {
     let payload = record.payload();
     let (kind, id) = record.head();
@@ -130,7 +130,7 @@ pub(crate) fn encode_record(out: &mut Vec<u8>, record: &Record) {
     out.extend_from_slice(payload);
 }
 
-/// A record that was read, its payload borrowed.
+/// A decoded record that borrows its payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RecordView<'a> {
     Entry { shard: ShardId, id: EntryId, payload: &'a [u8] },
@@ -144,7 +144,7 @@ pub(crate) enum RecordView<'a> {
 }
 
 impl RecordView<'_> {
-    /// The record with its payload as a part of `whole`, which the view was decoded from.
+    /// Converts to an owned record whose payload is a slice of `whole`, the buffer that the view was decoded from.
     pub(crate) fn to_record(self, whole: &Bytes) -> Record {
         match self {
             Self::Entry { shard, id, payload } => {
@@ -163,7 +163,7 @@ impl RecordView<'_> {
     }
 }
 
-/// The record at the start of `bytes`, and how many bytes it takes.
+/// Decodes the record at the start of `bytes`, and returns it with its encoded length.
 pub(crate) fn decode_record(bytes: &[u8]) -> Result<(RecordView<'_>, usize), DecodeError> {
     let mut input = Input::new(WHAT, bytes);
     let length = input.u32()?;

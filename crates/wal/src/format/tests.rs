@@ -42,7 +42,7 @@ fn header() -> SegmentHeader {
     }
 }
 
-/// A segment's summary with everything in it.
+/// A segment summary that uses every field, with its rows and row page.
 fn summary() -> (Summary, Vec<Row>, Vec<u8>) {
     let rows: Vec<Row> =
         (0..50_u32).map(|n| Row { position: 4136 + u64::from(n) * 1000, length: n * 7 }).collect();

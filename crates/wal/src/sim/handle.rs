@@ -1,4 +1,4 @@
-//! Open files and locks of a simulated disk: dead after a crash.
+//! Open files and locks of a simulated disk. They become invalid after a crash.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Syncs that take as long as a test wants.
+//! Stalls file syncs until a test releases them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use parking_lot::{Condvar, MutexGuard};
 use super::SimDisk;
 use super::state::Inner;
 
-/// Which syncs are held up, and who waits for theirs.
+/// The directory whose file syncs are stalled, and the threads that wait for them.
 #[derive(Debug, Default)]
 pub(super) struct Held {
     below: Option<PathBuf>,
@@ -17,17 +17,17 @@ pub(super) struct Held {
 }
 
 impl SimDisk {
-    /// Lets no sync of a file below `directory` end before [`SimDisk::release_syncs`]; for what has threads.
+    /// Blocks every sync of a file below `directory` until [`SimDisk::release_syncs`]. For tests with threads.
     pub fn hold_syncs(&self, directory: &Path) {
         self.inner.lock().held.below = Some(directory.to_owned());
     }
 
-    /// How many syncs are held up now.
+    /// The number of syncs that are currently blocked.
     pub fn held_syncs(&self) -> usize {
         self.inner.lock().held.waiting
     }
 
-    /// Ends what [`SimDisk::hold_syncs`] began.
+    /// Unblocks the syncs that [`SimDisk::hold_syncs`] blocked.
     pub fn release_syncs(&self) {
         let mut inner = self.inner.lock();
         inner.held.below = None;
@@ -35,7 +35,7 @@ impl SimDisk {
     }
 }
 
-/// Waits for as long as syncs of the file are held up.
+/// Blocks while syncs of the file are stalled.
 pub(super) fn wait(inner: &mut MutexGuard<'_, Inner>, inode: u64) {
     let is_held = |inner: &Inner| {
         let below = inner.held.below.as_ref();

@@ -1,4 +1,4 @@
-//! What a simulated disk holds, and what of it outlives a power cut.
+//! The contents of a simulated disk, and the part of them that survives a power cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -28,9 +28,9 @@ pub(super) struct Inner {
     pub(super) sync_fails_from: Option<u64>,
     pub(super) failed_sync: Option<u64>,
     pub(super) full_from: Option<u64>,
-    /// Whether it knows writes past a page cache, as the disks with even seeds do.
+    /// Whether the disk supports direct I/O. Disks with even seeds do.
     pub(super) has_direct: bool,
-    /// Handles of an earlier life are dead.
+    /// The process generation. Handles of earlier generations are invalid.
     pub(super) life: u64,
     pub(super) powered: bool,
 }
@@ -127,7 +127,7 @@ impl Inner {
         Ok(!self.powered)
     }
 
-    /// Whether the sync that was just begun is the one that fails.
+    /// Whether the sync that just started must fail.
     pub(super) fn sync_fails(&mut self) -> bool {
         let now = self.operations;
         let fails = self.sync_fails_from.take_if(|from| now >= *from).is_some();
@@ -137,7 +137,7 @@ impl Inner {
         fails
     }
 
-    /// Whether the disk has become full by then.
+    /// Whether the injected disk-full fault has taken effect.
     pub(super) fn is_full(&self) -> bool {
         self.full_from.is_some_and(|from| self.operations >= from)
     }
@@ -155,7 +155,7 @@ impl Inner {
         if !failed {
             change.apply(&mut self.names);
             if let NameChange::RenameDir { from, to } = &change {
-                // Directories themselves are there after a power cut in any case: an empty one is as good as none.
+                // Directories always survive a power cut here, because an empty directory is equivalent to a missing one.
                 let moved: Vec<_> =
                     self.dirs.iter().filter_map(|dir| Some(to.join(dir.strip_prefix(from).ok()?))).collect();
                 self.dirs.retain(|dir| !dir.starts_with(from));
@@ -226,8 +226,8 @@ impl Inode {
         self.live.clone_from(&self.durable);
     }
 
-    /// As on Linux: the pages of a failed sync count as clean, whether they were written or not, and are read from the disk once the
-    /// cache has let go of them.
+    /// As on Linux, the pages of a failed sync are marked clean whether or not they were written. Once the cache evicts them, reads return
+    /// the content on disk.
     pub(super) fn fail_sync(&mut self, rng: &mut SplitMix) {
         let cached = self.live.clone();
         self.lose_power(rng);

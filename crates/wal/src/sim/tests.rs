@@ -1,4 +1,4 @@
-//! What a simulated disk does without space, and for a process that was killed.
+//! Tests of the simulated disk's faults: no space, a killed process and corruption.
 
 use std::io::ErrorKind;
 use std::path::Path;

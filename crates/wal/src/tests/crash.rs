@@ -1,4 +1,4 @@
-//! The power goes at every single operation, recovery's own included.
+//! Cuts the power at every disk operation, including the operations of recovery.
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -10,7 +10,7 @@ use crate::{Record, inspect};
 
 const SUBMISSIONS: usize = 200;
 
-/// Every other seed without files written ahead.
+/// Odd seeds run without preallocated files.
 fn options_for(seed: u64) -> crate::WalOptions {
     crate::WalOptions { spare_files: usize::from(seed.is_multiple_of(2)), ..options() }
 }
@@ -32,7 +32,7 @@ fn a_power_cut_at_every_operation_loses_nothing_acknowledged() {
             let what = format!("seed {seed}, cut at {at}");
             let disk = SimDisk::new(seed);
             disk.fail_power_at(at);
-            // Even creating the log may be hit.
+            // The power may already fail while the WAL is being created.
             let Ok((wal, _)) = open(&disk, options_for(seed), 1) else {
                 disk.power_cut();
                 open(&disk, options(), 2).unwrap_or_else(|error| panic!("{what}: {error}"));
@@ -51,7 +51,7 @@ fn a_power_cut_at_every_operation_loses_nothing_acknowledged() {
     assert!(reclaimed > 3 && copied > 0, "the histories must reclaim segments: {reclaimed}, {copied} copied");
 }
 
-/// Recovers, with the power failing again during the first attempts; then checks, and uses the log.
+/// Recovers with further power cuts during the first attempts. Then checks the WAL and writes to it.
 fn recover_with_nested_cuts(disk: &SimDisk, at: u64, what: &str, check: impl Fn(&crate::Wal)) {
     for nested in 1..4 {
         disk.fail_power_at(disk.operations() + 1 + (at * 7 + nested * 5) % 11);
@@ -123,7 +123,7 @@ fn an_unsynced_frame_is_whole_or_not_there_and_what_was_cut_is_reported() {
         let disk = SimDisk::new(seed);
         let wal = fresh(&disk);
         write(&wal, vec![entry(1, 0, 1, 100)]).unwrap();
-        // The frame's write passes, its fsync is what fails.
+        // The frame's write succeeds and its fsync fails.
         disk.fail_power_at(disk.operations() + 2);
         write(&wal, (1..5).map(|index| entry(1, index, 1, 1500)).collect()).unwrap_err();
         disk.power_cut();

@@ -1,4 +1,4 @@
-//! Failing fsyncs, full disks, flipped bits, missing files, wrong input.
+//! Fault tests: failed fsyncs, full disks, flipped bits, missing files and invalid input.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -31,17 +31,17 @@ fn a_failed_fsync_stops_the_log_and_fails_all_that_wait() {
             .iter()
             .all(|(_, error)| matches!(error, Error::Stopped { .. }) && error.may_have_had_effect())
     );
-    // The disk would say yes to a second fsync, but what it dropped is dropped.
+    // A second fsync would succeed, but the dropped data would still be lost.
     assert!(matches!(write(&wal, vec![entry(1, 4, 1, 10)]), Err(Error::Stopped { .. })));
     assert!(wal.failure().is_some());
     assert!(wal.drive().is_err());
     drop(wal);
     disk.power_cut();
-    // Of the frame that failed something may have reached the disk.
+    // Part of the failed frame may have reached the disk.
     assert!(!all(&open(&disk, options(), 2).unwrap().0, 1).is_empty());
 }
 
-/// The archiver asks for it, so that it uploads nothing that a power cut could take back.
+/// The archiver calls `sync` so that it never uploads entries that a power cut could lose.
 #[test]
 fn a_second_fsync_does_not_make_up_for_one_that_failed() {
     let disk = SimDisk::new(1);
@@ -54,7 +54,7 @@ fn a_second_fsync_does_not_make_up_for_one_that_failed() {
     assert_eq!(wal.log_state(shard(1)).flushed, Index::ZERO);
 }
 
-/// A start may end at an fsync that fails behind a rename. The next one finds the renamed file, and builds on it.
+/// A start can fail on the fsync after a rename. The next start sees the renamed file and relies on it.
 #[test]
 fn what_an_opened_log_holds_outlives_a_power_cut() {
     let unsynced = || WalOptions { fsync: Fsync::Interval(Duration::from_secs(1)), ..options() };
@@ -111,7 +111,7 @@ fn a_full_disk_refuses_entries_takes_votes_and_purges_and_recovers_by_itself() {
     assert_eq!(all(&open(&disk, options(), 2).unwrap().0, 1).len(), 20);
 }
 
-/// Who may use the reserve: each kind is refused in turn, and none takes what the next one needs.
+/// The `Keep` levels are rejected one after another, and no level uses the space that the next level needs.
 #[test]
 fn of_the_reserve_each_kind_of_entry_leaves_a_part_to_others() {
     let disk = SimDisk::new(1);
@@ -238,7 +238,7 @@ fn records_that_find_no_space_at_all_wait_and_go_on_once_there_is_some() {
     assert_eq!(wal.log_state(shard(1)).vote.unwrap().len(), 20_000);
 }
 
-/// A log with five frames in its first segment, which was not sealed.
+/// Writes five frames to the first segment and leaves it unsealed.
 fn five_frames(disk: &SimDisk) {
     let wal = fresh(disk);
     for index in 0..5 {
@@ -367,7 +367,7 @@ fn a_missing_segment_is_named() {
     assert!(!inspect(&disk, Path::new(DIR)).unwrap().is_sound());
 }
 
-/// A log whose newest segment holds one frame; that segment's number.
+/// Writes a WAL whose newest segment holds one frame, and returns that segment's sequence number.
 fn one_frame_in_the_newest(disk: &SimDisk) -> u64 {
     let wal = fresh(disk);
     let mut index = 0;
@@ -423,7 +423,7 @@ fn the_first_frame_of_a_segment_is_not_taken_for_torn_once_it_was_fsynced() {
     assert!(!inspect(&disk, Path::new(DIR)).unwrap().is_sound());
 }
 
-/// A power cut leaves it so where the file was not preallocated, as on a full disk.
+/// A power cut can cause this if the file was not preallocated, for example on a full disk.
 #[test]
 fn a_file_that_ends_in_the_padding_of_its_last_frame_opens() {
     let disk = SimDisk::new(1);
@@ -437,7 +437,7 @@ fn a_file_that_ends_in_the_padding_of_its_last_frame_opens() {
 fn a_newest_segment_that_holds_nothing_is_removed_and_not_missed() {
     let disk = SimDisk::new(1);
     one_frame_in_the_newest(&disk);
-    // Each start opens a segment with its first frame; this one's is never fsynced.
+    // A segment is opened by its first frame after each start. Here that frame is never fsynced.
     let (wal, _) = open(&disk, options(), 2).unwrap();
     wal.note(vec![Record::Committed { shard: shard(1), id: id(0, 1) }]).unwrap();
     drop(wal);

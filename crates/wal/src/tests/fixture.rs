@@ -1,4 +1,4 @@
-//! A log on a simulated disk, driven inline.
+//! A WAL on a simulated disk, driven inline.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -67,7 +67,7 @@ pub(super) fn entry(n: u16, index: u64, term: u64, size: usize) -> Record {
     Record::Entry { shard: shard(n), id, payload: payload(shard(n), id, size) }
 }
 
-/// Submits records, drives until nothing waits, and gives their outcome.
+/// Submits records, drives the WAL until it is idle, and returns their outcome.
 pub(super) fn write(wal: &Wal, records: Vec<Record>) -> Result<(), Error> {
     let outcome = Arc::new(Mutex::new(None));
     let told = outcome.clone();

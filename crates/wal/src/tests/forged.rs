@@ -1,4 +1,4 @@
-//! Files whose checksums are true, and which say what no log comes to.
+//! Files with valid checksums and impossible contents.
 
 use std::path::Path;
 
@@ -9,7 +9,8 @@ use crate::format::{HEADER_BYTES, SegmentHeader, Summary, TRAILER_BYTES, Trailer
 use crate::sim::SimDisk;
 use crate::{Disk, inspect};
 
-/// A log of one sealed segment, with entry 0 of term 1 and the entries 1, 2 and 3 of term 2, whose ends were changed.
+/// A WAL with one sealed segment, whose header, trailer and summary were modified by `change`. It holds entry 0 of term 1 and entries 1 to
+/// 3 of term 2.
 fn forged(change: impl Fn(&mut SegmentHeader, &mut Trailer, &mut Summary)) -> SimDisk {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);

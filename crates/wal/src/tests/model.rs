@@ -1,4 +1,4 @@
-//! A model of the log, and random histories of it: the log equals the model after any crash.
+//! Model-based tests: after a random history and any crash, the WAL must match the model.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ impl ShardModel {
     }
 }
 
-/// What the log should hold.
+/// The expected contents of the WAL.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Model(BTreeMap<ShardId, ShardModel>);
 
@@ -71,7 +71,7 @@ impl Model {
         }
     }
 
-    /// What the log holds, read through its interface.
+    /// The actual contents of the WAL, read through its public interface.
     pub(super) fn of(wal: &Wal) -> Self {
         let mut model = Self::default();
         for shard in wal.shards() {
@@ -94,9 +94,9 @@ impl Model {
     }
 }
 
-/// A submission that keeps the rules of the log, for a model of what was submitted before.
+/// Generates a random valid submission, given the model of everything submitted so far.
 pub(super) fn submission(rng: &mut StdRng, model: &Model) -> Vec<Record> {
-    // Shard 0 is idle: what it has must be copied forward while the others go on.
+    // Shard 0 is mostly idle, so its entries must be copied forward while the other shards advance.
     let shard = ShardId::new(if rng.random_ratio(1, 60) { 0 } else { rng.random_range(1..4) });
     let now = model.shard(shard);
     let (first, end) = (now.first, now.end());
@@ -128,7 +128,7 @@ pub(super) fn submission(rng: &mut StdRng, model: &Model) -> Vec<Record> {
         _ => (0..rng.random_range(1..5))
             .map(|n| {
                 let id = id(end + n, term);
-                // One submission fits into a frame: it is there whole or not at all.
+                // Each submission fits in a frame, so it is atomic.
                 let size = if n == 0 && rng.random_ratio(1, 5) { 3000 } else { rng.random_range(1..300) };
                 Record::Entry { shard, id, payload: payload(shard, id, size) }
             })
@@ -136,7 +136,7 @@ pub(super) fn submission(rng: &mut StdRng, model: &Model) -> Vec<Record> {
     }
 }
 
-/// What happened to a run of submissions on a log.
+/// The result of a run of submissions.
 pub(super) struct Outcome {
     /// The models after each number of submissions.
     pub(super) after: Vec<Model>,
@@ -144,7 +144,7 @@ pub(super) struct Outcome {
     pub(super) acknowledged: usize,
 }
 
-/// Submits `count` random submissions, several to a frame, and drives until done or until the log stops.
+/// Makes `count` random submissions, several per frame, and drives the WAL until it is idle or stops.
 pub(super) fn run(wal: &Wal, rng: &mut StdRng, start: Model, count: usize) -> Outcome {
     let mut after = vec![start];
     let done: Arc<Mutex<Vec<(usize, bool)>>> = Arc::default();
@@ -175,7 +175,7 @@ pub(super) fn run(wal: &Wal, rng: &mut StdRng, start: Model, count: usize) -> Ou
     Outcome { after, acknowledged }
 }
 
-/// Checks that the log is the model after some number of submissions, none of the acknowledged ones missing.
+/// Checks that the WAL matches the model after some prefix of the submissions that includes all acknowledged ones.
 pub(super) fn assert_prefix(wal: &Wal, outcome: &Outcome, what: &str) -> Model {
     let found = Model::of(wal);
     let normal = |model: &Model| {

@@ -1,4 +1,4 @@
-//! What reading gives, and what it keeps.
+//! Tests of the memory that read results retain.
 
 use duramen_types::Index;
 

@@ -1,4 +1,4 @@
-//! The log on the machine's own disk, driven by its thread.
+//! The WAL on the real disk, driven by its writer thread.
 
 use std::path::Path;
 use std::sync::{Arc, mpsc};
@@ -79,7 +79,7 @@ fn the_first_segment_of_a_new_log_is_written_ahead_like_those_after_it() {
     wal.spawn_writer().unwrap();
     append(&wal, 0..1, 100);
     let first = wal.segments().remove(0);
-    // A spare that is ready already is a whole segment.
+    // If a spare was already ready, the file has the full segment size.
     assert!(first.bytes >= 16 << 20, "each fsync writes metadata too: {first:?}");
     assert_eq!(std::fs::metadata(&first.path).unwrap().len(), first.bytes);
 }

@@ -1,4 +1,4 @@
-//! Segments come back as space: deleted, recycled, or emptied by copying forward.
+//! Tests of reclaiming segments by deletion, recycling and copying forward.
 
 use duramen_types::Index;
 
@@ -96,7 +96,7 @@ fn a_reader_sees_what_it_was_promised_while_a_purge_overtakes_it() {
     for index in 0..60 {
         write(&wal, vec![entry(1, index, 1, 2000)]).unwrap();
     }
-    // What a reader holds between looking up the place and reading it.
+    // A reader holds this handle between looking up an entry's location and reading it.
     let pinned = wal.shared().state.lock().catalog.segments[&1].file.clone();
     let mut before = vec![0; 20_000];
     pinned.read_exact_at(&mut before, 4096).unwrap();

@@ -1,4 +1,4 @@
-//! Files that are written ahead while the log is in use.
+//! Tests of preallocating files while the WAL is in use.
 
 use std::thread;
 
@@ -10,7 +10,7 @@ use crate::spare::{self, Ahead, LEAVE_ALONE};
 use crate::stats::add;
 use crate::{Error, Record, WalOptions};
 
-/// Several pieces' worth.
+/// Large enough for several chunks.
 const BYTES: u64 = 1 << 20;
 
 fn spares(disk: &SimDisk) -> usize {
@@ -39,7 +39,7 @@ fn a_writer_of_large_frames_has_the_disk_for_itself() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     let shared = wal.shared();
-    // With the first piece.
+    // Stall the fsync of the first chunk.
     disk.hold_syncs(&shared.dir);
     thread::scope(|scope| {
         let preparing = scope.spawn(|| spare::prepare(shared, BYTES, Ahead::InPieces));
@@ -50,7 +50,7 @@ fn a_writer_of_large_frames_has_the_disk_for_itself() {
         add(&shared.counters.frame_bytes, 1 << 20);
         let clock = SystemClock::new();
         disk.release_syncs();
-        // Behind frames of any size a log that is idle is prepared for the next.
+        // Once the WAL is idle, preallocation resumes, whatever the size of the earlier frames.
         assert!(preparing.join().unwrap().unwrap().ahead);
         assert!(clock.monotonic() >= LEAVE_ALONE, "each byte of such a log is written twice");
     });
@@ -90,7 +90,7 @@ fn the_reserve_is_left_alone() {
     let disk = SimDisk::new(1);
     let options = WalOptions { reserve_bytes: 8 << 20, ..options() };
     let (wal, _) = open(&disk, options.clone(), 1).unwrap();
-    // The file itself would fit; it is the log that has grown meanwhile.
+    // The file alone would fit, but not together with the reserve.
     disk.set_capacity(disk.used() + options.reserve_bytes + (5 << 20));
     let error = spare::prepare(wal.shared(), 8 << 20, Ahead::InPieces).unwrap_err();
     assert!(matches!(error, Error::DiskFull { .. }), "{error}");
@@ -110,7 +110,7 @@ fn a_full_disk_does_not_keep_a_log_from_the_space_of_its_own_files() {
     assert_eq!(spares(&disk), 2);
     disk.kill();
     disk.set_capacity(disk.used());
-    // The end of the log has to be written anew, beside the file that has it.
+    // Recovery must rewrite the last segment while the original file still exists.
     let (wal, report) = open(&disk, options(), 2).unwrap();
     assert_eq!((report.rewritten.len(), all(&wal, 1).len()), (1, 2), "{report:?}");
     assert!(spares(&disk) < 2);
