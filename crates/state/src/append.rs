@@ -1,32 +1,31 @@
 //! Appends: conditions, fencing and idempotent producers, evaluated in log order.
 //!
-//! A batch meets these checks, and the first that fails is its outcome:
+//! A batch goes through these checks in order, and the first one that fails decides its outcome:
 //!
-//! 1. Is it a repetition of a remembered batch? Then it gets its first answer, whatever has changed since: a token
-//!    set or a tail moved in between says nothing about a batch that is in the stream already.
+//! 1. Deduplication. A retry of a remembered batch gets the original result, whatever has changed since. A new fencing token or a moved
+//!    tail is irrelevant to a batch that is already in the stream.
 //! 2. The fencing token.
 //! 3. The producer's epoch, then its sequence.
 //! 4. `match_offset`.
 //!
-//! A batch that is refused uses up no sequence number: what its producer had pipelined behind it is refused too.
+//! A rejected batch doesn't consume a sequence number, so the batches that its producer pipelined after it are rejected too.
 //!
 //! # Idempotent producers
 //!
 //! The rules are Kafka's (KIP-98), for each stream and producer id:
 //!
-//! - A batch is repeated if epoch, first sequence and record count are those of one of the last five that were
-//!   accepted; its contents are not compared. An older one is out of order.
-//! - Within an epoch, a batch begins where the one before it ended, modulo 2^31.
-//! - A higher epoch begins with sequence 0 and forgets the batches of the lower; a lower one is fenced.
-//! - A producer is forgotten when it was silent for [`PRODUCER_EXPIRY`], by the times of the entries, or when the
-//!   stream needs its place for others ([`MAX_PRODUCERS_PER_STREAM`]). A repetition does not count as a sign of life.
+//! - A batch is a duplicate if its epoch, first sequence and record count match one of the last five accepted batches. Its contents are not
+//!   compared. A retry of an older batch is out of order.
+//! - Within an epoch, a batch starts where the previous batch ended, modulo 2^31.
+//! - A higher epoch starts at sequence 0 and drops the remembered batches of the lower epoch. A lower epoch is fenced.
+//! - A producer is forgotten once it has been idle for [`PRODUCER_EXPIRY`], measured in entry time, or when it is evicted to stay within
+//!   [`MAX_PRODUCERS_PER_STREAM`]. A duplicate doesn't count as activity.
 //!
-//! One rule differs: Kafka, since KIP-360, takes any sequence from a producer that it does not know. Here an unknown
-//! producer must begin with sequence 0, as in Kafka before: a repetition that comes after its producer was forgotten
-//! is then refused, not appended a second time. The exception is a producer's very first batch, whose sequence is 0.
+//! One rule differs. Since KIP-360, Kafka accepts any sequence from an unknown producer. Here, as in older versions of Kafka, an unknown
+//! producer must start at sequence 0. A retry that arrives after its producer was forgotten is therefore rejected rather than appended
+//! twice. The exception is a retry of the producer's very first batch, whose sequence is 0.
 //!
-//! So to a producer that repeats a batch, [`Rejection::UnknownProducer`] and [`Rejection::OutOfOrderSequence`] do not
-//! say that its first attempt failed.
+//! So if a retry gets [`Rejection::UnknownProducer`] or [`Rejection::OutOfOrderSequence`], the first attempt may still have succeeded.
 
 use std::collections::VecDeque;
 
@@ -39,17 +38,17 @@ use crate::{
     REMEMBERED_BATCHES, Rejection, RememberedBatch, Stream,
 };
 
-/// Sequence numbers run through 31 bits and wrap (KIP-98).
+/// Sequence numbers have 31 bits and wrap around (KIP-98).
 const SEQUENCE_MASK: u32 = 0x7fff_ffff;
 
 impl Stream {
-    /// Why a stream that is only just created refuses `batch`: to be asked before one is created for it.
+    /// Checks whether a newly created stream would accept `batch`. Call this before creating a stream for the batch.
     pub fn check_first(tenant: &TenantName, name: &StreamName, batch: &BatchHeader) -> Result<(), Rejection> {
         let now = HybridTime::ZERO;
         Self::new(tenant.clone(), name.clone(), StreamConfig::default(), now).check(now, batch)
     }
 
-    /// Appends one batch, or says why not.
+    /// Appends one batch, unless it is a duplicate or fails a check.
     pub(crate) fn append(&mut self, time: HybridTime, batch: &BatchHeader) -> BatchOutcome {
         if let Some(producer) = &batch.producer
             && let Some(first) = self.first_answer(time, producer, batch.records)
@@ -67,19 +66,19 @@ impl Stream {
         BatchOutcome::Appended { base }
     }
 
-    /// Takes the batch at the tail, whatever its conditions say.
+    /// Appends the batch at the tail without checking its conditions.
     pub(crate) fn accept(&mut self, time: HybridTime, batch: &BatchHeader) {
         self.next = self.next.plus(u64::from(batch.records));
         self.appended_bytes = self.appended_bytes.saturating_add(u64::from(batch.bytes));
         self.last_append = time;
     }
 
-    /// What the stream knows of a producer, unless that has expired at `time`.
+    /// Returns the producer's state, unless it has expired at `time`.
     fn producer(&self, time: HybridTime, id: ProducerId) -> Option<&ProducerState> {
         self.producers.get(&id).filter(|known| time.since(known.last_seen) < PRODUCER_EXPIRY)
     }
 
-    /// The same batch, if it was accepted before and is remembered.
+    /// Returns the remembered batch that this batch duplicates, if there is one.
     fn first_answer(&self, time: HybridTime, producer: &Producer, records: u32) -> Option<RememberedBatch> {
         let known = self.producer(time, producer.id).filter(|known| known.epoch == producer.epoch)?;
         let same = |batch: &&RememberedBatch| batch.sequence == producer.sequence && batch.records == records;
@@ -124,7 +123,7 @@ impl Stream {
             last_seen: time,
             batches: VecDeque::with_capacity(REMEMBERED_BATCHES),
         });
-        // A new epoch, and a producer that comes back after its expiry, start over.
+        // A new epoch starts without remembered batches, and so does a producer that returns after it has expired.
         if state.epoch != producer.epoch || time.since(state.last_seen) >= PRODUCER_EXPIRY {
             state.epoch = producer.epoch;
             state.batches.clear();
@@ -136,10 +135,11 @@ impl Stream {
         state.batches.push_back(RememberedBatch { sequence: producer.sequence, records, base, time });
     }
 
-    /// Forgets the producers that have been silent longest, if there are as many as a stream may have. The expired
-    /// ones are the first to go; until then they take up room and nothing else.
+    /// Evicts the producers that have been idle longest if the stream is at its producer limit. Expired producers go first. Until they are
+    /// evicted, they use memory but have no other effect.
     ///
-    /// Several go at once: to look for one at every new producer would take most of the time of an entry full of them.
+    /// Several are evicted at once, because a search for every new producer would dominate the time to apply an entry full of new
+    /// producers.
     fn make_room_for_producer(&mut self) {
         if self.producers.len() < MAX_PRODUCERS_PER_STREAM {
             return;
@@ -154,7 +154,7 @@ impl Stream {
 }
 
 impl RememberedBatch {
-    /// The sequence number that follows the batch's last.
+    /// The sequence number after the batch's last record.
     const fn next_sequence(&self) -> u32 {
         self.sequence.wrapping_add(self.records) & SEQUENCE_MASK
     }

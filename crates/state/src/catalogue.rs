@@ -1,4 +1,4 @@
-//! Control operations on a shard's catalogue.
+//! Control operations on a shard's catalog.
 
 use duramen_types::{ControlOp, EntryId, HybridTime, Offset, ProducerId, ShardId, StreamId};
 
@@ -94,7 +94,7 @@ impl ShardState {
 
     fn delete_stream(&mut self, id: StreamId) -> Result {
         let stream = self.streams.remove(&id).ok_or(Rejection::UnknownStream(id))?;
-        // A rescue into a stream that is gone is refused anyway.
+        // The rescue records are no longer needed, because a rescue into a deleted stream is rejected anyway.
         self.forget_rescues(id);
         if let Some(names) = self.names.get_mut(&stream.tenant) {
             names.remove(&stream.name);

@@ -1,12 +1,11 @@
 //! The pure, deterministic state machine of a shard: entries in, offsets and outcomes out.
 //!
-//! The node applies its log with it; the archiver and the restore tool replay with it, from the heads of entries
-//! alone ([`duramen_types::EntryHead`]): no batch is read. The same entries in the same order give the same state,
-//! the same outcomes and the same bytes from [`ShardState::encode`], on every machine.
+//! The node uses it to apply the Raft log. The archiver and the restore tool use it to replay entries from their heads alone
+//! ([`duramen_types::EntryHead`]), without reading any batch. The same entries in the same order produce the same state, the same outcomes
+//! and the same bytes from [`ShardState::encode`] on every machine.
 //!
-//! It knows no clock, no randomness and no I/O. What it refuses (a failed condition, an unknown stream) is an
-//! [`Rejection`], part of history like any other outcome; an [`ApplyError`] means that the entries handed in are not
-//! a shard's log.
+//! It uses no clock, no randomness and no I/O. A rejected operation (a failed condition, an unknown stream) yields a [`Rejection`], which
+//! is part of the history like any other outcome. An [`ApplyError`] means that the entries are not a valid log of the shard.
 
 mod append;
 mod catalogue;

@@ -1,22 +1,22 @@
-//! Caps on what one shard's state may hold; part of the state machine, so a change is a new format version.
+//! Limits on the size of one shard's state. They are part of the state machine, so changing one requires a new format version.
 
 use std::time::Duration;
 
-/// Streams alive in one shard at once, beyond which none can be created; those that rescues create come in addition.
+/// The maximum number of live streams in one shard. Streams created by rescues may exceed it.
 pub const MAX_STREAMS_PER_SHARD: usize = 1_000_000;
-/// Cursors of one stream.
+/// The maximum number of cursors per stream.
 pub const MAX_CURSORS_PER_STREAM: usize = 10_000;
-/// Producers remembered for one stream; one more makes it forget those that have been silent longest.
+/// The maximum number of producers that a stream remembers. One more evicts the producers that have been idle longest.
 pub const MAX_PRODUCERS_PER_STREAM: usize = 1_000;
-/// How many are forgotten then.
+/// How many producers are evicted when a stream exceeds [`MAX_PRODUCERS_PER_STREAM`].
 pub const PRODUCERS_FORGOTTEN_AT_ONCE: usize = 100;
-/// Batches remembered for each producer of a stream, to answer duplicates (Kafka remembers as many).
+/// How many batches a stream remembers per producer to detect duplicates. Kafka remembers the same number.
 pub const REMEMBERED_BATCHES: usize = 5;
-/// How long, by entry time, a silent producer is remembered.
+/// How long an idle producer is remembered, measured in entry time.
 pub const PRODUCER_EXPIRY: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Tenants of a cluster.
+/// The maximum number of tenants in a cluster.
 pub const MAX_TENANTS: usize = 10_000;
-/// Named restore points of a cluster.
+/// The maximum number of named restore points in a cluster.
 pub const MAX_RESTORE_POINTS: usize = 10_000;
-/// Windows of one shard that are remembered after they were settled or given up.
+/// How many settled or abandoned provisional windows a shard remembers.
 pub const MAX_PAST_WINDOWS: usize = 100;

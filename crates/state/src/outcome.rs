@@ -1,4 +1,4 @@
-//! What applying an entry gives.
+//! The outcomes of applying an entry.
 
 use duramen_types::{
     ChainValue, EntryId, FencingToken, HybridTime, Index, Offset, ProducerId, StreamConfig, StreamId,
@@ -11,30 +11,30 @@ pub struct Applied {
     pub time: HybridTime,
     /// The chain value after the entry.
     pub chain: ChainValue,
-    /// One for each batch that the entry carries, in their order.
+    /// One outcome per batch of the entry, in order.
     pub batches: Vec<BatchOutcome>,
-    /// For a control entry.
+    /// The result of the operation, if this is a control entry.
     pub control: Option<Result<ControlResult, Rejection>>,
 }
 
-/// What became of one batch.
+/// The outcome of one batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BatchOutcome {
-    /// It got the offsets from `base`.
+    /// The batch was appended, starting at offset `base`.
     Appended { base: Offset },
-    /// It was rescued into another stream than its header names, and there got the offsets from `base`.
+    /// The batch was rescued into a stream other than the one in its header, starting at offset `base`.
     Rescued { stream: StreamId, base: Offset },
-    /// An idempotent producer sent it before; it then, at `time`, got the offsets from `base`.
+    /// An idempotent producer sent the batch before. The original was appended at `time`, starting at offset `base`.
     ///
-    /// Of a rescue it says that nothing was taken, and `base` is the tail of the stream that its header names and
-    /// `time` the entry's: where its records are is not remembered.
+    /// For a rescue, this means that nothing was appended. The location of the original records is not remembered, so `base` is the tail of
+    /// the stream in the batch header and `time` is the entry's time.
     Duplicate { base: Offset, time: HybridTime },
-    /// It is in the log but not in its stream.
+    /// The batch is in the Raft log but not in its stream.
     Rejected(Rejection),
 }
 
 impl BatchOutcome {
-    /// The stream that the batch is in now and the offset of its first record there; `header` is the stream that its
+    /// Returns the stream that the batch was appended to and the offset of its first record there. `header` is the stream that the batch
     /// header names.
     pub const fn place(&self, header: StreamId) -> Option<(StreamId, Offset)> {
         match self {
@@ -45,17 +45,17 @@ impl BatchOutcome {
     }
 }
 
-/// What a control operation gave.
+/// The result of a successful control operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ControlResult {
     Done,
     Created(StreamId),
-    /// The first readable offset from now on.
+    /// The new first readable offset.
     Trimmed(Offset),
     Producer(ProducerId),
 }
 
-/// Why an operation had no effect; deterministic, and itself part of history.
+/// The reason why an operation had no effect. Rejections are deterministic and part of the history.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
     #[error("stream {0} does not exist")]
@@ -90,7 +90,7 @@ pub enum Rejection {
     WrongShard(&'static str),
 }
 
-/// Entries that are not the continuation of this shard's log: damage, or a bug of the caller.
+/// An entry doesn't continue this shard's log. This indicates corruption or a bug in the caller.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     #[error("entry {found} does not follow the applied log, whose end is {expected}")]

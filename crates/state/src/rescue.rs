@@ -1,15 +1,15 @@
-//! Rescues: batches that a leader acknowledged `local`, and that its successor's log displaced, come back.
+//! Rescues: re-appending batches that a leader acknowledged at level `local` and that the next leader's log displaced.
 //!
-//! All batches of a rescue are of one stream, the origin. They go to the stream `{origin}~rescued` of the same tenant
-//! and shard, or to the origin's own tail if its policy says so. Then:
+//! All batches of a rescue belong to one stream, the origin. They are appended to the stream `{origin}~rescued` in the same tenant and
+//! shard, or to the origin itself if its rescue policy says so. The rules are:
 //!
-//! - Without the origin they are refused: with the stream its records were deleted.
-//! - An entry that is in the log, and one that was rescued before, is not taken again. What was rescued is remembered
-//!   for as long as the origin is there, even when `~rescued` is deleted.
-//! - `~rescued` is created by the entry that needs it, whose index is its id. It gets the origin's retention and
-//!   compression, as they are then. It doesn't count against [`MAX_STREAMS_PER_SHARD`](crate::MAX_STREAMS_PER_SHARD),
-//!   because nothing that was acknowledged may be lost to a limit; there is at most one for each stream ever created.
-//! - No condition is checked, and producers are left alone: they have gone on meanwhile, or given up.
+//! - If the origin no longer exists, the batches are rejected, because deleting a stream deletes its records.
+//! - An entry that is in the Raft log or was already rescued is not appended again. Rescues are remembered for as long as the origin
+//!   exists, even if `~rescued` is deleted.
+//! - `~rescued` is created by the first entry that needs it, and that entry's index becomes its id. It copies the origin's current
+//!   retention and compression. [`MAX_STREAMS_PER_SHARD`](crate::MAX_STREAMS_PER_SHARD) doesn't prevent its creation, because a limit must
+//!   never lose acknowledged data. There is at most one such stream for each stream ever created.
+//! - Conditions are not checked and producer state is not changed, because the producers have since moved on or given up.
 
 use duramen_types::{
     BatchHeader, EntryId, HybridTime, Index, RescueOrigin, RescuePolicy, StreamConfig, StreamId, Term,
@@ -18,7 +18,7 @@ use duramen_types::{
 use crate::{BatchOutcome, Rejection, ShardState, Stream};
 
 impl ShardState {
-    /// Takes the batches of one rescue, in their order, or says why not.
+    /// Applies the batches of one rescue in order, and returns the outcome of each.
     pub(crate) fn rescue(
         &mut self,
         id: EntryId,
@@ -55,17 +55,17 @@ impl ShardState {
         outcomes
     }
 
-    /// Whether the stream that has the id in this log can be the one that the origin's log knew by it: another leader
-    /// may have created another stream at that index.
+    /// Returns whether `stream` can be the same stream that had this id in the origin's log. A different leader may have created a
+    /// different stream at that index.
     fn precedes(&self, stream: StreamId, origin: RescueOrigin) -> bool {
         let created = Index::new(stream.get());
         created < origin.index && self.term_at(created).is_some_and(|term| term <= origin.term)
     }
 
-    /// The stream that takes what is rescued of `of`; creates it if it isn't there.
+    /// Returns the stream that receives the rescued batches of stream `of`, and creates it if necessary.
     fn rescue_target(&mut self, id: EntryId, time: HybridTime, of: StreamId) -> StreamId {
         let Some(origin) = self.streams.get(&of) else { return of };
-        // What was rescued already and is displaced once more stays in its stream.
+        // Batches that were already rescued and are displaced again stay in their `~rescued` stream.
         let Some(name) = origin.name.rescued() else { return of };
         if origin.config.rescue_policy() == RescuePolicy::Append {
             return of;

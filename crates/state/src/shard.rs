@@ -21,7 +21,7 @@ pub struct ShardState {
     pub(crate) terms: Vec<(Term, Index)>,
     pub(crate) streams: BTreeMap<StreamId, Stream>,
     pub(crate) names: BTreeMap<TenantName, BTreeMap<StreamName, StreamId>>,
-    /// The origins of the batches that were rescued of each stream, wherever they went.
+    /// The stream, term and index of every rescued entry, whichever stream received its batches.
     pub(crate) rescued: BTreeSet<(StreamId, Term, Index)>,
     pub(crate) tenants: BTreeMap<TenantName, HybridTime>,
     pub(crate) restore_points: BTreeMap<RestorePointName, HybridTime>,
@@ -47,7 +47,7 @@ impl ShardState {
         }
     }
 
-    /// Applies the next entry. `head_bytes` is the encoding that `head` was decoded from: the chain covers it.
+    /// Applies the next entry. `head_bytes` is the encoding that `head` was decoded from, which the hash chain covers.
     ///
     /// On an error the state is unchanged.
     pub fn apply(&mut self, id: EntryId, head: &EntryHead, head_bytes: &[u8]) -> Result<Applied, ApplyError> {
@@ -81,7 +81,7 @@ impl ShardState {
     }
 
     fn check_next(&self, id: EntryId, head: &EntryHead) -> Result<(), ApplyError> {
-        // At the last index of all, the end is that index itself.
+        // At `Index::MAX` the end saturates and equals the last applied index, so that case needs its own check.
         if id.index != self.end() || self.applied.is_some_and(|applied| applied.index == id.index) {
             return Err(ApplyError::NotNext { expected: self.end(), found: id });
         }
@@ -103,7 +103,7 @@ impl ShardState {
         }
     }
 
-    /// The term that wrote `index`, if it is applied.
+    /// The term of the entry at `index`, if that entry has been applied.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         if index >= self.end() {
             return None;
@@ -134,7 +134,7 @@ impl ShardState {
         self.user_end
     }
 
-    /// The effective time of the last applied entry: the shard is closed through it.
+    /// The effective time of the last applied entry, which is the shard's closed timestamp.
     pub const fn time(&self) -> HybridTime {
         self.time
     }
@@ -152,17 +152,17 @@ impl ShardState {
         self.names.get(tenant)?.get(name).copied()
     }
 
-    /// Every stream, by id.
+    /// Every stream, ordered by id.
     pub fn streams(&self) -> impl ExactSizeIterator<Item = (StreamId, &Stream)> {
         self.streams.iter().map(|(id, stream)| (*id, stream))
     }
 
-    /// The streams from an id on, by id.
+    /// The streams whose id is at least `from`, ordered by id.
     pub fn streams_from(&self, from: StreamId) -> impl Iterator<Item = (StreamId, &Stream)> {
         self.streams.range(from..).map(|(id, stream)| (*id, stream))
     }
 
-    /// A tenant's streams whose names begin with `prefix` and come after `after`, by name.
+    /// A tenant's streams whose names start with `prefix` and sort after `after`, ordered by name.
     pub fn list<'a>(
         &'a self,
         tenant: &TenantName,
@@ -196,7 +196,7 @@ impl ShardState {
         self.tenants.contains_key(tenant)
     }
 
-    /// The named restore points of a meta shard and the instants they name.
+    /// The named restore points of a meta shard and their timestamps.
     pub fn restore_points(&self) -> impl ExactSizeIterator<Item = (&RestorePointName, HybridTime)> {
         self.restore_points.iter().map(|(name, time)| (name, *time))
     }

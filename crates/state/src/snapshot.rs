@@ -1,4 +1,4 @@
-//! The encoding of a shard's state: of archived snapshots and of local checkpoints.
+//! The encoding of a shard's state, used for archived snapshots and local checkpoints.
 //!
 //! ```text
 //! magic "DURSTATE" | version u32 | body | crc32 u32 (of everything before it)
@@ -13,11 +13,11 @@
 //!        | producers: count, (id u64, epoch u16, last seen u64, batches: u8, (sequence u32, records u32, base u64, time u64)…)…
 //! ```
 //!
-//! A state without windows is written as version 2, which lacks that list.
-//! Version 1 lacks the times of remembered batches, and is read: they are taken to be the producer's last.
+//! A state without windows is written as version 2, which has no window list. Version 1 has no times for remembered batches. It can still
+//! be read, and each batch then gets the time at which its producer was last seen.
 //!
-//! Little-endian. Every list is in the order of its keys, none twice, so equal states give equal bytes, and what
-//! decodes gives its own bytes back (of version 1 those of its successor).
+//! Integers are little-endian. Every list is sorted by key and has no duplicates, so equal states encode to equal bytes. Any input that
+//! decodes is re-encoded to the same bytes, except that version 1 is re-encoded as version 2.
 
 use std::collections::VecDeque;
 
@@ -36,14 +36,14 @@ const WHAT: &str = "shard state";
 const MAGIC: &[u8; 8] = b"DURSTATE";
 const VERSION: u32 = 3;
 const WITHOUT_WINDOWS: u32 = 2;
-/// Of archives whose snapshots knew no times of remembered batches.
+/// The version of older archived snapshots, which have no times for remembered batches.
 const WITHOUT_BATCH_TIMES: u32 = 1;
 const CRC_LEN: usize = 4;
-/// A stream with names of one character and nothing in its lists.
+/// The encoded size of a stream with one-character names and empty lists.
 const SMALLEST_STREAM: usize = 69;
 
 impl ShardState {
-    /// The state as bytes; equal states give equal bytes.
+    /// Encodes the state. Equal states encode to equal bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::with_capacity(256 + self.streams.len() * 128);
         let version = if self.windows.is_empty() { WITHOUT_WINDOWS } else { VERSION };
@@ -85,7 +85,7 @@ impl ShardState {
         bytes
     }
 
-    /// Reads what [`ShardState::encode`] wrote; any damage is an error.
+    /// Decodes the output of [`ShardState::encode`]. Any corruption is an error.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let body_len = bytes.len().checked_sub(CRC_LEN);
         let Some((body, crc)) = body_len.and_then(|len| bytes.split_at_checked(len)) else {
@@ -152,7 +152,7 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
     Ok(state)
 }
 
-/// A list in the strict order of its keys, of items that take at least `smallest` bytes each.
+/// Decodes a list whose keys are strictly ascending. Each item takes at least `smallest` bytes.
 fn ascending<K: Ord, V>(
     reader: &mut Reader<'_>,
     smallest: usize,
@@ -170,7 +170,7 @@ fn ascending<K: Ord, V>(
     Ok(items)
 }
 
-/// The terms reach from the log's first index to the last applied entry, each from a later index than the one before.
+/// Checks that the terms cover the log from index 0 to the last applied entry, and that each starts after the previous one.
 fn check_terms(reader: &Reader<'_>, state: &ShardState) -> Result<(), DecodeError> {
     let starts_at_zero = state.terms.first().is_none_or(|(_, first)| *first == Index::ZERO);
     let ordered = state.terms.is_sorted_by(|(_, one), (_, other)| one < other);

@@ -1,4 +1,4 @@
-//! A stream as the state machine knows it.
+//! The state of one stream.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,13 +13,13 @@ pub struct Stream {
     pub name: StreamName,
     pub config: StreamConfig,
     pub created: HybridTime,
-    /// The time of the last append that was accepted, or of the creation.
+    /// The time of the last accepted append, or the creation time if there was none.
     pub last_append: HybridTime,
     /// The tail: the offset that the next record gets.
     pub next: Offset,
     /// The first readable offset.
     pub trimmed: Offset,
-    /// Bytes of all batches ever appended; with the hot index it tells what size-based retention trims.
+    /// The total size of all batches ever appended. Size-based retention uses it, with the hot index, to decide what to trim.
     pub appended_bytes: u64,
     pub fencing_token: Option<FencingToken>,
     pub cursors: BTreeMap<CursorName, Cursor>,
@@ -35,7 +35,7 @@ pub struct Cursor {
     pub committed: HybridTime,
 }
 
-/// What a stream remembers of an idempotent producer.
+/// The state of an idempotent producer in one stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProducerState {
     pub epoch: u16,

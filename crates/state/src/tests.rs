@@ -41,7 +41,7 @@ fn produced(stream: StreamId, records: u32, id: u64, epoch: u16, sequence: u32) 
     BatchHeader { producer, ..header(stream, records) }
 }
 
-/// A shard that is fed one entry after the other, all in term 1 and a microsecond apart unless told otherwise.
+/// A test driver that applies entries to a shard. By default they are in term 1 and one microsecond apart.
 struct Feed {
     state: ShardState,
     term: Term,

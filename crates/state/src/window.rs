@@ -1,7 +1,7 @@
-//! Windows: terms in which a leader answered `local` before the commit.
+//! Provisional windows: terms in which a leader acknowledged `local` appends before they were committed.
 //!
-//! The leader commits the opening before its first such answer, so every later leader knows of it. A window that is still open when
-//! its term ends is the report of what is possibly lost.
+//! The leader commits the entry that opens the window before its first provisional acknowledgement, so every later leader knows about the
+//! window. A window that is still open when its term ends reports that data may have been lost.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +11,16 @@ use duramen_types::{
 
 use crate::{BatchOutcome, MAX_PAST_WINDOWS, ShardState};
 
-/// What became of the provisional answers of one term.
+/// The outcome of the provisional acknowledgements of one term.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Window {
     pub scope: WindowScope,
     pub state: WindowState,
-    /// The time of the term's last entry, once the term is over. Exactly the answers with a later time were displaced.
+    /// The time of the term's last entry, set when the term ends. An acknowledged append was displaced if and only if its time is later.
     pub ended: Option<HybridTime>,
-    /// By the stream that took the records.
+    /// The rescued records, keyed by the stream that received them.
     pub rescued: BTreeMap<StreamId, Rescued>,
-    /// Records whose rescue was refused, because their stream was deleted.
+    /// The number of records whose rescue was rejected because their stream had been deleted.
     pub refused: u64,
 }
 
@@ -28,13 +28,13 @@ pub struct Window {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WindowState {
     Open,
-    /// It has none.
+    /// The leader has no displaced entries left.
     Settled,
-    /// Nobody waits for it any more.
+    /// The cluster no longer waits for the leader's displaced entries.
     GivenUp,
 }
 
-/// The records of one window that a stream took.
+/// The records of one window that were rescued into one stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rescued {
     pub tenant: TenantName,
@@ -44,12 +44,12 @@ pub struct Rescued {
 }
 
 impl ShardState {
-    /// The windows that are open, and the latest of those that ended with something to tell.
+    /// The open windows, and the most recent ones that were abandoned or had records to rescue.
     pub const fn windows(&self) -> &BTreeMap<Term, Window> {
         &self.windows
     }
 
-    /// `now` is the term of the entry.
+    /// Applies a window operation. `now` is the term of the entry that carries it.
     pub(crate) fn change_window(&mut self, now: Term, op: WindowOp) {
         match op {
             WindowOp::Open(scope) => {
@@ -85,14 +85,14 @@ impl ShardState {
         }
     }
 
-    /// Before the first entry of a new term.
+    /// Records the end of the previous term's window. Called before the first entry of a new term is applied.
     pub(crate) fn end_window(&mut self) {
         if let Some(window) = self.applied.and_then(|last| self.windows.get_mut(&last.term)) {
             window.ended = Some(self.time);
         }
     }
 
-    /// After a rescue of batches of `term`.
+    /// Adds the outcomes of a rescue to the window of `term`, in which the batches were first written.
     pub(crate) fn count_rescued(&mut self, term: Term, batches: &[BatchHeader], outcomes: &[BatchOutcome]) {
         let Some(window) = self.windows.get_mut(&term) else { return };
         for (batch, outcome) in batches.iter().zip(outcomes) {

@@ -1,4 +1,4 @@
-//! The golden files of shard states (`tests/golden`), and what the golden log of `duramen-types` amounts to.
+//! Golden tests for shard snapshots (`tests/golden`) and for the outcomes of applying the golden log of `duramen-types`.
 
 #![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
 
@@ -60,7 +60,7 @@ fn header(stream: StreamId, records: u32, producer: Option<(u64, u32)>) -> Batch
     }
 }
 
-/// Something in every list of a data shard.
+/// A data shard with at least one item in every list.
 fn data_shard() -> ShardState {
     let mut feed = Feed { state: ShardState::new(ShardId::new(1)), term: 1 };
     feed.apply(EntryBody::Blank);
@@ -108,7 +108,7 @@ fn meta_shard() -> ShardState {
     feed.state
 }
 
-/// Makes the checksum true again after a change.
+/// Recomputes the checksum after a change.
 fn seal(bytes: &mut Vec<u8>) {
     let body = bytes.len().saturating_sub(4);
     let crc = crc32fast::hash(&bytes[..body]).to_le_bytes();
@@ -126,7 +126,7 @@ fn states_are_the_golden_ones() {
     }
 }
 
-/// Archives hold snapshots of the version before: they know no times of remembered batches.
+/// Archives still contain version 1 snapshots, which have no times for remembered batches.
 #[test]
 fn a_state_of_version_1_is_read_with_the_times_that_it_has() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/state-data-v1.bin");
@@ -148,7 +148,7 @@ fn a_state_of_version_1_is_read_with_the_times_that_it_has() {
     }
 }
 
-/// The entries in the golden files of `duramen-types`, in the order of their names, which is that of their log.
+/// Returns the entries in the golden files of `duramen-types`. The order of the file names is the log order.
 fn golden_log() -> Vec<Entry> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../types/tests/golden");
     let mut files: Vec<_> = std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()).collect();
@@ -157,7 +157,7 @@ fn golden_log() -> Vec<Entry> {
     files.into_iter().map(|path| Entry::decode(std::fs::read(path).unwrap().into()).unwrap()).collect()
 }
 
-/// One line for each entry, and the chain value at the end: the rules of the state are part of the format.
+/// The state machine's rules are part of the format. The golden file has one line per entry, followed by the final chain value.
 #[test]
 fn the_golden_log_has_the_golden_outcomes() {
     let mut text = String::new();
@@ -165,7 +165,7 @@ fn the_golden_log_has_the_golden_outcomes() {
         let mut state = ShardState::new(shard);
         writeln!(text, "shard {shard}").unwrap();
         for entry in golden_log() {
-            // The first leadership wrote the entries before the second blank one.
+            // The first term wrote the entries before the second blank entry.
             let term = Term::new(if state.end().get() < 12 { 1 } else { 4 });
             let id = EntryId { index: state.end(), term };
             let applied = state.apply(id, entry.head(), &entry.head_bytes()).unwrap();
@@ -176,7 +176,7 @@ fn the_golden_log_has_the_golden_outcomes() {
     GOLDEN.assert_golden("outcomes.txt", text.as_bytes());
 }
 
-/// Operations 12 to 15, and version 3 of a state.
+/// Covers control operations 12 to 15 and snapshot version 3.
 #[test]
 fn windows_are_the_golden_ones() {
     use duramen_types::{ClusterId, NodeId, WindowOp, WindowScope};

@@ -1,6 +1,6 @@
-//! What a stream costs in memory: a shard may hold a million of them.
+//! Measures the memory use per stream, because a shard may hold a million streams.
 //!
-//! A process of its own, with one test, because it counts every allocation of the process.
+//! This is a separate binary with a single test, because it counts every allocation in the process.
 
 #![expect(unsafe_code, reason = "a global allocator that counts cannot be written without")]
 
@@ -17,7 +17,7 @@ struct Counting;
 
 static LIVE: AtomicUsize = AtomicUsize::new(0);
 
-/// What glibc's allocator takes for a request: 8 bytes more, rounded up to 16, at least 32.
+/// The size that glibc's allocator uses for a request: 8 bytes more, rounded up to a multiple of 16, and at least 32.
 fn taken(size: usize) -> usize {
     (size + 8).next_multiple_of(16).max(32)
 }

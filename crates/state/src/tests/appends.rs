@@ -169,7 +169,7 @@ fn a_producer_expires_by_entry_time_and_not_by_any_clock() {
         |feed: &mut Feed, time, batch| feed.apply_at(time, EntryBody::Append(vec![batch])).batches.remove(0);
     let almost = seen.after(PRODUCER_EXPIRY - Duration::from_micros(1));
     assert_eq!(append_at(&mut feed, almost, produced(stream, 1, 9, 2, 0)), duplicate(0, seen));
-    // A repetition is no sign of life.
+    // The duplicate didn't refresh the producer's expiry.
     let expired = seen.after(PRODUCER_EXPIRY);
     let unknown = BatchOutcome::Rejected(Rejection::UnknownProducer(ProducerId::new(9)));
     assert_eq!(append_at(&mut feed, expired, produced(stream, 1, 9, 2, 1)), unknown);
@@ -182,7 +182,7 @@ fn one_producer_too_many_makes_a_stream_forget_those_silent_longest() {
     let mut feed = Feed::new();
     let stream = feed.create("a");
     let most = u64::try_from(MAX_PRODUCERS_PER_STREAM).unwrap();
-    // In one entry, so that they were all seen at the same time; then the first two show a sign of life.
+    // All producers append in one entry, so they are last seen at the same time. Then the first two append again.
     let batches = (0..most).map(|id| produced(stream, 1, id, 0, 0)).collect();
     feed.apply(EntryBody::Append(batches));
     for id in 0..2 {

@@ -105,7 +105,7 @@ fn random_histories_meet_every_outcome() {
     assert_eq!(met.iter().map(String::as_str).collect::<Vec<_>>(), expected);
 }
 
-/// The innermost variant of what is printed as `Ok(Variant…` or `Rejected(Variant…`.
+/// Extracts the inner variant name from debug output such as `Ok(Variant…` or `Rejected(Variant…`.
 fn kind(text: &str) -> String {
     let inner =
         ["Ok(", "Err(", "Rejected("].iter().find_map(|outer| text.strip_prefix(outer)).unwrap_or(text);

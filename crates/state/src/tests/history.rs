@@ -1,5 +1,5 @@
-//! Random histories: steps whose references ("the stream's third batch again") are resolved against the model while
-//! it runs, so that most of them meet the rule that they are about.
+//! Random histories. A step holds relative references, such as "the stream's third batch again", which are resolved against the running
+//! model so that most steps exercise the rule they target.
 
 use duramen_types::{
     Acknowledgement, BatchHeader, Compression, ControlOp, CursorName, EntryBody, FencingToken, HybridTime,
@@ -19,7 +19,7 @@ const DAY: u64 = 24 * 3600 * 1_000_000;
 pub(super) struct Step {
     /// Microseconds since the last timed entry.
     pub gap: u64,
-    /// How far the term rises.
+    /// How much the term increases.
     pub terms: u64,
     pub what: What,
 }
@@ -43,7 +43,7 @@ pub(super) enum What {
 /// An offset of a stream.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Spot {
-    /// So many thousandths of the way from 0 to the tail.
+    /// A position between 0 and the tail, in thousandths.
     Inside(u64),
     Tail,
     Beyond(u64),
@@ -60,7 +60,7 @@ pub(super) enum Token {
 pub(super) enum Origin {
     /// An entry of this log, counted from its end.
     InLog(usize),
-    /// So many terms back, and so many entries before two behind the log's end.
+    /// An entry from `terms` terms ago. Its index is the log's end plus two, minus `back`.
     Displaced { terms: u64, back: usize },
 }
 
@@ -76,9 +76,9 @@ pub(super) struct Batch {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Sequence {
     Next,
-    /// The n-th last accepted batch again, however long ago.
+    /// A retry of the n-th most recent accepted batch, however old it is.
     Again(usize),
-    /// The same with a record more.
+    /// Like `Again`, but with one more record.
     AgainButLonger(usize),
     Ahead(u32),
     NewEpoch {
@@ -86,7 +86,7 @@ pub(super) enum Sequence {
     },
     OldEpoch,
     First,
-    /// Not a sequence number at all.
+    /// A value outside the 31-bit range of sequence numbers.
     OutOfRange,
 }
 
@@ -189,7 +189,7 @@ pub(super) const TENANTS: [&str; 2] = ["default", "other"];
 pub(super) const NAMES: [&str; 6] = ["a", "a.b", "ab", "b", "A-", "a~rescued"];
 
 impl Model {
-    /// The n-th newest stream ever created (dead or alive), or one that never was.
+    /// Returns the n-th newest stream ever created, even if it was deleted, or else an id that never existed.
     fn pick(&self, n: usize) -> StreamId {
         self.streams.iter().rev().nth(n).map_or(StreamId::new(999_999), |stream| stream.id)
     }
@@ -253,7 +253,7 @@ impl Model {
         };
         let next = last.sequence.wrapping_add(last_records) & 0x7fff_ffff;
         match sequence {
-            // A producer that was silent for long enough is told to begin anew; half of the time it knows.
+            // An expired producer must restart at sequence 0. It does so half of the time.
             Sequence::Next if stream.known(id, now).is_none() && now.is_multiple_of(2) => {
                 (producer(last.epoch, 0), records)
             }
@@ -272,7 +272,7 @@ impl Model {
         }
     }
 
-    /// The body of any step but an append, whose batches are resolved one after the other.
+    /// Builds the entry body of any step except an append, whose batches are resolved one at a time.
     pub fn resolve(&self, term: Term, what: &What) -> EntryBody {
         EntryBody::Control(match what {
             What::Create { tenant: owner, name, config: number } => ControlOp::CreateStream {

@@ -1,5 +1,5 @@
-//! An independent model of a shard: it keeps everything that ever happened and looks answers up in that, where the
-//! state machine keeps only what it needs.
+//! An independent reference model of a shard. It keeps the full history and derives every result from it, whereas the state machine keeps
+//! only what it needs.
 
 use std::collections::HashMap;
 
@@ -36,7 +36,7 @@ pub(super) struct ModelStream {
     pub accepted: Vec<Accepted>,
 }
 
-/// What is known of a producer: its epoch, and the batches that a repetition is compared with, oldest first.
+/// A producer's epoch and the batches that a retry is compared with, oldest first.
 pub(super) struct Known<'a> {
     pub epoch: u16,
     pub batches: Vec<&'a Accepted>,
@@ -47,7 +47,7 @@ impl ModelStream {
         self.accepted.iter().map(|batch| u64::from(batch.header.records)).sum()
     }
 
-    /// From the whole history of the producer in this stream.
+    /// Derives the producer's state from its whole history in this stream.
     pub fn known(&self, id: ProducerId, now: u64) -> Option<Known<'_>> {
         let mut batches: Vec<&Accepted> = Vec::new();
         let own = |batch: &&Accepted| {
@@ -125,9 +125,9 @@ pub(super) struct Model {
     pub log: Vec<(EntryId, EntryHead)>,
     pub time: u64,
     pub chain: ChainValue,
-    /// Every stream there ever was.
+    /// Every stream ever created.
     pub streams: Vec<ModelStream>,
-    /// Which entries were rescued of which streams.
+    /// The rescued entries of each stream.
     pub rescues: Vec<(StreamId, RescueOrigin)>,
     pub tenants: HashMap<TenantName, u64>,
     pub restore_points: HashMap<RestorePointName, HybridTime>,
@@ -332,7 +332,7 @@ impl Model {
         }
     }
 
-    /// The entry is in the log now.
+    /// Records the entry in the log.
     pub fn push(&mut self, id: EntryId, time: u64, head: EntryHead) {
         self.chain = self.chain.extend(&leaf(id, HybridTime::from_micros(time), &head.encode()));
         self.time = time;

@@ -6,7 +6,7 @@ use super::model::Model;
 use super::{stream_name, tenant};
 use crate::{Applied, ApplyError, ShardState};
 
-/// Runs a step through the model; gives its entry and the outcome that the state machine must have.
+/// Runs a step through the model. Returns the step's entry and the outcome that the state machine must produce.
 pub(super) fn run(model: &mut Model, step: &Step) -> (EntryId, EntryHead, Applied) {
     let term = Term::new(model.term().get() + step.terms);
     let id = EntryId { index: Index::new(u64::try_from(model.log.len()).unwrap()), term };
@@ -134,7 +134,7 @@ fn assert_refuses_what_does_not_follow(state: &mut ShardState) {
 fn check(shard: ShardId, steps: &[Step]) {
     let mut model = Model::new(shard);
     let mut state = ShardState::new(shard);
-    // Goes through bytes before each entry: a snapshot at any prefix continues like the original.
+    // This copy is encoded and decoded before each entry, to show that a snapshot of any prefix behaves like the original.
     let mut restored = ShardState::new(shard);
     for step in steps {
         let (id, head, expected) = run(&mut model, step);

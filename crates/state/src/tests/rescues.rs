@@ -43,7 +43,7 @@ fn named<'a>(state: &'a ShardState, name: &str) -> Option<(StreamId, &'a Stream)
     Some((id, state.stream(id).unwrap()))
 }
 
-/// The id that a stream gets which the next entry creates.
+/// The id that a stream created by the next entry would get.
 fn next(feed: &Feed) -> StreamId {
     StreamId::new(feed.state.end().get())
 }
@@ -115,7 +115,7 @@ fn an_origin_with_batches_of_two_streams_is_rescued_of_both() {
     let mut feed = Feed::new();
     let (one, other) = (feed.create("one"), feed.create("other"));
     feed.term = Term::new(4);
-    // A rescue is of one stream: a displaced entry with batches of two makes two of them.
+    // A rescue covers one stream, so a displaced entry with batches of two streams needs two rescues.
     let of_one = next(&feed);
     assert_eq!(rescue(&mut feed, one, 1, 100, &[2, 3]), [rescued(of_one, 0), rescued(of_one, 2)]);
     let of_other = next(&feed);
@@ -239,7 +239,7 @@ fn an_origin_from_before_its_stream_is_of_another_stream_with_that_id() {
     feed.term = Term::new(3);
     let stream = feed.create("b");
     assert_eq!(stream.get(), 2);
-    // Term 2 had its own stream with the id 2, which never was committed.
+    // Term 2 had a different stream with id 2, which was never committed.
     assert_eq!(rescue(&mut feed, stream, 2, 5, &[1]), [unknown(stream)]);
     assert_eq!(rescue(&mut feed, stream, 4, 2, &[1]), [unknown(stream)]);
     assert_eq!(rescue(&mut feed, stream, 4, 1, &[1]), [unknown(stream)]);

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::{Feed, at, header, produced, tenant};
 use crate::{ControlResult, ShardState};
 
-/// Something in every list.
+/// A data shard with at least one item in every list.
 fn data_shard() -> ShardState {
     let mut feed = Feed::new();
     let (one, other) = (feed.create("one"), feed.create("other"));
@@ -58,7 +58,7 @@ fn samples() -> [ShardState; 3] {
     [ShardState::new(ShardId::new(9)), data_shard(), meta_shard()]
 }
 
-/// Makes the checksum true again after a change.
+/// Recomputes the checksum after a change.
 fn reseal(bytes: &mut [u8]) {
     let (body, crc) = bytes.split_at_mut(bytes.len() - 4);
     crc.copy_from_slice(&crc32fast::hash(body).to_le_bytes());
@@ -88,12 +88,12 @@ fn every_truncation_and_every_bit_flip_is_an_error() {
     }
 }
 
-/// A state with a true checksum and a changed body: an error, or another state, which then takes entries without a
-/// panic.
+/// Checks a modified snapshot with a valid checksum. It must either fail to decode, or decode to a state that applies entries without
+/// panicking.
 fn assert_total(bytes: &[u8]) {
     let Ok(mut state) = ShardState::decode(bytes) else { return };
     if bytes[8] == 1 {
-        // The version before: what it says is kept in this one.
+        // Version 1 is re-encoded in a newer version, which must preserve its content.
         assert_eq!(ShardState::decode(&state.encode()).as_ref(), Ok(&state));
     } else {
         assert_eq!(state.encode(), bytes, "it has two encodings");

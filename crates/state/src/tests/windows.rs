@@ -12,7 +12,7 @@ const OPEN: WindowOp = WindowOp::Open(WindowScope {
     age: Duration::from_secs(4),
 });
 
-/// Gives the states of all windows afterwards.
+/// Applies `op` and returns the states of all windows.
 fn change(feed: &mut Feed, op: WindowOp) -> Vec<WindowState> {
     feed.control(ControlOp::Window(op)).unwrap();
     assert_eq!(ShardState::decode(&feed.state.encode()).as_ref(), Ok(&feed.state));
