@@ -1,4 +1,4 @@
-//! Access tokens, as nodes and their clients both know them.
+//! Access tokens, scopes and the redaction of secrets, shared by nodes and clients.
 
 use std::fmt;
 
@@ -11,21 +11,21 @@ const DIGITS: usize = 64;
 
 /// The tenant of the two reserved streams. It need not exist, and users may have streams in it.
 pub const RESERVED_TENANT: &str = "duramen";
-/// Its last record is the table of tokens and limits.
+/// The stream whose last record is the table of tokens and limits.
 pub const ACCESS_STREAM: &str = "access~0";
 /// The audit trail.
 pub const AUDIT_STREAM: &str = "audit~0";
 
-/// Whether the stream belongs to the installation, so that nobody may change it.
+/// Returns whether the stream is reserved for the installation itself. Users can't modify such a stream.
 pub fn is_reserved(tenant: &TenantName, stream: &StreamName) -> bool {
     tenant.as_str() == RESERVED_TENANT && [ACCESS_STREAM, AUDIT_STREAM].contains(&stream.as_str())
 }
 
-/// A token itself: `duramen_` and 64 hexadecimal digits. It prints as `***`.
+/// A token's secret: `duramen_` followed by 64 hexadecimal digits. It prints as `***`.
 #[derive(Clone)]
 pub struct Secret(String);
 
-/// A text that is not a token. The error never repeats it.
+/// The text is not a valid token. The error never includes the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("it is not a token, which is \"duramen_\" and 64 hexadecimal digits")]
 pub struct NotAToken;
@@ -35,7 +35,7 @@ impl Secret {
         Self(format!("{PREFIX}{}", blake3::Hash::from(bytes)))
     }
 
-    /// Ignores white space and a byte order mark around it.
+    /// Parses a token, ignoring surrounding whitespace and a leading byte order mark.
     pub fn parse(text: &str) -> Result<Self, NotAToken> {
         let text = text.trim_start_matches('\u{feff}').trim();
         let fits = text.strip_prefix(PREFIX).is_some_and(|digits| blake3::Hash::from_hex(digits).is_ok());
@@ -57,19 +57,19 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// A message without the tokens that somebody typed in the wrong place, and without the secrets of its URLs.
+/// Redacts a message. Hides tokens that were typed in the wrong place, and the credentials and HTTP queries of URLs.
 pub fn redacted(text: &str) -> String {
     let hidden = without_secrets_of_urls(&without_tokens(text));
     if !hidden.contains('%') {
         return hidden;
     }
-    // A URL in the query of another one may be encoded, wholly or in part.
+    // A URL in the query of another URL may be fully or partly percent-encoded.
     let signs = [("%3A", ":"), ("%3a", ":"), ("%2F", "/"), ("%2f", "/"), ("%40", "@")];
     let decoded = signs.iter().fold(hidden.clone(), |text, (code, sign)| text.replace(code, sign));
     Some(without_secrets_of_urls(&decoded)).filter(|again| *again != decoded).unwrap_or(hidden)
 }
 
-/// The same of what is meant as the URL of a server, however malformed: all before an `@` may be a login.
+/// Redacts a server URL, however malformed it is. Everything before an `@` is treated as credentials.
 pub fn redacted_endpoint(url: &str) -> String {
     let scheme =
         ["http://", "https://"].into_iter().find(|scheme| url.starts_with(scheme)).unwrap_or_default();
@@ -80,7 +80,7 @@ pub fn redacted_endpoint(url: &str) -> String {
     without_tokens(&[&shown, place, query].concat())
 }
 
-/// The same of an archive's URL. Its parameters are hidden altogether if they have a login or a query in them.
+/// Redacts an archive URL. Its parameters are hidden completely if they contain credentials or a nested query.
 pub fn redacted_archive(url: &str) -> String {
     let url = redacted(url);
     let (place, query) = url.split_at(url.find('?').unwrap_or(url.len()));
@@ -97,7 +97,7 @@ pub fn redacted_archive(url: &str) -> String {
     }
 }
 
-/// Hides who logs in, and the query of an HTTP URL, where some services want their key.
+/// Hides the credentials of URLs, and the query of HTTP URLs, because some services take their key in the query.
 fn without_secrets_of_urls(mut text: &str) -> String {
     let mut done = String::with_capacity(text.len());
     while let Some((before, rest)) = next_host(text).map(|at| text.split_at(at)) {
@@ -119,13 +119,13 @@ fn without_secrets_of_urls(mut text: &str) -> String {
     done + text
 }
 
-/// Where the next host may begin: behind a scheme, or behind the option that names one.
+/// Returns the position at which the next host may start: after a scheme or after `endpoint=`.
 fn next_host(text: &str) -> Option<usize> {
     let mut ends = text.match_indices(['/', '=']).map(|(at, _)| at + 1);
     ends.find(|end| text[..*end].ends_with("://") || text[..*end].ends_with("endpoint="))
 }
 
-/// Each URL is looked at by itself, so that a text with many takes no longer than its length.
+/// Returns the text before the next host. Each URL is scanned separately, so the time stays linear in a text with many URLs.
 fn until_next_host(text: &str) -> &str {
     next_host(text).map_or(text, |at| &text[..at])
 }
@@ -134,7 +134,7 @@ fn word(text: &str) -> &str {
     text.split(|c: char| ends_text(c) || c.is_whitespace()).next().unwrap_or(text)
 }
 
-/// Where the `@` is, in what follows a URL's scheme. A password may have spaces, or slashes.
+/// Finds the `@` that ends the credentials in the text after a URL's scheme. A password may contain spaces or slashes.
 fn end_of_login(rest: &str) -> Option<usize> {
     let host = rest.split(|c| ends_text(c) || c == '/').next()?;
     host.rfind('@').or_else(|| {
@@ -144,7 +144,7 @@ fn end_of_login(rest: &str) -> Option<usize> {
     })
 }
 
-/// What no URL has, also where it stands in JSON.
+/// Returns whether `c` can't be part of a URL, including a URL inside a JSON string.
 fn ends_text(c: char) -> bool {
     c.is_control() || matches!(c, '"' | '\\')
 }
@@ -158,7 +158,7 @@ fn without_tokens(text: &str) -> String {
     })
 }
 
-/// BLAKE3 of a token's text: all that nodes keep of it.
+/// The BLAKE3 hash of a token's text. Nodes store only this hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct TokenHash([u8; 32]);
@@ -176,7 +176,7 @@ impl From<TokenHash> for String {
     }
 }
 
-/// Some streams of a tenant: one name, or a prefix like `orders.*`. The part of a name before its first `~` decides.
+/// A set of a tenant's streams: one name, or a prefix such as `orders.*`. Only the part of a name before its first `~` is matched.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Streams {

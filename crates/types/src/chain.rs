@@ -1,5 +1,4 @@
-//! The history chain: a hash over every entry of a shard's log, so that nothing in it can be altered,
-//! dropped or reordered unseen.
+//! The hash chain over every entry of a shard's log, which detects any altered, dropped or reordered entry.
 //!
 //! ```text
 //! leaf(i)  = BLAKE3-derive("duramen 2026 leaf",  index u64 | term u64 | time u64 | head length u32 | head)
@@ -7,7 +6,7 @@
 //! chain(-1)= BLAKE3-derive("duramen 2026 genesis", shard u16)
 //! ```
 //!
-//! Integers are little-endian. The head holds, in place of each batch, its header with the batch's hash.
+//! Integers are little-endian. The head doesn't contain the batches, only their headers, which include each batch's hash.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -21,7 +20,7 @@ use crate::{EntryId, HybridTime, ShardId};
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Hash([u8; 32]);
 
-/// The hash of a shard's whole history through one entry.
+/// The hash of a shard's whole history, up to and including one entry.
 pub type ChainValue = Hash;
 
 impl Hash {
@@ -96,7 +95,7 @@ pub fn genesis(shard: ShardId) -> ChainValue {
 
 /// The hash of one entry: its identity, its effective time, and its head as encoded in the log.
 pub fn leaf(id: EntryId, time: HybridTime, head: &[u8]) -> Hash {
-    // Hashed once and not for each entry: the context's own hash takes as long as a small head's.
+    // The context key is cached, because hashing the context takes as long as hashing a small head.
     static KEY: LazyLock<ContextKey> = LazyLock::new(|| hash_derive_key_context("duramen 2026 leaf"));
     let mut hasher = blake3::Hasher::new_from_context_key(&KEY);
     hasher.update(&id.index.get().to_le_bytes());

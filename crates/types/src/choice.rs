@@ -1,23 +1,23 @@
-//! Settings of a few named values: each name stands here once, for every interface.
+//! Settings with a fixed set of named values. Each name is defined once and shared by every interface.
 
-/// One of a few values that people choose by name.
+/// An enum whose values users select by name.
 pub trait Choice: Copy + Send + Sync + 'static {
-    /// Every value, in the order in which they are listed.
+    /// All values, in display order.
     const ALL: &'static [Self];
 
-    /// Its name.
+    /// The value's name.
     fn as_str(self) -> &'static str;
 
-    /// What it means, in a sentence.
+    /// A one-sentence description of the value.
     fn about(self) -> &'static str;
 
-    /// The value of a name.
+    /// Looks up a value by name.
     fn parse(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|value| value.as_str() == name)
     }
 }
 
-/// An enum whose values have the names that are given.
+/// Defines an enum that implements [`Choice`]. Each variant's doc comment becomes its user-visible description.
 macro_rules! choice {
     (
         $(#[$attribute:meta])*

@@ -1,8 +1,8 @@
-//! A total little-endian reader and its writer; the base of every own binary format.
+//! A little-endian reader that never panics, and the matching writer, for Duramen's own binary formats.
 
 use crate::DecodeError;
 
-/// Reads fields off the front of a byte slice; every method fails with [`DecodeError`] instead of panicking.
+/// Reads fields from the front of a byte slice. Every method fails with [`DecodeError`] instead of panicking.
 #[derive(Debug, Clone)]
 pub struct Reader<'a> {
     what: &'static str,
@@ -99,7 +99,8 @@ impl<'a> Reader<'a> {
         if self.bool()? { read(self).map(Some) } else { Ok(None) }
     }
 
-    /// A `u32` count whose items take at least `min_size` bytes each, so that it can size an allocation.
+    /// Reads a `u32` count, and checks that the remaining bytes can hold that many items of `min_size` bytes. The result is safe to size an
+    /// allocation with.
     pub fn count(&mut self, min_size: usize) -> Result<usize, DecodeError> {
         let count = usize::try_from(self.u32()?).unwrap_or(usize::MAX);
         let needed = count.saturating_mul(min_size.max(1));

@@ -1,8 +1,8 @@
-//! Counts as people read them.
+//! Formatting of counts with plural nouns.
 
 use std::fmt::Display;
 
-/// A number and what it counts, given as one of it: "1 record", "2 records", "0 entries".
+/// Formats a count with its noun, given in the singular: "1 record", "2 records", "0 entries".
 pub fn counted(count: impl Display, one: &str) -> String {
     let count = count.to_string();
     if count == "1" {

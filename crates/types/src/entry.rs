@@ -15,8 +15,8 @@
 //!              | id u64, epoch u16, sequence u32 | match_offset u64 | fencing token text
 //! ```
 //!
-//! Little-endian. A head suffices to replay the state and to extend the chain: no batch is decoded for either.
-//! Blank, membership and archived entries carry time 0 and inherit their predecessor's.
+//! Integers are little-endian. The head is enough to replay the state and to extend the hash chain, so neither needs to decode a batch.
+//! Blank, membership and archived entries carry time 0 and inherit the previous entry's time.
 
 use bytes::Bytes;
 
@@ -29,7 +29,7 @@ use crate::{
 const WHAT: &str = "log entry";
 const SMALLEST_BATCH_HEADER: usize = 65;
 
-/// An idempotent producer's stamp on a batch (KIP-98).
+/// The idempotent producer's id, epoch and sequence on a batch (KIP-98).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Producer {
     pub id: ProducerId,
@@ -38,7 +38,7 @@ pub struct Producer {
     pub sequence: u32,
 }
 
-/// Everything the state machine must know of a batch.
+/// Everything that the state machine needs to know about a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BatchHeader {
     pub stream: StreamId,
@@ -46,25 +46,25 @@ pub struct BatchHeader {
     pub records: u32,
     /// The batch's encoded length in bytes.
     pub bytes: u32,
-    /// The first record's timestamp, milliseconds since 1970.
+    /// The batch's base timestamp, normally the first record's, in milliseconds since the Unix epoch.
     pub base_timestamp: i64,
-    /// The largest timestamp of a record, milliseconds since 1970.
+    /// The largest record timestamp, in milliseconds since the Unix epoch.
     pub max_timestamp: i64,
     /// The hash of the normalised batch.
     pub hash: Hash,
     pub producer: Option<Producer>,
-    /// Append only if the stream's next offset is this one.
+    /// Append only if the stream's next offset equals this value.
     pub match_offset: Option<Offset>,
     pub fencing_token: Option<FencingToken>,
 }
 
 impl BatchHeader {
-    /// Whether it has no producer, condition or token.
+    /// Returns whether the batch has no producer, offset condition or fencing token.
     pub const fn is_plain(&self) -> bool {
         self.producer.is_none() && self.match_offset.is_none() && self.fencing_token.is_none()
     }
 
-    /// What is to be known of `batch`, appended to `stream` without a condition.
+    /// Creates the header for an unconditional append of `batch` to `stream`.
     pub fn of(stream: StreamId, batch: &Batch) -> Self {
         Self {
             stream,
@@ -80,7 +80,7 @@ impl BatchHeader {
     }
 }
 
-/// A batch beside its header, on its way into an entry.
+/// A batch and its header, ready to be added to an entry.
 #[derive(Debug, Clone)]
 pub struct AppendItem {
     pub header: BatchHeader,
@@ -103,12 +103,12 @@ pub enum EntryBody {
     Membership(Bytes),
     Append(Vec<BatchHeader>),
     Control(ControlOp),
-    /// Batches that another leader had acknowledged `local` and that its successor's log displaced; all of one stream.
+    /// Batches of one stream that an earlier leader acknowledged at level `local` and that a later leader's log displaced.
     Rescue {
         origin: RescueOrigin,
         batches: Vec<BatchHeader>,
     },
-    /// Nothing but its time: closes the shard through it.
+    /// Carries only a time, and advances the shard's closed timestamp to that time.
     Tick,
     /// A hint that the archive holds every entry before `end`.
     Archived {
@@ -118,7 +118,7 @@ pub enum EntryBody {
 }
 
 impl EntryBody {
-    /// Whether users caused this entry: only these start the archive's age timer.
+    /// Whether users caused this entry. Only such entries start the archive's age timer.
     pub const fn is_user(&self) -> bool {
         match self {
             Self::Append(_) | Self::Control(_) | Self::Rescue { .. } => true,
@@ -126,7 +126,7 @@ impl EntryBody {
         }
     }
 
-    /// Whether the entry has a time of its own.
+    /// Whether the entry carries its own time.
     pub const fn is_timed(&self) -> bool {
         self.is_user() || matches!(self, Self::Tick)
     }
@@ -143,13 +143,13 @@ impl EntryBody {
 /// An entry without its batches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EntryHead {
-    /// The entry's own time; zero where it has none ([`EntryBody::is_timed`]).
+    /// The entry's own time, or zero if it has none ([`EntryBody::is_timed`]).
     pub time: HybridTime,
     pub body: EntryBody,
 }
 
 impl EntryHead {
-    /// The head as the log, the chain and the archive's entry tables hold it.
+    /// Encodes the head in the form used by the log, the hash chain and the archive's entry tables.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::with_capacity(16 + self.body.batches().len() * 96);
         self.encode_into(&mut out);
@@ -305,7 +305,7 @@ impl BatchHeader {
     }
 }
 
-/// A whole entry: its payload as stored, beside its decoded head. Cheap to clone.
+/// A complete entry: the stored payload and its decoded head. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     payload: Bytes,
@@ -328,7 +328,7 @@ impl Entry {
         Self::with_batches(EntryHead { time, body: EntryBody::Append(headers) }, &batches)
     }
 
-    /// Encodes an entry with its batches, one for each of the head's headers and of the length it states.
+    /// Encodes an entry with its batches. There must be one batch per header, with the length that the header states.
     pub fn with_batches(head: EntryHead, batches: &[Bytes]) -> Self {
         debug_assert!(
             head.body
@@ -362,7 +362,7 @@ impl Entry {
         Ok(Self { payload, head: std::sync::Arc::new(head), head_len })
     }
 
-    /// Puts an entry together again from the encoded head and the concatenated batches that an archive keeps apart.
+    /// Reassembles an entry from its encoded head and its concatenated batches, which an archive stores separately.
     pub fn from_parts(head: &[u8], data: &[u8]) -> Result<Self, DecodeError> {
         if u32::try_from(head.len()).is_err() {
             let size = u64::try_from(head.len()).unwrap_or(u64::MAX);
@@ -387,7 +387,7 @@ impl Entry {
         &self.head.body
     }
 
-    /// The encoded head: what the chain covers and an archive's entry table keeps.
+    /// The encoded head, which the hash chain covers and an archive's entry table stores.
     pub fn head_bytes(&self) -> Bytes {
         self.payload.slice(LENGTH_PREFIX..LENGTH_PREFIX.saturating_add(self.head_len))
     }
@@ -402,7 +402,7 @@ impl Entry {
         })
     }
 
-    /// One of the batches by its place among them, as a slice of the payload.
+    /// The batch at position `place`, as a slice of the payload.
     pub fn batch(&self, place: usize) -> Option<Bytes> {
         let length = |header: &BatchHeader| usize::try_from(header.bytes).unwrap_or(usize::MAX);
         let (before, rest) = self.head.body.batches().split_at_checked(place)?;
@@ -413,7 +413,7 @@ impl Entry {
         Some(self.payload.slice(start..start.saturating_add(length(rest.first()?))))
     }
 
-    /// The chain's leaf of this entry at `id` and its effective time.
+    /// The hash chain's leaf for this entry, given its id and effective time.
     pub fn leaf(&self, id: EntryId, time: HybridTime) -> Hash {
         leaf(id, time, &self.head_bytes())
     }

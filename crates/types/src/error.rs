@@ -1,6 +1,6 @@
-//! The one error of every decoder in this crate.
+//! The error type of the binary decoders.
 
-/// Bytes that are not a value of the format they were read as.
+/// The bytes are not valid in the format that they were decoded as.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The input ends before the value does.
@@ -15,7 +15,7 @@ pub enum DecodeError {
     /// A checksum does not match the bytes it covers.
     #[error("{what} fails its checksum: stored {stored:#010x}, computed {computed:#010x}")]
     Checksum { what: &'static str, stored: u32, computed: u32 },
-    /// The format version is newer than this program knows.
+    /// The format version is newer than this release supports.
     #[error("{what} has format version {found}, this program reads up to {supported}: use a newer release")]
     Version { what: &'static str, found: u32, supported: u32 },
     /// A value is larger than its limit.
@@ -24,7 +24,7 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// An [`DecodeError::Invalid`] from a field's name and a reason.
+    /// Creates a [`DecodeError::Invalid`] from the name of the format or field and a reason.
     pub fn invalid(what: &'static str, reason: impl Into<String>) -> Self {
         Self::Invalid { what, reason: reason.into() }
     }

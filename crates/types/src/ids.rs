@@ -24,7 +24,7 @@ macro_rules! number {
                 self.0
             }
 
-            /// The position `n` further on; saturates at the type's maximum.
+            /// The position `n` steps later; saturates at the type's maximum.
             #[must_use]
             pub const fn plus(self, n: $inner) -> Self {
                 Self(self.0.saturating_add(n))
@@ -75,7 +75,7 @@ number!(
     Index, u64
 );
 number!(
-    /// The leader's term that wrote an entry.
+    /// The Raft term of the leader that wrote an entry.
     Term, u64
 );
 number!(

@@ -1,7 +1,7 @@
-//! The words every part of Duramen shares: positions, names, hybrid time, log entries, record batches.
+//! Types shared by every part of Duramen: positions, names, hybrid time, log entries and record batches.
 //!
-//! Nothing here does I/O, reads a clock or knows an async runtime. Every decoder is total: any bytes give a
-//! value or a [`DecodeError`], without a panic and without an allocation sized by unchecked input.
+//! This crate does no I/O and uses no async runtime, and only [`SystemClock`] reads a clock. Every decoder accepts any bytes and returns a
+//! value or an error. It never panics and never sizes an allocation by unchecked input.
 
 mod chain;
 mod choice;

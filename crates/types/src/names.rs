@@ -1,4 +1,4 @@
-//! Names as users write them, checked once on the way in.
+//! User-supplied names, validated once when they are parsed.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ShardId;
 
-/// A name that breaks its rule; the sentence names the rule.
+/// An invalid name. The message states the rule that the name breaks.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{kind} name {name:?} {reason}")]
 pub struct NameError {
@@ -18,7 +18,7 @@ pub struct NameError {
 
 impl NameError {
     fn new(kind: &'static str, name: &str, reason: impl Into<String>) -> Self {
-        // A hostile name may be long; the error shows its beginning.
+        // An invalid name may be very long, so the error shows only its beginning.
         let shown: String = name.chars().take(80).collect();
         let shown = crate::access::redacted(&shown);
         Self { kind, name: shown, reason: reason.into() }
@@ -33,7 +33,7 @@ macro_rules! name {
         pub struct $type(Box<str>);
 
         impl $type {
-            /// The name, if it keeps the rule of its kind.
+            /// Parses and validates a name.
             pub fn parse(name: &str) -> Result<Self, NameError> {
                 let check: fn(&str) -> Result<(), NameError> = $check;
                 check(name).map(|()| Self(name.into()))
@@ -95,22 +95,22 @@ name!(
     }
 );
 impl Default for BranchName {
-    /// `main`, which an archive begins with.
+    /// `main`, the first branch of every archive.
     fn default() -> Self {
         Self::parse("main").expect("it keeps the rule")
     }
 }
 
 name!(
-    /// A stream. Users name one as Kafka names topics: 1 to 249 of `[A-Za-z0-9._-]`, not `.` or `..`.
+    /// A stream name. User streams follow Kafka's rule for topics: 1 to 249 of `[A-Za-z0-9._-]`, not `.` or `..`.
     ///
-    /// The system's own streams have such a name and a suffix behind `~`: `{name}~{n}`, a partition of a topic, with a
-    /// decimal number below 2^32; and `~rescued` behind either, see [`StreamName::rescued`].
+    /// System streams add a suffix to such a name. `{name}~{n}` is a partition of a topic, where `n` is a decimal number below 2^32. Either
+    /// form may be followed by `~rescued`; see [`StreamName::rescued`].
     StreamName,
     check_stream
 );
 name!(
-    /// A named restore point: the rule of stream names.
+    /// The name of a restore point. It follows the rule for user stream names.
     RestorePointName,
     |name| check_kafka_like("restore point", name)
 );
@@ -177,7 +177,7 @@ fn check_text(kind: &'static str, name: &str, longest: usize) -> Result<(), Name
 
 const RESCUED: &str = "~rescued";
 
-/// A user's name, then `~` and a number, then `~rescued`; both of the latter may be absent.
+/// Checks for a user stream name, followed by an optional `~` and partition number, and then an optional `~rescued`.
 fn check_stream(name: &str) -> Result<(), NameError> {
     let origin = name.strip_suffix(RESCUED).unwrap_or(name);
     let base = match origin.rsplit_once('~') {
@@ -187,25 +187,25 @@ fn check_stream(name: &str) -> Result<(), NameError> {
     check_kafka_like("stream", base)
 }
 
-/// Whether the text is a `u32` in its one spelling.
+/// Whether the text is a `u32` in canonical form, without a sign or leading zeros.
 fn is_partition(text: &str) -> bool {
     text.parse::<u32>().is_ok_and(|number| number.to_string() == text)
 }
 
 impl StreamName {
-    /// Whether the name is the system's. Such a stream can be read, trimmed and deleted by users like any other, but
-    /// not be created or appended to.
+    /// Whether this is the name of a system stream. Users can read, trim and delete such a stream like any other, but can't create it or
+    /// append to it.
     pub fn is_system(&self) -> bool {
         self.as_str().contains('~')
     }
 
-    /// The stream that takes what is rescued of this one; `None` of such a stream itself.
+    /// The stream that receives this stream's rescued records, or `None` if this is already a `~rescued` stream.
     pub fn rescued(&self) -> Option<Self> {
         let is_origin = self.origin() == self.as_str();
         is_origin.then(|| Self(format!("{self}{RESCUED}").into()))
     }
 
-    /// The name of the stream that the records were first written to: without `~rescued`.
+    /// The name without its `~rescued` suffix: the stream that the records were first written to.
     fn origin(&self) -> &str {
         self.as_str().strip_suffix(RESCUED).unwrap_or(self.as_str())
     }
@@ -213,8 +213,8 @@ impl StreamName {
 
 /// The shard of a stream among `shards` data shards: `1 + u64le(BLAKE3(tenant ‖ 0x00 ‖ name)) mod shards`.
 ///
-/// What is rescued of a stream lives where the stream does: `~rescued` is not part of the name here. `shards` is at
-/// least 1; it is fixed when the cluster is created.
+/// A `~rescued` suffix is ignored, so a rescued stream is in the same shard as its origin. `shards` is at least 1 and is fixed when the
+/// cluster is created.
 pub fn shard_of(tenant: &TenantName, stream: &StreamName, shards: u16) -> ShardId {
     let mut hasher = blake3::Hasher::new();
     hasher.update(tenant.as_str().as_bytes()).update(&[0]).update(stream.origin().as_bytes());

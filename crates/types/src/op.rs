@@ -1,4 +1,4 @@
-//! Control operations: what changes a shard's catalogue, and the configuration of a stream.
+//! Control operations, which change a shard's catalog, and stream configuration.
 //!
 //! ```text
 //! op  = kind u8 | fields
@@ -16,7 +16,7 @@ use crate::{
 };
 
 choice! {
-    /// What an append waits for before it is acknowledged.
+    /// The durability level that an append must reach before it is acknowledged.
     pub enum Acknowledgement {
         /// Fsynced on the shard's leader. On a lone node that is committed.
         Local = "local",
@@ -28,7 +28,7 @@ choice! {
 }
 
 choice! {
-    /// Whose time a record carries.
+    /// The source of a record's timestamp.
     pub enum TimestampPolicy {
         /// The producer's, or the arrival time where it gave none.
         ClientPreferred = "client-preferred",
@@ -48,7 +48,7 @@ choice! {
 }
 
 choice! {
-    /// Where those records of a stream go that one leader acknowledged `local` and the next one's log displaced.
+    /// The destination of a stream's records that one leader acknowledged at level `local` and the next leader's log displaced.
     pub enum RescuePolicy {
         /// To the stream `{stream}~rescued`, where nothing follows that was written later.
         Separate = "separate",
@@ -57,27 +57,27 @@ choice! {
     }
 }
 
-/// How long a stream keeps its records; `None` keeps them for ever.
+/// How long a stream keeps its records. `None` means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct RetentionPolicy {
-    /// Seconds after a record's hybrid time.
+    /// The maximum age in seconds, measured from a record's hybrid time.
     pub age_seconds: Option<u64>,
-    /// Bytes of batches, newest first.
+    /// The maximum total size of the batches in bytes. The newest batches are kept.
     pub bytes: Option<u64>,
 }
 
-/// What can be set of a stream; `None` takes the cluster's default.
+/// A stream's settings. `None` selects the cluster's default.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct StreamConfig {
     pub acknowledgement: Option<Acknowledgement>,
     pub retention: RetentionPolicy,
     pub compression: Option<Compression>,
     pub timestamps: Option<TimestampPolicy>,
-    /// The state machine judges by it, so its default is no node's to choose: [`RescuePolicy::Separate`].
+    /// The state machine depends on this setting, so its default can't vary by node. It is always [`RescuePolicy::Separate`].
     pub rescue: Option<RescuePolicy>,
 }
 
-/// One change of a shard's catalogue, carried by one `Control` entry.
+/// One change to a shard's catalog, carried by one `Control` entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ControlOp {
     /// A new stream whose id is the index of this entry.
@@ -86,13 +86,13 @@ pub enum ControlOp {
         name: StreamName,
         config: StreamConfig,
     },
-    /// Replaces a stream's configuration if it still is what the proposer saw.
+    /// Replaces a stream's configuration if it still equals `expected`.
     ConfigureStream {
         stream: StreamId,
         expected: StreamConfig,
         config: StreamConfig,
     },
-    /// Makes `to` the first readable offset, if that is further on and not beyond the tail.
+    /// Advances the first readable offset to `to`. It never moves backwards, and `to` must not be beyond the tail.
     TrimStream {
         stream: StreamId,
         to: Offset,
@@ -122,7 +122,7 @@ pub enum ControlOp {
     CreateTenant {
         tenant: TenantName,
     },
-    /// Names an instant that every shard is closed through; meta shard only.
+    /// Names a point in time that every shard's closed timestamp has reached. Meta shard only.
     CreateRestorePoint {
         name: RestorePointName,
         time: HybridTime,
@@ -134,27 +134,27 @@ pub enum ControlOp {
     Window(WindowOp),
 }
 
-/// A step in the life of a window: a term in which the leader answers `local` before the commit.
+/// A state change of a provisional window: a term in which the leader acknowledges `local` appends before they are committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WindowOp {
-    /// The leader of this entry's term answers ahead from here on.
+    /// The leader of this entry's term starts to send provisional acknowledgements.
     Open(WindowScope),
-    /// It does so no more. All that it answered is before this entry.
+    /// The leader stops sending provisional acknowledgements. Every append that it acknowledged precedes this entry.
     Close,
-    /// The leader of an earlier term has had all its displaced entries rescued.
+    /// All displaced entries of an earlier term's leader have been rescued.
     Settle(Term),
-    /// An operator says that the leader of an earlier term won't come back.
+    /// An operator has declared that the leader of an earlier term won't come back.
     GiveUp(Term),
 }
 
-/// Who answers ahead, and how far.
+/// The leader that sends provisional acknowledgements, and the limits on how far they may run ahead of the commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WindowScope {
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// Of uncommitted entries.
+    /// The maximum total size of uncommitted entries.
     pub bytes: u64,
-    /// Of the oldest of them, in whole microseconds.
+    /// The maximum age of the oldest uncommitted entry, in whole microseconds.
     pub age: Duration,
 }
 
@@ -302,7 +302,7 @@ fn name<T>(reader: &mut Reader<'_>, parse: fn(&str) -> Result<T, NameError>) -> 
 }
 
 impl StreamConfig {
-    /// The policy in force.
+    /// The effective rescue policy.
     pub fn rescue_policy(&self) -> RescuePolicy {
         self.rescue.unwrap_or(RescuePolicy::Separate)
     }

@@ -1,11 +1,11 @@
-//! Hybrid timestamps, and the one seam through which time enters the system.
+//! Hybrid timestamps, and the [`Clock`] trait through which the system reads all time.
 
 use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Microseconds since 1970 UTC from a hybrid logical clock; the axis of point-in-time recovery.
+/// Microseconds since the Unix epoch from a hybrid logical clock. Point-in-time recovery uses this time.
 ///
 /// Within one shard's log the hybrid times of user entries strictly increase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
@@ -30,13 +30,13 @@ impl HybridTime {
         Self(self.0.saturating_add(1))
     }
 
-    /// This time moved back by `by`; saturates at 1970.
+    /// Subtracts `by`; saturates at the Unix epoch.
     #[must_use]
     pub fn before(self, by: Duration) -> Self {
         Self(self.0.saturating_sub(u64::try_from(by.as_micros()).unwrap_or(u64::MAX)))
     }
 
-    /// This time moved on by `by`; saturates.
+    /// Adds `by`; saturates.
     #[must_use]
     pub fn after(self, by: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(by.as_micros()).unwrap_or(u64::MAX)))
@@ -47,7 +47,7 @@ impl HybridTime {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
 
-    /// The stamp for a new entry: the largest of the clock, the log's last time + 1 and the highest time seen + 1.
+    /// The timestamp for a new entry: the maximum of the clock, the log's last time + 1 and the highest time seen + 1.
     ///
     /// Source: Kulkarni et al., "Logical Physical Clocks" (2014), with the logical part folded into microseconds.
     #[must_use]
@@ -62,16 +62,16 @@ impl fmt::Display for HybridTime {
     }
 }
 
-/// Where all time comes from: the real clock in a node, a simulated one in a simulation.
+/// The source of all time: the system clock in a node, or a simulated clock in a simulation.
 pub trait Clock: Send + Sync + fmt::Debug + 'static {
-    /// Wall-clock microseconds since 1970 UTC.
+    /// Wall-clock microseconds since the Unix epoch.
     fn now(&self) -> HybridTime;
 
     /// Time since an arbitrary start, never running backwards; for durations and deadlines.
     fn monotonic(&self) -> Duration;
 }
 
-/// The machine's own clocks.
+/// The operating system's wall clock and monotonic clock.
 #[derive(Debug, Clone, Copy)]
 pub struct SystemClock {
     start: std::time::Instant,

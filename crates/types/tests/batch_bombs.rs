@@ -1,7 +1,7 @@
-//! Decompression bombs are refused at the limit, in memory that follows the limit and not the bomb.
+//! Decompression bombs are rejected at the limit, and memory use depends on the limit rather than on the bomb.
 //!
-//! A process of its own, with one test, because it measures the process's peak memory: that counts what the codecs'
-//! C code allocates as well.
+//! This is a separate binary with a single test, because it measures the process's peak memory. That includes allocations by the codecs' C
+//! code.
 
 #![cfg(target_os = "linux")]
 
@@ -12,10 +12,10 @@ use duramen_types::batch::{self, Batch, BatchBuilder, Codec, Error, Limits, Opti
 
 const LIMIT: usize = 4 << 20;
 const BOMB: usize = 512 << 20;
-/// Three times the limit while a buffer grows, the codecs' own buffers, and what the allocator keeps.
+/// Three times the limit while a buffer grows, plus the codecs' own buffers and memory that the allocator retains.
 const MOST: usize = 40 << 20;
 
-/// A batch whose header is true and whose compressed records are `data`.
+/// A batch with a valid header whose compressed records are `data`.
 fn assemble(codec: Codec, data: &[u8]) -> Vec<u8> {
     let mut builder = BatchBuilder::new(Limits::default());
     builder.push_record(&Record::default()).expect("an empty record is within the limits");
@@ -30,7 +30,7 @@ fn assemble(codec: Codec, data: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// What `writer` makes of `BOMB` zeros.
+/// Compresses `BOMB` zero bytes with `writer`.
 fn zeros<W: Write>(mut writer: W, finish: impl FnOnce(W) -> Vec<u8>) -> Vec<u8> {
     let block = vec![0; 1 << 20];
     for _ in 0..BOMB / block.len() {
@@ -39,7 +39,7 @@ fn zeros<W: Write>(mut writer: W, finish: impl FnOnce(W) -> Vec<u8>) -> Vec<u8> 
     finish(writer)
 }
 
-/// A zstd frame that states no size, in run-length blocks of 128 KiB from 4 bytes each, with a window of 2^`log`.
+/// A zstd frame without a declared size and with a window of 2^`log`. Each 4-byte run-length block expands to 128 KiB.
 fn zstd_runs(log: u8) -> Vec<u8> {
     let mut frame = vec![0x28, 0xb5, 0x2f, 0xfd, 0, (log - 10) << 3];
     let run = |last: u32| (last | 1 << 1 | (128 << 10) << 3).to_le_bytes();
@@ -77,14 +77,14 @@ fn bombs() -> Vec<(&'static str, Codec, Vec<u8>)> {
     ]
 }
 
-/// The most memory that the process ever had resident since the peak was reset, in bytes.
+/// The process's peak resident memory since the last reset, in bytes.
 fn peak() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").expect("Linux has it");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("Linux reports it");
     line.trim().trim_end_matches(" kB").parse::<usize>().expect("it is a number") << 10
 }
 
-/// Makes the present memory the peak, and gives it.
+/// Resets the peak to the current memory use, and returns it.
 fn reset_peak() -> usize {
     let mut file =
         std::fs::OpenOptions::new().write(true).open("/proc/self/clear_refs").expect("Linux has it");

@@ -21,7 +21,7 @@ const GOLDEN: Golden = golden!();
 
 const PRODUCER: Producer = Producer { id: ProducerId::new(77), epoch: 3, sequence: 1000 };
 
-/// Three records with everything that is easily lost: null and empty, a header key twice, time going back.
+/// Three records that cover the edge cases: null and empty values, a repeated header key, and a decreasing timestamp.
 fn records() -> Vec<Record> {
     let text = |text: &'static str| Some(Bytes::from_static(text.as_bytes()));
     let headers = vec![
@@ -71,7 +71,7 @@ fn uncompressed_batches_are_the_golden_ones() {
     }
 }
 
-/// Another version of a codec's library may compress otherwise: what is compressed is compared when it is read.
+/// Another version of a codec's library may compress differently, so the records are compared after decompression.
 #[test]
 fn compressed_batches_read_like_the_golden_ones() {
     for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
@@ -83,14 +83,14 @@ fn compressed_batches_read_like_the_golden_ones() {
         assert_eq!(read_back, records(), "{codec}");
         let now = read(batch.bytes()).unwrap();
         assert_eq!(now.1, records(), "{codec}");
-        // All of the header but length and checksum.
+        // Compare the header except for the length and the checksum.
         assert_eq!(batch.bytes()[21..61], bytes[21..61], "{codec}");
         assert_eq!(batch.bytes()[..8], bytes[..8], "{codec}");
         assert_total_behind_checksums(&bytes, |bytes| seal(bytes), read);
     }
 }
 
-/// Makes a batch's length and checksum true again.
+/// Recomputes a batch's length and checksum.
 fn seal(bytes: &mut [u8]) {
     if bytes.len() > 21 {
         let length = i32::try_from(bytes.len() - 12).unwrap();
@@ -100,7 +100,7 @@ fn seal(bytes: &mut [u8]) {
     }
 }
 
-/// A log of one shard, which has every kind of entry and every control operation.
+/// A log of one shard, with every kind of entry and every control operation except the window operations.
 fn log() -> Vec<(&'static str, EntryId, Entry)> {
     let stream = StreamId::new(2);
     let time = |at: u64| HybridTime::from_micros(1_700_000_000_000_000 + at);
@@ -117,7 +117,7 @@ fn log() -> Vec<(&'static str, EntryId, Entry)> {
     };
     let batches = [plain.bytes().clone(), stamped.bytes().clone()];
     let repeated = [batches.clone(), batches.clone()].concat();
-    // Appended, appended, refused for its condition, and a duplicate of the second.
+    // The outcomes are: appended, appended, rejected by its offset condition, and a duplicate of the second batch.
     let late = BatchHeader { match_offset: Some(Offset::new(3)), ..header(&plain) };
     let append = EntryBody::Append(vec![header(&plain), conditional, late, header(&stamped)]);
     let rescue = EntryBody::Rescue {
@@ -174,8 +174,8 @@ fn log() -> Vec<(&'static str, EntryId, Entry)> {
     (0..).zip(entries).map(with_id).collect()
 }
 
-/// An entry has no checksum of its own: where it is stored, the WAL's record, the segment's block and page, and the
-/// history chain have one. Here damage may give another entry, but neither a panic nor memory by what it claims.
+/// An entry has no checksum of its own. It is protected by the WAL record, the archived segment's block and page, and the hash chain. So
+/// corruption may produce a different entry here, but never a panic or an allocation sized by a corrupt length.
 #[test]
 fn entries_are_the_golden_ones() {
     for (name, id, entry) in log() {

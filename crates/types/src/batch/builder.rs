@@ -10,34 +10,34 @@ use crate::Producer;
 #[derive(Debug, Clone)]
 pub struct BatchBuilder {
     limits: Limits,
-    /// Room for the header, then the records.
+    /// Space for the header, followed by the records.
     buffer: Vec<u8>,
     count: u32,
     base_timestamp: i64,
     max_timestamp: i64,
 }
 
-/// How a batch is finished.
+/// The options for finishing a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Options {
-    /// What compresses the records; nothing by default.
+    /// The compression codec for the records. The default is no compression.
     pub compression: Codec,
-    /// An idempotent producer's stamp, with the first record's sequence; none by default.
+    /// The idempotent producer's id and epoch, with the first record's sequence. The default is none.
     pub producer: Option<Producer>,
-    /// The time of arrival, ms since 1970, that becomes the timestamp of all records; by default each keeps its own.
+    /// The arrival time, in ms since the Unix epoch, to use as the timestamp of all records. By default each record keeps its own.
     pub arrival: Option<i64>,
 }
 
 impl BatchBuilder {
-    /// An empty batch that refuses what [`validate()`](super::validate()) would refuse under the same limits.
+    /// Creates an empty batch that rejects whatever [`validate()`](super::validate()) would reject under the same limits.
     pub fn new(limits: Limits) -> Self {
         Self { limits, buffer: vec![0; header::LEN], count: 0, base_timestamp: 0, max_timestamp: i64::MIN }
     }
 
-    /// Appends a record; after an error the batch is as it was before.
+    /// Appends a record. On an error the batch is unchanged.
     ///
-    /// `timestamp` is in ms since 1970. `None` for the value is Kafka's null, which differs from an empty value.
-    /// The headers' iterator is run three times and must give the same each time.
+    /// `timestamp` is in ms since the Unix epoch. A value of `None` is Kafka's null, which differs from an empty value. The header iterator
+    /// is run three times and must yield the same items each time.
     pub fn push<'h, H>(
         &mut self,
         timestamp: i64,
@@ -89,13 +89,13 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// Appends a record; after an error the batch is as it was before.
+    /// Appends a record. On an error the batch is unchanged.
     pub fn push_record(&mut self, record: &Record) -> Result<(), Error> {
         let headers = record.headers.iter().map(|(key, value)| (key.as_str(), value.as_deref()));
         self.push(record.timestamp, record.key.as_deref(), record.value.as_deref(), headers)
     }
 
-    /// How many records there are so far.
+    /// The number of records so far.
     pub const fn count(&self) -> u32 {
         self.count
     }
@@ -109,7 +109,7 @@ impl BatchBuilder {
         self.buffer.len()
     }
 
-    /// What [`size`](Self::size) would be after appending `record`, to know whether it still fits.
+    /// Returns the [`size`](Self::size) after appending `record`, so that the caller can check whether the record fits.
     pub fn size_with(&self, record: &Record) -> usize {
         let base_timestamp = if self.count == 0 { record.timestamp } else { self.base_timestamp };
         let headers = record.headers.iter().map(|(key, value)| (key.as_str(), value.as_deref()));
@@ -118,7 +118,7 @@ impl BatchBuilder {
         prefixed(size).saturating_add(self.buffer.len())
     }
 
-    /// The finished batch: compressed, stamped, with its checksum.
+    /// Finishes the batch: compresses the records, and writes the header and the checksum.
     ///
     /// Fails if there is no record, or if the batch as encoded exceeds its limit.
     pub fn finish(self, options: Options) -> Result<Batch, Error> {
@@ -155,7 +155,7 @@ impl BatchBuilder {
     }
 }
 
-/// The length of a record's body: all but its length prefix.
+/// The length of a record's body, which excludes its length prefix.
 fn body_len<'h>(
     delta: i64,
     index: u32,
@@ -179,7 +179,7 @@ fn sized_len(bytes: Option<&[u8]>) -> usize {
     bytes.map_or(1, |bytes| prefixed(bytes.len()))
 }
 
-/// `len` bytes and a varint that says so.
+/// The size of `len` bytes plus their varint length prefix.
 fn prefixed(len: usize) -> usize {
     varint::len(signed(len)).saturating_add(len)
 }
@@ -198,7 +198,7 @@ fn write_len(out: &mut Vec<u8>, len: usize) {
     varint::write(out, signed(len));
 }
 
-/// A length as varints take it: lengths of what is in memory always fit.
+/// Converts a length to the varint type. The length of anything in memory always fits.
 fn signed(len: usize) -> i64 {
     i64::try_from(len).unwrap_or(i64::MAX)
 }

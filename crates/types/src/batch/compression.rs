@@ -1,8 +1,8 @@
 //! The codecs, as Kafka uses them: all records of a batch are compressed together.
 //!
-//! Each writes what Kafka's own Java client writes (snappy in snappy-java's framing, LZ4 in its frame format with
-//! independent blocks of 64 KiB). Read is exactly one stream, frame or member with nothing after it: some readers
-//! stop after the first, so that what follows would be a record to one and nothing to another.
+//! Each codec writes the same format as Kafka's Java client: snappy in snappy-java's framing, and LZ4 in its frame format with independent
+//! blocks of 64 KiB. Decompression accepts exactly one stream, frame or member, with nothing after it. Some readers stop after the first
+//! one, so trailing data would be records to one reader and invisible to another.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -12,7 +12,7 @@ use zstd::zstd_safe;
 
 use super::Error;
 
-/// No batch decompresses to more than this, whatever limits are set: 256 MiB.
+/// The hard limit on a batch's decompressed size, regardless of the configured limits: 256 MiB.
 pub const MAX_UNCOMPRESSED_BYTES: usize = 256 << 20;
 
 /// How a batch's records are compressed.
@@ -27,7 +27,7 @@ pub enum Codec {
 }
 
 impl Codec {
-    /// The number that Kafka gave the codec.
+    /// Kafka's id for the codec.
     pub(super) const fn id(self) -> u8 {
         match self {
             Self::None => 0,
@@ -62,16 +62,16 @@ impl fmt::Display for Codec {
     }
 }
 
-/// Snappy-java's stream header: its magic, its version, the oldest version that can read it.
+/// Snappy-java's stream header: magic, version, and the oldest version that can read the stream.
 const XERIAL_HEADER: &[u8; 16] = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
 const XERIAL_MAGIC: &[u8; 8] = b"\x82SNAPPY\0";
 const XERIAL_BLOCK: usize = 32 << 10;
-/// A snappy copy makes at most 64 bytes of 3.
+/// The maximum expansion ratio: a snappy copy produces at most 64 bytes from 3.
 const SNAPPY_MOST_EXPANSION: usize = 22;
-/// The LZ4 frame format's magic number; the older "legacy" frames, unknown to Kafka, have another.
+/// The magic number of the LZ4 frame format. The legacy frame format, which Kafka doesn't support, has a different one.
 const LZ4_MAGIC: [u8; 4] = 0x184d_2204_u32.to_le_bytes();
 const ZSTD_LEVEL: i32 = 3;
-/// The room first given to zstd: this many times the input, and more only once it has filled that.
+/// The initial size of zstd's output buffer, as a multiple of the input size. The buffer grows only after it has been filled.
 const ZSTD_FIRST_GUESS: usize = 8;
 const ZSTD_SMALLEST_ROOM: usize = 64 << 10;
 
@@ -124,10 +124,10 @@ fn compress_zstd(records: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
     encoder.finish().map(drop)
 }
 
-/// What `data` decompresses to, if that is at most `limit` bytes.
+/// Decompresses `data`, and fails if the result exceeds `limit` bytes.
 ///
-/// Memory follows what was decompressed so far, never what the data states: at most about three times `limit`
-/// (while a buffer grows) and the codec's fixed buffers (12 MiB for LZ4, far less for the others).
+/// Memory use depends on the bytes actually decompressed, never on sizes that the data declares. It is at most about three times `limit`
+/// (while a buffer grows), plus the codec's fixed buffers (12 MiB for LZ4, far less for the others).
 pub(super) fn decompress(codec: Codec, data: &[u8], limit: usize) -> Result<Bytes, Error> {
     let decompressed = match codec {
         Codec::None if data.len() > limit => Err(Failure::TooLarge),
@@ -161,7 +161,7 @@ impl Failure {
     }
 }
 
-/// Reads to the end, or until there is one byte too many.
+/// Reads to the end, but stops as soon as the output exceeds `limit`.
 fn read_all(reader: &mut impl Read, limit: usize) -> Result<Vec<u8>, Failure> {
     let mut out = Vec::new();
     let most = u64::try_from(limit).unwrap_or(u64::MAX).saturating_add(1);
@@ -190,7 +190,7 @@ fn decompress_lz4(data: &[u8], limit: usize) -> Result<Vec<u8>, Failure> {
     Ok(out)
 }
 
-/// A reader that remembers whether more was asked of it than there is: `FrameDecoder` takes that for the end.
+/// A reader that records any attempt to read past its end, because `FrameDecoder` treats truncated input as the end of the frame.
 struct Input<'a> {
     rest: &'a [u8],
     overrun: bool,
@@ -237,8 +237,8 @@ fn append_snappy_block(block: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<
     snap::raw::Decoder::new().decompress(block, room).map(drop).map_err(Failure::corrupt)
 }
 
-/// Decompresses in one go, into room that grows whenever it proves too small: a stream would need, beside the
-/// output, a window whose size (up to 128 MiB) the data chooses.
+/// Decompresses in one call, and retries with a larger buffer if the buffer is too small. Streaming would need a window buffer in addition
+/// to the output, and the data chooses that buffer's size (up to 128 MiB).
 fn decompress_zstd(data: &[u8], limit: usize) -> Result<Vec<u8>, Failure> {
     let frame = zstd_safe::find_frame_compressed_size(data).map_err(zstd_failure)?;
     Failure::trailing(data.get(frame..).unwrap_or_default())?;

@@ -1,4 +1,4 @@
-//! The 61 bytes before the records.
+//! The batch header: the 61 bytes before the records.
 
 use super::{Codec, Error};
 use crate::{Producer, ProducerId};
@@ -6,7 +6,7 @@ use crate::{Producer, ProducerId};
 pub(super) const BASE_OFFSET: usize = 0;
 pub(super) const LEADER_EPOCH: usize = 12;
 const CHECKSUM: usize = 17;
-/// From here on the checksum covers everything.
+/// The checksum covers everything from this position to the end.
 const ATTRIBUTES: usize = 21;
 const MAX_TIMESTAMP: usize = 35;
 /// The header's length: where the records begin.
@@ -23,7 +23,7 @@ const TRANSACTIONAL_BIT: u16 = 1 << 4;
 const CONTROL_BIT: u16 = 1 << 5;
 const DELETE_HORIZON_BIT: u16 = 1 << 6;
 
-/// Whose clock a batch's timestamps are from.
+/// The source of a batch's timestamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum TimestampType {
     /// Each record has the timestamp that its producer gave it (Kafka's `CreateTime`).
@@ -39,7 +39,7 @@ pub(super) enum Checksum {
     Trust,
 }
 
-/// What the header says, without what is the same in every normalised batch or follows from its bytes.
+/// The header's fields, except those that are constant in a normalised batch or can be derived from its bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) codec: Codec,
@@ -133,7 +133,7 @@ impl Header {
         Ok(())
     }
 
-    /// Writes attributes, max timestamp and checksum into a batch that is complete otherwise.
+    /// Writes the attributes, max timestamp and checksum into an otherwise complete batch.
     pub(super) fn seal(&self, batch: &mut [u8]) {
         patch(batch, ATTRIBUTES, &self.attributes().to_be_bytes());
         patch(batch, MAX_TIMESTAMP, &self.max_timestamp.to_be_bytes());
@@ -141,7 +141,7 @@ impl Header {
         patch(batch, CHECKSUM, &checksum.to_be_bytes());
     }
 
-    /// The producer's fields as Kafka's signed ones; a stamp that does not fit them is refused.
+    /// Converts the producer's fields to Kafka's signed types, and rejects values that don't fit.
     fn producer_fields(&self) -> Result<(i64, i16, i32), Error> {
         let Some(producer) = self.producer else {
             return Ok((NO_PRODUCER, -1, -1));
@@ -185,7 +185,7 @@ fn parse_count(count: i32, last_offset_delta: i32) -> Result<u32, Error> {
     }
 }
 
-/// Without a producer id the other two mean nothing, and clients put different things there.
+/// Without a producer id, epoch and sequence are ignored. They are meaningless then, and clients fill them differently.
 fn parse_producer(id: i64, epoch: i16, sequence: i32) -> Result<Option<Producer>, Error> {
     if id == NO_PRODUCER {
         return Ok(None);
@@ -199,7 +199,7 @@ fn parse_producer(id: i64, epoch: i16, sequence: i32) -> Result<Option<Producer>
     Ok(Some(Producer { id: ProducerId::new(id), epoch, sequence }))
 }
 
-/// Overwrites the bytes of a batch from `at` on.
+/// Overwrites the bytes of a batch, starting at position `at`.
 pub(super) fn patch(batch: &mut [u8], at: usize, with: &[u8]) {
     batch
         .get_mut(at..)
@@ -208,7 +208,7 @@ pub(super) fn patch(batch: &mut [u8], at: usize, with: &[u8]) {
         .copy_from_slice(with);
 }
 
-/// The header's fields, one after the other.
+/// A cursor that reads the header's fields in order.
 struct Fields<'a> {
     rest: &'a [u8],
     whole: usize,

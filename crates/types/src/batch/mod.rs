@@ -1,4 +1,4 @@
-//! The record batch: Kafka's record batch v2 (magic 2, KIP-98), the unit on the wire, in the log and in the archive.
+//! The record batch: Kafka's record batch v2 (magic 2, KIP-98), the unit on the wire, in the WAL and in the archive.
 //!
 //! ```text
 //!  0 base offset        i64   0 as stored; filled in when served (not covered by the checksum)
@@ -8,8 +8,8 @@
 //! 17 checksum           u32   CRC-32C of everything from byte 21 to the end
 //! 21 attributes         i16   bits 0-2 codec, bit 3 timestamp type; all others must be 0 here
 //! 23 last offset delta  i32   count - 1
-//! 27 base timestamp     i64   ms since 1970; records hold differences to it
-//! 35 max timestamp      i64   ms since 1970; the largest of the records, or the time of arrival
+//! 27 base timestamp     i64   ms since the Unix epoch; records hold deltas from it
+//! 35 max timestamp      i64   ms since the Unix epoch; the largest record timestamp, or the arrival time
 //! 43 producer id        i64   -1: none
 //! 51 producer epoch     i16
 //! 53 base sequence      i32
@@ -24,7 +24,7 @@
 //! A [`Batch`] is always _normalised_: base offset 0 and leader epoch -1, so that equal batches have equal bytes
 //! and one [hash](Batch::hash) wherever they are stored.
 //!
-//! Ways in: [`BatchBuilder`] encodes records, [`validate()`] checks bytes of unknown origin, and
+//! There are three ways to get a batch: [`BatchBuilder`] encodes records, [`validate()`] checks untrusted bytes, and
 //! [`Batch::from_trusted`] takes bytes whose checksum was verified by the storage that held them.
 
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
@@ -63,10 +63,9 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Reads the header only, of a normalised batch whose bytes are known to be those once validated.
+    /// Parses only the header of a normalised batch whose bytes were validated earlier and are known to be unchanged.
     ///
-    /// The checksum is not computed and the records are not looked at: [`records`](Self::records) reports what is
-    /// wrong with them.
+    /// The checksum is not computed and the records are not parsed. [`records`](Self::records) reports any errors in them.
     pub fn from_trusted(bytes: Bytes) -> Result<Self, Error> {
         let header = Header::parse(&bytes, header::Checksum::Trust)?;
         Ok(Self { bytes, header })
@@ -77,12 +76,12 @@ impl Batch {
         self.header.count
     }
 
-    /// What the records' timestamps are differences to: the first record's, from most encoders; ms since 1970.
+    /// The base of the records' timestamp deltas, in ms since the Unix epoch. Most encoders use the first record's timestamp.
     pub const fn base_timestamp(&self) -> i64 {
         self.header.base_timestamp
     }
 
-    /// The largest timestamp of a record, or the time of arrival of all; ms since 1970.
+    /// The largest record timestamp, or the batch's arrival time, in ms since the Unix epoch.
     pub const fn max_timestamp(&self) -> i64 {
         self.header.max_timestamp
     }
@@ -92,12 +91,12 @@ impl Batch {
         self.header.codec
     }
 
-    /// Whether each record has the producer's timestamp, or all of them the time of arrival.
+    /// Whether the records carry the producer's timestamps or the batch's arrival time.
     pub const fn timestamp_type(&self) -> TimestampType {
         self.header.timestamp_type
     }
 
-    /// The idempotent producer's stamp; the sequence is the first record's.
+    /// The idempotent producer's id and epoch, with the first record's sequence.
     pub const fn producer(&self) -> Option<Producer> {
         self.header.producer
     }
@@ -107,20 +106,19 @@ impl Batch {
         &self.bytes
     }
 
-    /// The normalised bytes, given away.
+    /// Converts the batch into its normalised bytes.
     pub fn into_bytes(self) -> Bytes {
         self.bytes
     }
 
     /// The records, the first of which has offset `base_offset`.
     ///
-    /// No bytes are copied from an uncompressed batch; others are decompressed here, once, into at most
-    /// [`MAX_UNCOMPRESSED_BYTES`].
+    /// An uncompressed batch is not copied. A compressed batch is decompressed here, once, into at most [`MAX_UNCOMPRESSED_BYTES`].
     pub fn records(&self, base_offset: Offset) -> Result<Records, Error> {
         Records::open(self, base_offset, MAX_UNCOMPRESSED_BYTES)
     }
 
-    /// The identity of the batch's content: BLAKE3 of the normalised bytes, keyed by a context of its own.
+    /// The content hash: BLAKE3 of the normalised bytes, with a key derivation context that is used only for batches.
     pub fn hash(&self) -> Hash {
         static KEY: LazyLock<ContextKey> = LazyLock::new(|| hash_derive_key_context(HASH_CONTEXT));
         let mut hasher = blake3::Hasher::new_from_context_key(&KEY);
@@ -130,17 +128,17 @@ impl Batch {
 
     /// The bytes as served to a Kafka reader.
     ///
-    /// Always a copy: a reader that is slow to take them would else keep the whole buffer that the batch was read into.
+    /// Always copies, because a slow reader would otherwise pin the whole buffer that the batch was read into.
     pub fn with_base_offset(&self, base_offset: Offset) -> Bytes {
         let mut bytes = BytesMut::from(&*self.bytes);
         header::patch(&mut bytes, header::BASE_OFFSET, &base_offset.get().to_be_bytes());
         bytes.freeze()
     }
 
-    /// The batch with `arrival` (ms since 1970) as the timestamp of all its records, and the checksum to match.
+    /// Sets `arrival` (ms since the Unix epoch) as the timestamp of all records, and updates the checksum.
     ///
-    /// Only the header changes: the producer's timestamps stay in the records, unread. To be called before the
-    /// batch is hashed. Copies the bytes unless this is their only owner.
+    /// Only the header changes. The producer's timestamps stay in the records but are ignored. Call this before hashing the batch. Copies
+    /// the bytes unless this batch is their only owner.
     #[must_use]
     pub fn stamp_arrival(self, arrival: i64) -> Self {
         let header = Header { timestamp_type: TimestampType::Arrival, max_timestamp: arrival, ..self.header };
@@ -150,7 +148,7 @@ impl Batch {
     }
 }
 
-/// The bytes to write to: the same if nobody else holds them, else a copy.
+/// Makes the bytes mutable, copying them only if they are shared.
 fn into_mut(bytes: Bytes) -> BytesMut {
     bytes.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&*shared))
 }

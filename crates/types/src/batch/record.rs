@@ -1,4 +1,4 @@
-//! Records: owned ones to encode, borrowed ones to read, and the walk over a batch's records.
+//! Owned records for encoding, borrowed records for reading, and iteration over a batch's records.
 
 use bytes::Bytes;
 
@@ -6,7 +6,7 @@ use super::header::{self, Header, TimestampType};
 use super::{Batch, Codec, Error, compression, varint};
 use crate::Offset;
 
-/// A record of its own: what a producer appends.
+/// An owned record, as a producer appends it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Record {
     pub key: Option<Bytes>,
@@ -14,7 +14,7 @@ pub struct Record {
     pub value: Option<Bytes>,
     /// In order; a key may occur more than once.
     pub headers: Vec<(String, Option<Bytes>)>,
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     pub timestamp: i64,
 }
 
@@ -22,7 +22,7 @@ pub struct Record {
 #[derive(Debug, Clone, Copy)]
 pub struct RecordRef<'a> {
     pub offset: Offset,
-    /// Milliseconds since 1970: the producer's, or the batch's time of arrival.
+    /// The producer's timestamp or the batch's arrival time, in milliseconds since the Unix epoch.
     pub timestamp: i64,
     pub key: Option<&'a [u8]>,
     /// `None` is Kafka's null value, which differs from an empty one.
@@ -43,8 +43,7 @@ impl<'a> RecordRef<'a> {
         self.encoded_len
     }
 
-    /// The record on its own: key, value and header values share the batch's (decompressed) bytes, and so keep
-    /// them in memory.
+    /// Converts to an owned record. The key, value and header values share the batch's decompressed bytes, and so keep them in memory.
     pub fn to_record(&self) -> Record {
         let share = |part: &[u8]| self.source.slice_ref(part);
         Record {
@@ -64,7 +63,7 @@ pub struct Headers<'a> {
 }
 
 impl<'a> Headers<'a> {
-    /// How many headers are still to come.
+    /// The number of remaining headers.
     pub const fn count_left(&self) -> u32 {
         self.remaining
     }
@@ -83,12 +82,12 @@ impl<'a> Iterator for Headers<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         self.remaining = self.remaining.checked_sub(1)?;
-        // The walk that made this checked every header.
+        // Every header was checked when the record was parsed.
         self.step().ok()
     }
 }
 
-/// Where an iterator over a batch's records is; by default before the first.
+/// The position of an iterator in a batch's records. The default is before the first record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Place {
     byte: usize,
@@ -104,7 +103,7 @@ pub struct Records {
 }
 
 impl Records {
-    /// Decompresses to at most `limit` bytes; the records themselves are checked by the iteration.
+    /// Decompresses to at most `limit` bytes. The records are checked later, during iteration.
     pub(super) fn open(batch: &Batch, base_offset: Offset, limit: usize) -> Result<Self, Error> {
         let stored = batch.bytes.slice(header::LEN..);
         let data = match batch.header.codec {
@@ -123,13 +122,13 @@ impl Records {
         self.iter_from(Place::default())
     }
 
-    /// The records after a [`place`](Iter::place) in the same batch.
+    /// Iterates over the records after a [`place`](Iter::place) that was taken from the same batch.
     pub fn iter_from(&self, place: Place) -> Iter<'_> {
         let rest = self.data.get(place.byte..).unwrap_or_default();
         Iter { records: self, rest, index: place.index, ended: false }
     }
 
-    /// How many bytes the records have, decompressed.
+    /// The decompressed size of the records in bytes.
     pub const fn size(&self) -> usize {
         self.data.len()
     }
@@ -146,7 +145,7 @@ impl<'a> IntoIterator for &'a Records {
 
 /// The iterator of [`Records`].
 ///
-/// It gives no size hint: the count comes from bytes that may never have been checked.
+/// It provides no size hint, because the count comes from bytes that may never have been validated.
 #[derive(Debug, Clone)]
 pub struct Iter<'a> {
     records: &'a Records,
@@ -178,7 +177,7 @@ impl<'a> Iterator for Iter<'a> {
 impl std::iter::FusedIterator for Iter<'_> {}
 
 impl<'a> Iter<'a> {
-    /// Behind the record that was given last: [`Records::iter_from`] goes on there.
+    /// The position after the last record returned, from which [`Records::iter_from`] can resume.
     pub const fn place(&self) -> Place {
         Place { byte: self.records.data.len().saturating_sub(self.rest.len()), index: self.index }
     }
@@ -220,14 +219,14 @@ impl<'a> Iter<'a> {
     }
 }
 
-/// The next `len` bytes of `input`, which moves past them.
+/// Consumes and returns the next `len` bytes of `input`.
 fn take<'a>(input: &mut &'a [u8], len: usize) -> Option<&'a [u8]> {
     let (taken, rest) = input.split_at_checked(len)?;
     *input = rest;
     Some(taken)
 }
 
-/// The next bytes of `input` with their length before them; the inner `None` is null (length -1).
+/// Consumes a length-prefixed byte string from `input`. The inner `None` is null (length -1).
 fn sized<'a>(input: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     match varint::read_i32(input)? {
         -1 => Some(None),

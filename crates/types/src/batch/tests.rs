@@ -14,7 +14,7 @@ fn record(timestamp: i64, key: Option<&'static str>, value: Option<&'static str>
     Record { key: key.map(Bytes::from), value: value.map(Bytes::from), headers: Vec::new(), timestamp }
 }
 
-/// Three records with everything that is easily lost: null and empty, a header key twice, time going back.
+/// Three records that cover the edge cases: null and empty values, a repeated header key, and a decreasing timestamp.
 fn sample_records() -> Vec<Record> {
     let mut first = record(1_700_000_000_000, Some("key"), Some("value"));
     first.headers = vec![
@@ -47,7 +47,7 @@ fn read_all(batch: &Batch) -> Result<Vec<Record>, Error> {
     batch.records(Offset::ZERO)?.iter().map(|item| item.map(|found| found.to_record())).collect()
 }
 
-/// Makes length and checksum true again after a change.
+/// Recomputes the length and checksum after a change.
 fn reseal(mut bytes: Vec<u8>) -> Vec<u8> {
     let length = i32::try_from(bytes.len() - 12).unwrap();
     bytes[8..12].copy_from_slice(&length.to_be_bytes());

@@ -1,4 +1,4 @@
-//! Checking bytes of unknown origin.
+//! Validation of untrusted batches.
 
 use bytes::Bytes;
 
@@ -6,14 +6,14 @@ use super::header::{self, Checksum, Header, TimestampType};
 use super::{Batch, Error, MAX_UNCOMPRESSED_BYTES, Records, into_mut};
 use crate::Offset;
 
-/// The largest batch that a node can be made to take, in bytes as encoded. An entry of the log has room for it and for smaller ones
-/// that came before.
+/// The highest batch size limit that a node can be configured with, in encoded bytes. A log entry can hold a batch of this size together
+/// with smaller batches that were queued before it.
 pub const MAX_BATCH_BYTES: usize = 32 << 20;
 
-/// How large a batch may be.
+/// Size limits for a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of the batch as encoded, compressed as it is; 10 MiB by default.
+    /// The encoded size of the batch in bytes, after compression; 10 MiB by default.
     pub max_batch_bytes: usize,
     /// Bytes of one record as encoded, uncompressed and without its length prefix; 1 MiB by default.
     pub max_record_bytes: usize,
@@ -21,7 +21,7 @@ pub struct Limits {
     pub max_records: u32,
     /// Bytes of all records, decompressed; 64 MiB by default, and never more than [`MAX_UNCOMPRESSED_BYTES`].
     ///
-    /// Validating a compressed batch takes up to about three times as much memory for as long as it lasts.
+    /// Validating a compressed batch temporarily uses up to about three times this much memory.
     pub max_uncompressed_bytes: usize,
 }
 
@@ -37,16 +37,16 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The limit on decompressed bytes that is in force.
+    /// The effective limit on decompressed bytes.
     pub(super) fn uncompressed(&self) -> usize {
         self.max_uncompressed_bytes.min(MAX_UNCOMPRESSED_BYTES)
     }
 }
 
-/// Accepts `bytes` if they are exactly one normalised batch, sound in every byte and within the limits.
+/// Accepts `bytes` if they are exactly one well-formed, normalised batch within the limits.
 ///
-/// Checked are: lengths, format, checksum, attributes, counts, dense offsets, the max timestamp, and the structure
-/// of every record (decompressed, within bounded memory). A batch of a producer is to be [`normalise`]d first.
+/// Checks the lengths, format, checksum, attributes, counts, dense offsets, the max timestamp, and the structure of every record.
+/// Decompression uses bounded memory. Call [`normalise`] first on a batch from a producer.
 pub fn validate(bytes: Bytes, limits: &Limits) -> Result<Batch, Error> {
     let size = bytes.len();
     if size > limits.max_batch_bytes {
@@ -74,11 +74,10 @@ pub fn validate(bytes: Bytes, limits: &Limits) -> Result<Batch, Error> {
     Ok(batch)
 }
 
-/// Sets the two fields that the checksum does not cover to what is stored, and gives the base offset that was there.
+/// Resets the base offset and leader epoch to their stored values, and returns the previous base offset with the bytes.
 ///
-/// That is what a producer's batch needs, whose client may have put anything there, and a batch as served to a
-/// reader, whose base offset is then the first record's offset. Nothing else is checked. Copies the bytes only if
-/// there is something to change and this is not their only owner.
+/// The checksum doesn't cover these two fields. A producer's client may have put anything in them, and a batch served to a reader carries
+/// its first record's offset. Nothing else is checked. Copies the bytes only if they must change and are shared.
 pub fn normalise(bytes: Bytes) -> Result<(Offset, Bytes), Error> {
     let Some(head) = bytes.first_chunk::<{ header::LEN }>() else {
         return Err(Error::Truncated { needed: header::LEN, found: bytes.len() });

@@ -1,13 +1,13 @@
 //! Kafka's variable-length integers: base 128, least significant group first, zigzag.
 
-/// Reads a varint of at most 32 bits and moves `input` past it; `None` if it is cut short or too large.
+/// Consumes a varint of at most 32 bits from `input`. Returns `None` if it is truncated or too large.
 #[inline]
 pub(super) fn read_i32(input: &mut &[u8]) -> Option<i32> {
     let zigzag = u32::try_from(read(input)?).ok()?;
     Some((zigzag >> 1).cast_signed() ^ (zigzag & 1).cast_signed().wrapping_neg())
 }
 
-/// Reads a varint of at most 64 bits and moves `input` past it; `None` if it is cut short or too large.
+/// Consumes a varint of at most 64 bits from `input`. Returns `None` if it is truncated or too large.
 #[inline]
 pub(super) fn read_i64(input: &mut &[u8]) -> Option<i64> {
     let zigzag = read(input)?;

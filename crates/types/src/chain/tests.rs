@@ -37,7 +37,7 @@ fn the_chain_is_the_documented_one() {
 
 #[test]
 fn the_values_stay_what_they_are() {
-    // Fixed for ever: with other values no existing archive would verify.
+    // These values must never change, or existing archives would fail verification.
     let id = EntryId { index: Index::new(1), term: Term::new(2) };
     let value = genesis(ShardId::new(1)).extend(&leaf(id, HybridTime::from_micros(3), b"head"));
     assert_eq!(

@@ -38,7 +38,7 @@ fn untimed(body: EntryBody) -> EntryHead {
     EntryHead { time: HybridTime::ZERO, body }
 }
 
-/// One of every control operation.
+/// One sample of each control operation except the window operations.
 fn sample_ops() -> Vec<ControlOp> {
     let stream = StreamId::new(5);
     let cursor = CursorName::parse("späße").unwrap();
@@ -69,7 +69,7 @@ fn sample_ops() -> Vec<ControlOp> {
     ]
 }
 
-/// One of every kind of entry and of every control operation, small enough to damage bit by bit.
+/// One sample of each entry kind and of each operation in `sample_ops`, small enough to corrupt bit by bit.
 fn samples() -> Vec<Entry> {
     let batches = [Bytes::from_static(b"first"), Bytes::from_static(b"2"), Bytes::from_static(b"third!")];
     let origin = RescueOrigin { term: Term::new(2), index: Index::new(600) };

@@ -97,7 +97,7 @@ fn a_stream_keeps_its_shard() {
     let shard = |tenant: &str, name: &str, shards| {
         shard_of(&TenantName::parse(tenant).unwrap(), &StreamName::parse(name).unwrap(), shards).get()
     };
-    // Fixed for ever: with other values, the streams of every existing cluster could no longer be found.
+    // These values must never change, or existing clusters would look for their streams in the wrong shards.
     for (tenant, name, of_8, of_256) in [
         ("default", "ci", 1, 9),
         ("default", "us", 2, 202),
@@ -164,7 +164,7 @@ proptest! {
         };
         let stream = match text.split_once('~') {
             None => user(&text),
-            // A partition of a topic, which is the system's.
+            // A partition of a topic, which is a system stream.
             Some((topic, number)) => {
                 user(topic) && number.parse::<u32>().is_ok_and(|n| n.to_string() == number)
             }

@@ -1,4 +1,4 @@
-//! Damaged bytes are an error or the same value, and never a panic.
+//! Corrupt bytes never cause a panic. They produce an error or a valid batch.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -41,7 +41,7 @@ fn every_flipped_bit_is_an_error() {
     }
 }
 
-/// Past the checksum a flip may give another valid batch; then it must read as one.
+/// With a recomputed checksum, a flipped bit may produce a different valid batch, which must then be readable.
 #[test]
 fn every_flipped_bit_under_a_true_checksum_is_an_error_or_a_sound_batch() {
     for codec in CODECS {

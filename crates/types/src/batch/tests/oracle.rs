@@ -1,4 +1,4 @@
-//! `kafka-protocol` reads what we write, and we read what it writes, wherever it can represent the value.
+//! Interoperability tests: `kafka-protocol` reads our batches and we read its batches, for every value that it can represent.
 
 use bytes::BytesMut;
 use kafka_protocol::records as kafka;
@@ -18,7 +18,7 @@ const fn kafka_codec(codec: Codec) -> kafka::Compression {
     }
 }
 
-/// Its headers are a map: no key twice.
+/// Header keys are unique, because `kafka-protocol` stores headers in a map.
 fn any_record() -> impl Strategy<Value = Record> {
     let bytes = || option::of(vec(any::<u8>(), 0..200).prop_map(Bytes::from));
     let headers = btree_map("[a-zé]{0,4}", bytes(), 0..4);

@@ -1,10 +1,10 @@
-//! Each rule of the format and each limit, broken alone, is refused by its own error.
+//! Breaks each format rule and each limit in isolation, and checks for the specific error.
 
 use std::io::Write;
 
 use super::*;
 
-/// The uncompressed sample with bytes changed at a position, under a true checksum.
+/// Validates the uncompressed sample after overwriting bytes at `at` and recomputing the checksum.
 fn changed(at: usize, with: &[u8]) -> Result<Batch, Error> {
     let mut bytes = sample(Codec::None).bytes().to_vec();
     bytes[at..at + with.len()].copy_from_slice(with);
@@ -204,7 +204,7 @@ fn timestamps_too_far_apart_for_a_difference_are_refused() {
     assert_eq!(check(batch.bytes().clone()).unwrap(), batch);
 }
 
-/// The sample's records as the codec gives them.
+/// The sample's records, compressed with `codec`.
 fn data(codec: Codec) -> Bytes {
     sample(codec).into_bytes().slice(header::LEN..)
 }

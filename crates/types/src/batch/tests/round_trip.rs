@@ -88,7 +88,7 @@ fn the_layout_is_kafkas_byte_by_byte() {
     expected.extend([0, 0, 0, 70]); // batch length
     expected.extend([0xff; 4]); // leader epoch
     expected.push(2); // magic
-    expected.extend([0; 4]); // checksum, below, computed by another program
+    expected.extend([0; 4]); // checksum: set below to a value computed by another program
     expected.extend([0, 0]); // attributes
     expected.extend([0, 0, 0, 1]); // last offset delta
     expected.extend([0, 0, 0, 0, 0, 0, 0x03, 0xe8]); // base timestamp

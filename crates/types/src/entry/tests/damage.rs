@@ -1,6 +1,6 @@
 use super::*;
 
-/// An error, or a value whose encoding is exactly these bytes.
+/// Asserts that `payload` either fails to decode or is the canonical encoding of the decoded entry.
 fn assert_canonical(payload: Vec<u8>) {
     let Ok(entry) = Entry::decode(payload.clone().into()) else { return };
     let batches: Vec<Bytes> = entry.batches().map(|(_, batch)| batch).collect();

@@ -1,4 +1,4 @@
-//! Any value that the log may hold.
+//! Proptest strategies for log entries.
 
 use proptest::collection::vec;
 use proptest::option;
@@ -90,7 +90,7 @@ pub(super) fn control_op() -> impl Strategy<Value = ControlOp> {
     ]
 }
 
-/// A batch as the entry sees it, any bytes, with a header that states its length.
+/// Arbitrary bytes as a batch, which is opaque to the entry, with a header that states their length.
 fn item(stream: impl Strategy<Value = StreamId>) -> impl Strategy<Value = AppendItem> {
     let producer = (any::<u64>(), any::<u16>(), any::<u32>()).prop_map(|(id, epoch, sequence)| Producer {
         id: ProducerId::new(id),
