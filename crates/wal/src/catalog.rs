@@ -41,7 +41,7 @@ pub(crate) enum SegmentIndex {
 
 /// The location of an entry's record.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Place {
+pub(crate) enum RecordLocation {
     Row(Row),
     /// In the row page of this run.
     Page(Run),
@@ -52,16 +52,16 @@ impl Segment {
         matches!(self.index, SegmentIndex::Sealed(_))
     }
 
-    pub(crate) fn place(&self, shard: ShardId, id: EntryId) -> Option<Place> {
+    pub(crate) fn locate(&self, shard: ShardId, id: EntryId) -> Option<RecordLocation> {
         match &self.index {
-            SegmentIndex::Open(table) => table.row(shard, id).map(Place::Row),
+            SegmentIndex::Open(table) => table.row(shard, id).map(RecordLocation::Row),
             SegmentIndex::Sealed(summary) => {
                 let summary = summary.0.get(&shard)?;
                 if let Some(run) = run_of(&summary.runs, id) {
-                    return Some(Place::Page(run));
+                    return Some(RecordLocation::Page(run));
                 }
                 let displaced = summary.displaced.iter().find(|displaced| displaced.id == id)?;
-                displaced.row.map(Place::Row)
+                displaced.row.map(RecordLocation::Row)
             }
         }
     }
@@ -122,8 +122,8 @@ impl Segment {
 }
 
 fn run_of(runs: &[Run], id: EntryId) -> Option<Run> {
-    let behind = runs.partition_point(|run| run.first <= id.index);
-    let run = runs.get(behind.checked_sub(1)?)?;
+    let after = runs.partition_point(|run| run.first <= id.index);
+    let run = runs.get(after.checked_sub(1)?)?;
     (run.term == id.term && id.index < run.end()).then_some(*run)
 }
 
@@ -134,14 +134,14 @@ pub(crate) struct ShardLog {
     pub(crate) committed: Option<EntryId>,
     pub(crate) purged: Option<EntryId>,
     /// The extents of the log, keyed by first index.
-    pub(crate) pieces: BTreeMap<Index, Piece>,
+    pub(crate) extents: BTreeMap<Index, Extent>,
     /// The segment that holds a displaced entry.
     pub(crate) displaced: BTreeMap<EntryId, u64>,
 }
 
 /// Consecutive entries of one term in one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Piece {
+pub(crate) struct Extent {
     pub(crate) end: Index,
     pub(crate) term: Term,
     pub(crate) segment: u64,
@@ -188,11 +188,11 @@ impl Catalog {
     pub(crate) fn check(&self) -> Result<(), String> {
         for (shard, log) in &self.shards {
             let mut expected = log.first();
-            for (first, piece) in &log.pieces {
+            for (first, extent) in &log.extents {
                 if *first != expected {
                     return Err(format!("shard {shard} has no entries {expected} to {first}"));
                 }
-                expected = piece.end;
+                expected = extent.end;
             }
         }
         Ok(())
@@ -211,70 +211,70 @@ impl ShardLog {
 
     /// The index after the last entry.
     pub(crate) fn end(&self) -> Index {
-        self.pieces.last_key_value().map_or(self.first(), |(_, piece)| piece.end)
+        self.extents.last_key_value().map_or(self.first(), |(_, extent)| extent.end)
     }
 
     /// The extent that contains `index`, with its first index.
-    pub(crate) fn piece(&self, index: Index) -> Option<(Index, Piece)> {
-        let (first, piece) = self.pieces.range(..=index).next_back()?;
-        (index < piece.end).then_some((*first, *piece))
+    pub(crate) fn extent(&self, index: Index) -> Option<(Index, Extent)> {
+        let (first, extent) = self.extents.range(..=index).next_back()?;
+        (index < extent.end).then_some((*first, *extent))
     }
 
     /// The extents that overlap `range`, each with the overlapping part, from last to first.
-    pub(crate) fn pieces_of(&self, range: &Range<Index>) -> Vec<(Range<Index>, Piece)> {
-        let before_end = self.pieces.range(..range.end).rev();
+    pub(crate) fn extents_in(&self, range: &Range<Index>) -> Vec<(Range<Index>, Extent)> {
+        let before_end = self.extents.range(..range.end).rev();
         before_end
-            .take_while(|(_, piece)| piece.end > range.start)
-            .map(|(first, piece)| ((*first).max(range.start)..piece.end.min(range.end), *piece))
+            .take_while(|(_, extent)| extent.end > range.start)
+            .map(|(first, extent)| ((*first).max(range.start)..extent.end.min(range.end), *extent))
             .collect()
     }
 
     /// Adds entries. Entries that already exist with the same ids are relocated to `segment`.
     pub(crate) fn insert(&mut self, range: Range<Index>, term: Term, segment: u64) -> Result<(), String> {
-        if let Some(mut last) = self.pieces.last_entry() {
-            let piece = last.get_mut();
-            if piece.end == range.start && piece.term == term && piece.segment == segment {
-                piece.end = range.end;
+        if let Some(mut last) = self.extents.last_entry() {
+            let extent = last.get_mut();
+            if extent.end == range.start && extent.term == term && extent.segment == segment {
+                extent.end = range.end;
                 return Ok(());
             }
         }
-        self.carve(&range, term)?;
-        self.pieces.insert(range.start, Piece { end: range.end, term, segment });
+        self.remove_range(&range, term)?;
+        self.extents.insert(range.start, Extent { end: range.end, term, segment });
         Ok(())
     }
 
     /// Removes `range` from the existing extents. Fails if an overlapping extent has a different term.
-    fn carve(&mut self, range: &Range<Index>, term: Term) -> Result<(), String> {
-        let overlapping: Vec<(Index, Piece)> = self
-            .pieces
+    fn remove_range(&mut self, range: &Range<Index>, term: Term) -> Result<(), String> {
+        let overlapping: Vec<(Index, Extent)> = self
+            .extents
             .range(..range.end)
             .rev()
-            .take_while(|(_, piece)| piece.end > range.start)
-            .map(|(first, piece)| (*first, *piece))
+            .take_while(|(_, extent)| extent.end > range.start)
+            .map(|(first, extent)| (*first, *extent))
             .collect();
-        if let Some((first, piece)) = overlapping.iter().find(|(_, piece)| piece.term != term) {
+        if let Some((first, extent)) = overlapping.iter().find(|(_, extent)| extent.term != term) {
             return Err(format!(
                 "entries {}..{} of term {term} meet {first}..{} of term {}",
-                range.start, range.end, piece.end, piece.term
+                range.start, range.end, extent.end, extent.term
             ));
         }
-        for (first, piece) in overlapping {
-            self.pieces.remove(&first);
+        for (first, extent) in overlapping {
+            self.extents.remove(&first);
             if first < range.start {
-                self.pieces.insert(first, Piece { end: range.start, ..piece });
+                self.extents.insert(first, Extent { end: range.start, ..extent });
             }
-            if range.end < piece.end {
-                self.pieces.insert(range.end, piece);
+            if range.end < extent.end {
+                self.extents.insert(range.end, extent);
             }
         }
         Ok(())
     }
 
     fn truncate(&mut self, from: Index) {
-        self.pieces.split_off(&from);
-        if let Some(mut last) = self.pieces.last_entry() {
-            let piece = last.get_mut();
-            piece.end = piece.end.min(from);
+        self.extents.split_off(&from);
+        if let Some(mut last) = self.extents.last_entry() {
+            let extent = last.get_mut();
+            extent.end = extent.end.min(from);
         }
     }
 
@@ -284,13 +284,13 @@ impl ShardLog {
         }
         self.purged = Some(through);
         let first = through.index.next();
-        while let Some(piece) = self.pieces.first_entry() {
-            if *piece.key() >= first {
+        while let Some(extent) = self.extents.first_entry() {
+            if *extent.key() >= first {
                 break;
             }
-            let piece = piece.remove();
-            if piece.end > first {
-                self.pieces.insert(first, piece);
+            let extent = extent.remove();
+            if extent.end > first {
+                self.extents.insert(first, extent);
                 break;
             }
         }
@@ -298,7 +298,9 @@ impl ShardLog {
 
     fn displace(&mut self, id: EntryId, segment: Option<u64>) {
         let held = segment.or_else(|| {
-            self.piece(id.index).filter(|(_, piece)| piece.term == id.term).map(|(_, piece)| piece.segment)
+            self.extent(id.index)
+                .filter(|(_, extent)| extent.term == id.term)
+                .map(|(_, extent)| extent.segment)
         });
         // Without a location there is nothing to record: the entry was displaced earlier, or never written.
         if let Some(held) = held {

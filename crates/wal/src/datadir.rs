@@ -20,8 +20,8 @@
 //! .lost/            the files of a corrupt member that has rejoined its cluster
 //! ```
 
-mod others;
-mod set_aside;
+mod rejoin;
+mod unrelated_files;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,8 +33,8 @@ use serde::{Deserialize, Serialize};
 use crate::disk::{Disk, LockGuard};
 use crate::durable;
 
-pub use others::others_in;
-pub use set_aside::{LOST, RejoinMarker};
+pub use rejoin::{LOST, RejoinMarker};
+pub use unrelated_files::others_in;
 
 /// The newest data directory format that this release reads and writes.
 pub const FORMAT_VERSION: u32 = 1;
@@ -354,8 +354,8 @@ impl DataDir {
             self.write(NODE, wanted)?;
             return Ok(wanted.clone());
         };
-        self.agree("node", &found.node, &wanted.node)?;
-        self.agree("cluster", &found.cluster, &wanted.cluster)?;
+        self.check_same("node", &found.node, &wanted.node)?;
+        self.check_same("cluster", &found.cluster, &wanted.cluster)?;
         if found.shards != wanted.shards {
             return Err(Error::Shards {
                 dir: self.root.clone(),
@@ -364,10 +364,10 @@ impl DataDir {
             });
         }
         if let (Some(found), Some(wanted)) = (&found.archive, &wanted.archive) {
-            self.agree("archive", found, wanted)?;
+            self.check_same("archive", found, wanted)?;
         }
         if let (Some(found), Some(wanted)) = (&found.branch, &wanted.branch) {
-            self.agree("branch", found, wanted)?;
+            self.check_same("branch", found, wanted)?;
         }
         let bound = NodeDescription {
             archive: found.archive.or(wanted.archive),
@@ -437,7 +437,7 @@ impl DataDir {
         Ok(self.read_versioned::<Activated>(ACTIVATED, FORMAT_VERSION)?.is_some())
     }
 
-    fn agree<T: PartialEq + ToString>(
+    fn check_same<T: PartialEq + ToString>(
         &self,
         what: &'static str,
         found: &T,

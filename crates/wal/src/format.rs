@@ -117,7 +117,7 @@ mod input;
 mod record;
 
 pub(crate) use footer::{
-    DisplacedRow, RUN_ROWS, Row, Run, ShardSummary, Summary, Trailer, decode_page, encode_page,
+    DisplacedRow, MAX_RUN_ROWS, Row, Run, ShardSummary, Summary, Trailer, decode_page, encode_page,
 };
 pub(crate) use frame::{FrameHeader, body_crc};
 pub(crate) use header::SegmentHeader;
@@ -140,7 +140,7 @@ pub(crate) const RECORD_HEAD_BYTES: usize = 27;
 pub(crate) const TRAILER_BYTES: usize = 64;
 /// The exclusive upper bound on segment and frame sequence numbers. No real WAL reaches it, and any accepted number can be incremented
 /// without overflow.
-pub(crate) const SEQUENCES_END: u64 = 1 << 63;
+pub(crate) const SEQUENCE_LIMIT: u64 = 1 << 63;
 /// The maximum size of the records in one frame that a reader accepts.
 pub(crate) const MAX_FRAME_BODY_BYTES: u64 = 256 * 1024 * 1024;
 

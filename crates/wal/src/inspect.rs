@@ -9,8 +9,8 @@ use duramen_types::{HybridTime, Index, NodeId, SegmentId, ShardId};
 use crate::catalog::Catalog;
 use crate::disk::{Disk, File};
 use crate::format::{Record, RecordView, SegmentHeader, Summary, decode_page, decode_record};
-use crate::newest::Newest;
 use crate::segment::{Footer, Frame, ScanEnd};
+use crate::segment_marker::SegmentMarker;
 use crate::table::SegmentTable;
 use crate::{Error, LogState, TailCut, segment};
 
@@ -86,10 +86,10 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<Report, Error> {
     let mut report = Report::default();
     let mut catalog = Catalog::default();
     // After the first corruption, replaying further records would not give the real log.
-    let mut sound = true;
-    let mend_headers = false;
-    let opened = open_all(disk, dir, &mut report, mend_headers)?;
-    let newest = Newest::of(&disk.list(dir).map_err(|source| Error::io("list", dir, source))?);
+    let mut is_intact = true;
+    let repair_headers = false;
+    let opened = open_all(disk, dir, &mut report, repair_headers)?;
+    let marker = SegmentMarker::of(&disk.list(dir).map_err(|source| Error::io("list", dir, source))?);
     for (at, (path, file, header)) in opened.iter().enumerate() {
         let next_frame = opened.get(at + 1).map(|(.., header)| header.first_frame);
         let before = report.damage.len();
@@ -97,11 +97,11 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<Report, Error> {
             path,
             file,
             header,
-            next_frame.max(Some(newest.synced_end(header))),
+            next_frame.max(Some(marker.synced_end(header))),
             &mut report,
         ) {
             Err(error) => {
-                let reason = unreadable(error)?;
+                let reason = read_error_reason(error)?;
                 if at + 1 == opened.len() && report.unread.is_none() {
                     report.unread = Some(path.clone());
                 }
@@ -110,12 +110,12 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<Report, Error> {
             }
             Ok(table) => table,
         };
-        if sound && let Err(reason) = catalog.apply_summary(&table.seal(0).1, header.sequence) {
+        if is_intact && let Err(reason) = catalog.apply_summary(&table.seal(0).1, header.sequence) {
             report.damage.push(Damage { file: path.clone(), offset: 0, kind: DamageKind::Frame, reason });
         }
-        sound &= report.damage.len() == before;
+        is_intact &= report.damage.len() == before;
     }
-    if sound && let Err(reason) = catalog.check() {
+    if is_intact && let Err(reason) = catalog.check() {
         report.damage.push(Damage { file: dir.to_owned(), offset: 0, kind: DamageKind::Missing, reason });
     }
     let tails = crate::tail::Tails::recovered(&catalog, 0);
@@ -132,22 +132,22 @@ pub fn salvage(
     dir: &Path,
     visit: &mut dyn FnMut(&Path, u64, Record) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let mend_headers = true;
-    for (path, file, header) in open_all(disk, dir, &mut Report::default(), mend_headers)? {
+    let repair_headers = true;
+    for (path, file, header) in open_all(disk, dir, &mut Report::default(), repair_headers)? {
         let len = file.len().map_err(|source| Error::io("look at", &path, source))?;
         let scanned = segment::scan_all(&file, &path, &header, len, &mut |frame, valid| {
             if valid { visit_records(frame, &path, visit) } else { visit_entries(frame, &path, visit) }
         });
         // Treat a read error like corruption, and continue with the next segment.
         if let Err(error) = scanned {
-            unreadable(error)?;
+            read_error_reason(error)?;
         }
     }
     Ok(())
 }
 
 /// Converts a read error into a reason for the report, and passes any other error through.
-fn unreadable(error: Error) -> Result<String, Error> {
+fn read_error_reason(error: Error) -> Result<String, Error> {
     match error {
         Error::Io { action: "read", source, .. } => Ok(format!("it can't be read: {source}")),
         error => Err(error),
@@ -190,13 +190,13 @@ fn visit_entries(
     Ok(())
 }
 
-/// Opens the segments whose headers are valid, and reports the others as corrupt. With `mended`, a segment whose header has one flipped bit
-/// is returned too, with the repaired header.
+/// Opens the segments whose headers are valid, and reports the others as corrupt. With `repair_headers`, a segment whose header has one
+/// flipped bit is returned too, with the repaired header.
 fn open_all(
     disk: &dyn Disk,
     dir: &Path,
     report: &mut Report,
-    mended: bool,
+    repair_headers: bool,
 ) -> Result<Vec<(PathBuf, File, SegmentHeader)>, Error> {
     let names = disk.list(dir).map_err(|source| Error::io("list", dir, source))?;
     let mut opened = Vec::new();
@@ -221,22 +221,22 @@ fn open_all(
                 };
                 let damage = Damage { file: path.clone(), offset: 0, kind: DamageKind::Header, reason };
                 report.damage.push(damage);
-                match segment::mended_header(&file, &path) {
-                    Some(header) if mended => opened.push((path, file, header)),
+                match segment::repair_header(&file, &path) {
+                    Some(header) if repair_headers => opened.push((path, file, header)),
                     Some(_) => {}
                     None => report.unread = Some(path),
                 }
             }
             Err(error) => {
-                let reason = unreadable(error)?;
+                let reason = read_error_reason(error)?;
                 report.unread = Some(path.clone());
                 report.damage.push(Damage { file: path, offset: 0, kind: DamageKind::Header, reason });
             }
         }
     }
-    let newest = Newest::of(&names);
-    if let Some(reason) = newest.missing_after(last) {
-        let file = newest.segment(dir);
+    let marker = SegmentMarker::of(&names);
+    if let Some(reason) = marker.missing_after(last) {
+        let file = marker.segment(dir);
         report.unread = Some(file.clone());
         report.damage.push(Damage { file, offset: 0, kind: DamageKind::Missing, reason });
     }
@@ -254,16 +254,16 @@ fn inspect_segment(
     let footer = segment::read_footer(file, path, header, len)?;
     let frames_end = footer.as_ref().map_or(len, |footer| footer.trailer.footer_at);
     let mut table = SegmentTable::default();
-    let mut unfolded = None;
+    let mut replay_error = None;
     let scan = segment::scan(file, path, header, frames_end, &mut |frame| {
-        if unfolded.is_none() {
-            unfolded = segment::fold(frame, path, &mut table).err();
+        if replay_error.is_none() {
+            replay_error = segment::fold(frame, path, &mut table).err();
         }
         Ok(())
     })?;
     let mut damage =
         |offset, kind, reason| report.damage.push(Damage { file: path.to_owned(), offset, kind, reason });
-    if let Some(Error::Corrupt { offset, reason, .. }) = unfolded {
+    if let Some(Error::Corrupt { offset, reason, .. }) = replay_error {
         damage(offset, DamageKind::Frame, reason);
     }
     let sealed_end = footer.as_ref().map_or(0, |footer| footer.trailer.end_frame);

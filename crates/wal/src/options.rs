@@ -111,7 +111,7 @@ impl WalOptions {
 
     /// The maximum number of spare files. A segment is typically reclaimed just after the preallocation of a new spare has started. Without
     /// one extra slot, the reclaimed file would be deleted every time and another file would be written instead.
-    pub(crate) fn most_spares(&self) -> usize {
+    pub(crate) fn max_spares(&self) -> usize {
         if self.spare_files == 0 { 0 } else { self.spare_files + 1 }
     }
 

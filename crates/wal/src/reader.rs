@@ -7,21 +7,21 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use duramen_types::{EntryId, Index, ShardId, Term};
 
-use crate::catalog::Place;
+use crate::catalog::RecordLocation;
 use crate::disk::File;
-use crate::format::{RUN_ROWS, RecordView, Row, Run, decode_page, decode_record};
+use crate::format::{MAX_RUN_ROWS, RecordView, Row, Run, decode_page, decode_record};
 use crate::shared::Shared;
 use crate::stats::add;
 use crate::{Error, segment};
 
 /// The maximum size of a file read that covers several entries.
-const MAX_READ: u64 = 4 * 1024 * 1024;
+const MAX_READ_BYTES: u64 = 4 * 1024 * 1024;
 /// The largest gap between two entries that one read covers. A larger gap ends the read.
-const MAX_GAP: u64 = 64 * 1024;
+const MAX_GAP_BYTES: u64 = 64 * 1024;
 
 /// A request to read entries of one term from one segment.
 #[derive(Debug, Clone)]
-pub(crate) struct Wanted {
+pub(crate) struct ReadRequest {
     pub(crate) shard: ShardId,
     pub(crate) term: Term,
     pub(crate) range: Range<Index>,
@@ -30,20 +30,20 @@ pub(crate) struct Wanted {
 
 /// A handle that pins a segment's file: the file is not recycled while the handle exists.
 #[derive(Debug, Clone)]
-struct Pinned {
+struct PinnedSegment {
     sequence: u64,
     path: PathBuf,
     file: File,
 }
 
-enum Step {
+enum ReadStep {
     Cached(Vec<(EntryId, Bytes)>),
-    File { sequence: u64, wanted: Wanted },
+    File { sequence: u64, request: ReadRequest },
     End,
 }
 
 enum Rows {
-    Known(Vec<Row>),
+    Loaded(Vec<Row>),
     Page(Run),
 }
 
@@ -66,18 +66,18 @@ impl Shared {
                 step => step?,
             };
             let more = match step {
-                Step::End => return Ok(entries),
-                Step::Cached(more) => {
+                ReadStep::End => return Ok(entries),
+                ReadStep::Cached(more) => {
                     add(&self.counters.cache_hits, more.len() as u64);
                     more
                 }
-                Step::File { sequence, wanted } => {
-                    let more = match self.read_segment(sequence, &wanted) {
+                ReadStep::File { sequence, request } => {
+                    let more = match self.read_segment(sequence, &request) {
                         Ok(more) => more,
                         // The segment was reclaimed between the two catalog lookups, so retry.
                         Err(Error::Incomplete { .. }) if !self.is_current(sequence) => continue,
                         Err(error) => {
-                            self.note_unreadable(sequence, &wanted);
+                            self.record_unreadable(sequence, &request);
                             return Err(error);
                         }
                     };
@@ -106,37 +106,37 @@ impl Shared {
     ) -> Result<Option<Vec<(EntryId, Bytes)>>, Error> {
         let is_first = true;
         Ok(match self.step(shard, range, max_bytes, is_first)? {
-            Step::Cached(entries) => {
+            ReadStep::Cached(entries) => {
                 add(&self.counters.cache_hits, entries.len() as u64);
                 Some(entries)
             }
-            Step::End => Some(Vec::new()),
-            Step::File { .. } => None,
+            ReadStep::End => Some(Vec::new()),
+            ReadStep::File { .. } => None,
         })
     }
 
     /// The total payload size of the entries in `range`.
     pub(crate) fn payload_bytes(&self, shard: ShardId, range: Range<Index>) -> Result<u64, Error> {
-        let (mut bytes, mut begun) = (0_u64, Vec::new());
+        let (mut bytes, mut partial_runs) = (0_u64, Vec::new());
         {
             let state = self.state.lock();
             let cached_from = state.tails.cached_from(shard);
             bytes = bytes.saturating_add(state.tails.cached_payload_bytes(shard, &range));
             let written = range.start..range.end.min(cached_from);
-            let pieces = state.catalog.shards.get(&shard).map(|log| log.pieces_of(&written));
-            for (part, piece) in pieces.into_iter().flatten() {
-                let Some(segment) = state.catalog.segments.get(&piece.segment) else { continue };
-                let (whole, parts) = segment.payload_bytes(shard, piece.term, &part);
+            let extents = state.catalog.shards.get(&shard).map(|log| log.extents_in(&written));
+            for (part, extent) in extents.into_iter().flatten() {
+                let Some(segment) = state.catalog.segments.get(&extent.segment) else { continue };
+                let (whole, parts) = segment.payload_bytes(shard, extent.term, &part);
                 bytes = bytes.saturating_add(whole);
-                let pinned = || Pinned {
-                    sequence: piece.segment,
+                let pinned = || PinnedSegment {
+                    sequence: extent.segment,
                     path: segment.path.clone(),
                     file: segment.file.clone(),
                 };
-                begun.extend(parts.into_iter().map(|(run, rows)| (pinned(), run, rows)));
+                partial_runs.extend(parts.into_iter().map(|(run, rows)| (pinned(), run, rows)));
             }
         }
-        for (pinned, run, rows) in begun {
+        for (pinned, run, rows) in partial_runs {
             let page = self.page(&pinned, &run)?;
             let rows = page.get(rows).unwrap_or_default();
             bytes = rows.iter().fold(bytes, |sum, row| sum.saturating_add(row.length.into()));
@@ -145,13 +145,13 @@ impl Shared {
     }
 
     /// After a read of several entries has failed, finds and records the first entry that can't be read on its own.
-    pub(crate) fn note_unreadable(&self, sequence: u64, wanted: &Wanted) {
-        let indexes = (wanted.range.start.get()..wanted.range.end.get()).take(RUN_ROWS).map(Index::new);
-        for id in indexes.map(|index| EntryId { index, term: wanted.term }) {
-            if let Err(error) = self.read_one(sequence, wanted.shard, id) {
+    pub(crate) fn record_unreadable(&self, sequence: u64, request: &ReadRequest) {
+        let indexes = (request.range.start.get()..request.range.end.get()).take(MAX_RUN_ROWS).map(Index::new);
+        for id in indexes.map(|index| EntryId { index, term: request.term }) {
+            if let Err(error) = self.read_one(sequence, request.shard, id) {
                 let mut state = self.state.lock();
                 if state.catalog.segments.contains_key(&sequence) {
-                    state.unreadable.insert(wanted.shard, id, error);
+                    state.unreadable.insert(request.shard, id, error);
                 }
                 return;
             }
@@ -162,7 +162,7 @@ impl Shared {
         self.state.lock().catalog.segments.contains_key(&sequence)
     }
 
-    fn step(&self, shard: ShardId, range: Range<Index>, left: u64, first: bool) -> Result<Step, Error> {
+    fn step(&self, shard: ShardId, range: Range<Index>, left: u64, first: bool) -> Result<ReadStep, Error> {
         let state = self.state.lock();
         let log = state.tails.state(shard);
         if range.start < log.first && range.start < range.end {
@@ -170,7 +170,7 @@ impl Shared {
         }
         let end = range.end.min(log.end);
         if range.start >= end || (left == 0 && !first) {
-            return Ok(Step::End);
+            return Ok(ReadStep::End);
         }
         let cached_from = state.tails.cached_from(shard);
         if range.start >= cached_from {
@@ -187,93 +187,99 @@ impl Shared {
                 cached.push((EntryId { index: next, term }, payload));
                 next = next.next();
             }
-            return Ok(if cached.is_empty() { Step::End } else { Step::Cached(cached) });
+            return Ok(if cached.is_empty() { ReadStep::End } else { ReadStep::Cached(cached) });
         }
         let missing = || Error::Incomplete {
             dir: self.dir.clone(),
             reason: format!("shard {shard}: entry {} is in no segment", range.start),
         };
-        let (_, piece) =
-            state.catalog.shards.get(&shard).and_then(|log| log.piece(range.start)).ok_or_else(missing)?;
-        let wanted = Wanted {
+        let (_, extent) =
+            state.catalog.shards.get(&shard).and_then(|log| log.extent(range.start)).ok_or_else(missing)?;
+        let request = ReadRequest {
             shard,
-            term: piece.term,
-            range: range.start..end.min(piece.end).min(cached_from),
+            term: extent.term,
+            range: range.start..end.min(extent.end).min(cached_from),
             max_bytes: left.max(1),
         };
-        Ok(Step::File { sequence: piece.segment, wanted })
+        Ok(ReadStep::File { sequence: extent.segment, request })
     }
 
     /// Reads entries from one segment: at least the first, and as many more as one row page and the limit allow.
     pub(crate) fn read_segment(
         &self,
         sequence: u64,
-        wanted: &Wanted,
+        request: &ReadRequest,
     ) -> Result<Vec<(EntryId, Bytes)>, Error> {
-        let first = EntryId { index: wanted.range.start, term: wanted.term };
+        let first = EntryId { index: request.range.start, term: request.term };
         let (pinned, rows) = {
             let state = self.state.lock();
-            let segment =
-                state.catalog.segments.get(&sequence).ok_or_else(|| self.not_there(wanted.shard, first))?;
-            let pinned = Pinned { sequence, path: segment.path.clone(), file: segment.file.clone() };
+            let segment = state
+                .catalog
+                .segments
+                .get(&sequence)
+                .ok_or_else(|| self.missing_entry(request.shard, first))?;
+            let pinned = PinnedSegment { sequence, path: segment.path.clone(), file: segment.file.clone() };
             let rows = match &segment.index {
-                crate::catalog::SegmentIndex::Open(table) => Rows::Known(table.rows(
-                    wanted.shard,
-                    wanted.term,
-                    wanted.range.start,
-                    wanted.range.end,
-                    RUN_ROWS,
+                crate::catalog::SegmentIndex::Open(table) => Rows::Loaded(table.rows(
+                    request.shard,
+                    request.term,
+                    request.range.start,
+                    request.range.end,
+                    MAX_RUN_ROWS,
                 )),
-                crate::catalog::SegmentIndex::Sealed(_) => match segment.place(wanted.shard, first) {
-                    Some(Place::Page(run)) => Rows::Page(run),
-                    Some(Place::Row(row)) => Rows::Known(vec![row]),
-                    None => return Err(self.not_there(wanted.shard, first)),
+                crate::catalog::SegmentIndex::Sealed(_) => match segment.locate(request.shard, first) {
+                    Some(RecordLocation::Page(run)) => Rows::Page(run),
+                    Some(RecordLocation::Row(row)) => Rows::Loaded(vec![row]),
+                    None => return Err(self.missing_entry(request.shard, first)),
                 },
             };
             (pinned, rows)
         };
         match rows {
-            Rows::Known(rows) if rows.is_empty() => Err(self.not_there(wanted.shard, first)),
-            Rows::Known(rows) => pinned.read(&rows, wanted),
+            Rows::Loaded(rows) if rows.is_empty() => Err(self.missing_entry(request.shard, first)),
+            Rows::Loaded(rows) => pinned.read(&rows, request),
             Rows::Page(run) => {
                 let page = self.page(&pinned, &run)?;
-                let skip = usize::try_from(wanted.range.start.since(run.first)).unwrap_or(usize::MAX);
-                let take = usize::try_from(wanted.range.end.since(wanted.range.start)).unwrap_or(usize::MAX);
+                let skip = usize::try_from(request.range.start.since(run.first)).unwrap_or(usize::MAX);
+                let take =
+                    usize::try_from(request.range.end.since(request.range.start)).unwrap_or(usize::MAX);
                 // An empty result would make the caller retry the same read forever.
                 let rows = page.get(skip..).filter(|rows| !rows.is_empty());
-                let rows = rows.ok_or_else(|| self.not_there(wanted.shard, first))?;
-                pinned.read(&rows[..rows.len().min(take)], wanted)
+                let rows = rows.ok_or_else(|| self.missing_entry(request.shard, first))?;
+                pinned.read(&rows[..rows.len().min(take)], request)
             }
         }
     }
 
     /// Reads one entry, in the log or displaced, from one segment.
     pub(crate) fn read_one(&self, sequence: u64, shard: ShardId, id: EntryId) -> Result<Bytes, Error> {
-        let (pinned, place) = {
+        let (pinned, location) = {
             let state = self.state.lock();
-            let segment = state.catalog.segments.get(&sequence).ok_or_else(|| self.not_there(shard, id))?;
-            let pinned = Pinned { sequence, path: segment.path.clone(), file: segment.file.clone() };
-            (pinned, segment.place(shard, id).ok_or_else(|| self.not_there(shard, id))?)
+            let segment =
+                state.catalog.segments.get(&sequence).ok_or_else(|| self.missing_entry(shard, id))?;
+            let pinned = PinnedSegment { sequence, path: segment.path.clone(), file: segment.file.clone() };
+            (pinned, segment.locate(shard, id).ok_or_else(|| self.missing_entry(shard, id))?)
         };
-        let row = match place {
-            Place::Row(row) => Some(row),
-            Place::Page(run) => {
+        let row = match location {
+            RecordLocation::Row(row) => Some(row),
+            RecordLocation::Page(run) => {
                 let at = usize::try_from(id.index.since(run.first)).unwrap_or(usize::MAX);
                 self.page(&pinned, &run)?.get(at).copied()
             }
         };
-        let row = row.ok_or_else(|| self.not_there(shard, id))?;
-        let wanted = Wanted { shard, term: id.term, range: id.index..id.index.next(), max_bytes: u64::MAX };
-        let read = pinned.read(&[row], &wanted)?;
-        read.into_iter().next().map(|(_, payload)| payload).ok_or_else(|| self.not_there(shard, id))
+        let row = row.ok_or_else(|| self.missing_entry(shard, id))?;
+        let request =
+            ReadRequest { shard, term: id.term, range: id.index..id.index.next(), max_bytes: u64::MAX };
+        let read = pinned.read(&[row], &request)?;
+        read.into_iter().next().map(|(_, payload)| payload).ok_or_else(|| self.missing_entry(shard, id))
     }
 
-    fn not_there(&self, shard: ShardId, id: EntryId) -> Error {
+    fn missing_entry(&self, shard: ShardId, id: EntryId) -> Error {
         let reason = format!("shard {shard}: entry {id} is not in the segment that should hold it");
         Error::Incomplete { dir: self.dir.clone(), reason }
     }
 
-    fn page(&self, pinned: &Pinned, run: &Run) -> Result<Arc<[Row]>, Error> {
+    fn page(&self, pinned: &PinnedSegment, run: &Run) -> Result<Arc<[Row]>, Error> {
         let key = (pinned.sequence, run.page_at);
         if let Some(page) = self.pages.lock().get(key) {
             return Ok(page);
@@ -288,16 +294,16 @@ impl Shared {
     }
 }
 
-impl Pinned {
+impl PinnedSegment {
     /// Reads a prefix of `rows` with a single file read, taking as many nearby records as the limits allow.
-    fn read(&self, rows: &[Row], wanted: &Wanted) -> Result<Vec<(EntryId, Bytes)>, Error> {
+    fn read(&self, rows: &[Row], request: &ReadRequest) -> Result<Vec<(EntryId, Bytes)>, Error> {
         let Some(first) = rows.first() else { return Ok(Vec::new()) };
         let (start, mut end) = (first.position, first.end());
         let (mut count, mut payloads) = (1, u64::from(first.length));
         for row in rows.iter().skip(1) {
             payloads = payloads.saturating_add(row.length.into());
-            let near = row.position >= end && row.position - end <= MAX_GAP;
-            if !near || payloads > wanted.max_bytes || row.end() - start > MAX_READ {
+            let near = row.position >= end && row.position - end <= MAX_GAP_BYTES;
+            if !near || payloads > request.max_bytes || row.end() - start > MAX_READ_BYTES {
                 break;
             }
             end = row.end();
@@ -317,10 +323,10 @@ impl Pinned {
         let mut entries = Vec::with_capacity(count);
         for (row, n) in rows.iter().take(count).zip(0_u64..) {
             let at = usize::try_from(row.position - start).unwrap_or(usize::MAX);
-            let id = EntryId { index: wanted.range.start.plus(n), term: wanted.term };
-            entries.push((id, self.decode(&bytes, at, row, wanted.shard, id)?));
+            let id = EntryId { index: request.range.start.plus(n), term: request.term };
+            entries.push((id, self.decode(&bytes, at, row, request.shard, id)?));
         }
-        Ok(compacted(entries, len))
+        Ok(compact_payloads(entries, len))
     }
 
     fn decode(
@@ -352,7 +358,7 @@ impl Pinned {
 
 /// Copies the payloads into a new buffer if they make up less than half of the `len` bytes that were read. Otherwise a caller that keeps
 /// them would also pin the bytes between them: the padding of small frames, and the records of other shards.
-fn compacted(mut entries: Vec<(EntryId, Bytes)>, len: usize) -> Vec<(EntryId, Bytes)> {
+fn compact_payloads(mut entries: Vec<(EntryId, Bytes)>, len: usize) -> Vec<(EntryId, Bytes)> {
     let total = entries.iter().map(|(_, payload)| payload.len()).sum();
     if total >= len / 2 {
         return entries;

@@ -10,7 +10,7 @@ use duramen_types::{EntryId, Index, ShardId, Term};
 
 use crate::catalog::Catalog;
 use crate::format::{BLOCK, Record};
-use crate::reader::Wanted;
+use crate::reader::ReadRequest;
 use crate::shared::Shared;
 use crate::spare::{self, Spare};
 use crate::stats::add;
@@ -19,7 +19,7 @@ use crate::{Error, durable, segment};
 
 /// The entries of one segment that are still needed.
 #[derive(Debug, Default)]
-struct Live {
+struct LiveEntries {
     entries: Vec<(ShardId, std::ops::Range<Index>, Term)>,
     displaced: Vec<(ShardId, EntryId)>,
     /// Payload bytes, estimated from the runs' averages.
@@ -42,7 +42,7 @@ impl Writer {
             // No data was lost. The next purge retries. If the WAL is blocked on disk space, the writer's next turn retries.
             Err(error) if error.is_no_space() => {
                 let mut state = shared.state.lock();
-                state.reclaim |= state.room.is_blocked();
+                state.reclaim |= state.space.is_blocked();
                 Ok(Progress::Idle)
             }
             Err(error) => Err(self.stop(shared, error)),
@@ -56,7 +56,7 @@ impl Writer {
             if !oldest.is_sealed() || state.catalog.segments.len() < 2 {
                 return Ok(false);
             }
-            (*sequence, live_in(&state.catalog, *sequence), oldest.bytes)
+            (*sequence, live_entries(&state.catalog, *sequence), oldest.bytes)
         };
         if live.entries.is_empty() && live.displaced.is_empty() {
             // The purge that freed the segment, and a newer copy of its hard state, must be durable before the segment is removed.
@@ -65,7 +65,7 @@ impl Writer {
                 return Ok(false);
             }
             duramen_failpoint::reached(Point::ReclaimDue);
-            self.give_back(shared, sequence)?;
+            self.release_segment(shared, sequence)?;
             duramen_failpoint::reached(Point::ReclaimDone);
             return Ok(true);
         }
@@ -73,7 +73,7 @@ impl Writer {
         // Without the last condition, the WAL would copy the same entries forever.
         let worth_it = live.bytes <= shared.options.copy_forward_bytes
             && live.bytes.saturating_mul(16) <= bytes
-            && self.takes(shared, live.bytes) < bytes;
+            && self.space_needed(shared, live.bytes) < bytes;
         if !worth_it || !self.has_synced_hard_state() {
             return Ok(false);
         }
@@ -95,23 +95,24 @@ impl Writer {
     }
 
     /// Removes a segment file or keeps it as a spare.
-    fn give_back(&mut self, shared: &Shared, sequence: u64) -> Result<(), Error> {
+    fn release_segment(&mut self, shared: &Shared, sequence: u64) -> Result<(), Error> {
         let options = &shared.options;
-        let (gone, recycle, number) = {
+        let (removed, recycle, number) = {
             let mut state = shared.state.lock();
-            let Some(gone) = state.catalog.segments.remove(&sequence) else { return Ok(()) };
+            let Some(removed) = state.catalog.segments.remove(&sequence) else { return Ok(()) };
             // A file must not be recycled while a reader holds it. Readers clone the handle from the catalog under this lock, and the
             // segment has just left the catalog, so the reference count can only fall from here on.
-            let unread = std::sync::Arc::strong_count(&gone.file) == 1;
-            let fit = gone.bytes >= options.segment_bytes / 2 && gone.bytes <= options.segment_bytes * 2;
-            let wanted = state.spares.len() < options.most_spares();
+            let is_unpinned = std::sync::Arc::strong_count(&removed.file) == 1;
+            let fit =
+                removed.bytes >= options.segment_bytes / 2 && removed.bytes <= options.segment_bytes * 2;
+            let is_needed = state.spares.len() < options.max_spares();
             state.next_spare += 1;
-            (gone, unread && fit && wanted, state.next_spare)
+            (removed, is_unpinned && fit && is_needed, state.next_spare)
         };
         add(&shared.counters.reclaimed, 1);
         let path = segment::spare_path(&shared.dir, number);
         let renamed = if recycle {
-            match durable::publish_segment(&*shared.disk, &gone.path, &path) {
+            match durable::publish_segment(&*shared.disk, &removed.path, &path) {
                 // Even a rename can need space. If there is none, delete the file instead.
                 Err(error) if error.is_no_space() => false,
                 renamed => renamed.map(|()| true)?,
@@ -120,20 +121,20 @@ impl Writer {
             false
         };
         if !renamed {
-            return durable::remove_file(&*shared.disk, &gone.path)
-                .map_err(|source| Error::io("fsync the removal of", &gone.path, source));
+            return durable::remove_file(&*shared.disk, &removed.path)
+                .map_err(|source| Error::io("fsync the removal of", &removed.path, source));
         }
-        let mut bytes = gone.bytes.max(options.segment_bytes) / BLOCK * BLOCK;
-        if spare::fill(&gone.file, &path, gone.bytes, bytes).is_err() {
+        let mut bytes = removed.bytes.max(options.segment_bytes) / BLOCK * BLOCK;
+        if spare::fill(&removed.file, &path, removed.bytes, bytes).is_err() {
             // The file could not be extended, but it is usable at its current size.
-            bytes = gone.bytes / BLOCK * BLOCK;
+            bytes = removed.bytes / BLOCK * BLOCK;
         }
         shared.state.lock().spares.push(Spare {
             number,
             path,
-            file: gone.file,
+            file: removed.file,
             bytes,
-            ahead: true,
+            preallocated: true,
             recycled: true,
         });
         Ok(())
@@ -141,14 +142,14 @@ impl Writer {
 }
 
 /// Reads a segment's live entries and returns the records that copy them.
-fn read_live(shared: &Shared, sequence: u64, live: Live) -> Result<Vec<Record>, Error> {
+fn read_live(shared: &Shared, sequence: u64, live: LiveEntries) -> Result<Vec<Record>, Error> {
     let mut records = Vec::new();
     for (shard, range, term) in live.entries {
         let mut from = range.start;
         while from < range.end {
-            let wanted = Wanted { shard, term, range: from..range.end, max_bytes: u64::MAX };
-            let read = shared.read_segment(sequence, &wanted);
-            for (id, payload) in read.inspect_err(|_| shared.note_unreadable(sequence, &wanted))? {
+            let request = ReadRequest { shard, term, range: from..range.end, max_bytes: u64::MAX };
+            let read = shared.read_segment(sequence, &request);
+            for (id, payload) in read.inspect_err(|_| shared.record_unreadable(sequence, &request))? {
                 from = id.index.next();
                 records.push(Record::Entry { shard, id, payload });
             }
@@ -161,15 +162,15 @@ fn read_live(shared: &Shared, sequence: u64, live: Live) -> Result<Vec<Record>, 
     Ok(records)
 }
 
-fn live_in(catalog: &Catalog, sequence: u64) -> Live {
-    let mut live = Live::default();
+fn live_entries(catalog: &Catalog, sequence: u64) -> LiveEntries {
+    let mut live = LiveEntries::default();
     let averages: BTreeMap<ShardId, u64> =
         catalog.segments.get(&sequence).map(|segment| segment.average_payloads()).unwrap_or_default();
     for (shard, log) in &catalog.shards {
         let average = averages.get(shard).copied().unwrap_or(0);
-        for (first, piece) in log.pieces.iter().filter(|(_, piece)| piece.segment == sequence) {
-            live.bytes = live.bytes.saturating_add(piece.end.since(*first).saturating_mul(average));
-            live.entries.push((*shard, *first..piece.end, piece.term));
+        for (first, extent) in log.extents.iter().filter(|(_, extent)| extent.segment == sequence) {
+            live.bytes = live.bytes.saturating_add(extent.end.since(*first).saturating_mul(average));
+            live.entries.push((*shard, *first..extent.end, extent.term));
         }
         for (id, _) in log.displaced.iter().filter(|(_, segment)| **segment == sequence) {
             live.bytes = live.bytes.saturating_add(average);

@@ -12,9 +12,9 @@ use duramen_types::{Clock, SegmentId};
 use crate::catalog::{Catalog, Segment, SegmentIndex};
 use crate::disk::{Disk, File};
 use crate::format::{BLOCK, FRAME_HEADER_BYTES, FrameHeader, HEADER_BYTES, SegmentHeader};
-use crate::newest::Newest;
-use crate::room::SEGMENT_OVERHEAD;
 use crate::segment::{Scan, ScanEnd};
+use crate::segment_marker::SegmentMarker;
+use crate::space::SEGMENT_OVERHEAD;
 use crate::spare::Spare;
 use crate::sync_mark::{self, SyncMark, SyncMarkPolicy, TailState, TailStatus};
 use crate::table::SegmentTable;
@@ -51,12 +51,12 @@ pub struct TailCut {
 
 /// A recovered WAL that is ready for writes.
 #[derive(Debug)]
-pub(crate) struct Recovered {
+pub(crate) struct RecoveryResult {
     pub(crate) catalog: Catalog,
     pub(crate) spares: Vec<Spare>,
     pub(crate) next_sequence: u64,
     pub(crate) next_frame: u64,
-    pub(crate) newest: Newest,
+    pub(crate) segment_marker: SegmentMarker,
     pub(crate) report: RecoveryReport,
     /// Acknowledged frames may be missing from the end.
     pub(crate) is_suspect: bool,
@@ -65,15 +65,15 @@ pub(crate) struct Recovered {
 }
 
 /// A segment file that recovery has examined.
-struct Found {
+struct SegmentFile {
     path: PathBuf,
     file: File,
     len: u64,
     header: SegmentHeader,
-    state: FoundState,
+    state: SegmentContents,
 }
 
-enum FoundState {
+enum SegmentContents {
     Sealed {
         summary: crate::format::Summary,
         end_frame: u64,
@@ -85,11 +85,11 @@ enum FoundState {
     },
 }
 
-impl Found {
+impl SegmentFile {
     fn end_frame(&self) -> u64 {
         match &self.state {
-            FoundState::Sealed { end_frame, .. } => *end_frame,
-            FoundState::Scanned { scan, .. } => scan.end_frame,
+            SegmentContents::Sealed { end_frame, .. } => *end_frame,
+            SegmentContents::Scanned { scan, .. } => scan.end_frame,
         }
     }
 }
@@ -102,17 +102,17 @@ pub(crate) fn recover(
     policy: SyncMarkPolicy,
     clock: &dyn Clock,
     ids: &mut SegmentIdSource,
-) -> Result<Recovered, Error> {
+) -> Result<RecoveryResult, Error> {
     disk.create_dir(dir).map_err(|source| Error::io("create", dir, source))?;
     let names = disk.list(dir).map_err(|source| Error::io("list", dir, source))?;
     let mut report = RecoveryReport::default();
-    let found = look(disk, dir, &names, options)?;
+    let found = examine_segments(disk, dir, &names, options)?;
     let mut catalog = Catalog::default();
     for segment in &found {
         let sequence = segment.header.sequence;
         let applied = match &segment.state {
-            FoundState::Sealed { summary, .. } => catalog.apply_summary(summary, sequence),
-            FoundState::Scanned { table, .. } => catalog.apply_summary(&table.seal(0).1, sequence),
+            SegmentContents::Sealed { summary, .. } => catalog.apply_summary(summary, sequence),
+            SegmentContents::Scanned { table, .. } => catalog.apply_summary(&table.seal(0).1, sequence),
         };
         applied.map_err(|why| Error::corrupt(&segment.path, 0, why))?;
     }
@@ -130,13 +130,13 @@ pub(crate) fn recover(
     if is_tail_suspect && !was_suspect {
         sync_mark::set_suspect_flag(&**disk, dir)?;
     }
-    let mut spares = spares(disk, dir, &names, options, &mut report)?;
-    make_room(disk, dir, &found, &mut spares, &mut report)?;
+    let mut spares = open_spares(disk, dir, &names, options, &mut report)?;
+    free_space_for_rewrite(disk, dir, &found, &mut spares, &mut report)?;
     let mut next_sequence = found.first().map_or(1, |first| first.header.sequence);
     let mut next_frame = found.first().map_or(1, |first| first.header.first_frame);
     for segment in found {
         let sequence = segment.header.sequence;
-        if let FoundState::Scanned { scan, .. } = &segment.state {
+        if let SegmentContents::Scanned { scan, .. } = &segment.state {
             report.frames_scanned += scan.end_frame - segment.header.first_frame;
             if let ScanEnd::Broken(reason) = &scan.tail {
                 report.cut = Some(TailCut {
@@ -158,17 +158,17 @@ pub(crate) fn recover(
         }
         next_sequence = sequence + 1;
         next_frame = segment.end_frame();
-        let settled = settle(disk, segment, options, clock, ids)?;
+        let finalized = finalize_segment(disk, segment, options, clock, ids)?;
         report.segments += 1;
-        report.bytes += settled.bytes;
-        catalog.segments.insert(sequence, settled);
+        report.bytes += finalized.bytes;
+        catalog.segments.insert(sequence, finalized);
     }
-    Ok(Recovered {
+    Ok(RecoveryResult {
         catalog,
         spares,
         next_sequence,
         next_frame,
-        newest: Newest::of(&names),
+        segment_marker: SegmentMarker::of(&names),
         report,
         is_suspect: is_tail_suspect || was_suspect,
         was_mark_exact: mark.is_some_and(|mark| mark.is_exact),
@@ -176,11 +176,11 @@ pub(crate) fn recover(
 }
 
 /// Whether the end of the WAL is suspect; an error if fsynced frames are missing from it.
-fn check_tail(dir: &Path, mark: &SyncMark, last: Option<&Found>) -> Result<bool, Error> {
+fn check_tail(dir: &Path, mark: &SyncMark, last: Option<&SegmentFile>) -> Result<bool, Error> {
     let frame = last.map_or(0, |last| last.end_frame().saturating_sub(1));
     let mut tail = TailState { frame, synced_through: frame, is_cut: false, unsealed: None };
     let mut end = last.map_or(0, |last| last.len);
-    if let Some(Found { state: FoundState::Scanned { scan, .. }, header, len, .. }) = last {
+    if let Some(SegmentFile { state: SegmentContents::Scanned { scan, .. }, header, len, .. }) = last {
         tail.synced_through = scan.synced_through.max(header.first_frame.saturating_sub(1));
         tail.is_cut = scan.tail != ScanEnd::Clean;
         tail.unsealed = Some((header.sequence, *len));
@@ -200,19 +200,19 @@ fn check_tail(dir: &Path, mark: &SyncMark, last: Option<&Found>) -> Result<bool,
 }
 
 /// Reads every segment's header and footer, and the frames of unsealed segments. Changes nothing.
-fn look(
+fn examine_segments(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     names: &[String],
     options: &WalOptions,
-) -> Result<Vec<Found>, Error> {
+) -> Result<Vec<SegmentFile>, Error> {
     let sequences: Vec<u64> = names.iter().filter_map(|name| segment::sequence_of(name)).collect();
     if let Some(pair) = sequences.windows(2).find(|pair| pair[1] != pair[0] + 1) {
         let reason = format!("segments {} to {} are missing", pair[0] + 1, pair[1] - 1);
         return Err(Error::Incomplete { dir: dir.to_owned(), reason });
     }
-    let newest = Newest::of(names);
-    if let Some(reason) = newest.missing_after(sequences.last().copied()) {
+    let segment_marker = SegmentMarker::of(names);
+    if let Some(reason) = segment_marker.missing_after(sequences.last().copied()) {
         return Err(Error::Incomplete { dir: dir.to_owned(), reason });
     }
     let mut opened = Vec::new();
@@ -234,21 +234,21 @@ fn look(
     let mut following =
         opened.iter().skip(1).map(|(.., header)| header.first_frame).collect::<Vec<_>>().into_iter();
     for (path, file, len, header) in opened {
-        let state = look_at(&file, &path, &header, len, following.next(), newest)?;
-        found.push(Found { path, file, len, header, state });
+        let state = examine_segment(&file, &path, &header, len, following.next(), segment_marker)?;
+        found.push(SegmentFile { path, file, len, header, state });
     }
     Ok(found)
 }
 
 /// Reads one segment. `next_frame` is the first frame of the following segment, if there is one.
-fn look_at(
+fn examine_segment(
     file: &File,
     path: &Path,
     header: &SegmentHeader,
     len: u64,
     next_frame: Option<u64>,
-    newest: Newest,
-) -> Result<FoundState, Error> {
+    segment_marker: SegmentMarker,
+) -> Result<SegmentContents, Error> {
     let why_unsealed = match segment::read_footer(file, path, header, len)? {
         Ok(footer) => {
             let end_frame = footer.trailer.end_frame;
@@ -259,7 +259,7 @@ fn look_at(
                     format!("its frames end at {end_frame}, the next segment begins at {next_frame:?}");
                 return Err(Error::corrupt(path, footer.trailer.footer_at, reason));
             }
-            return Ok(FoundState::Sealed { summary: footer.summary, end_frame });
+            return Ok(SegmentContents::Sealed { summary: footer.summary, end_frame });
         }
         Err((_, cause @ duramen_types::DecodeError::Version { .. })) => {
             return Err(Error::undecodable(path, 0, &cause));
@@ -269,8 +269,8 @@ fn look_at(
     let mut table = SegmentTable::default();
     let scan = segment::scan(file, path, header, len, &mut |frame| segment::fold(frame, path, &mut table))?;
     // A following segment, or a later frame, proves that these frames were fsynced.
-    let said = next_frame.unwrap_or(0).max(newest.synced_end(header));
-    let synced_end = said.max(scan.synced_through.saturating_add(1));
+    let proven_end = next_frame.unwrap_or(0).max(segment_marker.synced_end(header));
+    let synced_end = proven_end.max(scan.synced_through.saturating_add(1));
     if scan.end_frame < synced_end {
         let reason = match scan.tail {
             ScanEnd::Broken(reason) => reason,
@@ -286,31 +286,32 @@ fn look_at(
             format!("{cause}, and its frames overlap the next segment's"),
         ));
     }
-    Ok(FoundState::Scanned { table, scan })
+    Ok(SegmentContents::Scanned { table, scan })
 }
 
 /// Prepares a segment for the running WAL. An unsealed segment is rewritten and sealed first.
-fn settle(
+fn finalize_segment(
     disk: &Arc<dyn Disk>,
-    found: Found,
+    found: SegmentFile,
     options: &WalOptions,
     clock: &dyn Clock,
     ids: &mut SegmentIdSource,
 ) -> Result<Segment, Error> {
-    let Found { path, file, len, header, state } = found;
+    let SegmentFile { path, file, len, header, state } = found;
     let (table, scan) = match state {
-        FoundState::Sealed { summary, end_frame } => {
+        SegmentContents::Sealed { summary, end_frame } => {
             let index = SegmentIndex::Sealed(summary);
             return Ok(Segment { header, path, file, bytes: len, end_frame, index });
         }
-        FoundState::Scanned { table, scan } => (table, scan),
+        SegmentContents::Scanned { table, scan } => (table, scan),
     };
     let id: SegmentId = ids();
-    let anew = SegmentHeader { id, node: options.node, created: clock.now(), recycled: false, ..header };
+    let new_header =
+        SegmentHeader { id, node: options.node, created: clock.now(), recycled: false, ..header };
     let temporary = durable::temporary_path(&path);
     let copy = durable::create_over(&**disk, &temporary)
         .map_err(|source| Error::io("create", &temporary, source))?;
-    let mut block = anew.encode().to_vec();
+    let mut block = new_header.encode().to_vec();
     block.resize(usize::try_from(BLOCK).unwrap_or(HEADER_BYTES), 0);
     copy.write_all_at(&block, 0).map_err(|source| Error::io("write the header of", &temporary, source))?;
     // A file that was still growing may end in the padding of its last frame.
@@ -323,14 +324,14 @@ fn settle(
         bytes.resize(usize::try_from(head.size()).unwrap_or(bytes.len()), 0);
         copy.write_all_at(&bytes, frame.position).map_err(|source| Error::io("write to", &temporary, source))
     })?;
-    let (summary, bytes) = segment::seal(&copy, &temporary, &anew, &table, scan.end, scan.end_frame)?;
+    let (summary, bytes) = segment::seal(&copy, &temporary, &new_header, &table, scan.end, scan.end_frame)?;
     durable::publish_segment(&**disk, &temporary, &path)?;
     let index = SegmentIndex::Sealed(summary);
-    Ok(Segment { header: anew, path, file: copy, bytes, end_frame: scan.end_frame, index })
+    Ok(Segment { header: new_header, path, file: copy, bytes, end_frame: scan.end_frame, index })
 }
 
 /// Opens the existing spare files, and removes those that are incomplete or surplus.
-fn spares(
+fn open_spares(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     names: &[String],
@@ -338,7 +339,7 @@ fn spares(
     report: &mut RecoveryReport,
 ) -> Result<Vec<Spare>, Error> {
     let mut spares = Vec::new();
-    for number in names.iter().filter_map(|name| segment::spare_of(name)) {
+    for number in names.iter().filter_map(|name| segment::spare_number_of(name)) {
         let path = segment::spare_path(dir, number);
         let file = match disk.open(&path) {
             // Another WAL instance in this process was just dropped and removed the file.
@@ -346,11 +347,11 @@ fn spares(
             file => file.map_err(|source| Error::io("open", &path, source))?,
         };
         let bytes = file.len().map_err(|source| Error::io("look at", &path, source))?;
-        if bytes >= options.segment_bytes && bytes % BLOCK == 0 && spares.len() < options.most_spares() {
+        if bytes >= options.segment_bytes && bytes % BLOCK == 0 && spares.len() < options.max_spares() {
             // Whether the file was recycled is no longer known, so assume that it was.
-            spares.push(Spare { number, path, file, bytes, ahead: true, recycled: true });
+            spares.push(Spare { number, path, file, bytes, preallocated: true, recycled: true });
         } else {
-            give_up(disk, &path, number, report)?;
+            remove_spare(disk, &path, number, report)?;
         }
     }
     Ok(spares)
@@ -358,18 +359,18 @@ fn spares(
 
 /// Removes spare files until there is enough free space to rewrite the unsealed segments. Recovery must not fail on a full disk while the
 /// WAL's own spares hold the space that it needs.
-fn make_room(
+fn free_space_for_rewrite(
     disk: &Arc<dyn Disk>,
     dir: &Path,
-    found: &[Found],
+    found: &[SegmentFile],
     spares: &mut Vec<Spare>,
     report: &mut RecoveryReport,
 ) -> Result<(), Error> {
     let unsealed = found.iter().filter_map(|segment| match &segment.state {
-        FoundState::Scanned { scan, table } if scan.end > BLOCK => {
+        SegmentContents::Scanned { scan, table } if scan.end > BLOCK => {
             Some(scan.end + table.seal(0).0.len() as u64 + SEGMENT_OVERHEAD)
         }
-        FoundState::Scanned { .. } | FoundState::Sealed { .. } => None,
+        SegmentContents::Scanned { .. } | SegmentContents::Sealed { .. } => None,
     });
     // Segments are rewritten one at a time and each copy replaces its original, so only the largest matters.
     let Some(needed) = unsealed.max() else { return Ok(()) };
@@ -378,12 +379,17 @@ fn make_room(
             break;
         }
         let Some(Spare { path, number, .. }) = spares.pop() else { break };
-        give_up(disk, &path, number, report)?;
+        remove_spare(disk, &path, number, report)?;
     }
     Ok(())
 }
 
-fn give_up(disk: &Arc<dyn Disk>, path: &Path, number: u64, report: &mut RecoveryReport) -> Result<(), Error> {
+fn remove_spare(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    number: u64,
+    report: &mut RecoveryReport,
+) -> Result<(), Error> {
     disk.remove(path).map_err(|source| Error::io("remove", path, source))?;
     report.removed.push(format!("spare-{number}"));
     Ok(())

@@ -9,7 +9,7 @@ use duramen_types::DecodeError;
 use crate::Error;
 use crate::disk::File;
 use crate::format::{
-    BLOCK, FRAME_HEADER_BYTES, FrameHeader, HEADER_BYTES, RECORD_HEAD_BYTES, SEQUENCES_END, SegmentHeader,
+    BLOCK, FRAME_HEADER_BYTES, FrameHeader, HEADER_BYTES, RECORD_HEAD_BYTES, SEQUENCE_LIMIT, SegmentHeader,
     Summary, TRAILER_BYTES, Trailer, align, body_crc, decode_record,
 };
 use crate::table::SegmentTable;
@@ -26,7 +26,7 @@ pub(crate) fn path(dir: &Path, sequence: u64) -> PathBuf {
 pub(crate) fn sequence_of(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(SUFFIX)?;
     let is_sequence = digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit());
-    digits.parse().ok().filter(|sequence| is_sequence && *sequence < SEQUENCES_END)
+    digits.parse().ok().filter(|sequence| is_sequence && *sequence < SEQUENCE_LIMIT)
 }
 
 /// The path of a spare file, which is waiting to become a segment.
@@ -35,8 +35,8 @@ pub(crate) fn spare_path(dir: &Path, number: u64) -> PathBuf {
 }
 
 /// The number in a spare file's name.
-pub(crate) fn spare_of(name: &str) -> Option<u64> {
-    name.strip_prefix(SPARE_PREFIX)?.parse().ok().filter(|number| *number < SEQUENCES_END)
+pub(crate) fn spare_number_of(name: &str) -> Option<u64> {
+    name.strip_prefix(SPARE_PREFIX)?.parse().ok().filter(|number| *number < SEQUENCE_LIMIT)
 }
 
 /// Reads the header at the start of a segment file.
@@ -47,13 +47,13 @@ pub(crate) fn read_header(file: &File, path: &Path) -> Result<SegmentHeader, Err
 }
 
 /// Repairs a header with a single flipped bit, by trying each bit until the checksum matches. Returns `None` for other corruption.
-pub(crate) fn mended_header(file: &File, path: &Path) -> Option<SegmentHeader> {
+pub(crate) fn repair_header(file: &File, path: &Path) -> Option<SegmentHeader> {
     let mut bytes = [0; HEADER_BYTES];
     fill(file, path, &mut bytes, 0).ok()?;
     (0..HEADER_BYTES * 8).find_map(|bit| {
-        let mut mended = bytes;
-        mended[bit / 8] ^= 1 << (bit % 8);
-        SegmentHeader::decode(&mended).ok()
+        let mut repaired = bytes;
+        repaired[bit / 8] ^= 1 << (bit % 8);
+        SegmentHeader::decode(&repaired).ok()
     })
 }
 
@@ -188,40 +188,40 @@ pub(crate) fn scan(
     };
     while scan.end < limit {
         match read_frame(file, path, header, scan.end, limit)? {
-            Found::Frame(frame) if frame.header.sequence == scan.end_frame => {
+            FrameSlot::Frame(frame) if frame.header.sequence == scan.end_frame => {
                 scan.synced_through = scan.synced_through.max(frame.header.synced_through);
                 visit(&frame)?;
                 scan.end += frame.header.size();
                 scan.end_frame += 1;
                 continue;
             }
-            Found::Frame(frame) => {
+            FrameSlot::Frame(frame) => {
                 scan.tail = ScanEnd::Broken(format!(
                     "frame {} is where frame {} belongs",
                     frame.header.sequence, scan.end_frame
                 ));
             }
-            Found::Torn(_, reason) => scan.tail = ScanEnd::Broken(reason),
-            Found::Nothing { resembles, .. } if resembles.contains(&scan.end_frame) => {
+            FrameSlot::Torn(_, reason) => scan.tail = ScanEnd::Broken(reason),
+            FrameSlot::NoFrame { resembles, .. } if resembles.contains(&scan.end_frame) => {
                 scan.tail = ScanEnd::Broken(format!("the header of frame {} is invalid", scan.end_frame));
             }
-            Found::Nothing { zero, .. } if zero || header.recycled => {}
-            Found::Nothing { .. } => {
+            FrameSlot::NoFrame { zero, .. } if zero || header.recycled => {}
+            FrameSlot::NoFrame { .. } => {
                 scan.tail = ScanEnd::Broken("neither a frame nor zeros are there".to_owned());
             }
         }
         break;
     }
     let (end, end_frame) = (scan.end, scan.end_frame);
-    each_found(file, path, header, end, limit, &mut |_, found| {
+    for_each_slot(file, path, header, end, limit, &mut |_, found| {
         match found {
-            Found::Frame(frame) => {
+            FrameSlot::Frame(frame) => {
                 scan.synced_through = scan.synced_through.max(frame.header.synced_through);
                 scan.unreachable += u64::from(frame.header.sequence > end_frame);
             }
             // The header is intact, so its `synced_through` can be trusted.
-            Found::Torn(torn, _) => scan.synced_through = scan.synced_through.max(torn.synced_through),
-            Found::Nothing { .. } => {}
+            FrameSlot::Torn(torn, _) => scan.synced_through = scan.synced_through.max(torn.synced_through),
+            FrameSlot::NoFrame { .. } => {}
         }
         Ok(())
     })?;
@@ -239,12 +239,12 @@ pub(crate) fn scan_all(
     limit: u64,
     visit: &mut dyn FnMut(&Frame, bool) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    each_found(file, path, header, BLOCK, limit, &mut |position, found| match found {
-        Found::Frame(frame) => {
+    for_each_slot(file, path, header, BLOCK, limit, &mut |position, found| match found {
+        FrameSlot::Frame(frame) => {
             let is_valid = true;
             visit(frame, is_valid)
         }
-        Found::Torn(header, _) => {
+        FrameSlot::Torn(header, _) => {
             let body_at = position + FRAME_HEADER_BYTES as u64;
             // Read only up to the end of the file, which also bounds the allocation.
             let length = limit.saturating_sub(body_at).min(header.length.into());
@@ -252,35 +252,35 @@ pub(crate) fn scan_all(
             let is_valid = false;
             visit(&Frame { position, header: *header, body: Bytes::from(body) }, is_valid)
         }
-        Found::Nothing { .. } => Ok(()),
+        FrameSlot::NoFrame { .. } => Ok(()),
     })
 }
 
 /// Searches for frames from `position` on. After a valid frame it continues at the frame's end, and otherwise at the next block.
-fn each_found(
+fn for_each_slot(
     file: &File,
     path: &Path,
     header: &SegmentHeader,
     mut position: u64,
     limit: u64,
-    visit: &mut dyn FnMut(u64, &Found) -> Result<(), Error>,
+    visit: &mut dyn FnMut(u64, &FrameSlot) -> Result<(), Error>,
 ) -> Result<(), Error> {
     while position < limit {
         let found = read_frame(file, path, header, position, limit)?;
         visit(position, &found)?;
         position += match &found {
-            Found::Frame(frame) => frame.header.size(),
-            Found::Torn(..) | Found::Nothing { .. } => BLOCK,
+            FrameSlot::Frame(frame) => frame.header.size(),
+            FrameSlot::Torn(..) | FrameSlot::NoFrame { .. } => BLOCK,
         };
     }
     Ok(())
 }
 
-enum Found {
+enum FrameSlot {
     Frame(Frame),
     /// A header that is valid for this position, with an incomplete or invalid body.
     Torn(FrameHeader, String),
-    Nothing {
+    NoFrame {
         zero: bool,
         /// See [`FrameHeader::resembled_frames`].
         resembles: [u64; 2],
@@ -293,21 +293,21 @@ fn read_frame(
     header: &SegmentHeader,
     position: u64,
     limit: u64,
-) -> Result<Found, Error> {
+) -> Result<FrameSlot, Error> {
     let mut block = [0; BLOCK as usize];
     let available = usize::try_from(limit - position).unwrap_or(usize::MAX).min(block.len());
     let block = &mut block[..available];
     fill(file, path, block, position)?;
     let Some((head, rest)) = block.split_first_chunk::<FRAME_HEADER_BYTES>() else {
-        return Ok(Found::Nothing { zero: block.iter().all(|byte| *byte == 0), resembles: [0; 2] });
+        return Ok(FrameSlot::NoFrame { zero: block.iter().all(|byte| *byte == 0), resembles: [0; 2] });
     };
     let Ok(frame) = FrameHeader::decode(head, header.id, position) else {
         let zero = block.iter().all(|byte| *byte == 0);
-        return Ok(Found::Nothing { zero, resembles: FrameHeader::resembled_frames(head) });
+        return Ok(FrameSlot::NoFrame { zero, resembles: FrameHeader::resembled_frames(head) });
     };
     let length = usize::try_from(frame.length).unwrap_or(usize::MAX);
     if position.saturating_add(FRAME_HEADER_BYTES as u64).saturating_add(frame.length.into()) > limit {
-        return Ok(Found::Torn(frame, format!("frame {} goes on behind the file's end", frame.sequence)));
+        return Ok(FrameSlot::Torn(frame, format!("frame {} goes on behind the file's end", frame.sequence)));
     }
     let body = if length <= rest.len() {
         Bytes::copy_from_slice(&rest[..length])
@@ -319,12 +319,12 @@ fn read_frame(
         Bytes::from(body)
     };
     if body_crc(&body) != frame.body_crc {
-        return Ok(Found::Torn(
+        return Ok(FrameSlot::Torn(
             frame,
             format!("the records of frame {} fail their checksum", frame.sequence),
         ));
     }
-    Ok(Found::Frame(Frame { position, header: frame, body }))
+    Ok(FrameSlot::Frame(Frame { position, header: frame, body }))
 }
 
 /// Applies a frame's records to a table, with their positions in the file.
@@ -349,15 +349,15 @@ pub(crate) fn fold(frame: &Frame, path: &Path, table: &mut SegmentTable) -> Resu
 
 /// Reads `length` bytes at `offset`. A file that is too short is reported as corrupt.
 pub(crate) fn read(file: &File, path: &Path, length: usize, offset: u64) -> Result<Vec<u8>, Error> {
-    file.read(length, offset).map_err(|source| not_read(path, length, offset, source))
+    file.read(length, offset).map_err(|source| read_error(path, length, offset, source))
 }
 
 /// Like [`read`], but fills `buffer`.
 fn fill(file: &File, path: &Path, buffer: &mut [u8], offset: u64) -> Result<(), Error> {
-    file.read_exact_at(buffer, offset).map_err(|source| not_read(path, buffer.len(), offset, source))
+    file.read_exact_at(buffer, offset).map_err(|source| read_error(path, buffer.len(), offset, source))
 }
 
-fn not_read(path: &Path, length: usize, offset: u64, source: io::Error) -> Error {
+fn read_error(path: &Path, length: usize, offset: u64, source: io::Error) -> Error {
     if source.kind() == io::ErrorKind::UnexpectedEof {
         Error::corrupt(path, offset, format!("the file ends before the {length} bytes expected there"))
     } else {

@@ -11,12 +11,12 @@ use crate::catalog::Catalog;
 use crate::disk::Disk;
 use crate::format::{FrameHeader, Record, encoded_len};
 use crate::incomplete_terms::IncompleteTerms;
-use crate::pages::PageCache;
-use crate::room::Room;
+use crate::page_cache::PageCache;
+use crate::space::SpaceAccount;
 use crate::spare::Spare;
 use crate::stats::Counters;
 use crate::tail::{Tails, Ticket};
-use crate::unreadable::UnreadableEntries;
+use crate::unreadable_entries::UnreadableEntries;
 use crate::writer::Writer;
 use crate::{Completion, Error, WalOptions};
 
@@ -54,10 +54,10 @@ impl std::fmt::Debug for Wake {
 pub(crate) struct State {
     pub(crate) tails: Tails,
     pub(crate) catalog: Catalog,
-    pub(crate) queue: VecDeque<Item>,
+    pub(crate) queue: VecDeque<QueueItem>,
     /// The number of queued items that need a frame to be written now.
     pub(crate) urgent: usize,
-    pub(crate) room: Room,
+    pub(crate) space: SpaceAccount,
     pub(crate) next_ticket: Ticket,
     pub(crate) stopped: Option<Error>,
     pub(crate) closed: bool,
@@ -74,7 +74,7 @@ pub(crate) struct State {
 }
 
 /// Records that were submitted together; they are written in one frame.
-pub(crate) struct Item {
+pub(crate) struct QueueItem {
     pub(crate) records: Vec<Record>,
     pub(crate) bytes: u64,
     pub(crate) ticket: Ticket,
@@ -82,7 +82,7 @@ pub(crate) struct Item {
     pub(crate) completion: Option<Completion>,
 }
 
-impl std::fmt::Debug for Item {
+impl std::fmt::Debug for QueueItem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Item")
             .field("records", &self.records.len())
@@ -92,7 +92,7 @@ impl std::fmt::Debug for Item {
     }
 }
 
-impl Item {
+impl QueueItem {
     pub(crate) fn cost(&self) -> u64 {
         FrameHeader::size_of(self.bytes)
     }
@@ -106,7 +106,7 @@ impl State {
             catalog,
             queue: VecDeque::new(),
             urgent: 0,
-            room: Room::new(),
+            space: SpaceAccount::new(),
             next_ticket: 1,
             stopped: None,
             closed: false,
@@ -138,39 +138,39 @@ impl State {
             self.push(records, total, urgent, completion);
             return;
         }
-        let mut piece = Vec::new();
+        let mut chunk = Vec::new();
         let mut bytes = 0;
         for record in records {
             let len = encoded_len(&record) as u64;
-            if bytes + len > max_frame_bytes && !piece.is_empty() {
-                self.push(std::mem::take(&mut piece), bytes, urgent, None);
+            if bytes + len > max_frame_bytes && !chunk.is_empty() {
+                self.push(std::mem::take(&mut chunk), bytes, urgent, None);
                 bytes = 0;
             }
             bytes += len;
-            piece.push(record);
+            chunk.push(record);
         }
-        self.push(piece, bytes, urgent, completion);
+        self.push(chunk, bytes, urgent, completion);
     }
 
     fn push(&mut self, records: Vec<Record>, bytes: u64, urgent: bool, completion: Option<Completion>) {
         let ticket = self.next_ticket;
         self.next_ticket += 1;
         self.tails.apply(&records, ticket);
-        let item = Item { records, bytes, ticket, urgent, completion };
-        self.room.queue(item.cost());
+        let item = QueueItem { records, bytes, ticket, urgent, completion };
+        self.space.queue(item.cost());
         self.urgent += usize::from(urgent);
         self.queue.push_back(item);
     }
 
     /// Takes the items for the next frame: as many as fit, and at least one.
-    pub(crate) fn take_group(&mut self, max_frame_bytes: u64) -> Vec<Item> {
+    pub(crate) fn take_group(&mut self, max_frame_bytes: u64) -> Vec<QueueItem> {
         let mut group = Vec::new();
         let mut bytes = 0;
         while let Some(item) =
             self.queue.pop_front_if(|item| bytes == 0 || bytes + item.bytes <= max_frame_bytes)
         {
             bytes += item.bytes;
-            self.room.begin(item.cost());
+            self.space.begin(item.cost());
             self.urgent -= usize::from(item.urgent);
             group.push(item);
         }
@@ -178,8 +178,8 @@ impl State {
     }
 
     /// Returns a group that could not be written to the front of the queue.
-    pub(crate) fn put_back(&mut self, group: Vec<Item>) {
-        self.room.put_back(group.iter().map(Item::cost).sum());
+    pub(crate) fn put_back(&mut self, group: Vec<QueueItem>) {
+        self.space.put_back(group.iter().map(QueueItem::cost).sum());
         for item in group.into_iter().rev() {
             self.urgent += usize::from(item.urgent);
             self.queue.push_front(item);
@@ -187,7 +187,7 @@ impl State {
     }
 
     /// Fails if the WAL is closed or stopped.
-    pub(crate) fn refuse(&self) -> Result<(), Error> {
+    pub(crate) fn check_running(&self) -> Result<(), Error> {
         match &self.stopped {
             Some(cause) => Err(Error::Stopped { cause: Arc::new(cause.clone()) }),
             None if self.closed => Err(Error::Closed),

@@ -16,8 +16,8 @@
 //! because directories need space too. Writes within a file's length succeed, and no existing data is lost.
 
 mod handle;
-mod held;
 mod state;
+mod sync_stall;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -28,15 +28,15 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::handle::{SimFile, SimLock};
-use self::state::{Inner, Inode, NameChange, SplitMix, position};
+use self::state::{DiskState, Inode, NameChange, SplitMix, position};
 use crate::disk::{Disk, File, LockGuard};
 
 /// A simulated disk; clones are the same disk.
 #[derive(Debug, Clone)]
 pub struct SimDisk {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<DiskState>>,
     /// The process generation in which this handle is valid, or `None` for all generations.
-    life: Option<u64>,
+    generation: Option<u64>,
 }
 
 #[derive(Clone, Copy)]
@@ -49,7 +49,7 @@ impl SimDisk {
     /// An empty disk of unlimited size.
     pub fn new(seed: u64) -> Self {
         Self {
-            inner: Arc::new(Mutex::new(Inner {
+            inner: Arc::new(Mutex::new(DiskState {
                 rng: SplitMix(seed),
                 inodes: BTreeMap::new(),
                 next_inode: 0,
@@ -59,7 +59,7 @@ impl SimDisk {
                 dirs: BTreeSet::new(),
                 locks: BTreeSet::new(),
                 unreadable: BTreeSet::new(),
-                held: Default::default(),
+                stall: Default::default(),
                 capacity: u64::MAX,
                 operations: 0,
                 power_until: None,
@@ -67,10 +67,10 @@ impl SimDisk {
                 failed_sync: None,
                 full_from: None,
                 has_direct: seed.is_multiple_of(2),
-                life: 0,
+                generation: 0,
                 powered: true,
             })),
-            life: None,
+            generation: None,
         }
     }
 
@@ -80,8 +80,8 @@ impl SimDisk {
     /// the next process.
     #[must_use]
     pub fn of_process(&self) -> Self {
-        let life = Some(self.inner.lock().life);
-        Self { inner: Arc::clone(&self.inner), life }
+        let generation = Some(self.inner.lock().generation);
+        Self { inner: Arc::clone(&self.inner), generation }
     }
 
     /// Returns an independent copy of the disk, including unsynced changes. The copy has no open files or locks.
@@ -90,7 +90,7 @@ impl SimDisk {
     #[must_use]
     pub fn fork(&self, seed: u64) -> Self {
         let inner = self.inner.lock();
-        let inner = Inner {
+        let inner = DiskState {
             rng: SplitMix(seed),
             inodes: inner.inodes.clone(),
             names: inner.names.clone(),
@@ -99,10 +99,10 @@ impl SimDisk {
             dirs: inner.dirs.clone(),
             locks: BTreeSet::new(),
             unreadable: inner.unreadable.clone(),
-            held: Default::default(),
+            stall: Default::default(),
             ..*inner
         };
-        Self { inner: Arc::new(Mutex::new(inner)), life: None }
+        Self { inner: Arc::new(Mutex::new(inner)), generation: None }
     }
 
     /// How many operations changed, or tried to change, the disk: writes, length changes, syncs of files and
@@ -125,7 +125,7 @@ impl SimDisk {
     /// Cuts the power, if it is still on, and switches it on again. All open handles become invalid.
     pub fn power_cut(&self) {
         let mut inner = self.inner.lock();
-        let Inner { rng, inodes, durable_names, pending_names, .. } = &mut *inner;
+        let DiskState { rng, inodes, durable_names, pending_names, .. } = &mut *inner;
         for inode in inodes.values_mut() {
             inode.lose_power(rng);
         }
@@ -141,7 +141,7 @@ impl SimDisk {
         inner.power_until = None;
         (inner.sync_fails_from, inner.failed_sync) = (None, None);
         inner.powered = true;
-        inner.life += 1;
+        inner.generation += 1;
     }
 
     /// Kills the process but not the machine. Handles and locks become invalid, and all written data remains.
@@ -149,7 +149,7 @@ impl SimDisk {
         let mut inner = self.inner.lock();
         inner.locks.clear();
         (inner.sync_fails_from, inner.failed_sync) = (None, None);
-        inner.life += 1;
+        inner.generation += 1;
     }
 
     /// Makes one file or directory sync fail: the first one at or after this operation number. A kill or a power cut cancels the fault.
@@ -223,7 +223,7 @@ impl SimDisk {
     /// Makes every unsynced change durable, as the operating system does after a while.
     pub fn write_back(&self) {
         let mut inner = self.inner.lock();
-        let Inner { inodes, durable_names, pending_names, .. } = &mut *inner;
+        let DiskState { inodes, durable_names, pending_names, .. } = &mut *inner;
         for Inode { durable, pending, .. } in inodes.values_mut() {
             pending.drain(..).for_each(|change| change.apply(durable));
         }
@@ -264,24 +264,26 @@ impl SimDisk {
     }
 
     /// Locks the disk. Fails if the power is off or this handle's process was killed.
-    fn alive(&self) -> io::Result<MutexGuard<'_, Inner>> {
+    fn alive(&self) -> io::Result<MutexGuard<'_, DiskState>> {
         let inner = self.inner.lock();
         inner.check_power()?;
-        match self.life {
-            Some(life) if life != inner.life => Err(io::Error::other("the process was killed")),
+        match self.generation {
+            Some(generation) if generation != inner.generation => {
+                Err(io::Error::other("the process was killed"))
+            }
             _ => Ok(inner),
         }
     }
 
-    fn handle(&self, inode: u64, life: u64, writable: bool) -> File {
-        Arc::new(SimFile { inner: self.inner.clone(), inode, life, writable })
+    fn handle(&self, inode: u64, generation: u64, writable: bool) -> File {
+        Arc::new(SimFile { inner: self.inner.clone(), inode, generation, writable })
     }
 
     fn open_as(&self, path: &Path, access: Access) -> io::Result<File> {
         let writable = matches!(access, Access::Write);
         let inner = self.alive()?;
         let inode = *inner.names.get(path).ok_or(io::ErrorKind::NotFound)?;
-        Ok(self.handle(inode, inner.life, writable))
+        Ok(self.handle(inode, inner.generation, writable))
     }
 }
 
@@ -299,7 +301,7 @@ impl Disk for SimDisk {
         inner.inodes.insert(inode, Inode::default());
         inner.change_name(NameChange::Create { path: path.to_owned(), inode })?;
         let writable = true;
-        Ok(self.handle(inode, inner.life, writable))
+        Ok(self.handle(inode, inner.generation, writable))
     }
 
     fn open(&self, path: &Path) -> io::Result<File> {
@@ -371,7 +373,7 @@ impl Disk for SimDisk {
         if inner.sync_fails() {
             return Err(io::Error::other("the disk failed to sync"));
         }
-        let Inner { durable_names, pending_names, .. } = &mut *inner;
+        let DiskState { durable_names, pending_names, .. } = &mut *inner;
         pending_names.retain(|change| {
             let done = change.is_in(dir);
             if done {
@@ -396,7 +398,11 @@ impl Disk for SimDisk {
         if !inner.locks.insert(path.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        Ok(Box::new(SimLock { inner: self.inner.clone(), path: path.to_owned(), life: inner.life }))
+        Ok(Box::new(SimLock {
+            inner: self.inner.clone(),
+            path: path.to_owned(),
+            generation: inner.generation,
+        }))
     }
 }
 

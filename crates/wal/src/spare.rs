@@ -18,20 +18,20 @@ struct Zeros([u8; 256 * 1024]);
 static ZEROS: Zeros = Zeros([0; 256 * 1024]);
 /// The size of one preallocation write while the WAL may be in use. Each chunk uses direct I/O or is fsynced. A single fsync of the whole
 /// file would stall the WAL's own fsyncs until it finished.
-const PIECE: u64 = 256 * 1024;
+const CHUNK_BYTES: u64 = 256 * 1024;
 /// The number of bytes between fsyncs when direct I/O is used.
-const FLUSH_EVERY: u64 = 4 * 1024 * 1024;
+const DIRECT_SYNC_BYTES: u64 = 4 * 1024 * 1024;
 /// The minimum pause between two chunks. The pause is skipped if the open segment would fill up before the spare is ready.
-const PAUSE: Duration = Duration::from_millis(3);
+const MIN_CHUNK_PAUSE: Duration = Duration::from_millis(3);
 
 /// The average frame size at which preallocation pauses. Fsyncs of a growing file take longer, but a disk that is saturated by large frames
 /// then writes each byte once instead of twice. Actual disk load is not checked, because a less busy disk has time for longer fsyncs.
-const LARGE_FRAME: u64 = 128 * 1024;
+const LARGE_FRAME_BYTES: u64 = 128 * 1024;
 /// How long preallocation pauses for large frames. The frames written during the pause then decide whether it continues.
-pub(crate) const LEAVE_ALONE: Duration = Duration::from_secs(1);
+pub(crate) const LARGE_FRAME_PAUSE: Duration = Duration::from_secs(1);
 
 /// The delay before retrying a preallocation that failed for lack of space, or was abandoned because another spare became available.
-const TRY_AGAIN: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A file that is waiting to become a segment, normally preallocated.
 #[derive(Debug)]
@@ -41,25 +41,25 @@ pub(crate) struct Spare {
     pub(crate) file: File,
     /// The size it has, or will have once it is full.
     pub(crate) bytes: u64,
-    pub(crate) ahead: bool,
+    pub(crate) preallocated: bool,
     /// Whether it may hold bytes of a former segment.
     pub(crate) recycled: bool,
 }
 
 /// How a file is preallocated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ahead {
+pub(crate) enum Preallocation {
     /// Not at all. The file grows as it is written.
-    No,
+    Off,
     /// In one go, because the writer is waiting for the file.
-    AtOnce,
+    Immediate,
     /// In chunks, with pauses if time allows, so that an active writer gets most of the disk's bandwidth. Suspended while the writer writes
     /// large frames.
-    InPieces,
+    Chunked,
 }
 
 /// Creates a file for a segment of `bytes` bytes. It is filled with zeros if it is preallocated, and empty otherwise.
-pub(crate) fn prepare(shared: &Shared, bytes: u64, ahead: Ahead) -> Result<Spare, Error> {
+pub(crate) fn prepare(shared: &Shared, bytes: u64, mode: Preallocation) -> Result<Spare, Error> {
     let number = {
         let mut state = shared.state.lock();
         state.next_spare += 1;
@@ -68,10 +68,10 @@ pub(crate) fn prepare(shared: &Shared, bytes: u64, ahead: Ahead) -> Result<Spare
     let path = segment::spare_path(&shared.dir, number);
     let created =
         durable::create_over(&*shared.disk, &path).map_err(|source| Error::io("create", &path, source))?;
-    let filled = match ahead {
-        Ahead::No => sync(&created, &path),
-        Ahead::AtOnce => fill(&created, &path, 0, bytes).and_then(|()| sync(&created, &path)),
-        Ahead::InPieces => fill_in_pieces(shared, &created, &path, bytes),
+    let filled = match mode {
+        Preallocation::Off => sync(&created, &path),
+        Preallocation::Immediate => fill(&created, &path, 0, bytes).and_then(|()| sync(&created, &path)),
+        Preallocation::Chunked => fill_in_chunks(shared, &created, &path, bytes),
     };
     if let Err(error) = filled {
         // Don't delay a shutdown with more I/O. The next start removes the partial file.
@@ -82,7 +82,14 @@ pub(crate) fn prepare(shared: &Shared, bytes: u64, ahead: Ahead) -> Result<Spare
         let _ = shared.disk.remove(&path);
         return Err(error);
     }
-    Ok(Spare { number, path, file: created, bytes, ahead: ahead != Ahead::No, recycled: false })
+    Ok(Spare {
+        number,
+        path,
+        file: created,
+        bytes,
+        preallocated: mode != Preallocation::Off,
+        recycled: false,
+    })
 }
 
 fn sync(file: &File, path: &Path) -> Result<(), Error> {
@@ -104,11 +111,11 @@ pub(crate) fn fill(file: &File, path: &Path, from: u64, to: u64) -> Result<(), E
 ///
 /// Fails with [`Error::Closed`] if the WAL stops meanwhile. Fails with [`Error::DiskFull`] if finishing would use the reserve, or if a
 /// recycled segment has made this file unnecessary.
-fn fill_in_pieces(shared: &Shared, file: &File, path: &Path, to: u64) -> Result<(), Error> {
+fn fill_in_chunks(shared: &Shared, file: &File, path: &Path, to: u64) -> Result<(), Error> {
     let mut direct = shared.disk.open_direct(path).map_err(|source| Error::io("open", path, source))?;
     let (mut at, mut seen) = (0, frames(shared));
     loop {
-        let next = to.min(at + PIECE);
+        let next = to.min(at + CHUNK_BYTES);
         let start = shared.clock.monotonic();
         match fill(direct.as_ref().unwrap_or(file), path, at, next) {
             // A file system that needs a larger alignment for direct I/O reports that only on a write.
@@ -125,7 +132,7 @@ fn fill_in_pieces(shared: &Shared, file: &File, path: &Path, to: u64) -> Result<
             return sync(file, path);
         }
         // Some file systems accept direct writes but cache them anyway, so sync periodically to limit the dirty data.
-        if direct.is_none() || at.is_multiple_of(FLUSH_EVERY) {
+        if direct.is_none() || at.is_multiple_of(DIRECT_SYNC_BYTES) {
             sync(file, path)?;
         }
         let took = shared.clock.monotonic().saturating_sub(start);
@@ -149,7 +156,7 @@ fn wait_for_turn(
     seen: &mut (u64, u64),
 ) -> Result<(), Error> {
     let mut state = shared.state.lock();
-    let mut pause = if state.room.fills_before(at, to) { Duration::ZERO } else { took.max(PAUSE) };
+    let mut pause = if state.space.fills_before(at, to) { Duration::ZERO } else { took.max(MIN_CHUNK_PAUSE) };
     loop {
         if !state.stop_threads && !pause.is_zero() {
             shared.spare_wanted.wait_for(&mut state, pause);
@@ -158,18 +165,18 @@ fn wait_for_turn(
             return Err(Error::Closed);
         }
         drop(state);
-        let room = shared.refresh_space() >= (to - at) + shared.options.reserve_bytes;
+        let has_space = shared.refresh_space() >= (to - at) + shared.options.reserve_bytes;
         state = shared.state.lock();
-        if !room || state.spares.len() >= shared.options.spare_files {
+        if !has_space || state.spares.len() >= shared.options.spare_files {
             return Err(shared.disk_full(&state));
         }
         let now = frames(shared);
         let (count, bytes) = (now.0 - seen.0, now.1 - seen.1);
         *seen = now;
-        if bytes < count.max(1) * LARGE_FRAME {
+        if bytes < count.max(1) * LARGE_FRAME_BYTES {
             return Ok(());
         }
-        pause = LEAVE_ALONE;
+        pause = LARGE_FRAME_PAUSE;
     }
 }
 
@@ -205,13 +212,13 @@ pub(crate) fn keep_ready(shared: &Arc<Shared>) {
         }
         let bytes = shared.options.segment_bytes;
         let enough = shared.refresh_space() >= bytes.saturating_add(shared.options.reserve_bytes);
-        let prepared = if enough { prepare(shared, bytes, Ahead::InPieces).ok() } else { None };
+        let prepared = if enough { prepare(shared, bytes, Preallocation::Chunked).ok() } else { None };
         let mut state = shared.state.lock();
         match prepared {
             Some(spare) => state.spares.push(spare),
             // This is harmless, because the writer creates its own file if no spare exists at the next rotation. Retry later, because a
             // recycled segment that made this file unnecessary may already be in use.
-            None if !state.stop_threads => drop(shared.spare_wanted.wait_for(&mut state, TRY_AGAIN)),
+            None if !state.stop_threads => drop(shared.spare_wanted.wait_for(&mut state, RETRY_INTERVAL)),
             None => {}
         }
     }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use duramen_types::{EntryId, Index, ShardId, Term};
 
-use crate::format::{DisplacedRow, RUN_ROWS, RecordView, Row, Run, ShardSummary, Summary, encode_page};
+use crate::format::{DisplacedRow, MAX_RUN_ROWS, RecordView, Row, Run, ShardSummary, Summary, encode_page};
 
 /// The combined effect of a segment's records, which becomes its footer when the segment is sealed.
 #[derive(Debug, Clone, Default)]
@@ -183,7 +183,7 @@ impl ShardTable {
             if id.index < end {
                 return Err(format!("entry {id} is there twice"));
             }
-            if id.index == end && run.term == id.term && run.rows.len() < RUN_ROWS {
+            if id.index == end && run.term == id.term && run.rows.len() < MAX_RUN_ROWS {
                 run.rows.push(row);
                 return Ok(());
             }

@@ -34,14 +34,14 @@ struct Tail {
     /// Where each term begins; the first may begin before the first entry.
     terms: VecDeque<(Index, Term)>,
     /// The newest entries, without gaps. They always include all unwritten entries.
-    recent: VecDeque<Recent>,
+    recent: VecDeque<CachedEntry>,
     /// How many of the newest entries are not yet fsynced.
     unsynced: usize,
     displaced: BTreeSet<EntryId>,
 }
 
 #[derive(Debug)]
-struct Recent {
+struct CachedEntry {
     payload: Bytes,
     ticket: Ticket,
 }
@@ -55,8 +55,8 @@ impl Tail {
         if index < self.first() || index >= self.end {
             return None;
         }
-        let behind = self.terms.partition_point(|(start, _)| *start <= index);
-        self.terms.get(behind.checked_sub(1)?).map(|(_, term)| *term)
+        let after = self.terms.partition_point(|(start, _)| *start <= index);
+        self.terms.get(after.checked_sub(1)?).map(|(_, term)| *term)
     }
 
     fn recent_first(&self) -> Index {
@@ -109,9 +109,9 @@ impl Tails {
         let mut tails = Self { budget, ..Self::default() };
         for (shard, log) in &catalog.shards {
             let mut terms: VecDeque<(Index, Term)> = VecDeque::new();
-            for (first, piece) in &log.pieces {
-                if terms.back().is_none_or(|(_, term)| *term != piece.term) {
-                    terms.push_back((*first, piece.term));
+            for (first, extent) in &log.extents {
+                if terms.back().is_none_or(|(_, term)| *term != extent.term) {
+                    terms.push_back((*first, extent.term));
                 }
             }
             let tail = Tail {
@@ -178,7 +178,7 @@ impl Tails {
                     }
                     tail.end = id.index.next();
                     tail.unsynced += 1;
-                    tail.recent.push_back(Recent { payload: payload.clone(), ticket });
+                    tail.recent.push_back(CachedEntry { payload: payload.clone(), ticket });
                     self.order.push_back((shard, ticket));
                     self.cached_bytes += payload.len() as u64;
                     0

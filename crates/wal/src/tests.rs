@@ -3,9 +3,9 @@
 mod crash;
 mod faults;
 mod fixture;
-mod forged;
+mod impossible_values;
 mod model;
-mod reading;
+mod reads;
 mod real;
 mod reclaim;
 mod spare;

@@ -14,7 +14,7 @@ use crate::disk::Disk;
 use crate::format::{FrameHeader, RECORD_HEAD_BYTES, Record};
 use crate::incomplete_terms::IncompleteTerms;
 use crate::options::Fsync;
-use crate::pages::PageCache;
+use crate::page_cache::PageCache;
 use crate::recovery::{self, RecoveryReport};
 use crate::shared::{Shared, State, Wake};
 use crate::spin::Spin;
@@ -31,7 +31,7 @@ pub type Completion = Box<dyn FnOnce(Result<(), Error>) + Send>;
 pub type SegmentIdSource = Box<dyn FnMut() -> SegmentId + Send>;
 
 /// How long the writer thread waits for more records before it publishes its sync position.
-const IDLE: Duration = Duration::from_millis(100);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Disk space reserved for entries. Dropping the reservation releases the space.
 ///
@@ -59,7 +59,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.shared.state.lock().room.give_back(self.cost);
+        self.shared.state.lock().space.release(self.cost);
     }
 }
 
@@ -70,14 +70,14 @@ impl Drop for Reservation {
 #[derive(Debug, Clone)]
 pub struct Wal {
     shared: Arc<Shared>,
-    _stop: Arc<StopWithLastHandle>,
+    _stop: Arc<StopOnDrop>,
 }
 
 /// Stops the threads when the last handle is dropped.
 #[derive(Debug)]
-struct StopWithLastHandle(Arc<Shared>);
+struct StopOnDrop(Arc<Shared>);
 
-impl Drop for StopWithLastHandle {
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
         stop_threads(&self.0);
     }
@@ -186,7 +186,7 @@ impl Wal {
             options,
         });
         shared.refresh_space();
-        let stop = Arc::new(StopWithLastHandle(shared.clone()));
+        let stop = Arc::new(StopOnDrop(shared.clone()));
         Ok((Self { shared, _stop: stop }, recovered.report))
     }
 
@@ -216,7 +216,7 @@ impl Wal {
     /// doesn't make the WAL suspect. Blocks until the setting is durable. An error means that the WAL has stopped.
     pub fn set_exact_mark(&self, is_exact: bool) -> Result<(), Error> {
         let mut writer = self.shared.writer.lock();
-        self.shared.state.lock().refuse()?;
+        self.shared.state.lock().check_running()?;
         writer.set_exact_mark(&self.shared, is_exact)
     }
 
@@ -261,7 +261,7 @@ impl Wal {
         let payload: u64 = records.iter().map(|record| record.payload().len() as u64).sum();
         let mut state = shared.state.lock();
         state
-            .refuse()
+            .check_running()
             .and_then(|()| state.tails.admit(&records))
             .map_err(|error| (error, completion.take()))?;
         state.enqueue(records, shared.options.max_frame_bytes, urgent, completion.take());
@@ -281,7 +281,7 @@ impl Wal {
     pub fn reserve(&self, bytes: u64, keep: Keep) -> Result<Reservation, Error> {
         let cost = FrameHeader::size_of(bytes.saturating_add(RECORD_HEAD_BYTES as u64));
         let mut state = self.shared.admit(cost, keep)?;
-        state.room.promise(cost);
+        state.space.reserve(cost);
         let tight = self.shared.shortage(&state) > 0;
         drop(state);
         Ok(Reservation { shared: Arc::clone(&self.shared), cost, tight })
@@ -301,7 +301,7 @@ impl Wal {
     /// Returns the error if the WAL can't write because even the reserve is used up. Writing resumes automatically once space is freed.
     pub fn blocked(&self) -> Option<Error> {
         let state = self.shared.state.lock();
-        state.room.is_blocked().then(|| self.shared.disk_full(&state))
+        state.space.is_blocked().then(|| self.shared.disk_full(&state))
     }
 
     /// Submits [`Record::Purged`]. Segments that are no longer needed are then reclaimed.
@@ -481,7 +481,7 @@ impl Wal {
     pub fn stats(&self) -> Stats {
         let (cached, queued) = {
             let state = self.shared.state.lock();
-            (state.tails.cached_bytes(), state.room.queued())
+            (state.tails.cached_bytes(), state.space.queued())
         };
         self.shared.counters.snapshot(cached, queued, self.shared.clock.monotonic())
     }
@@ -508,8 +508,8 @@ fn stop_threads(shared: &Shared) {
 /// The body of the writer thread.
 fn write_until_stopped(shared: &Arc<Shared>) {
     let idle = match shared.options.fsync {
-        Fsync::Always => IDLE,
-        Fsync::Interval(interval) => interval.min(IDLE),
+        Fsync::Always => IDLE_TIMEOUT,
+        Fsync::Interval(interval) => interval.min(IDLE_TIMEOUT),
     };
     let mut spin = Spin::default();
     loop {
@@ -535,7 +535,7 @@ fn write_until_stopped(shared: &Arc<Shared>) {
             if state.stop_threads {
                 return;
             }
-            shared.work.wait_for(&mut state, IDLE);
+            shared.work.wait_for(&mut state, IDLE_TIMEOUT);
         }
     }
 }

@@ -12,12 +12,12 @@ use crate::format::{
     BLOCK, FRAME_HEADER_BYTES, FrameHeader, Record, SegmentHeader, align, body_crc, encode_record,
     encoded_len,
 };
-use crate::newest::Newest;
 use crate::options::{FrameWritten, Fsync};
-use crate::recovery::Recovered;
-use crate::room::SEGMENT_OVERHEAD;
-use crate::shared::{Item, Shared};
-use crate::spare::{self, Ahead};
+use crate::recovery::RecoveryResult;
+use crate::segment_marker::SegmentMarker;
+use crate::shared::{QueueItem, Shared};
+use crate::space::SEGMENT_OVERHEAD;
+use crate::spare::{self, Preallocation};
 use crate::stats::{add, nanos};
 use crate::sync_mark::SyncMarkFile;
 use crate::table::SegmentTable;
@@ -25,7 +25,7 @@ use crate::tail::Ticket;
 use crate::{Error, SegmentIdSource, segment};
 
 /// How much of the first segment is preallocated if no spare is ready, as in a new WAL. Writing it takes a few milliseconds.
-const FIRST_BYTES: u64 = 16 << 20;
+const FIRST_SEGMENT_BYTES: u64 = 16 << 20;
 
 /// The outcome of one turn of the writer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub enum Progress {
 /// The write side of the WAL. The thread that holds its lock drives the WAL.
 pub(crate) struct Writer {
     ids: SegmentIdSource,
-    open: Option<Open>,
+    open: Option<OpenSegment>,
     next_sequence: u64,
     /// The sequence number of the next frame.
     next_frame: u64,
@@ -50,11 +50,11 @@ pub(crate) struct Writer {
     /// The highest `synced_through` that a written frame carries.
     published: u64,
     /// The last frame with records. The sync position of later, empty frames doesn't need to be published.
-    filled: u64,
+    last_nonempty_frame: u64,
     written_ticket: Ticket,
     synced_ticket: Ticket,
     last_sync: Duration,
-    newest: Newest,
+    segment_marker: SegmentMarker,
     mark: Option<SyncMarkFile>,
     buffer: Vec<u8>,
 }
@@ -72,7 +72,7 @@ impl std::fmt::Debug for Writer {
 
 /// The segment that is being written.
 #[derive(Debug)]
-struct Open {
+struct OpenSegment {
     header: SegmentHeader,
     path: PathBuf,
     file: File,
@@ -87,21 +87,21 @@ struct Open {
 impl Writer {
     pub(crate) fn new(
         ids: SegmentIdSource,
-        recovered: &Recovered,
+        recovered: &RecoveryResult,
         mark: Option<SyncMarkFile>,
         now: Duration,
     ) -> Self {
-        let Recovered { next_sequence, next_frame, newest, .. } = *recovered;
+        let RecoveryResult { next_sequence, next_frame, segment_marker, .. } = *recovered;
         Self {
             ids,
             open: None,
             next_sequence,
             next_frame,
-            newest,
+            segment_marker,
             mark,
             synced_frame: next_frame - 1,
             published: next_frame - 1,
-            filled: next_frame - 1,
+            last_nonempty_frame: next_frame - 1,
             written_ticket: 0,
             synced_ticket: 0,
             last_sync: now,
@@ -152,7 +152,7 @@ impl Writer {
             mark.sync(shared.clock.monotonic()).map_err(|error| self.stop(shared, error))?;
         }
         let fits = self.open.as_ref().is_some_and(|open| open.position + BLOCK <= open.capacity);
-        if group.is_empty() && (self.published >= self.synced_frame.min(self.filled) || !fits) {
+        if group.is_empty() && (self.published >= self.synced_frame.min(self.last_nonempty_frame) || !fits) {
             return Ok(Progress::Idle);
         }
         let sync = group.iter().any(|item| item.urgent);
@@ -177,7 +177,7 @@ impl Writer {
         add(&shared.counters.sync_nanos, nanos(took));
         let sequence = open.header.sequence;
         self.synced(shared)?;
-        self.newest.record(&*shared.disk, &shared.dir, sequence);
+        self.segment_marker.record(&*shared.disk, &shared.dir, sequence);
         Ok(took)
     }
 
@@ -217,16 +217,21 @@ impl Writer {
             state.stopped = Some(cause.clone());
         }
         let waiting = state.take_group(u64::MAX);
-        let refusal = state.refuse();
+        let result = state.check_running();
         drop(state);
-        complete(waiting, &refusal);
+        complete(waiting, &result);
         shared.work.notify_all();
         shared.wake();
         shared.spare_wanted.notify_all();
         cause
     }
 
-    fn write_group(&mut self, shared: &Shared, mut group: Vec<Item>, sync: bool) -> Result<Progress, Error> {
+    fn write_group(
+        &mut self,
+        shared: &Shared,
+        mut group: Vec<QueueItem>,
+        sync: bool,
+    ) -> Result<Progress, Error> {
         let records: Vec<&[Record]> = group.iter().map(|item| item.records.as_slice()).collect();
         match self.write_frame(shared, &records, group.len() as u64, sync) {
             Ok(()) => {}
@@ -235,7 +240,7 @@ impl Writer {
                 let mut state = shared.state.lock();
                 // Nothing waits for a frame that only publishes the sync position, so it doesn't block the WAL.
                 if !group.is_empty() {
-                    state.room.block();
+                    state.space.block();
                 }
                 state.put_back(group);
                 return Ok(Progress::Blocked);
@@ -253,7 +258,7 @@ impl Writer {
             self.synced_ticket = self.written_ticket;
         }
         let mut state = shared.state.lock();
-        state.room.written();
+        state.space.written();
         state.tails.synced(self.synced_ticket);
         state.tails.evict(self.synced_ticket);
         state.reclaim |= group.iter().flat_map(|item| &item.records).any(|record| {
@@ -310,11 +315,11 @@ impl Writer {
         self.next_frame += 1;
         self.published = self.published.max(frame.synced_through);
         if count > 0 {
-            self.filled = frame.sequence;
+            self.last_nonempty_frame = frame.sequence;
         }
         let sync =
             if sync && shared.options.fsync == Fsync::Always { Some(self.sync(shared)?) } else { None };
-        self.enter(shared, records, position)?;
+        self.add_to_catalog(shared, records, position)?;
         self.buffer.shrink_to(usize::try_from(2 * shared.options.max_frame_bytes).unwrap_or(usize::MAX));
 
         add(&shared.counters.frames, 1);
@@ -328,7 +333,7 @@ impl Writer {
     }
 
     /// Adds the records of the frame at `position` to the catalog.
-    fn enter<'r>(
+    fn add_to_catalog<'r>(
         &self,
         shared: &Shared,
         records: impl Iterator<Item = &'r Record>,
@@ -337,7 +342,7 @@ impl Writer {
         let open = self.open.as_ref().expect("a frame was just written to it");
         let sequence = open.header.sequence;
         let mut state = shared.state.lock();
-        state.room.wrote(position, open.position, open.capacity);
+        state.space.wrote(position, open.position, open.capacity);
         let catalog = &mut state.catalog;
         let mut at = position + FRAME_HEADER_BYTES as u64;
         for record in records {
@@ -377,8 +382,8 @@ impl Writer {
     }
 
     /// The additional disk space needed to write `bytes` of records. It is zero if they fit in the open segment.
-    pub(crate) fn takes(&self, shared: &Shared, bytes: u64) -> u64 {
-        let fits = |open: &Open| open.position + FrameHeader::size_of(bytes) <= open.capacity;
+    pub(crate) fn space_needed(&self, shared: &Shared, bytes: u64) -> u64 {
+        let fits = |open: &OpenSegment| open.position + FrameHeader::size_of(bytes) <= open.capacity;
         if self.open.as_ref().is_some_and(fits) {
             return 0;
         }
@@ -399,14 +404,19 @@ impl Writer {
                 let spares = shared.options.spare_files > 0;
                 let threads = shared.state.lock().threads > 0;
                 // Right after opening, the first spare is still being preallocated. Use a smaller segment until the spare is ready.
-                let first = spares && threads && self.written_ticket == 0 && above >= FIRST_BYTES.max(needed);
-                let wanted = shared.options.segment_bytes.min(if first { FIRST_BYTES } else { u64::MAX });
+                let first =
+                    spares && threads && self.written_ticket == 0 && above >= FIRST_SEGMENT_BYTES.max(needed);
+                let wanted =
+                    shared.options.segment_bytes.min(if first { FIRST_SEGMENT_BYTES } else { u64::MAX });
                 let bytes = wanted.min(part / BLOCK * BLOCK).max(align(needed));
                 // A busy writer has no time to write a file twice. Without preallocation each fsync costs more, but no append stalls. The
                 // reserve is never preallocated, because preallocated space counts as available to all entries.
-                let ahead =
-                    if spares && (first || !threads) && above >= needed { Ahead::AtOnce } else { Ahead::No };
-                spare::prepare(shared, bytes, ahead)?
+                let mode = if spares && (first || !threads) && above >= needed {
+                    Preallocation::Immediate
+                } else {
+                    Preallocation::Off
+                };
+                spare::prepare(shared, bytes, mode)?
             }
         };
         shared.spare_wanted.notify_all();
@@ -427,9 +437,9 @@ impl Writer {
         };
         self.next_sequence += 1;
         shared.refresh_space();
-        let allocated = if spare.ahead { spare.bytes } else { BLOCK };
+        let allocated = if spare.preallocated { spare.bytes } else { BLOCK };
         let mut state = shared.state.lock();
-        state.room.opened(&spare);
+        state.space.opened(&spare);
         state.catalog.segments.insert(
             header.sequence,
             Segment {
@@ -442,8 +452,14 @@ impl Writer {
             },
         );
         drop(state);
-        self.open =
-            Some(Open { header, path, file: spare.file, position: BLOCK, capacity: spare.bytes, allocated });
+        self.open = Some(OpenSegment {
+            header,
+            path,
+            file: spare.file,
+            position: BLOCK,
+            capacity: spare.bytes,
+            allocated,
+        });
         Ok(())
     }
 
@@ -469,10 +485,10 @@ impl Writer {
             }
         };
         self.synced(shared)?;
-        self.newest.record(&*shared.disk, &shared.dir, open.header.sequence);
+        self.segment_marker.record(&*shared.disk, &shared.dir, open.header.sequence);
         add(&shared.counters.sealed, 1);
         let mut state = shared.state.lock();
-        state.room.sealed();
+        state.space.sealed();
         state.reclaim = true;
         if let Some(segment) = state.catalog.segments.get_mut(&open.header.sequence) {
             segment.index = SegmentIndex::Sealed(summary);
@@ -503,7 +519,7 @@ fn hard_state(shared: &Shared) -> Vec<Record> {
 }
 
 /// Runs completions in order; no lock but the writer's is held.
-fn complete(group: Vec<Item>, result: &Result<(), Error>) {
+fn complete(group: Vec<QueueItem>, result: &Result<(), Error>) {
     for item in group {
         if let Some(completion) = item.completion {
             completion(result.clone());

@@ -73,7 +73,7 @@ fn write(wal: &Wal, records: Vec<Record>) {
 }
 
 /// Returns two segments written by the WAL: a sealed segment, and the next open segment after the live entries were copied forward to it.
-fn written() -> [(u64, Vec<u8>); 2] {
+fn written_segments() -> [(u64, Vec<u8>); 2] {
     let disk = SimDisk::new(1);
     let options = WalOptions {
         segment_bytes: 20 << 10,
@@ -112,10 +112,10 @@ fn disk_with(sequence: u64, bytes: &[u8]) -> SimDisk {
     disk
 }
 
-type Found = (Report, Vec<Record>);
+type Contents = (Report, Vec<Record>);
 
 /// Reads a WAL of one segment. Fails if any part is corrupt or would be truncated.
-fn read(sequence: u64, bytes: &[u8]) -> Result<Found, String> {
+fn read(sequence: u64, bytes: &[u8]) -> Result<Contents, String> {
     let disk = disk_with(sequence, bytes);
     let report = inspect(&disk, Path::new(DIR)).map_err(|error| error.to_string())?;
     if !report.is_sound() || report.cut.is_some() {
@@ -131,15 +131,15 @@ fn read(sequence: u64, bytes: &[u8]) -> Result<Found, String> {
 }
 
 /// The memory limit for one read. Most of it is used by the simulated disk's file and the read buffer.
-const MOST: usize = 1 << 20;
+const MAX_PEAK_BYTES: usize = 1 << 20;
 
 /// Checks that each corruption is either reported or affects only meaningless bytes. An open segment may also lose trailing frames that
 /// were not known to be synced.
-fn assert_resists_damage(sequence: u64, bytes: &[u8]) -> Found {
+fn assert_detects_corruption(sequence: u64, bytes: &[u8]) -> Contents {
     let whole = read(sequence, bytes).unwrap();
     for_each_damage(bytes, |damaged, what| {
         let (found, peak) = peak_of(|| read(sequence, damaged));
-        assert!(peak <= MOST, "{what}: took {peak} bytes of memory");
+        assert!(peak <= MAX_PEAK_BYTES, "{what}: took {peak} bytes of memory");
         let Ok((report, records)) = found else { return };
         let sealed = whole.0.segments[0].sealed && report.segments.first().is_some_and(|it| it.sealed);
         if sealed {
@@ -167,19 +167,19 @@ fn kinds(records: &[Record]) -> Vec<&'static str> {
 }
 
 #[test]
-fn a_sealed_segment_is_the_golden_one() {
-    let [(sequence, bytes), _] = written();
+fn sealed_segment_matches_golden_file() {
+    let [(sequence, bytes), _] = written_segments();
     let bytes = GOLDEN.assert_golden("segment-sealed.wal", &bytes);
-    let (report, records) = assert_resists_damage(sequence, &bytes);
+    let (report, records) = assert_detects_corruption(sequence, &bytes);
     assert!(report.segments[0].sealed);
     assert_eq!(records, history().concat());
 }
 
 #[test]
-fn an_open_segment_is_the_golden_one() {
-    let [_, (sequence, bytes)] = written();
+fn open_segment_matches_golden_file() {
+    let [_, (sequence, bytes)] = written_segments();
     let bytes = GOLDEN.assert_golden("segment-open.wal", &bytes);
-    let (report, records) = assert_resists_damage(sequence, &bytes);
+    let (report, records) = assert_detects_corruption(sequence, &bytes);
     assert!(!report.segments[0].sealed);
     let expected =
         ["vote", "vote", "committed", "purged", "entry", "entry", "entry", "entry", "displaced copy"];

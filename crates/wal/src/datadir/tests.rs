@@ -31,7 +31,7 @@ fn restore() -> RestoreDescription {
 }
 
 #[test]
-fn a_directory_in_use_names_the_process_that_holds_it() {
+fn locked_directory_reports_the_holders_pid() {
     let root = tempfile::tempdir().unwrap();
     let held = DataDir::open(Arc::new(RealDisk::new()), root.path()).unwrap();
     let error = DataDir::open(Arc::new(RealDisk::new()), root.path()).unwrap_err().to_string();
@@ -44,7 +44,7 @@ fn a_directory_in_use_names_the_process_that_holds_it() {
 }
 
 #[test]
-fn a_directory_belongs_to_one_node_and_takes_its_archive_once() {
+fn bind_records_owner_once_and_rejects_mismatches() {
     let disk = SimDisk::new(1);
     let dir = DataDir::open(Arc::new(disk), Path::new("/data")).unwrap();
     assert_eq!(dir.node().unwrap(), None);
@@ -69,7 +69,7 @@ fn a_directory_belongs_to_one_node_and_takes_its_archive_once() {
 }
 
 #[test]
-fn a_new_node_begins_only_where_nothing_else_is() {
+fn new_directory_with_unrelated_files_is_rejected() {
     let root = tempfile::tempdir().unwrap();
     let open = || DataDir::open(Arc::new(RealDisk::new()), root.path());
     // The root of a volume, a network share or a macOS folder is never empty.
@@ -92,7 +92,7 @@ fn a_new_node_begins_only_where_nothing_else_is() {
 
 /// A start can fail on the fsync after a rename. The next start sees the renamed file and relies on it.
 #[test]
-fn what_an_opened_directory_says_outlives_a_power_cut() {
+fn metadata_seen_after_open_survives_a_power_cut() {
     let open = |disk: &SimDisk| DataDir::open(Arc::new(disk.clone()), Path::new("/data")).unwrap();
     for (seed, at) in (0..8).flat_map(|seed| (1..8).map(move |at| (seed, at))) {
         let disk = SimDisk::new(seed);
@@ -108,7 +108,7 @@ fn what_an_opened_directory_says_outlives_a_power_cut() {
 }
 
 #[test]
-fn a_newer_or_malformed_directory_is_refused_with_what_to_do() {
+fn newer_or_malformed_directory_is_rejected() {
     let disk = Arc::new(SimDisk::new(1));
     drop(DataDir::open(disk.clone(), Path::new("/data")).unwrap());
     let node = Path::new("/data/node.json");
@@ -126,7 +126,7 @@ fn a_newer_or_malformed_directory_is_refused_with_what_to_do() {
 }
 
 #[test]
-fn a_directory_of_a_cluster_stays_one_and_one_that_nobody_wrote_to_can_be_new_again() {
+fn become_member_and_forget_survive_a_power_cut() {
     let open = |disk: &SimDisk| DataDir::open(Arc::new(disk.clone()), Path::new("/data")).unwrap();
     let disk = SimDisk::new(1);
     let dir = open(&disk);
@@ -146,7 +146,7 @@ fn a_directory_of_a_cluster_stays_one_and_one_that_nobody_wrote_to_can_be_new_ag
 }
 
 #[test]
-fn a_half_restored_directory_does_not_open_until_it_is_activated() {
+fn half_restored_directory_opens_only_after_activation() {
     let disk = Arc::new(SimDisk::new(1));
     let dir = DataDir::open_unfinished(disk.clone(), Path::new("/data")).unwrap();
     dir.note_restore(&restore()).unwrap();
@@ -167,7 +167,7 @@ fn a_half_restored_directory_does_not_open_until_it_is_activated() {
 }
 
 #[test]
-fn a_restore_into_a_directory_in_use_by_a_node_is_refused() {
+fn restore_into_a_nodes_directory_is_rejected() {
     let dir = DataDir::open(Arc::new(SimDisk::new(1)), Path::new("/data")).unwrap();
     dir.bind(&description()).unwrap();
     let error = dir.note_restore(&restore()).unwrap_err().to_string();
@@ -175,7 +175,7 @@ fn a_restore_into_a_directory_in_use_by_a_node_is_refused() {
 }
 
 #[test]
-fn a_power_cut_at_any_step_of_a_restore_never_opens_a_half_restored_directory() {
+fn restore_interrupted_by_power_cut_never_opens_half_done() {
     for seed in 0..30 {
         for step in 1.. {
             let disk = SimDisk::new(seed);
@@ -209,7 +209,7 @@ const GOLDEN: duramen_golden::Golden = duramen_golden::golden!();
 /// The metadata files have no checksum, because they are replaced atomically and are meant to be human-readable. Corruption causes an error
 /// or changes a text, number or id.
 #[test]
-fn the_descriptions_are_the_golden_ones() {
+fn metadata_files_match_golden_files() {
     let disk = Arc::new(SimDisk::new(1));
     let root = Path::new("/data");
     let dir = DataDir::open_unfinished(disk.clone(), root).unwrap();

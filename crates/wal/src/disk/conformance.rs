@@ -8,13 +8,13 @@ use crate::durable;
 use crate::sim::SimDisk;
 
 #[test]
-fn the_real_disk_conforms() {
+fn real_disk_conforms() {
     let dir = tempfile::tempdir().unwrap();
     conforms(&RealDisk::new(), dir.path());
 }
 
 #[test]
-fn the_simulated_disk_conforms() {
+fn simulated_disk_conforms() {
     conforms(&SimDisk::new(1), Path::new("/sim"));
     conforms(&SimDisk::new(2), Path::new("/sim"));
 }
@@ -52,7 +52,7 @@ fn conforms(disk: &dyn Disk, root: &Path) {
 
     disk.create(&two).unwrap();
     assert_eq!(disk.list(&dir).unwrap(), ["one", "two"]);
-    past_the_cache(disk, &dir.join("direct"));
+    check_direct_io(disk, &dir.join("direct"));
     disk.rename(&one, &two).unwrap();
     assert_eq!(disk.list(&dir).unwrap(), ["two"]);
     assert_eq!(disk.open(&two).unwrap().len().unwrap(), 9);
@@ -78,7 +78,7 @@ fn conforms(disk: &dyn Disk, root: &Path) {
 }
 
 #[test]
-fn a_power_cut_at_any_step_of_write_file_leaves_the_old_or_the_new_content() {
+fn write_file_is_atomic_under_power_cuts() {
     let path = Path::new("/sim/file");
     for seed in 0..20 {
         for step in 1.. {
@@ -99,7 +99,7 @@ fn a_power_cut_at_any_step_of_write_file_leaves_the_old_or_the_new_content() {
     }
 }
 
-fn past_the_cache(disk: &dyn Disk, path: &Path) {
+fn check_direct_io(disk: &dyn Disk, path: &Path) {
     #[repr(align(4096))]
     struct Block([u8; 8192]);
 

@@ -13,9 +13,9 @@ use rustix::io::{pread, retry_on_intr};
 
 use super::{Disk, DiskFile, File, LockGuard};
 
-/// How many times a contended lock is tried, with `LOCK_PAUSE` between attempts.
+/// How many times a contended lock is tried, with `LOCK_RETRY_INTERVAL` between attempts.
 const LOCK_ATTEMPTS: u32 = 50;
-const LOCK_PAUSE: Duration = Duration::from_millis(20);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The operating system's file system, accessed with `pread`, `pwrite` and `fdatasync`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -115,7 +115,7 @@ impl Disk for RealDisk {
         // A process that was just killed holds the lock until the kernel has freed its memory, so retry for a short time.
         for _ in 1..LOCK_ATTEMPTS {
             match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-                Err(rustix::io::Errno::WOULDBLOCK) => std::thread::sleep(LOCK_PAUSE),
+                Err(rustix::io::Errno::WOULDBLOCK) => std::thread::sleep(LOCK_RETRY_INTERVAL),
                 done => return Ok(done.map(|()| Box::new(file) as LockGuard)?),
             }
         }

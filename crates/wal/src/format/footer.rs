@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use duramen_types::{DecodeError, EntryId, Index, SegmentId, ShardId, Term};
 
-use super::frame::placed_crc;
+use super::frame::position_bound_crc;
 use super::input::{Input, len_u32, put_entry_id, put_varint};
-use super::{RECORD_HEAD_BYTES, SEQUENCES_END, TRAILER_BYTES};
+use super::{RECORD_HEAD_BYTES, SEQUENCE_LIMIT, TRAILER_BYTES};
 
 const TRAILER: &str = "WAL segment trailer";
 const SUMMARY: &str = "WAL segment summary";
@@ -20,7 +20,7 @@ const DISPLACED_BYTES: usize = 28;
 const RELEASED_BYTES: usize = 16;
 
 /// The maximum number of entries in one run, and so in one row page.
-pub(crate) const RUN_ROWS: usize = 4096;
+pub(crate) const MAX_RUN_ROWS: usize = 4096;
 
 /// The location of one entry's record in its segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -190,10 +190,10 @@ fn decode_run(input: &mut Input<'_>) -> Result<Run, DecodeError> {
         count: input.u32()?,
     };
     // Every row takes at least two bytes. Reject a count that the page can't hold, so that it never sizes an allocation.
-    if usize::try_from(run.count).unwrap_or(usize::MAX) > RUN_ROWS
+    if usize::try_from(run.count).unwrap_or(usize::MAX) > MAX_RUN_ROWS
         || run.count == 0
         || u64::from(run.page_len) < u64::from(run.count).saturating_mul(2)
-        || u64::from(run.page_len) > (RUN_ROWS as u64).saturating_mul(20)
+        || u64::from(run.page_len) > (MAX_RUN_ROWS as u64).saturating_mul(20)
     {
         return Err(DecodeError::invalid(SUMMARY, format!("a run of {} entries is impossible", run.count)));
     }
@@ -259,7 +259,7 @@ impl Trailer {
         out.extend_from_slice(&self.summary_len.to_le_bytes());
         out.extend_from_slice(&self.summary_crc.to_le_bytes());
         out.extend_from_slice(&[0; 12]);
-        let crc = placed_crc(segment, position, &out);
+        let crc = position_bound_crc(segment, position, &out);
         out.extend_from_slice(&crc.to_le_bytes());
         out.try_into().expect("the fields add up to 64 bytes")
     }
@@ -284,7 +284,7 @@ impl Trailer {
         };
         input.take(12)?;
         let (covered, _) = bytes.split_at(input.at());
-        let (stored, computed) = (input.u32()?, placed_crc(segment, position, covered));
+        let (stored, computed) = (input.u32()?, position_bound_crc(segment, position, covered));
         if stored != computed {
             return Err(DecodeError::Checksum { what: TRAILER, stored, computed });
         }
@@ -299,7 +299,7 @@ impl Trailer {
         if trailer.footer_at > trailer.summary_at
             || summary_end.is_none_or(|end| end > position)
             || trailer.first_frame > trailer.end_frame
-            || trailer.end_frame >= SEQUENCES_END
+            || trailer.end_frame >= SEQUENCE_LIMIT
         {
             return Err(DecodeError::invalid(TRAILER, "its positions contradict each other"));
         }

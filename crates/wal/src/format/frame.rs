@@ -6,7 +6,7 @@ use duramen_types::{DecodeError, SegmentId};
 use super::input::Input;
 use super::{FRAME_HEADER_BYTES, MAX_FRAME_BODY_BYTES, align};
 
-const WHAT: &str = "WAL frame header";
+const FORMAT_NAME: &str = "WAL frame header";
 const MAGIC: &[u8; 4] = b"DFRM";
 
 /// The header of a frame, which holds one group commit.
@@ -31,7 +31,7 @@ impl FrameHeader {
         out.extend_from_slice(&self.records.to_le_bytes());
         out.extend_from_slice(&self.body_crc.to_le_bytes());
         out.extend_from_slice(&[0; 4]);
-        let crc = placed_crc(segment, position, &out);
+        let crc = position_bound_crc(segment, position, &out);
         out.extend_from_slice(&crc.to_le_bytes());
         out.try_into().expect("the fields add up to 40 bytes")
     }
@@ -42,7 +42,7 @@ impl FrameHeader {
         segment: SegmentId,
         position: u64,
     ) -> Result<Self, DecodeError> {
-        let mut input = Input::new(WHAT, bytes);
+        let mut input = Input::new(FORMAT_NAME, bytes);
         input.expect(MAGIC, "the magic number")?;
         let header = Self {
             length: input.u32()?,
@@ -53,13 +53,13 @@ impl FrameHeader {
         };
         input.take(4)?;
         let (covered, _) = bytes.split_at(input.at());
-        let (stored, computed) = (input.u32()?, placed_crc(segment, position, covered));
+        let (stored, computed) = (input.u32()?, position_bound_crc(segment, position, covered));
         if stored != computed {
-            return Err(DecodeError::Checksum { what: WHAT, stored, computed });
+            return Err(DecodeError::Checksum { what: FORMAT_NAME, stored, computed });
         }
         if u64::from(header.length) > MAX_FRAME_BODY_BYTES {
             return Err(DecodeError::TooLarge {
-                what: WHAT,
+                what: FORMAT_NAME,
                 size: header.length.into(),
                 limit: MAX_FRAME_BODY_BYTES,
             });
@@ -97,7 +97,7 @@ pub(crate) fn body_crc(body: &[u8]) -> u32 {
 }
 
 /// A CRC that binds `bytes` to one position in one segment.
-pub(super) fn placed_crc(segment: SegmentId, position: u64, bytes: &[u8]) -> u32 {
+pub(super) fn position_bound_crc(segment: SegmentId, position: u64, bytes: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(segment.as_bytes());
     hasher.update(&position.to_le_bytes());

@@ -4,9 +4,9 @@
 use duramen_types::{DecodeError, HybridTime, NodeId, SegmentId};
 
 use super::input::Input;
-use super::{HEADER_BYTES, SEQUENCES_END};
+use super::{HEADER_BYTES, SEQUENCE_LIMIT};
 
-const WHAT: &str = "WAL segment header";
+const FORMAT_NAME: &str = "WAL segment header";
 const MAGIC: &[u8; 4] = b"DWAL";
 const VERSION: u16 = 1;
 const RECYCLED: u16 = 1;
@@ -41,12 +41,12 @@ impl SegmentHeader {
     }
 
     pub(crate) fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, DecodeError> {
-        let mut input = Input::new(WHAT, bytes);
+        let mut input = Input::new(FORMAT_NAME, bytes);
         input.expect(MAGIC, "the magic number")?;
         let version = input.u16()?;
         if version > VERSION && !has_corrupt_version(bytes) {
             return Err(DecodeError::Version {
-                what: WHAT,
+                what: FORMAT_NAME,
                 found: version.into(),
                 supported: VERSION.into(),
             });
@@ -64,13 +64,13 @@ impl SegmentHeader {
         let (covered, _) = bytes.split_at(input.at());
         let (stored, computed) = (input.u32()?, crc32fast::hash(covered));
         if stored != computed {
-            return Err(DecodeError::Checksum { what: WHAT, stored, computed });
+            return Err(DecodeError::Checksum { what: FORMAT_NAME, stored, computed });
         }
         if version == 0 {
-            return Err(DecodeError::invalid(WHAT, "version 0 was never used"));
+            return Err(DecodeError::invalid(FORMAT_NAME, "version 0 was never used"));
         }
-        if header.sequence.max(header.first_frame) >= SEQUENCES_END {
-            return Err(DecodeError::invalid(WHAT, "no log has so many segments or frames"));
+        if header.sequence.max(header.first_frame) >= SEQUENCE_LIMIT {
+            return Err(DecodeError::invalid(FORMAT_NAME, "no log has so many segments or frames"));
         }
         Ok(header)
     }

@@ -7,7 +7,7 @@ use duramen_types::{DecodeError, EntryId, Index, ShardId, Term};
 use super::RECORD_HEAD_BYTES;
 use super::input::{Input, len_u32};
 
-const WHAT: &str = "WAL record";
+const FORMAT_NAME: &str = "WAL record";
 
 /// The largest payload of one record, in bytes.
 pub const MAX_PAYLOAD_BYTES: usize = 64 * 1024 * 1024;
@@ -165,7 +165,7 @@ impl RecordView<'_> {
 
 /// Decodes the record at the start of `bytes`, and returns it with its encoded length.
 pub(crate) fn decode_record(bytes: &[u8]) -> Result<(RecordView<'_>, usize), DecodeError> {
-    let mut input = Input::new(WHAT, bytes);
+    let mut input = Input::new(FORMAT_NAME, bytes);
     let length = input.u32()?;
     let stored = input.u32()?;
     let body_at = input.at();
@@ -175,7 +175,7 @@ pub(crate) fn decode_record(bytes: &[u8]) -> Result<(RecordView<'_>, usize), Dec
     let payload_len = usize::try_from(length).unwrap_or(usize::MAX);
     if payload_len > MAX_PAYLOAD_BYTES {
         return Err(DecodeError::TooLarge {
-            what: WHAT,
+            what: FORMAT_NAME,
             size: length.into(),
             limit: MAX_PAYLOAD_BYTES as u64,
         });
@@ -186,7 +186,7 @@ pub(crate) fn decode_record(bytes: &[u8]) -> Result<(RecordView<'_>, usize), Dec
     hasher.update(bytes.get(body_at..input.at()).unwrap_or_default());
     let computed = hasher.finalize();
     if stored != computed {
-        return Err(DecodeError::Checksum { what: WHAT, stored, computed });
+        return Err(DecodeError::Checksum { what: FORMAT_NAME, stored, computed });
     }
     let record = match kind {
         ENTRY => RecordView::Entry { shard, id, payload },
@@ -197,7 +197,7 @@ pub(crate) fn decode_record(bytes: &[u8]) -> Result<(RecordView<'_>, usize), Dec
         PURGED => RecordView::Purged { shard, id },
         RELEASED => RecordView::Released { shard, id },
         DISPLACED_COPY => RecordView::DisplacedCopy { shard, id, payload },
-        other => return Err(DecodeError::invalid(WHAT, format!("kind {other} is unknown"))),
+        other => return Err(DecodeError::invalid(FORMAT_NAME, format!("kind {other} is unknown"))),
     };
     Ok((record, input.at()))
 }

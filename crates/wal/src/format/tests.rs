@@ -74,7 +74,10 @@ fn summary() -> (Summary, Vec<Row>, Vec<u8>) {
 }
 
 /// Every truncation and single-bit flip of `bytes` must be an error or the same value.
-fn survives_damage<T: PartialEq + std::fmt::Debug, E>(bytes: &[u8], decode: impl Fn(&[u8]) -> Result<T, E>) {
+fn assert_detects_corruption<T: PartialEq + std::fmt::Debug, E>(
+    bytes: &[u8],
+    decode: impl Fn(&[u8]) -> Result<T, E>,
+) {
     let value = decode(bytes).ok().expect("undamaged bytes decode");
     for len in 0..bytes.len() {
         assert!(decode(&bytes[..len]).is_err(), "cut to {len} bytes");
@@ -93,14 +96,14 @@ fn fixed<const N: usize>(bytes: &[u8]) -> Result<[u8; N], ()> {
 }
 
 #[test]
-fn a_damaged_segment_header_is_an_error() {
+fn corrupt_segment_header_is_an_error() {
     let bytes = header().encode();
     assert_eq!(SegmentHeader::decode(&bytes).unwrap(), header());
-    survives_damage(&bytes, |bytes| SegmentHeader::decode(&fixed(bytes)?).map_err(drop));
+    assert_detects_corruption(&bytes, |bytes| SegmentHeader::decode(&fixed(bytes)?).map_err(drop));
 }
 
 #[test]
-fn a_header_of_a_newer_version_asks_for_a_newer_release() {
+fn newer_header_version_is_reported() {
     let mut bytes = header().encode();
     bytes[4] = 2;
     let (covered, crc) = bytes.split_last_chunk_mut::<4>().unwrap();
@@ -110,15 +113,17 @@ fn a_header_of_a_newer_version_asks_for_a_newer_release() {
 }
 
 #[test]
-fn a_damaged_frame_header_is_an_error() {
+fn corrupt_frame_header_is_an_error() {
     let frame = FrameHeader { length: 1234, sequence: 5, synced_through: 4, records: 2, body_crc: 77 };
     let bytes = frame.encode(SEGMENT, 8192);
     assert_eq!(FrameHeader::decode(&bytes, SEGMENT, 8192).unwrap(), frame);
-    survives_damage(&bytes, |bytes| FrameHeader::decode(&fixed(bytes)?, SEGMENT, 8192).map_err(drop));
+    assert_detects_corruption(&bytes, |bytes| {
+        FrameHeader::decode(&fixed(bytes)?, SEGMENT, 8192).map_err(drop)
+    });
 }
 
 #[test]
-fn a_frame_of_another_segment_or_place_is_refused() {
+fn frame_from_another_segment_or_position_is_rejected() {
     let frame = FrameHeader { length: 0, sequence: 5, synced_through: 4, records: 0, body_crc: 0 };
     let bytes = frame.encode(SEGMENT, 8192);
     assert!(FrameHeader::decode(&bytes, SEGMENT, 4096).is_err());
@@ -126,7 +131,7 @@ fn a_frame_of_another_segment_or_place_is_refused() {
 }
 
 #[test]
-fn a_damaged_footer_is_an_error() {
+fn corrupt_footer_is_an_error() {
     let (summary, rows, page) = summary();
     let encoded = summary.encode();
     let trailer = Trailer {
@@ -140,8 +145,10 @@ fn a_damaged_footer_is_an_error() {
     let bytes = trailer.encode(SEGMENT, 100_000);
     assert_eq!(Trailer::decode(&bytes, SEGMENT, 100_000).unwrap(), trailer);
     assert!(Trailer::decode(&bytes, SEGMENT, 100_001).is_err());
-    survives_damage(&bytes, |bytes| Trailer::decode(&fixed(bytes)?, SEGMENT, 100_000).map_err(drop));
-    survives_damage(&encoded, |bytes| {
+    assert_detects_corruption(&bytes, |bytes| {
+        Trailer::decode(&fixed(bytes)?, SEGMENT, 100_000).map_err(drop)
+    });
+    assert_detects_corruption(&encoded, |bytes| {
         if crc32fast::hash(bytes) == trailer.summary_crc {
             Summary::decode(bytes).map_err(drop)
         } else {
@@ -150,11 +157,11 @@ fn a_damaged_footer_is_an_error() {
     });
     let run = summary.0[&ShardId::new(5)].runs[0];
     assert_eq!(decode_page(&page, &run).unwrap(), rows);
-    survives_damage(&page, |bytes| decode_page(bytes, &run));
+    assert_detects_corruption(&page, |bytes| decode_page(bytes, &run));
 }
 
 #[test]
-fn a_summary_without_its_checksum_never_panics() {
+fn corrupt_summary_never_panics_without_checksum() {
     let encoded = summary().0.encode();
     for len in 0..encoded.len() {
         assert!(Summary::decode(&encoded[..len]).is_err());
@@ -168,7 +175,7 @@ fn a_summary_without_its_checksum_never_panics() {
 
 proptest! {
     #[test]
-    fn records_come_back_as_they_were_written(records in prop::collection::vec(record(), 0..20)) {
+    fn records_round_trip(records in prop::collection::vec(record(), 0..20)) {
         let mut body = Vec::new();
         for record in &records {
             let before = body.len();
@@ -186,11 +193,11 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_record_is_an_error(record in record()) {
+    fn corrupt_record_is_an_error(record in record()) {
         let mut bytes = Vec::new();
         encode_record(&mut bytes, &record);
         let bytes = Bytes::from(bytes);
-        survives_damage(&bytes, |bytes| {
+        assert_detects_corruption(&bytes, |bytes| {
             let whole = Bytes::copy_from_slice(bytes);
             decode_record(&whole).map(|(view, _)| view.to_record(&whole))
         });

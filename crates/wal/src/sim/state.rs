@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::held::Held;
+use super::sync_stall::SyncStall;
 
 const SECTOR: usize = 512;
 
 #[derive(Debug)]
-pub(super) struct Inner {
+pub(super) struct DiskState {
     pub(super) rng: SplitMix,
     pub(super) inodes: BTreeMap<u64, Inode>,
     pub(super) next_inode: u64,
@@ -21,7 +21,7 @@ pub(super) struct Inner {
     pub(super) locks: BTreeSet<PathBuf>,
     /// Files whose reads fail.
     pub(super) unreadable: BTreeSet<u64>,
-    pub(super) held: Held,
+    pub(super) stall: SyncStall,
     pub(super) capacity: u64,
     pub(super) operations: u64,
     pub(super) power_until: Option<u64>,
@@ -31,7 +31,7 @@ pub(super) struct Inner {
     /// Whether the disk supports direct I/O. Disks with even seeds do.
     pub(super) has_direct: bool,
     /// The process generation. Handles of earlier generations are invalid.
-    pub(super) life: u64,
+    pub(super) generation: u64,
     pub(super) powered: bool,
 }
 
@@ -107,7 +107,7 @@ fn write(data: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     data[offset..end].copy_from_slice(bytes);
 }
 
-impl Inner {
+impl DiskState {
     pub(super) fn used(&self) -> u64 {
         let named = self.names.values().filter_map(|inode| self.inodes.get(inode));
         named.map(|inode| inode.live.len() as u64).sum()

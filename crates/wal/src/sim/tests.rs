@@ -7,7 +7,7 @@ use super::SimDisk;
 use crate::Disk;
 
 #[test]
-fn a_full_disk_keeps_what_it_has_and_takes_nothing_new() {
+fn full_disk_keeps_data_and_rejects_growth() {
     let (dir, one, two) = (Path::new("/d"), Path::new("/d/one"), Path::new("/d/two"));
     let mut cut = false;
     for seed in 0..20 {
@@ -41,7 +41,7 @@ fn a_full_disk_keeps_what_it_has_and_takes_nothing_new() {
 }
 
 #[test]
-fn a_write_takes_what_is_left() {
+fn write_is_truncated_at_disk_capacity() {
     let disk = SimDisk::new(1);
     let path = Path::new("/d/one");
     disk.create_dir(Path::new("/d")).unwrap();
@@ -51,7 +51,7 @@ fn a_write_takes_what_is_left() {
 }
 
 #[test]
-fn a_killed_process_changes_nothing_any_more() {
+fn killed_process_cannot_access_the_disk() {
     let (dir, one) = (Path::new("/d"), Path::new("/d/one"));
     let disk = SimDisk::new(1);
     let killed = disk.of_process();

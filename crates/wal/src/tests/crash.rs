@@ -16,7 +16,7 @@ fn options_for(seed: u64) -> crate::WalOptions {
 }
 
 #[test]
-fn a_power_cut_at_every_operation_loses_nothing_acknowledged() {
+fn power_cut_at_any_operation_keeps_acknowledged_records() {
     let (mut reclaimed, mut copied) = (0, 0);
     for seed in 0..6 {
         let total = {
@@ -76,7 +76,7 @@ fn recover_with_nested_cuts(disk: &SimDisk, at: u64, what: &str, check: impl Fn(
 }
 
 #[test]
-fn a_power_cut_at_every_operation_of_recovery_keeps_the_log() {
+fn power_cut_during_recovery_keeps_all_entries() {
     for seed in 0..20 {
         for step in 1.. {
             let disk = SimDisk::new(seed);
@@ -99,7 +99,7 @@ fn a_power_cut_at_every_operation_of_recovery_keeps_the_log() {
 }
 
 #[test]
-fn what_recovery_showed_survives_the_next_power_cut_even_if_it_was_never_synced() {
+fn recovery_makes_unsynced_entries_durable() {
     let disk = SimDisk::new(4);
     let options =
         || crate::WalOptions { fsync: crate::Fsync::Interval(std::time::Duration::MAX), ..options() };
@@ -117,7 +117,7 @@ fn what_recovery_showed_survives_the_next_power_cut_even_if_it_was_never_synced(
 }
 
 #[test]
-fn an_unsynced_frame_is_whole_or_not_there_and_what_was_cut_is_reported() {
+fn unsynced_frame_is_atomic_and_truncation_is_reported() {
     let (mut whole, mut gone, mut reported) = (0, 0, 0);
     for seed in 0..200 {
         let disk = SimDisk::new(seed);
@@ -142,7 +142,7 @@ fn an_unsynced_frame_is_whole_or_not_there_and_what_was_cut_is_reported() {
 }
 
 #[test]
-fn a_kill_between_submissions_keeps_all_that_was_written() {
+fn kill_keeps_all_written_entries() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     for index in 0..300 {

@@ -12,7 +12,7 @@ use crate::sim::SimDisk;
 use crate::{Disk, Error, Fsync, Keep, Progress, Record, WalOptions, inspect, salvage};
 
 #[test]
-fn a_failed_fsync_stops_the_log_and_fails_all_that_wait() {
+fn failed_fsync_stops_the_wal_and_fails_pending_submissions() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     write(&wal, vec![entry(1, 0, 1, 10)]).unwrap();
@@ -43,7 +43,7 @@ fn a_failed_fsync_stops_the_log_and_fails_all_that_wait() {
 
 /// The archiver calls `sync` so that it never uploads entries that a power cut could lose.
 #[test]
-fn a_second_fsync_does_not_make_up_for_one_that_failed() {
+fn sync_keeps_failing_after_a_failed_fsync() {
     let disk = SimDisk::new(1);
     let options = WalOptions { fsync: Fsync::Interval(Duration::from_secs(1)), ..options() };
     let (wal, _) = open(&disk, options, 1).unwrap();
@@ -56,7 +56,7 @@ fn a_second_fsync_does_not_make_up_for_one_that_failed() {
 
 /// A start can fail on the fsync after a rename. The next start sees the renamed file and relies on it.
 #[test]
-fn what_an_opened_log_holds_outlives_a_power_cut() {
+fn entries_seen_after_open_survive_a_power_cut() {
     let unsynced = || WalOptions { fsync: Fsync::Interval(Duration::from_secs(1)), ..options() };
     for (seed, at) in (0..8).flat_map(|seed| (1..12).map(move |at| (seed, at))) {
         let disk = SimDisk::new(seed);
@@ -74,13 +74,13 @@ fn what_an_opened_log_holds_outlives_a_power_cut() {
 }
 
 #[test]
-fn a_full_disk_refuses_entries_takes_votes_and_purges_and_recovers_by_itself() {
+fn full_disk_rejects_entries_but_accepts_votes_and_purges() {
     let disk = SimDisk::new(1);
     disk.set_capacity(300 * 1024);
     let options = || WalOptions { reserve_bytes: 128 * 1024, copy_forward_bytes: 0, ..options() };
     let (wal, _) = open(&disk, options(), 1).unwrap();
     let mut index = 0;
-    let refused = loop {
+    let rejection = loop {
         match wal.reserve(2000, Keep::All) {
             Ok(reserved) => {
                 write(&wal, vec![entry(1, index, 1, 2000)]).unwrap();
@@ -91,8 +91,8 @@ fn a_full_disk_refuses_entries_takes_votes_and_purges_and_recovers_by_itself() {
         }
         assert!(index < 1000, "it must fill up");
     };
-    assert!(matches!(&refused, Error::DiskFull { reserve: 131_072, .. }), "{refused}");
-    assert!(refused.is_retryable() && !refused.may_have_had_effect());
+    assert!(matches!(&rejection, Error::DiskFull { reserve: 131_072, .. }), "{rejection}");
+    assert!(rejection.is_retryable() && !rejection.may_have_had_effect());
     assert!(wal.check_space().is_err() && wal.space().full);
     assert!(disk.available(Path::new(DIR)).unwrap() >= 128 * 1024 - 4096, "the reserve is whole");
     assert!(index > 20);
@@ -113,7 +113,7 @@ fn a_full_disk_refuses_entries_takes_votes_and_purges_and_recovers_by_itself() {
 
 /// The `Keep` levels are rejected one after another, and no level uses the space that the next level needs.
 #[test]
-fn of_the_reserve_each_kind_of_entry_leaves_a_part_to_others() {
+fn each_keep_level_leaves_its_part_of_the_reserve() {
     let disk = SimDisk::new(1);
     disk.set_capacity(1024 * 1024);
     let options = WalOptions { reserve_bytes: 512 * 1024, copy_forward_bytes: 0, ..options() };
@@ -122,9 +122,9 @@ fn of_the_reserve_each_kind_of_entry_leaves_a_part_to_others() {
     let mut left = Vec::new();
     for keep in [Keep::All, Keep::Half, Keep::Quarter, Keep::Eighth] {
         let before = index;
-        while let Ok(place) = wal.reserve(100, keep) {
+        while let Ok(reservation) = wal.reserve(100, keep) {
             write(&wal, vec![entry(1, index, 1, 100)]).unwrap();
-            drop(place);
+            drop(reservation);
             index += 1;
             assert!(index < 1000, "it must fill up");
         }
@@ -139,7 +139,7 @@ fn of_the_reserve_each_kind_of_entry_leaves_a_part_to_others() {
 }
 
 #[test]
-fn whatever_was_promised_to_all_shards_at_once_finds_its_place() {
+fn all_outstanding_reservations_can_be_written() {
     const SIZES: [usize; 5] = [100, 6000, 40_000, 3000, 9000];
     for seed in 0..20 {
         let disk = SimDisk::new(seed);
@@ -148,25 +148,25 @@ fn whatever_was_promised_to_all_shards_at_once_finds_its_place() {
         let (wal, _) = open(&disk, options, seed).unwrap();
         let mut ends = [0; 8];
         for round in 0..4 {
-            let mut promised = Vec::new();
+            let mut reservations = Vec::new();
             let mut sizes = SIZES.iter().cycle();
-            let refused = loop {
+            let rejection = loop {
                 let size = *sizes.next().unwrap();
                 match wal.reserve(size as u64, Keep::All) {
-                    Ok(reservation) => promised.push((size, reservation)),
+                    Ok(reservation) => reservations.push((size, reservation)),
                     Err(error) => break error,
                 }
-                assert!(promised.len() < 1000, "it must fill up");
+                assert!(reservations.len() < 1000, "it must fill up");
             };
-            assert!(matches!(refused, Error::DiskFull { .. }), "{refused}");
-            assert!(promised.len() > 8, "{} promises in round {round}", promised.len());
+            assert!(matches!(rejection, Error::DiskFull { .. }), "{rejection}");
+            assert!(reservations.len() > 8, "{} promises in round {round}", reservations.len());
             let outcomes = Arc::new(Mutex::new(Vec::new()));
-            let asked = promised.len();
-            for (at, (size, reservation)) in promised.into_iter().enumerate() {
+            let asked = reservations.len();
+            for (at, (size, reservation)) in reservations.into_iter().enumerate() {
                 let n = at % ends.len();
-                let told = outcomes.clone();
+                let sink = outcomes.clone();
                 let records = vec![entry(u16::try_from(n).unwrap(), ends[n], 1, size)];
-                wal.submit(records, Box::new(move |result| told.lock().push(result)));
+                wal.submit(records, Box::new(move |result| sink.lock().push(result)));
                 drop(reservation);
                 ends[n] += 1;
             }
@@ -189,7 +189,7 @@ fn whatever_was_promised_to_all_shards_at_once_finds_its_place() {
 }
 
 #[test]
-fn a_promise_that_is_given_up_leaves_its_place_to_others() {
+fn dropped_reservation_releases_its_space() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     disk.set_capacity(disk.used() + 128 * 1024);
@@ -200,7 +200,7 @@ fn a_promise_that_is_given_up_leaves_its_place_to_others() {
 }
 
 #[test]
-fn a_log_without_space_says_so_until_it_goes_on() {
+fn wal_reports_blocked_until_space_is_freed() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     disk.set_capacity(0);
@@ -213,15 +213,15 @@ fn a_log_without_space_says_so_until_it_goes_on() {
 }
 
 #[test]
-fn records_that_find_no_space_at_all_wait_and_go_on_once_there_is_some() {
+fn blocked_records_are_written_once_space_is_freed() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     write(&wal, vec![entry(1, 0, 1, 100)]).unwrap();
     let outcome = Arc::new(Mutex::new(None));
-    let told = outcome.clone();
+    let sink = outcome.clone();
     let records = (0..3).map(|_| Record::Vote { shard: shard(1), bytes: vec![7; 20_000].into() }).collect();
     disk.set_capacity(0);
-    wal.submit(records, Box::new(move |result| *told.lock() = Some(result)));
+    wal.submit(records, Box::new(move |result| *sink.lock() = Some(result)));
     loop {
         match wal.drive().unwrap() {
             Progress::Blocked => break,
@@ -248,7 +248,7 @@ fn five_frames(disk: &SimDisk) {
 }
 
 #[test]
-fn any_flipped_bit_of_a_frame_known_to_be_synced_is_corruption_with_file_and_byte() {
+fn bit_flip_in_synced_frame_is_reported_with_its_position() {
     for bit in 0..(40 + 27 + 100) * 8 {
         let disk = SimDisk::new(1);
         five_frames(&disk);
@@ -276,7 +276,7 @@ fn any_flipped_bit_of_a_frame_known_to_be_synced_is_corruption_with_file_and_byt
 }
 
 #[test]
-fn any_flipped_bit_behind_the_last_synced_frame_is_cut_and_reported() {
+fn bit_flip_in_last_frame_is_truncated_and_reported() {
     for bit in 0..(40 + 27 + 100) * 8 {
         let disk = SimDisk::new(1);
         five_frames(&disk);
@@ -291,7 +291,7 @@ fn any_flipped_bit_behind_the_last_synced_frame_is_cut_and_reported() {
 }
 
 #[test]
-fn an_idle_writer_publishes_how_far_it_is_synced() {
+fn idle_writer_publishes_its_sync_position() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     write(&wal, vec![entry(1, 0, 1, 100)]).unwrap();
@@ -303,7 +303,7 @@ fn an_idle_writer_publishes_how_far_it_is_synced() {
 }
 
 #[test]
-fn an_idle_log_that_is_synced_at_intervals_writes_no_more() {
+fn idle_wal_with_interval_fsync_stops_writing_frames() {
     let disk = SimDisk::new(1);
     let always_due = WalOptions { fsync: Fsync::Interval(Duration::ZERO), ..options() };
     let (wal, _) = open(&disk, always_due, 1).unwrap();
@@ -313,14 +313,14 @@ fn an_idle_log_that_is_synced_at_intervals_writes_no_more() {
         wal.publish().unwrap();
         wal.stats().frames
     };
-    let said = idle();
+    let frames = idle();
     for _ in 0..10 {
-        assert_eq!(idle(), said, "how far it is synced is said once");
+        assert_eq!(idle(), frames, "how far it is synced is said once");
     }
 }
 
 #[test]
-fn a_flipped_bit_in_a_sealed_segment_is_found_when_it_is_read() {
+fn bit_flip_in_sealed_segment_is_detected_on_read() {
     let disk = SimDisk::new(1);
     five_frames(&disk);
     open(&disk, options(), 2).unwrap().0.shutdown().unwrap();
@@ -333,7 +333,7 @@ fn a_flipped_bit_in_a_sealed_segment_is_found_when_it_is_read() {
 }
 
 #[test]
-fn a_damaged_footer_is_made_anew_from_the_frames() {
+fn corrupt_footer_is_rebuilt_from_the_frames() {
     for byte in 1..=64 {
         let disk = SimDisk::new(1);
         let wal = fresh(&disk);
@@ -350,7 +350,7 @@ fn a_damaged_footer_is_made_anew_from_the_frames() {
 }
 
 #[test]
-fn a_missing_segment_is_named() {
+fn missing_segment_is_reported() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     for index in 0..60 {
@@ -368,7 +368,7 @@ fn a_missing_segment_is_named() {
 }
 
 /// Writes a WAL whose newest segment holds one frame, and returns that segment's sequence number.
-fn one_frame_in_the_newest(disk: &SimDisk) -> u64 {
+fn one_frame_in_newest_segment(disk: &SimDisk) -> u64 {
     let wal = fresh(disk);
     let mut index = 0;
     loop {
@@ -384,9 +384,9 @@ fn one_frame_in_the_newest(disk: &SimDisk) -> u64 {
 }
 
 #[test]
-fn that_the_newest_segment_is_missing_is_seen() {
+fn missing_newest_segment_is_detected() {
     let disk = SimDisk::new(1);
-    let newest = one_frame_in_the_newest(&disk);
+    let newest = one_frame_in_newest_segment(&disk);
     disk.remove(&file(newest)).unwrap();
     let error = open(&disk, options(), 2).unwrap_err();
     assert!(error.to_string().contains("segment 3 is missing, which was the newest"), "{error}");
@@ -398,7 +398,7 @@ fn that_the_newest_segment_is_missing_is_seen() {
 }
 
 #[test]
-fn that_the_newest_segment_is_missing_is_seen_of_a_log_that_fsyncs_when_it_seals() {
+fn missing_newest_segment_is_detected_if_synced_only_by_seal() {
     let disk = SimDisk::new(1);
     let seldom = WalOptions { fsync: Fsync::Interval(Duration::from_secs(3600)), ..options() };
     let (wal, _) = open(&disk, seldom.clone(), 1).unwrap();
@@ -414,9 +414,9 @@ fn that_the_newest_segment_is_missing_is_seen_of_a_log_that_fsyncs_when_it_seals
 }
 
 #[test]
-fn the_first_frame_of_a_segment_is_not_taken_for_torn_once_it_was_fsynced() {
+fn corrupt_synced_first_frame_is_not_treated_as_torn() {
     let disk = SimDisk::new(1);
-    let newest = one_frame_in_the_newest(&disk);
+    let newest = one_frame_in_newest_segment(&disk);
     disk.flip_bit(&file(newest), crate::format::BLOCK + 100, 0).unwrap();
     let error = open(&disk, options(), 2).unwrap_err();
     assert!(error.to_string().contains("it was fsynced"), "{error}");
@@ -425,7 +425,7 @@ fn the_first_frame_of_a_segment_is_not_taken_for_torn_once_it_was_fsynced() {
 
 /// A power cut can cause this if the file was not preallocated, for example on a full disk.
 #[test]
-fn a_file_that_ends_in_the_padding_of_its_last_frame_opens() {
+fn file_ending_in_frame_padding_opens() {
     let disk = SimDisk::new(1);
     write(&fresh(&disk), vec![entry(1, 0, 1, 10)]).unwrap();
     disk.kill();
@@ -434,9 +434,9 @@ fn a_file_that_ends_in_the_padding_of_its_last_frame_opens() {
 }
 
 #[test]
-fn a_newest_segment_that_holds_nothing_is_removed_and_not_missed() {
+fn empty_newest_segment_is_not_reported_missing() {
     let disk = SimDisk::new(1);
-    one_frame_in_the_newest(&disk);
+    one_frame_in_newest_segment(&disk);
     // A segment is opened by its first frame after each start. Here that frame is never fsynced.
     let (wal, _) = open(&disk, options(), 2).unwrap();
     wal.note(vec![Record::Committed { shard: shard(1), id: id(0, 1) }]).unwrap();
@@ -450,7 +450,7 @@ fn a_newest_segment_that_holds_nothing_is_removed_and_not_missed() {
 }
 
 #[test]
-fn a_log_of_another_node_is_refused() {
+fn wal_of_another_node_is_rejected() {
     let disk = SimDisk::new(1);
     five_frames(&disk);
     let error = open(&disk, WalOptions { node: NodeId::new(2), ..options() }, 2).unwrap_err();
@@ -458,7 +458,7 @@ fn a_log_of_another_node_is_refused() {
 }
 
 #[test]
-fn records_that_break_the_order_are_refused_and_change_nothing() {
+fn out_of_order_records_are_rejected_without_effect() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     write(&wal, vec![entry(1, 0, 1, 10), entry(1, 1, 1, 10)]).unwrap();

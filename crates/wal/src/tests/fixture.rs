@@ -70,8 +70,8 @@ pub(super) fn entry(n: u16, index: u64, term: u64, size: usize) -> Record {
 /// Submits records, drives the WAL until it is idle, and returns their outcome.
 pub(super) fn write(wal: &Wal, records: Vec<Record>) -> Result<(), Error> {
     let outcome = Arc::new(Mutex::new(None));
-    let told = outcome.clone();
-    wal.submit(records, Box::new(move |result| *told.lock() = Some(result)));
+    let sink = outcome.clone();
+    wal.submit(records, Box::new(move |result| *sink.lock() = Some(result)));
     drive(wal);
     let outcome = outcome.lock().take();
     outcome.expect("every completion runs")

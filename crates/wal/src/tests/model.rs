@@ -152,8 +152,8 @@ pub(super) fn run(wal: &Wal, rng: &mut StdRng, start: Model, count: usize) -> Ou
         let mut model = after[n].clone();
         let records = submission(rng, &model);
         records.iter().for_each(|record| model.apply(record));
-        let told = done.clone();
-        let completion = Box::new(move |result: Result<(), Error>| told.lock().push((n, result.is_ok())));
+        let sink = done.clone();
+        let completion = Box::new(move |result: Result<(), Error>| sink.lock().push((n, result.is_ok())));
         wal.submit(records, completion);
         after.push(model);
         let stopped = match rng.random_range(0..120) {
@@ -202,7 +202,7 @@ pub(super) fn assert_prefix(wal: &Wal, outcome: &Outcome, what: &str) -> Model {
 }
 
 #[test]
-fn random_histories_equal_the_model_across_clean_restarts_kills_and_power_cuts() {
+fn wal_matches_model_across_restarts_kills_and_power_cuts() {
     let mut reclaimed = BTreeSet::new();
     for seed in 0..60 {
         let mut rng = StdRng::seed_from_u64(seed);

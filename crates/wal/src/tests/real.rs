@@ -39,7 +39,7 @@ fn append(wal: &Wal, range: std::ops::Range<u64>, size: usize) {
 }
 
 #[test]
-fn entries_written_by_the_thread_are_back_after_a_shutdown_and_after_a_crash() {
+fn writer_thread_entries_survive_shutdown_and_crash() {
     let dir = tempfile::tempdir().unwrap();
     let options = WalOptions {
         segment_bytes: 256 * 1024,
@@ -73,7 +73,7 @@ fn entries_written_by_the_thread_are_back_after_a_shutdown_and_after_a_crash() {
 }
 
 #[test]
-fn the_first_segment_of_a_new_log_is_written_ahead_like_those_after_it() {
+fn first_segment_of_a_new_wal_is_preallocated() {
     let dir = tempfile::tempdir().unwrap();
     let (wal, _) = open(dir.path(), WalOptions::new(NodeId::new(1)));
     wal.spawn_writer().unwrap();
@@ -85,7 +85,7 @@ fn the_first_segment_of_a_new_log_is_written_ahead_like_those_after_it() {
 }
 
 #[test]
-fn a_lock_is_had_that_its_last_holder_gives_back_a_moment_later() {
+fn lock_waits_briefly_for_the_previous_holder() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("lock");
     let held = RealDisk.lock(&path).unwrap();

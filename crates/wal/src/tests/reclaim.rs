@@ -11,7 +11,7 @@ fn purge(n: u16, index: u64) -> Vec<Record> {
 }
 
 #[test]
-fn purged_segments_are_recycled_and_their_stale_frames_are_never_seen() {
+fn purged_segments_are_recycled_and_stale_frames_ignored() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     for index in 0..100 {
@@ -39,7 +39,7 @@ fn purged_segments_are_recycled_and_their_stale_frames_are_never_seen() {
 }
 
 #[test]
-fn the_few_entries_of_an_idle_shard_are_copied_forward_rather_than_pin_a_file() {
+fn idle_shards_entries_are_copied_forward() {
     let disk = SimDisk::new(1);
     let options = || WalOptions { copy_forward_bytes: 4096, ..options() };
     let (wal, _) = open(&disk, options(), 1).unwrap();
@@ -70,7 +70,7 @@ fn the_few_entries_of_an_idle_shard_are_copied_forward_rather_than_pin_a_file() 
 }
 
 #[test]
-fn a_segment_with_a_displaced_entry_stays_until_it_is_released() {
+fn displaced_entry_keeps_its_segment_until_released() {
     let disk = SimDisk::new(1);
     let options = || WalOptions { copy_forward_bytes: 0, ..options() };
     let (wal, _) = open(&disk, options(), 1).unwrap();
@@ -90,7 +90,7 @@ fn a_segment_with_a_displaced_entry_stays_until_it_is_released() {
 }
 
 #[test]
-fn a_reader_sees_what_it_was_promised_while_a_purge_overtakes_it() {
+fn file_pinned_by_a_reader_is_not_recycled() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     for index in 0..60 {
@@ -123,7 +123,7 @@ fn nothing_is_reclaimed_without_a_purge() {
 }
 
 #[test]
-fn the_bytes_of_any_range_are_counted_as_they_would_be_read() {
+fn payload_bytes_matches_entries_for_any_range() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     for index in 0..150 {
@@ -156,7 +156,7 @@ fn the_bytes_of_any_range_are_counted_as_they_would_be_read() {
 }
 
 #[test]
-fn one_file_more_is_kept_of_those_that_are_given_back_than_is_written_ahead() {
+fn one_extra_recycled_file_is_kept_as_a_spare() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     for index in 0..100 {

@@ -6,7 +6,7 @@ use duramen_types::{Clock as _, SystemClock};
 
 use super::fixture::{all, drive, entry, fresh, id, open, options, shard, write};
 use crate::sim::SimDisk;
-use crate::spare::{self, Ahead, LEAVE_ALONE};
+use crate::spare::{self, LARGE_FRAME_PAUSE, Preallocation};
 use crate::stats::add;
 use crate::{Error, Record, WalOptions};
 
@@ -18,14 +18,14 @@ fn spares(disk: &SimDisk) -> usize {
 }
 
 #[test]
-fn a_file_written_in_pieces_is_whole_and_zero() {
+fn chunked_preallocation_zeroes_the_whole_file() {
     let operations = [1, 2].map(|seed| {
         let disk = SimDisk::new(seed);
         let wal = fresh(&disk);
         let before = disk.operations();
-        let spare = spare::prepare(wal.shared(), BYTES, Ahead::InPieces).unwrap();
+        let spare = spare::prepare(wal.shared(), BYTES, Preallocation::Chunked).unwrap();
         let operations = disk.operations() - before;
-        assert!(spare.ahead);
+        assert!(spare.preallocated);
         let content = disk.content(&spare.path).unwrap();
         assert_eq!(content.len() as u64, BYTES);
         assert!(content.iter().all(|byte| *byte == 0));
@@ -35,14 +35,14 @@ fn a_file_written_in_pieces_is_whole_and_zero() {
 }
 
 #[test]
-fn a_writer_of_large_frames_has_the_disk_for_itself() {
+fn preallocation_pauses_during_large_frames() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     let shared = wal.shared();
     // Stall the fsync of the first chunk.
     disk.hold_syncs(&shared.dir);
     thread::scope(|scope| {
-        let preparing = scope.spawn(|| spare::prepare(shared, BYTES, Ahead::InPieces));
+        let preparing = scope.spawn(|| spare::prepare(shared, BYTES, Preallocation::Chunked));
         while disk.held_syncs() == 0 {
             thread::yield_now();
         }
@@ -51,18 +51,18 @@ fn a_writer_of_large_frames_has_the_disk_for_itself() {
         let clock = SystemClock::new();
         disk.release_syncs();
         // Once the WAL is idle, preallocation resumes, whatever the size of the earlier frames.
-        assert!(preparing.join().unwrap().unwrap().ahead);
-        assert!(clock.monotonic() >= LEAVE_ALONE, "each byte of such a log is written twice");
+        assert!(preparing.join().unwrap().unwrap().preallocated);
+        assert!(clock.monotonic() >= LARGE_FRAME_PAUSE, "each byte of such a log is written twice");
     });
 }
 
 #[test]
-fn a_stop_ends_it_and_the_next_start_removes_what_was_begun() {
+fn stop_aborts_preallocation_and_restart_removes_the_file() {
     let disk = SimDisk::new(1);
     let options = || WalOptions { segment_bytes: BYTES, ..options() };
     let (wal, _) = open(&disk, options(), 1).unwrap();
     wal.shared().state.lock().stop_threads = true;
-    let error = spare::prepare(wal.shared(), BYTES, Ahead::InPieces).unwrap_err();
+    let error = spare::prepare(wal.shared(), BYTES, Preallocation::Chunked).unwrap_err();
     assert!(matches!(error, Error::Closed), "{error}");
     assert_eq!(spares(&disk), 1);
     drop(wal);
@@ -71,7 +71,7 @@ fn a_stop_ends_it_and_the_next_start_removes_what_was_begun() {
 }
 
 #[test]
-fn a_segment_that_is_given_back_meanwhile_takes_its_place() {
+fn preallocation_aborts_if_a_recycled_spare_exists() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     for index in 0..100 {
@@ -81,24 +81,24 @@ fn a_segment_that_is_given_back_meanwhile_takes_its_place() {
     drive(&wal);
     let before = spares(&disk);
     assert!(before >= options().spare_files);
-    spare::prepare(wal.shared(), BYTES, Ahead::InPieces).unwrap_err();
+    spare::prepare(wal.shared(), BYTES, Preallocation::Chunked).unwrap_err();
     assert_eq!(spares(&disk), before);
 }
 
 #[test]
-fn the_reserve_is_left_alone() {
+fn preallocation_does_not_use_the_reserve() {
     let disk = SimDisk::new(1);
     let options = WalOptions { reserve_bytes: 8 << 20, ..options() };
     let (wal, _) = open(&disk, options.clone(), 1).unwrap();
     // The file alone would fit, but not together with the reserve.
     disk.set_capacity(disk.used() + options.reserve_bytes + (5 << 20));
-    let error = spare::prepare(wal.shared(), 8 << 20, Ahead::InPieces).unwrap_err();
+    let error = spare::prepare(wal.shared(), 8 << 20, Preallocation::Chunked).unwrap_err();
     assert!(matches!(error, Error::DiskFull { .. }), "{error}");
     assert_eq!(spares(&disk), 0, "what was begun is given back");
 }
 
 #[test]
-fn a_full_disk_does_not_keep_a_log_from_the_space_of_its_own_files() {
+fn recovery_on_a_full_disk_removes_spares_for_space() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     for index in 0..100 {

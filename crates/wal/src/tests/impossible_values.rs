@@ -11,7 +11,7 @@ use crate::{Disk, inspect};
 
 /// A WAL with one sealed segment, whose header, trailer and summary were modified by `change`. It holds entry 0 of term 1 and entries 1 to
 /// 3 of term 2.
-fn forged(change: impl Fn(&mut SegmentHeader, &mut Trailer, &mut Summary)) -> SimDisk {
+fn modified_wal(change: impl Fn(&mut SegmentHeader, &mut Trailer, &mut Summary)) -> SimDisk {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     write(&wal, [(0, 1), (1, 2), (2, 2), (3, 2)].map(|(index, term)| entry(0, index, term, 10)).into())
@@ -36,8 +36,8 @@ fn forged(change: impl Fn(&mut SegmentHeader, &mut Trailer, &mut Summary)) -> Si
 }
 
 #[test]
-fn a_segment_that_none_can_follow_is_refused() {
-    let disk = forged(|header, trailer, _| {
+fn segment_with_max_frame_number_is_rejected() {
+    let disk = modified_wal(|header, trailer, _| {
         (header.first_frame, trailer.first_frame, trailer.end_frame) = (u64::MAX, u64::MAX, u64::MAX);
     });
     assert!(!inspect(&disk, Path::new(DIR)).unwrap().is_sound());
@@ -45,16 +45,16 @@ fn a_segment_that_none_can_follow_is_refused() {
 }
 
 #[test]
-fn a_footer_that_no_frame_can_follow_is_made_anew_from_the_frames() {
-    let disk = forged(|_, trailer, _| trailer.end_frame = u64::MAX);
+fn footer_with_max_end_frame_is_rebuilt_from_the_frames() {
+    let disk = modified_wal(|_, trailer, _| trailer.end_frame = u64::MAX);
     assert!(inspect(&disk, Path::new(DIR)).unwrap().is_sound());
     let (wal, _) = open(&disk, options(), 2).unwrap();
     write(&wal, vec![entry(0, 4, 2, 10)]).unwrap();
 }
 
 #[test]
-fn a_file_whose_number_none_can_follow_is_not_the_logs() {
-    let disk = forged(|_, _, _| {});
+fn file_with_max_number_in_its_name_is_ignored() {
+    let disk = modified_wal(|_, _, _| {});
     for name in ["18446744073709551615.wal", "spare-18446744073709551615"] {
         let file = disk.create(&Path::new(DIR).join(name)).unwrap();
         file.set_len(options().segment_bytes).unwrap();
@@ -65,8 +65,8 @@ fn a_file_whose_number_none_can_follow_is_not_the_logs() {
 }
 
 #[test]
-fn a_row_page_that_is_another_runs_does_not_keep_a_reader_forever() {
-    let disk = forged(|_, _, summary| {
+fn row_page_of_another_run_fails_instead_of_looping() {
+    let disk = modified_wal(|_, _, summary| {
         let runs = &mut summary.0.get_mut(&shard(0)).unwrap().runs;
         runs[1].page_at = runs[0].page_at;
     });

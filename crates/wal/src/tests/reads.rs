@@ -6,7 +6,7 @@ use super::fixture::{entry, fresh, shard, write};
 use crate::sim::SimDisk;
 
 #[test]
-fn entries_read_from_among_others_do_not_keep_these_in_memory() {
+fn read_entries_do_not_pin_other_shards_bytes() {
     let disk = SimDisk::new(1);
     let wal = fresh(&disk);
     for index in 0..20 {

@@ -11,43 +11,43 @@ use crate::{Error, Keep};
 pub(crate) const SEGMENT_OVERHEAD: u64 = 4 * BLOCK;
 
 /// The WAL reports a shortage when its headroom is less than this many segments.
-const AMPLE_SEGMENTS: u64 = 2;
+const TARGET_HEADROOM_SEGMENTS: u64 = 2;
 
 /// The disk space account of one WAL. All amounts are in file bytes.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct SpaceAccount {
     /// An upper bound on the space that queued records need.
     queued: u64,
     /// An upper bound on the space that the group being written needs.
     writing: u64,
     /// An upper bound on the space needed by entries that have a reservation but are not queued yet.
-    promised: u64,
+    reserved: u64,
     /// The free space in the open segment.
     open: u64,
     /// The size that the open segment has, or will have once it is full.
     open_size: u64,
     /// Whether the open segment is preallocated.
-    is_open_ahead: bool,
+    is_open_preallocated: bool,
     /// The disk's free space at the last check, minus what the WAL has used since.
     available: u64,
     /// The space requested since the last check.
-    asked: u64,
+    requested_since_check: u64,
     /// The disk has no space for the queued records, not even in the reserve.
     is_blocked: bool,
 }
 
-impl Room {
+impl SpaceAccount {
     /// Creates the account of a WAL with no open segment, before the first check of free space.
     pub(crate) const fn new() -> Self {
         Self {
             queued: 0,
             writing: 0,
-            promised: 0,
+            reserved: 0,
             open: 0,
             open_size: 0,
-            is_open_ahead: false,
+            is_open_preallocated: false,
             available: u64::MAX,
-            asked: 0,
+            requested_since_check: 0,
             is_blocked: false,
         }
     }
@@ -87,26 +87,26 @@ impl Room {
         self.is_blocked
     }
 
-    pub(crate) const fn promise(&mut self, cost: u64) {
-        self.promised = self.promised.saturating_add(cost);
+    pub(crate) const fn reserve(&mut self, cost: u64) {
+        self.reserved = self.reserved.saturating_add(cost);
     }
 
-    pub(crate) const fn give_back(&mut self, cost: u64) {
-        self.promised = self.promised.saturating_sub(cost);
+    pub(crate) const fn release(&mut self, cost: u64) {
+        self.reserved = self.reserved.saturating_sub(cost);
     }
 
     /// Records that `file` is now the open segment, and contains only its header.
     pub(crate) const fn opened(&mut self, file: &Spare) {
         self.open = file.bytes - BLOCK;
         self.open_size = file.bytes;
-        self.is_open_ahead = file.ahead;
+        self.is_open_preallocated = file.preallocated;
     }
 
     /// Records that a frame was written to `from..to` of the open segment, whose size is `capacity`.
     pub(crate) fn wrote(&mut self, from: u64, to: u64, capacity: u64) {
         self.open = capacity.saturating_sub(to);
-        let ahead = if self.is_open_ahead { capacity } else { 0 };
-        self.available = self.available.saturating_sub(to.saturating_sub(from.max(ahead)));
+        let preallocated = if self.is_open_preallocated { capacity } else { 0 };
+        self.available = self.available.saturating_sub(to.saturating_sub(from.max(preallocated)));
     }
 
     pub(crate) const fn sealed(&mut self) {
@@ -121,15 +121,15 @@ impl Room {
 
     /// The space that queued, in-flight and reserved records may still need.
     pub(crate) const fn claimed(&self) -> u64 {
-        self.queued.saturating_add(self.writing).saturating_add(self.promised)
+        self.queued.saturating_add(self.writing).saturating_add(self.reserved)
     }
 
     /// The total space for records, before subtracting claims: the preallocated files, plus the disk's free space above `kept` bytes.
-    fn space(&self, spares: &[Spare], kept: u64) -> u64 {
-        let spares = spares.iter().filter(|spare| spare.ahead);
+    fn total(&self, spares: &[Spare], kept: u64) -> u64 {
+        let spares = spares.iter().filter(|spare| spare.preallocated);
         let spares: u64 = spares.map(|spare| spare.bytes.saturating_sub(BLOCK)).sum();
         // If the open segment is not preallocated, its remainder is already part of the disk's free space.
-        let open = if self.is_open_ahead { self.open } else { 0 };
+        let open = if self.is_open_preallocated { self.open } else { 0 };
         open.saturating_add(spares).saturating_add(self.available.saturating_sub(kept))
     }
 }
@@ -137,7 +137,7 @@ impl Room {
 impl State {
     /// The unclaimed space for new records, if `kept` bytes of the disk must stay free.
     pub(crate) fn headroom(&self, kept: u64) -> u64 {
-        self.room.space(&self.spares, kept).saturating_sub(self.room.claimed())
+        self.space.total(&self.spares, kept).saturating_sub(self.space.claimed())
     }
 }
 
@@ -146,9 +146,9 @@ impl Shared {
     pub(crate) fn refresh_space(&self) -> u64 {
         // A failure to query free space must not block appends. If the disk is full, the write itself will fail.
         let available = self.disk.available(&self.dir).unwrap_or(u64::MAX);
-        let room = &mut self.state.lock().room;
-        room.available = available;
-        room.asked = 0;
+        let space = &mut self.state.lock().space;
+        space.available = available;
+        space.requested_since_check = 0;
         available
     }
 
@@ -160,22 +160,24 @@ impl Shared {
         // Require space for a full frame, so that large and small appends are rejected from the same moment, as reported by `Space::full`.
         let least = if keep == Keep::All { FrameHeader::size_of(options.max_frame_bytes) } else { 0 };
         let fits = |state: &State, margin: u64| {
-            let wanted = state.room.claimed().saturating_add(cost.max(least));
+            let wanted = state.space.claimed().saturating_add(cost.max(least));
             // Every segment has a header and a footer too, and is at least half full of frames.
             let segments = wanted / (options.segment_bytes / 2);
-            let around = segments.saturating_mul(SEGMENT_OVERHEAD);
-            let wanted = wanted.saturating_add(around).saturating_add(margin);
-            wanted <= state.room.space(&state.spares, kept)
+            let overhead = segments.saturating_mul(SEGMENT_OVERHEAD);
+            let wanted = wanted.saturating_add(overhead).saturating_add(margin);
+            wanted <= state.space.total(&state.spares, kept)
         };
         let mut state = self.state.lock();
-        state.refuse()?;
-        if state.room.is_blocked {
+        state.check_running()?;
+        if state.space.is_blocked {
             // The queued records are already blocked, so the accounted space doesn't really exist.
             return Err(self.disk_full(&state));
         }
-        state.room.asked = state.room.asked.saturating_add(cost);
+        state.space.requested_since_check = state.space.requested_since_check.saturating_add(cost);
         // Other processes write to the disk too, so query the free space again periodically and when close to the reserve.
-        if !fits(&state, options.segment_bytes) || state.room.asked > options.segment_bytes / 8 {
+        if !fits(&state, options.segment_bytes)
+            || state.space.requested_since_check > options.segment_bytes / 8
+        {
             drop(state);
             self.refresh_space();
             state = self.state.lock();
@@ -186,16 +188,16 @@ impl Shared {
         Ok(state)
     }
 
-    /// How many bytes must be freed to leave space for [`AMPLE_SEGMENTS`] segments above the reserve.
+    /// How many bytes must be freed to leave space for [`TARGET_HEADROOM_SEGMENTS`] segments above the reserve.
     pub(crate) fn shortage(&self, state: &State) -> u64 {
-        let ample = AMPLE_SEGMENTS * self.options.segment_bytes;
+        let ample = TARGET_HEADROOM_SEGMENTS * self.options.segment_bytes;
         ample.saturating_sub(state.headroom(self.options.reserve_bytes))
     }
 
     pub(crate) fn disk_full(&self, state: &State) -> Error {
         Error::DiskFull {
             dir: self.dir.clone(),
-            available: state.room.available,
+            available: state.space.available,
             reserve: self.options.reserve_bytes,
         }
     }

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use crate::format::Row;
 
 /// The page's segment and its position there.
-type Key = (u64, u64);
+type PageKey = (u64, u64);
 
 /// An LRU cache of the row pages of sealed segments.
 #[derive(Debug)]
 pub(crate) struct PageCache {
-    pages: HashMap<Key, (Arc<[Row]>, u64)>,
+    pages: HashMap<PageKey, (Arc<[Row]>, u64)>,
     bytes: u64,
     budget: u64,
     clock: u64,
@@ -22,14 +22,14 @@ impl PageCache {
         Self { pages: HashMap::new(), bytes: 0, budget, clock: 0 }
     }
 
-    pub(crate) fn get(&mut self, key: Key) -> Option<Arc<[Row]>> {
+    pub(crate) fn get(&mut self, key: PageKey) -> Option<Arc<[Row]>> {
         self.clock += 1;
         let (page, used) = self.pages.get_mut(&key)?;
         *used = self.clock;
         Some(page.clone())
     }
 
-    pub(crate) fn insert(&mut self, key: Key, page: Arc<[Row]>) {
+    pub(crate) fn insert(&mut self, key: PageKey, page: Arc<[Row]>) {
         self.clock += 1;
         self.bytes += size(&page);
         if let Some((replaced, _)) = self.pages.insert(key, (page, self.clock)) {

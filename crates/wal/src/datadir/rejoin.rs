@@ -6,7 +6,7 @@ use std::path::Path;
 use duramen_types::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::others::FOLDERS;
+use super::unrelated_files::FOLDERS;
 use super::{ACTIVATED, ARCHIVED, DataDir, Error, NODE, PEERS, REJOIN, RESTORE, SINGLE_NODE};
 use crate::{Disk, durable};
 

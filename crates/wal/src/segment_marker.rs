@@ -14,11 +14,11 @@ const PREFIX: &str = "newest-";
 
 /// The sequence number that the marker file records, if there is a marker.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Newest {
+pub(crate) struct SegmentMarker {
     recorded: Option<u64>,
 }
 
-impl Newest {
+impl SegmentMarker {
     /// Finds the marker among the file names of the WAL's directory. If there are several, the highest wins.
     pub(crate) fn of(names: &[String]) -> Self {
         Self { recorded: names.iter().filter_map(|name| sequence_of(name)).max() }

@@ -24,7 +24,7 @@ const FILES: [&str; 12] = [
 ];
 pub(super) const FOLDERS: [&str; 5] = ["wal", "index", "checkpoint", "hydrated", "outline"];
 /// Names that file systems, file managers and network drives create by themselves, in addition to hidden files.
-const LITTER: [&str; 7] = [
+const SYSTEM_FILES: [&str; 7] = [
     "lost+found",
     "Thumbs.db",
     "desktop.ini",
@@ -48,6 +48,6 @@ pub fn others_in(disk: &dyn Disk, root: &Path) -> io::Result<Vec<String>> {
     let files = files.into_iter().filter(|name| !is_file_of_ours(name));
     let folders = folders.into_iter().filter(|name| !FOLDERS.contains(&name.as_str()));
     let others =
-        files.chain(folders).filter(|name| !name.starts_with('.') && !LITTER.contains(&name.as_str()));
+        files.chain(folders).filter(|name| !name.starts_with('.') && !SYSTEM_FILES.contains(&name.as_str()));
     Ok(others.collect())
 }
