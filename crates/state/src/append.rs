@@ -51,7 +51,7 @@ impl Stream {
     /// Appends one batch, unless it is a duplicate or fails a check.
     pub(crate) fn append(&mut self, time: HybridTime, batch: &BatchHeader) -> BatchOutcome {
         if let Some(producer) = &batch.producer
-            && let Some(first) = self.first_answer(time, producer, batch.records)
+            && let Some(first) = self.find_duplicate(time, producer, batch.records)
         {
             return BatchOutcome::Duplicate { base: first.base, time: first.time };
         }
@@ -79,7 +79,7 @@ impl Stream {
     }
 
     /// Returns the remembered batch that this batch duplicates, if there is one.
-    fn first_answer(&self, time: HybridTime, producer: &Producer, records: u32) -> Option<RememberedBatch> {
+    fn find_duplicate(&self, time: HybridTime, producer: &Producer, records: u32) -> Option<RememberedBatch> {
         let known = self.producer(time, producer.id).filter(|known| known.epoch == producer.epoch)?;
         let same = |batch: &&RememberedBatch| batch.sequence == producer.sequence && batch.records == records;
         known.batches.iter().rev().find(same).copied()
@@ -116,7 +116,7 @@ impl Stream {
 
     fn remember(&mut self, time: HybridTime, producer: &Producer, records: u32, base: Offset) {
         if !self.producers.contains_key(&producer.id) {
-            self.make_room_for_producer();
+            self.evict_idle_producers();
         }
         let state = self.producers.entry(producer.id).or_insert_with(|| ProducerState {
             epoch: producer.epoch,
@@ -140,14 +140,14 @@ impl Stream {
     ///
     /// Several are evicted at once, because a search for every new producer would dominate the time to apply an entry full of new
     /// producers.
-    fn make_room_for_producer(&mut self) {
+    fn evict_idle_producers(&mut self) {
         if self.producers.len() < MAX_PRODUCERS_PER_STREAM {
             return;
         }
-        let mut by_silence: Vec<_> =
+        let mut by_last_seen: Vec<_> =
             self.producers.iter().map(|(id, known)| (known.last_seen, *id)).collect();
-        by_silence.sort_unstable();
-        for (_, id) in by_silence.into_iter().take(PRODUCERS_FORGOTTEN_AT_ONCE) {
+        by_last_seen.sort_unstable();
+        for (_, id) in by_last_seen.into_iter().take(PRODUCERS_FORGOTTEN_AT_ONCE) {
             self.producers.remove(&id);
         }
     }

@@ -8,7 +8,7 @@
 //! is part of the history like any other outcome. An [`ApplyError`] means that the entries are not a valid log of the shard.
 
 mod append;
-mod catalogue;
+mod catalog;
 mod limits;
 mod outcome;
 mod rescue;

@@ -26,25 +26,28 @@ impl ShardState {
         origin: RescueOrigin,
         batches: &[BatchHeader],
     ) -> Vec<BatchOutcome> {
-        let Some(of) = batches.first().map(|batch| batch.stream) else { return Vec::new() };
+        let Some(origin_stream) = batches.first().map(|batch| batch.stream) else { return Vec::new() };
         let all = |outcome: BatchOutcome| vec![outcome; batches.len()];
-        let Some(tail) =
-            self.streams.get(&of).filter(|_| self.precedes(of, origin)).map(|stream| stream.next)
+        let Some(tail) = self
+            .streams
+            .get(&origin_stream)
+            .filter(|_| self.precedes(origin_stream, origin))
+            .map(|stream| stream.next)
         else {
-            return all(BatchOutcome::Rejected(Rejection::UnknownStream(of)));
+            return all(BatchOutcome::Rejected(Rejection::UnknownStream(origin_stream)));
         };
-        let key = (of, origin.term, origin.index);
+        let key = (origin_stream, origin.term, origin.index);
         if self.term_at(origin.index) == Some(origin.term) || self.rescued.contains(&key) {
             return all(BatchOutcome::Duplicate { base: tail, time });
         }
-        let target = self.rescue_target(id, time, of);
+        let target = self.rescue_target(id, time, origin_stream);
         let Some(stream) = self.streams.get_mut(&target) else {
             return all(BatchOutcome::Rejected(Rejection::UnknownStream(target)));
         };
         let outcomes = batches.iter().map(|batch| {
             let base = stream.next;
             stream.accept(time, batch);
-            if target == of {
+            if target == origin_stream {
                 BatchOutcome::Appended { base }
             } else {
                 BatchOutcome::Rescued { stream: target, base }
@@ -62,13 +65,13 @@ impl ShardState {
         created < origin.index && self.term_at(created).is_some_and(|term| term <= origin.term)
     }
 
-    /// Returns the stream that receives the rescued batches of stream `of`, and creates it if necessary.
-    fn rescue_target(&mut self, id: EntryId, time: HybridTime, of: StreamId) -> StreamId {
-        let Some(origin) = self.streams.get(&of) else { return of };
+    /// Returns the stream that receives the rescued batches of stream `origin_stream`, and creates it if necessary.
+    fn rescue_target(&mut self, id: EntryId, time: HybridTime, origin_stream: StreamId) -> StreamId {
+        let Some(origin) = self.streams.get(&origin_stream) else { return origin_stream };
         // Batches that were already rescued and are displaced again stay in their `~rescued` stream.
-        let Some(name) = origin.name.rescued() else { return of };
+        let Some(name) = origin.name.rescued() else { return origin_stream };
         if origin.config.rescue_policy() == RescuePolicy::Append {
-            return of;
+            return origin_stream;
         }
         if let Some(existing) = self.stream_id(&origin.tenant, &name) {
             return existing;

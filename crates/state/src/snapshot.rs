@@ -32,21 +32,21 @@ use crate::{
     WindowState,
 };
 
-const WHAT: &str = "shard state";
+const FORMAT_NAME: &str = "shard state";
 const MAGIC: &[u8; 8] = b"DURSTATE";
 const VERSION: u32 = 3;
-const WITHOUT_WINDOWS: u32 = 2;
+const VERSION_WITHOUT_WINDOWS: u32 = 2;
 /// The version of older archived snapshots, which have no times for remembered batches.
-const WITHOUT_BATCH_TIMES: u32 = 1;
+const VERSION_WITHOUT_BATCH_TIMES: u32 = 1;
 const CRC_LEN: usize = 4;
 /// The encoded size of a stream with one-character names and empty lists.
-const SMALLEST_STREAM: usize = 69;
+const MIN_STREAM_LEN: usize = 69;
 
 impl ShardState {
     /// Encodes the state. Equal states encode to equal bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::with_capacity(256 + self.streams.len() * 128);
-        let version = if self.windows.is_empty() { WITHOUT_WINDOWS } else { VERSION };
+        let version = if self.windows.is_empty() { VERSION_WITHOUT_WINDOWS } else { VERSION };
         out.put(MAGIC).u32(version).u16(self.shard.get());
         out.option(self.applied.as_ref(), |out, id| {
             out.u64(id.index.get()).u64(id.term.get());
@@ -89,20 +89,20 @@ impl ShardState {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let body_len = bytes.len().checked_sub(CRC_LEN);
         let Some((body, crc)) = body_len.and_then(|len| bytes.split_at_checked(len)) else {
-            return Err(DecodeError::Truncated { what: WHAT, at: 0, needed: CRC_LEN });
+            return Err(DecodeError::Truncated { what: FORMAT_NAME, at: 0, needed: CRC_LEN });
         };
-        let mut reader = Reader::new(WHAT, body);
+        let mut reader = Reader::new(FORMAT_NAME, body);
         if reader.array()? != *MAGIC {
             return reader.invalid("it does not begin with DURSTATE");
         }
-        let stored = Reader::new(WHAT, crc).u32()?;
+        let stored = Reader::new(FORMAT_NAME, crc).u32()?;
         let computed = crc32fast::hash(body);
         if stored != computed {
-            return Err(DecodeError::Checksum { what: WHAT, stored, computed });
+            return Err(DecodeError::Checksum { what: FORMAT_NAME, stored, computed });
         }
         let version = reader.u32()?;
-        if !(WITHOUT_BATCH_TIMES..=VERSION).contains(&version) {
-            return Err(DecodeError::Version { what: WHAT, found: version, supported: VERSION });
+        if !(VERSION_WITHOUT_BATCH_TIMES..=VERSION).contains(&version) {
+            return Err(DecodeError::Version { what: FORMAT_NAME, found: version, supported: VERSION });
         }
         let state = decode_body(&mut reader, version)?;
         reader.finish()?;
@@ -117,21 +117,23 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
     state.time = time(reader)?;
     state.chain = Hash::from_bytes(reader.array()?);
     state.user_end = Index::new(reader.u64()?);
-    state.terms = ascending(reader, 16, |reader| Ok((Term::new(reader.u64()?), Index::new(reader.u64()?))))?;
+    state.terms =
+        decode_sorted(reader, 16, |reader| Ok((Term::new(reader.u64()?), Index::new(reader.u64()?))))?;
     check_terms(reader, &state)?;
-    let rescued = ascending(reader, 24, |reader| {
+    let rescued = decode_sorted(reader, 24, |reader| {
         let stream = StreamId::new(reader.u64()?);
         Ok(((stream, Term::new(reader.u64()?), Index::new(reader.u64()?)), ()))
     })?;
     state.rescued = rescued.into_iter().map(|(origin, ())| origin).collect();
-    state.tenants = ascending(reader, 11, |reader| Ok((name(reader, TenantName::parse)?, time(reader)?)))?
-        .into_iter()
-        .collect();
-    state.restore_points =
-        ascending(reader, 11, |reader| Ok((name(reader, RestorePointName::parse)?, time(reader)?)))?
+    state.tenants =
+        decode_sorted(reader, 11, |reader| Ok((name(reader, TenantName::parse)?, time(reader)?)))?
             .into_iter()
             .collect();
-    let streams = ascending(reader, SMALLEST_STREAM, |reader| {
+    state.restore_points =
+        decode_sorted(reader, 11, |reader| Ok((name(reader, RestorePointName::parse)?, time(reader)?)))?
+            .into_iter()
+            .collect();
+    let streams = decode_sorted(reader, MIN_STREAM_LEN, |reader| {
         Ok((StreamId::new(reader.u64()?), decode_stream(reader, version)?))
     })?;
     for (id, stream) in &streams {
@@ -143,7 +145,8 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
     }
     state.streams = streams.into_iter().collect();
     if version == VERSION {
-        let windows = ascending(reader, 62, |reader| Ok((Term::new(reader.u64()?), decode_window(reader)?)))?;
+        let windows =
+            decode_sorted(reader, 62, |reader| Ok((Term::new(reader.u64()?), decode_window(reader)?)))?;
         if windows.is_empty() {
             return reader.invalid("version 3 has at least one window");
         }
@@ -152,13 +155,13 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
     Ok(state)
 }
 
-/// Decodes a list whose keys are strictly ascending. Each item takes at least `smallest` bytes.
-fn ascending<K: Ord, V>(
+/// Decodes a list whose keys are strictly ascending. Each item takes at least `min_item_len` bytes.
+fn decode_sorted<K: Ord, V>(
     reader: &mut Reader<'_>,
-    smallest: usize,
+    min_item_len: usize,
     read: impl Fn(&mut Reader<'_>) -> Result<(K, V), DecodeError>,
 ) -> Result<Vec<(K, V)>, DecodeError> {
-    let count = reader.count(smallest)?;
+    let count = reader.count(min_item_len)?;
     let mut items: Vec<(K, V)> = Vec::with_capacity(count);
     for _ in 0..count {
         let item = read(reader)?;
@@ -222,7 +225,7 @@ fn decode_stream(reader: &mut Reader<'_>, version: u32) -> Result<Stream, Decode
     }
     stream.appended_bytes = reader.u64()?;
     stream.fencing_token = reader.option(|reader| name(reader, FencingToken::parse))?;
-    stream.cursors = ascending(reader, 19, |reader| {
+    stream.cursors = decode_sorted(reader, 19, |reader| {
         let cursor = name(reader, CursorName::parse)?;
         Ok((cursor, Cursor { offset: Offset::new(reader.u64()?), committed: time(reader)? }))
     })?
@@ -231,7 +234,7 @@ fn decode_stream(reader: &mut Reader<'_>, version: u32) -> Result<Stream, Decode
     if stream.cursors.values().any(|cursor| cursor.offset > stream.next) {
         return reader.invalid(format!("a cursor of stream {} is beyond its tail", stream.name));
     }
-    stream.producers = ascending(reader, 35, |reader| {
+    stream.producers = decode_sorted(reader, 35, |reader| {
         Ok((ProducerId::new(reader.u64()?), decode_producer(reader, version)?))
     })?
     .into_iter()
@@ -249,7 +252,7 @@ fn decode_producer(reader: &mut Reader<'_>, version: u32) -> Result<ProducerStat
     let mut batches = VecDeque::with_capacity(REMEMBERED_BATCHES);
     for _ in 0..count {
         let (sequence, records, base) = (reader.u32()?, reader.u32()?, Offset::new(reader.u64()?));
-        let time = if version == WITHOUT_BATCH_TIMES { last_seen } else { time(reader)? };
+        let time = if version == VERSION_WITHOUT_BATCH_TIMES { last_seen } else { time(reader)? };
         batches.push_back(RememberedBatch { sequence, records, base, time });
     }
     Ok(ProducerState { epoch, last_seen, batches })
@@ -281,7 +284,7 @@ fn decode_window(reader: &mut Reader<'_>) -> Result<Window, DecodeError> {
         other => return reader.invalid(format!("state {other} of a window is unknown")),
     };
     let (ended, refused) = (reader.option(time)?, reader.u64()?);
-    let rescued = ascending(reader, 30, |reader| {
+    let rescued = decode_sorted(reader, 30, |reader| {
         let id = StreamId::new(reader.u64()?);
         let (tenant, name) = (name(reader, TenantName::parse)?, name(reader, StreamName::parse)?);
         Ok((id, Rescued { tenant, name, first: Offset::new(reader.u64()?), records: reader.u64()? }))
@@ -295,5 +298,5 @@ fn time(reader: &mut Reader<'_>) -> Result<HybridTime, DecodeError> {
 
 fn name<T>(reader: &mut Reader<'_>, parse: fn(&str) -> Result<T, NameError>) -> Result<T, DecodeError> {
     let text = reader.short_text()?;
-    parse(text).map_err(|error| DecodeError::invalid(WHAT, error.to_string()))
+    parse(text).map_err(|error| DecodeError::invalid(FORMAT_NAME, error.to_string()))
 }

@@ -42,17 +42,17 @@ fn produced(stream: StreamId, records: u32, id: u64, epoch: u16, sequence: u32) 
 }
 
 /// A test driver that applies entries to a shard. By default they are in term 1 and one microsecond apart.
-struct Feed {
+struct Driver {
     state: ShardState,
     term: Term,
 }
 
-impl Feed {
+impl Driver {
     /// A data shard whose log begins, as a real one does, with a membership entry.
     fn new() -> Self {
-        let mut feed = Self { state: ShardState::new(ShardId::new(1)), term: Term::new(1) };
-        feed.apply_at(HybridTime::ZERO, EntryBody::Membership(Vec::new().into()));
-        feed
+        let mut driver = Self { state: ShardState::new(ShardId::new(1)), term: Term::new(1) };
+        driver.apply_at(HybridTime::ZERO, EntryBody::Membership(Vec::new().into()));
+        driver
     }
 
     fn next_id(&self) -> EntryId {

@@ -49,8 +49,8 @@ impl ShardState {
         &self.windows
     }
 
-    /// Applies a window operation. `now` is the term of the entry that carries it.
-    pub(crate) fn change_window(&mut self, now: Term, op: WindowOp) {
+    /// Applies a window operation. `current_term` is the term of the entry that carries it.
+    pub(crate) fn change_window(&mut self, current_term: Term, op: WindowOp) {
         match op {
             WindowOp::Open(scope) => {
                 let window = Window {
@@ -60,9 +60,9 @@ impl ShardState {
                     rescued: BTreeMap::new(),
                     refused: 0,
                 };
-                self.windows.insert(now, window);
+                self.windows.insert(current_term, window);
             }
-            WindowOp::Close => drop(self.windows.remove(&now)),
+            WindowOp::Close => drop(self.windows.remove(&current_term)),
             WindowOp::Settle(term) => self.conclude(term, WindowState::Settled),
             WindowOp::GiveUp(term) => self.conclude(term, WindowState::GivenUp),
         }

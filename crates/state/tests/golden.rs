@@ -19,12 +19,12 @@ static ALLOCATOR: Counting = Counting;
 
 const GOLDEN: Golden = golden!();
 
-struct Feed {
+struct Driver {
     state: ShardState,
     term: u64,
 }
 
-impl Feed {
+impl Driver {
     fn apply(&mut self, body: EntryBody) -> Applied {
         let id = EntryId { index: self.state.end(), term: Term::new(self.term) };
         let micros = 1_700_000_000_000_000 + id.index.get();
@@ -62,8 +62,8 @@ fn header(stream: StreamId, records: u32, producer: Option<(u64, u32)>) -> Batch
 
 /// A data shard with at least one item in every list.
 fn data_shard() -> ShardState {
-    let mut feed = Feed { state: ShardState::new(ShardId::new(1)), term: 1 };
-    feed.apply(EntryBody::Blank);
+    let mut driver = Driver { state: ShardState::new(ShardId::new(1)), term: 1 };
+    driver.apply(EntryBody::Blank);
     let full = StreamConfig {
         acknowledgement: Some(Acknowledgement::Archived),
         retention: RetentionPolicy { age_seconds: Some(86_400), bytes: Some(1 << 40) },
@@ -71,41 +71,41 @@ fn data_shard() -> ShardState {
         timestamps: Some(TimestampPolicy::Arrival),
         rescue: Some(RescuePolicy::Append),
     };
-    let orders = feed.create("default", "orders", StreamConfig::default());
-    let events = feed.create("default", "events~7", full);
-    let other = feed.create("other", "orders", StreamConfig::default());
-    feed.apply(EntryBody::Append(vec![header(orders, 5, None), header(events, 2, Some((77, 0)))]));
+    let orders = driver.create("default", "orders", StreamConfig::default());
+    let events = driver.create("default", "events~7", full);
+    let other = driver.create("other", "orders", StreamConfig::default());
+    driver.apply(EntryBody::Append(vec![header(orders, 5, None), header(events, 2, Some((77, 0)))]));
     for sequence in 0..6 {
-        feed.apply(EntryBody::Append(vec![header(orders, 1, Some((78, sequence)))]));
+        driver.apply(EntryBody::Append(vec![header(orders, 1, Some((78, sequence)))]));
     }
-    feed.term = 4;
-    feed.apply(EntryBody::Blank);
+    driver.term = 4;
+    driver.apply(EntryBody::Blank);
     for (stream, index) in [(orders, 11), (events, 11), (other, 12)] {
         let origin = RescueOrigin { term: Term::new(1), index: Index::new(index) };
-        feed.apply(EntryBody::Rescue { origin, batches: vec![header(stream, 3, None)] });
+        driver.apply(EntryBody::Rescue { origin, batches: vec![header(stream, 3, None)] });
     }
     let token = FencingToken::parse("writer ä").unwrap();
-    feed.control(ControlOp::SetFencingToken { stream: events, expected: None, token: Some(token) });
-    feed.control(ControlOp::TrimStream { stream: orders, to: Offset::new(4) });
+    driver.control(ControlOp::SetFencingToken { stream: events, expected: None, token: Some(token) });
+    driver.control(ControlOp::TrimStream { stream: orders, to: Offset::new(4) });
     for (cursor, offset) in [("billing", 4), ("späße", 11)] {
         let cursor = CursorName::parse(cursor).unwrap();
-        feed.control(ControlOp::CommitCursor { stream: orders, cursor, offset: Offset::new(offset) });
+        driver.control(ControlOp::CommitCursor { stream: orders, cursor, offset: Offset::new(offset) });
     }
-    feed.control(ControlOp::DeleteStream { stream: other });
-    feed.apply(EntryBody::Tick);
-    feed.state
+    driver.control(ControlOp::DeleteStream { stream: other });
+    driver.apply(EntryBody::Tick);
+    driver.state
 }
 
 fn meta_shard() -> ShardState {
-    let mut feed = Feed { state: ShardState::new(ShardId::META), term: 1 };
-    feed.apply(EntryBody::Blank);
+    let mut driver = Driver { state: ShardState::new(ShardId::META), term: 1 };
+    driver.apply(EntryBody::Blank);
     for tenant in ["default", "a-tenant"] {
-        feed.control(ControlOp::CreateTenant { tenant: TenantName::parse(tenant).unwrap() });
+        driver.control(ControlOp::CreateTenant { tenant: TenantName::parse(tenant).unwrap() });
     }
-    feed.control(ControlOp::AllocateProducer);
+    driver.control(ControlOp::AllocateProducer);
     let name = RestorePointName::parse("before.the_fall").unwrap();
-    feed.control(ControlOp::CreateRestorePoint { name, time: HybridTime::from_micros(7) });
-    feed.state
+    driver.control(ControlOp::CreateRestorePoint { name, time: HybridTime::from_micros(7) });
+    driver.state
 }
 
 /// Recomputes the checksum after a change.
@@ -117,7 +117,7 @@ fn seal(bytes: &mut Vec<u8>) {
 }
 
 #[test]
-fn states_are_the_golden_ones() {
+fn snapshots_match_golden_files() {
     let empty = ShardState::new(ShardId::new(9));
     for (name, state) in [("empty", empty), ("data", data_shard()), ("meta", meta_shard())] {
         let bytes = GOLDEN.assert_golden(&format!("state-{name}.bin"), &state.encode());
@@ -128,7 +128,7 @@ fn states_are_the_golden_ones() {
 
 /// Archives still contain version 1 snapshots, which have no times for remembered batches.
 #[test]
-fn a_state_of_version_1_is_read_with_the_times_that_it_has() {
+fn version_1_snapshot_uses_last_seen_as_batch_time() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/state-data-v1.bin");
     let bytes = std::fs::read(file).unwrap();
     let before = assert_resists_damage(&bytes, ShardState::decode);
@@ -159,7 +159,7 @@ fn golden_log() -> Vec<Entry> {
 
 /// The state machine's rules are part of the format. The golden file has one line per entry, followed by the final chain value.
 #[test]
-fn the_golden_log_has_the_golden_outcomes() {
+fn golden_log_outcomes_match_golden_file() {
     let mut text = String::new();
     for shard in [ShardId::META, ShardId::new(1)] {
         let mut state = ShardState::new(shard);
@@ -178,7 +178,7 @@ fn the_golden_log_has_the_golden_outcomes() {
 
 /// Covers control operations 12 to 15 and snapshot version 3.
 #[test]
-fn windows_are_the_golden_ones() {
+fn windows_match_golden_files() {
     use duramen_types::{ClusterId, NodeId, WindowOp, WindowScope};
 
     let (cluster, age) = (ClusterId::from_bytes([5; 16]), std::time::Duration::from_secs(1));

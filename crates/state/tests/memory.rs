@@ -18,20 +18,20 @@ struct Counting;
 static LIVE: AtomicUsize = AtomicUsize::new(0);
 
 /// The size that glibc's allocator uses for a request: 8 bytes more, rounded up to a multiple of 16, and at least 32.
-fn taken(size: usize) -> usize {
+fn allocated_size(size: usize) -> usize {
     (size + 8).next_multiple_of(16).max(32)
 }
 
 // SAFETY: every call goes to the system's allocator unchanged.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        LIVE.fetch_add(taken(layout.size()), Ordering::Relaxed);
+        LIVE.fetch_add(allocated_size(layout.size()), Ordering::Relaxed);
         // SAFETY: the caller keeps the contract of `alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        LIVE.fetch_sub(taken(layout.size()), Ordering::Relaxed);
+        LIVE.fetch_sub(allocated_size(layout.size()), Ordering::Relaxed);
         // SAFETY: the caller keeps the contract of `dealloc`.
         unsafe { System.dealloc(at, layout) }
     }
@@ -41,10 +41,10 @@ unsafe impl GlobalAlloc for Counting {
 static ALLOCATOR: Counting = Counting;
 
 const STREAMS: usize = 100_000;
-const MOST_BYTES_PER_STREAM: usize = 600;
+const MAX_BYTES_PER_STREAM: usize = 600;
 
 #[test]
-fn a_stream_without_records_takes_less_than_600_bytes() {
+fn empty_stream_uses_less_than_600_bytes() {
     let before = LIVE.load(Ordering::Relaxed);
     let mut state = ShardState::new(ShardId::new(1));
     let tenant = TenantName::parse("default").unwrap();
@@ -67,6 +67,6 @@ fn a_stream_without_records_takes_less_than_600_bytes() {
     assert_eq!(decoded, state);
 
     println!("{applied} bytes per stream applied, {restored} decoded, {} encoded", bytes.len() / STREAMS);
-    assert!(applied < MOST_BYTES_PER_STREAM, "{applied} bytes per stream after applying");
-    assert!(restored < MOST_BYTES_PER_STREAM, "{restored} bytes per stream after decoding");
+    assert!(applied < MAX_BYTES_PER_STREAM, "{applied} bytes per stream after applying");
+    assert!(restored < MAX_BYTES_PER_STREAM, "{restored} bytes per stream after decoding");
 }

@@ -7,11 +7,11 @@ use proptest::test_runner::TestRunner;
 use super::history::steps;
 use super::model::Model;
 use super::properties::run;
-use super::{Feed, at, header};
+use super::{Driver, at, header};
 use crate::{ApplyError, ShardState};
 
 #[test]
-fn a_log_begins_at_index_zero() {
+fn first_entry_must_have_index_zero() {
     let mut state = ShardState::new(ShardId::new(1));
     let head = EntryHead { time: HybridTime::ZERO, body: EntryBody::Blank };
     let id = EntryId { index: at(1), term: Term::new(1) };
@@ -21,21 +21,21 @@ fn a_log_begins_at_index_zero() {
 }
 
 #[test]
-fn an_entry_without_a_time_inherits_its_predecessors() {
-    let mut feed = Feed::new();
-    assert_eq!(feed.state.time(), HybridTime::ZERO);
-    feed.apply_at(HybridTime::from_micros(50), EntryBody::Tick);
-    let blank = feed.apply(EntryBody::Blank);
+fn untimed_entry_inherits_previous_time() {
+    let mut driver = Driver::new();
+    assert_eq!(driver.state.time(), HybridTime::ZERO);
+    driver.apply_at(HybridTime::from_micros(50), EntryBody::Tick);
+    let blank = driver.apply(EntryBody::Blank);
     assert_eq!(blank.time, HybridTime::from_micros(50));
-    assert_eq!(feed.state.user_end(), at(0), "no user caused any of these");
-    feed.create("a");
-    assert_eq!(feed.state.user_end(), at(4));
-    feed.apply(EntryBody::Tick);
-    assert_eq!(feed.state.user_end(), at(4));
+    assert_eq!(driver.state.user_end(), at(0), "no user caused any of these");
+    driver.create("a");
+    assert_eq!(driver.state.user_end(), at(4));
+    driver.apply(EntryBody::Tick);
+    assert_eq!(driver.state.user_end(), at(4));
 }
 
 #[test]
-fn the_first_timed_entry_is_later_than_zero() {
+fn timed_entry_at_time_zero_is_rejected() {
     let mut state = ShardState::new(ShardId::new(1));
     let head = EntryHead { time: HybridTime::ZERO, body: EntryBody::Tick };
     let id = EntryId { index: at(0), term: Term::new(1) };
@@ -43,28 +43,28 @@ fn the_first_timed_entry_is_later_than_zero() {
 }
 
 #[test]
-fn nothing_follows_the_last_index_of_all() {
-    let mut feed = Feed::new();
-    feed.state.applied = Some(EntryId { index: Index::MAX, term: Term::new(1) });
+fn entry_after_max_index_is_rejected() {
+    let mut driver = Driver::new();
+    driver.state.applied = Some(EntryId { index: Index::MAX, term: Term::new(1) });
     let head = EntryHead { time: HybridTime::ZERO, body: EntryBody::Blank };
     let id = EntryId { index: Index::MAX, term: Term::new(1) };
-    assert!(matches!(feed.state.apply(id, &head, &head.encode()), Err(ApplyError::NotNext { .. })));
+    assert!(matches!(driver.state.apply(id, &head, &head.encode()), Err(ApplyError::NotNext { .. })));
 }
 
 #[test]
-fn numbers_at_their_end_saturate() {
-    let mut feed = Feed::new();
-    let stream = feed.create("a");
-    feed.state.streams.get_mut(&stream).unwrap().next = Offset::MAX;
-    feed.state.streams.get_mut(&stream).unwrap().appended_bytes = u64::MAX;
-    feed.append(header(stream, u32::MAX));
-    assert_eq!(feed.tail(stream), Offset::MAX);
-    feed.apply_at(HybridTime::MAX, EntryBody::Tick);
-    assert_eq!(feed.state.time(), HybridTime::MAX);
+fn offsets_and_byte_counts_saturate() {
+    let mut driver = Driver::new();
+    let stream = driver.create("a");
+    driver.state.streams.get_mut(&stream).unwrap().next = Offset::MAX;
+    driver.state.streams.get_mut(&stream).unwrap().appended_bytes = u64::MAX;
+    driver.append(header(stream, u32::MAX));
+    assert_eq!(driver.tail(stream), Offset::MAX);
+    driver.apply_at(HybridTime::MAX, EntryBody::Tick);
+    assert_eq!(driver.state.time(), HybridTime::MAX);
 }
 
 #[test]
-fn random_histories_meet_every_outcome() {
+fn random_histories_cover_every_outcome() {
     let mut runner = TestRunner::deterministic();
     let mut met = BTreeSet::new();
     for number in 0..600 {
@@ -75,7 +75,8 @@ fn random_histories_meet_every_outcome() {
             let (_, _, outcome) = run(&mut model, step);
             let all = outcome.batches.iter().map(|batch| format!("{batch:?}"));
             met.extend(
-                all.chain(outcome.control.map(|control| format!("{control:?}"))).map(|text| kind(&text)),
+                all.chain(outcome.control.map(|control| format!("{control:?}")))
+                    .map(|text| variant_name(&text)),
             );
         }
     }
@@ -106,7 +107,7 @@ fn random_histories_meet_every_outcome() {
 }
 
 /// Extracts the inner variant name from debug output such as `Ok(Variant…` or `Rejected(Variant…`.
-fn kind(text: &str) -> String {
+fn variant_name(text: &str) -> String {
     let inner =
         ["Ok(", "Err(", "Rejected("].iter().find_map(|outer| text.strip_prefix(outer)).unwrap_or(text);
     inner.chars().take_while(char::is_ascii_alphanumeric).collect()

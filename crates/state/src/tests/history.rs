@@ -21,16 +21,16 @@ pub(super) struct Step {
     pub gap: u64,
     /// How much the term increases.
     pub terms: u64,
-    pub what: What,
+    pub action: Action,
 }
 
 #[derive(Debug, Clone)]
-pub(super) enum What {
+pub(super) enum Action {
     Create { tenant: usize, name: usize, config: u8 },
     Configure { stream: usize, stale: bool, config: u8 },
-    Trim { stream: usize, to: Spot },
+    Trim { stream: usize, to: Position },
     Delete { stream: usize },
-    Commit { stream: usize, cursor: u8, to: Spot },
+    Commit { stream: usize, cursor: u8, to: Position },
     DropCursor { stream: usize, cursor: u8 },
     SetToken { stream: usize, expected: Token, token: Option<u8> },
     Append(Vec<Batch>),
@@ -42,7 +42,7 @@ pub(super) enum What {
 
 /// An offset of a stream.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Spot {
+pub(super) enum Position {
     /// A position between 0 and the tail, in thousandths.
     Inside(u64),
     Tail,
@@ -69,7 +69,7 @@ pub(super) struct Batch {
     stream: usize,
     records: u32,
     token: Token,
-    condition: Option<Spot>,
+    condition: Option<Position>,
     producer: Option<(u64, Sequence)>,
 }
 
@@ -100,34 +100,34 @@ fn step() -> impl Strategy<Value = Step> {
         1 => select(vec![3 * DAY, 7 * DAY - 1, 7 * DAY, 7 * DAY + 1, 40 * DAY]),
     ];
     let terms = prop_oneof![8 => Just(0_u64), 1 => 1_u64..4];
-    (gap, terms, what()).prop_map(|(gap, terms, what)| Step { gap, terms, what })
+    (gap, terms, action()).prop_map(|(gap, terms, action)| Step { gap, terms, action })
 }
 
-fn what() -> impl Strategy<Value = What> {
+fn action() -> impl Strategy<Value = Action> {
     let stream = || 0_usize..4;
     prop_oneof![
-        4 => (0_usize..2, 0..NAMES.len(), 0_u8..4).prop_map(|(tenant, name, config)| What::Create { tenant, name, config }),
-        1 => (stream(), any::<bool>(), 0_u8..4).prop_map(|(stream, stale, config)| What::Configure { stream, stale, config }),
-        2 => (stream(), spot()).prop_map(|(stream, to)| What::Trim { stream, to }),
-        1 => stream().prop_map(|stream| What::Delete { stream }),
-        2 => (stream(), 0_u8..3, spot()).prop_map(|(stream, cursor, to)| What::Commit { stream, cursor, to }),
-        1 => (stream(), 0_u8..3).prop_map(|(stream, cursor)| What::DropCursor { stream, cursor }),
+        4 => (0_usize..2, 0..NAMES.len(), 0_u8..4).prop_map(|(tenant, name, config)| Action::Create { tenant, name, config }),
+        1 => (stream(), any::<bool>(), 0_u8..4).prop_map(|(stream, stale, config)| Action::Configure { stream, stale, config }),
+        2 => (stream(), position()).prop_map(|(stream, to)| Action::Trim { stream, to }),
+        1 => stream().prop_map(|stream| Action::Delete { stream }),
+        2 => (stream(), 0_u8..3, position()).prop_map(|(stream, cursor, to)| Action::Commit { stream, cursor, to }),
+        1 => (stream(), 0_u8..3).prop_map(|(stream, cursor)| Action::DropCursor { stream, cursor }),
         2 => (stream(), token(), proptest::option::weighted(0.4, 0_u8..2))
-            .prop_map(|(stream, expected, token)| What::SetToken { stream, expected, token }),
-        12 => vec(batch(), 1..6).prop_map(What::Append),
+            .prop_map(|(stream, expected, token)| Action::SetToken { stream, expected, token }),
+        12 => vec(batch(), 1..6).prop_map(Action::Append),
         4 => (stream(), origin(), vec(1_u32..5, 1..3))
-            .prop_map(|(stream, origin, records)| What::Rescue { stream, origin, records }),
-        2 => (0_u8..3).prop_map(What::Untimed),
-        1 => Just(What::Tick),
-        2 => (0_u8..4, 0_u8..3).prop_map(|(op, name)| What::Meta(op, name)),
+            .prop_map(|(stream, origin, records)| Action::Rescue { stream, origin, records }),
+        2 => (0_u8..3).prop_map(Action::Untimed),
+        1 => Just(Action::Tick),
+        2 => (0_u8..4, 0_u8..3).prop_map(|(op, name)| Action::Meta(op, name)),
     ]
 }
 
-fn spot() -> impl Strategy<Value = Spot> {
+fn position() -> impl Strategy<Value = Position> {
     prop_oneof![
-        4 => (0_u64..=1000).prop_map(Spot::Inside),
-        1 => Just(Spot::Tail),
-        1 => (1_u64..4).prop_map(Spot::Beyond),
+        4 => (0_u64..=1000).prop_map(Position::Inside),
+        1 => Just(Position::Tail),
+        1 => (1_u64..4).prop_map(Position::Beyond),
     ]
 }
 
@@ -158,7 +158,7 @@ fn batch() -> impl Strategy<Value = Batch> {
         1 => Just(Sequence::OutOfRange),
     ];
     let producer = proptest::option::weighted(0.7, (0_u64..2, sequence));
-    (0_usize..4, records, token(), proptest::option::weighted(0.2, spot()), producer).prop_map(
+    (0_usize..4, records, token(), proptest::option::weighted(0.2, position()), producer).prop_map(
         |(stream, records, token, condition, producer)| Batch { stream, records, token, condition, producer },
     )
 }
@@ -194,14 +194,14 @@ impl Model {
         self.streams.iter().rev().nth(n).map_or(StreamId::new(999_999), |stream| stream.id)
     }
 
-    fn spot(&self, stream: StreamId, spot: Spot) -> Offset {
+    fn position(&self, stream: StreamId, position: Position) -> Offset {
         let tail = self.stream(stream).map_or(0, |stream| stream.tail());
-        Offset::new(match spot {
-            Spot::Inside(thousandths) => {
+        Offset::new(match position {
+            Position::Inside(thousandths) => {
                 u64::try_from(u128::from(tail) * u128::from(thousandths) / 1000).unwrap()
             }
-            Spot::Tail => tail,
-            Spot::Beyond(by) => tail + by,
+            Position::Tail => tail,
+            Position::Beyond(by) => tail + by,
         })
     }
 
@@ -217,7 +217,7 @@ impl Model {
         let stream = self.pick(batch.stream);
         let mut found = BatchHeader {
             fencing_token: self.token(stream, batch.token),
-            match_offset: batch.condition.map(|spot| self.spot(stream, spot)),
+            match_offset: batch.condition.map(|position| self.position(stream, position)),
             ..header(stream, batch.records)
         };
         if let Some((id, sequence)) = batch.producer {
@@ -273,41 +273,41 @@ impl Model {
     }
 
     /// Builds the entry body of any step except an append, whose batches are resolved one at a time.
-    pub fn resolve(&self, term: Term, what: &What) -> EntryBody {
-        EntryBody::Control(match what {
-            What::Create { tenant: owner, name, config: number } => ControlOp::CreateStream {
+    pub fn resolve(&self, term: Term, action: &Action) -> EntryBody {
+        EntryBody::Control(match action {
+            Action::Create { tenant: owner, name, config: number } => ControlOp::CreateStream {
                 tenant: tenant(TENANTS[*owner]),
                 name: stream_name(NAMES[*name]),
                 config: config(*number),
             },
-            What::Configure { stream, stale, config: number } => {
+            Action::Configure { stream, stale, config: number } => {
                 let stream = self.pick(*stream);
                 let current = self.stream(stream).map(|stream| stream.config.clone()).unwrap_or_default();
                 let expected = if *stale { config(*number) } else { current };
                 ControlOp::ConfigureStream { stream, expected, config: config(*number) }
             }
-            What::Trim { stream, to } => {
+            Action::Trim { stream, to } => {
                 let stream = self.pick(*stream);
-                ControlOp::TrimStream { stream, to: self.spot(stream, *to) }
+                ControlOp::TrimStream { stream, to: self.position(stream, *to) }
             }
-            What::Delete { stream } => ControlOp::DeleteStream { stream: self.pick(*stream) },
-            What::Commit { stream, cursor, to } => {
+            Action::Delete { stream } => ControlOp::DeleteStream { stream: self.pick(*stream) },
+            Action::Commit { stream, cursor, to } => {
                 let stream = self.pick(*stream);
                 ControlOp::CommitCursor {
                     stream,
                     cursor: cursor_name(*cursor),
-                    offset: self.spot(stream, *to),
+                    offset: self.position(stream, *to),
                 }
             }
-            What::DropCursor { stream, cursor } => {
+            Action::DropCursor { stream, cursor } => {
                 ControlOp::DeleteCursor { stream: self.pick(*stream), cursor: cursor_name(*cursor) }
             }
-            What::SetToken { stream, expected, token } => {
+            Action::SetToken { stream, expected, token } => {
                 let stream = self.pick(*stream);
                 let expected = self.token(stream, *expected);
                 ControlOp::SetFencingToken { stream, expected, token: token.map(fencing_token) }
             }
-            What::Meta(op, name) => {
+            Action::Meta(op, name) => {
                 let point = RestorePointName::parse(&format!("point-{name}")).unwrap();
                 match op {
                     0 => ControlOp::AllocateProducer,
@@ -319,18 +319,18 @@ impl Model {
                     _ => ControlOp::DeleteRestorePoint { name: point },
                 }
             }
-            What::Rescue { stream, origin, records } => {
+            Action::Rescue { stream, origin, records } => {
                 let stream = self.pick(*stream);
                 let batches = records.iter().map(|records| header(stream, *records)).collect();
                 return EntryBody::Rescue { origin: self.resolve_origin(term, *origin), batches };
             }
-            What::Untimed(0) => return EntryBody::Blank,
-            What::Untimed(1) => return EntryBody::Membership(vec![1, 2, 3].into()),
-            What::Untimed(_) => {
+            Action::Untimed(0) => return EntryBody::Blank,
+            Action::Untimed(1) => return EntryBody::Membership(vec![1, 2, 3].into()),
+            Action::Untimed(_) => {
                 return EntryBody::Archived { manifest: ManifestNumber::new(3), end: Index::new(1) };
             }
-            What::Tick => return EntryBody::Tick,
-            What::Append(_) => unreachable!("its batches are resolved one by one"),
+            Action::Tick => return EntryBody::Tick,
+            Action::Append(_) => unreachable!("its batches are resolved one by one"),
         })
     }
 

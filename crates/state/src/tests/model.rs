@@ -37,7 +37,7 @@ pub(super) struct ModelStream {
 }
 
 /// A producer's epoch and the batches that a retry is compared with, oldest first.
-pub(super) struct Known<'a> {
+pub(super) struct ModelProducer<'a> {
     pub epoch: u16,
     pub batches: Vec<&'a Accepted>,
 }
@@ -48,7 +48,7 @@ impl ModelStream {
     }
 
     /// Derives the producer's state from its whole history in this stream.
-    pub fn known(&self, id: ProducerId, now: u64) -> Option<Known<'_>> {
+    pub fn known(&self, id: ProducerId, now: u64) -> Option<ModelProducer<'_>> {
         let mut batches: Vec<&Accepted> = Vec::new();
         let own = |batch: &&Accepted| {
             batch.origin.is_none() && batch.header.producer.is_some_and(|producer| producer.id == id)
@@ -68,7 +68,7 @@ impl ModelStream {
             return None;
         }
         let epoch = last.header.producer.unwrap().epoch;
-        Some(Known { epoch, batches: batches.split_off(batches.len().saturating_sub(5)) })
+        Some(ModelProducer { epoch, batches: batches.split_off(batches.len().saturating_sub(5)) })
     }
 
     fn decide(&self, now: u64, batch: &BatchHeader) -> BatchOutcome {

@@ -1,7 +1,7 @@
 use duramen_types::{EntryBody, EntryHead, EntryId, HybridTime, Index, ShardId, Term};
 use proptest::prelude::*;
 
-use super::history::{NAMES, Step, TENANTS, What, cursor_name, steps};
+use super::history::{Action, NAMES, Step, TENANTS, cursor_name, steps};
 use super::model::Model;
 use super::{stream_name, tenant};
 use crate::{Applied, ApplyError, ShardState};
@@ -13,8 +13,8 @@ pub(super) fn run(model: &mut Model, step: &Step) -> (EntryId, EntryHead, Applie
     let next_time = model.time + step.gap;
     let mut batches = Vec::new();
     let mut control = None;
-    let body = match &step.what {
-        What::Append(wanted) => {
+    let body = match &step.action {
+        Action::Append(wanted) => {
             let mut headers = Vec::new();
             for batch in wanted {
                 let header = model.resolve_batch(next_time, batch);
@@ -23,7 +23,7 @@ pub(super) fn run(model: &mut Model, step: &Step) -> (EntryId, EntryHead, Applie
             }
             EntryBody::Append(headers)
         }
-        what => model.resolve(term, what),
+        action => model.resolve(term, action),
     };
     match &body {
         EntryBody::Rescue { origin, batches: headers } => {
@@ -113,10 +113,10 @@ fn assert_lists_like_a_filter(state: &ShardState, model: &Model) {
     }
 }
 
-fn assert_refuses_what_does_not_follow(state: &mut ShardState) {
+fn assert_rejects_out_of_order_entries(state: &mut ShardState) {
     let before = state.clone();
     let tick = |micros| EntryHead { time: HybridTime::from_micros(micros), body: EntryBody::Tick };
-    let mut refuse = |index: u64, term: u64, head: EntryHead| {
+    let mut reject = |index: u64, term: u64, head: EntryHead| {
         let id = EntryId { index: Index::new(index), term: Term::new(term) };
         let error = state.apply(id, &head, &head.encode()).unwrap_err();
         assert_eq!(*state, before, "a refused entry changed the state");
@@ -124,11 +124,11 @@ fn assert_refuses_what_does_not_follow(state: &mut ShardState) {
     };
     let (end, term, now) =
         (before.end().get(), before.applied().unwrap().term.get(), before.time().as_micros());
-    assert!(matches!(refuse(end + 1, term, tick(now + 1)), ApplyError::NotNext { .. }));
-    assert!(matches!(refuse(end - 1, term, tick(now + 1)), ApplyError::NotNext { .. }));
-    assert!(matches!(refuse(end, term - 1, tick(now + 1)), ApplyError::TermRegressed { .. }));
-    assert!(matches!(refuse(end, term, tick(now)), ApplyError::TimeRegressed { .. }));
-    assert!(matches!(refuse(end, term, tick(now.saturating_sub(1))), ApplyError::TimeRegressed { .. }));
+    assert!(matches!(reject(end + 1, term, tick(now + 1)), ApplyError::NotNext { .. }));
+    assert!(matches!(reject(end - 1, term, tick(now + 1)), ApplyError::NotNext { .. }));
+    assert!(matches!(reject(end, term - 1, tick(now + 1)), ApplyError::TermRegressed { .. }));
+    assert!(matches!(reject(end, term, tick(now)), ApplyError::TimeRegressed { .. }));
+    assert!(matches!(reject(end, term, tick(now.saturating_sub(1))), ApplyError::TimeRegressed { .. }));
 }
 
 fn check(shard: ShardId, steps: &[Step]) {
@@ -146,7 +146,7 @@ fn check(shard: ShardId, steps: &[Step]) {
         assert_eq!(restored, state);
         assert_eq!(restored.encode(), state.encode());
         assert_same(&state, &model);
-        assert_refuses_what_does_not_follow(&mut state);
+        assert_rejects_out_of_order_entries(&mut state);
     }
     assert_lists_like_a_filter(&state, &model);
     let cursors: Vec<_> =
@@ -160,7 +160,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 384, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_data_shard_does_what_the_model_does(steps in steps(80)) {
+    fn data_shard_matches_model(steps in steps(80)) {
         check(ShardId::new(3), &steps);
     }
 }
@@ -169,7 +169,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_meta_shard_does_what_the_model_does(steps in steps(60)) {
+    fn meta_shard_matches_model(steps in steps(60)) {
         check(ShardId::META, &steps);
     }
 }

@@ -4,20 +4,20 @@ use duramen_types::{
 };
 use proptest::prelude::*;
 
-use super::{Feed, at, header, produced, tenant};
+use super::{Driver, at, header, produced, tenant};
 use crate::{ControlResult, ShardState};
 
 /// A data shard with at least one item in every list.
 fn data_shard() -> ShardState {
-    let mut feed = Feed::new();
-    let (one, other) = (feed.create("one"), feed.create("other"));
-    feed.append(header(one, 5));
-    feed.term = Term::new(3);
-    feed.append(produced(other, 2, 7, 1, 0));
-    feed.append(produced(other, 3, 7, 1, 2));
-    feed.append(produced(other, 1, 8, 0, 0));
+    let mut driver = Driver::new();
+    let (one, other) = (driver.create("one"), driver.create("other"));
+    driver.append(header(one, 5));
+    driver.term = Term::new(3);
+    driver.append(produced(other, 2, 7, 1, 0));
+    driver.append(produced(other, 3, 7, 1, 2));
+    driver.append(produced(other, 1, 8, 0, 0));
     let origin = RescueOrigin { term: Term::new(2), index: at(4) };
-    feed.apply(EntryBody::Rescue { origin, batches: vec![header(one, 1)] });
+    driver.apply(EntryBody::Rescue { origin, batches: vec![header(one, 1)] });
     let token = Some(FencingToken::parse("t").unwrap());
     for op in [
         ControlOp::TrimStream { stream: one, to: Offset::new(2) },
@@ -33,14 +33,14 @@ fn data_shard() -> ShardState {
         },
         ControlOp::SetFencingToken { stream: other, expected: None, token },
     ] {
-        feed.control(op).unwrap();
+        driver.control(op).unwrap();
     }
-    feed.apply(EntryBody::Tick);
-    feed.state
+    driver.apply(EntryBody::Tick);
+    driver.state
 }
 
 fn meta_shard() -> ShardState {
-    let mut feed = Feed { state: ShardState::new(ShardId::META), term: Term::new(1) };
+    let mut driver = Driver { state: ShardState::new(ShardId::META), term: Term::new(1) };
     for op in [
         ControlOp::CreateTenant { tenant: tenant("default") },
         ControlOp::CreateTenant { tenant: tenant("a") },
@@ -49,9 +49,9 @@ fn meta_shard() -> ShardState {
             time: HybridTime::from_micros(1),
         },
     ] {
-        assert_eq!(feed.control(op), Ok(ControlResult::Done));
+        assert_eq!(driver.control(op), Ok(ControlResult::Done));
     }
-    feed.state
+    driver.state
 }
 
 fn samples() -> [ShardState; 3] {
@@ -65,7 +65,7 @@ fn reseal(bytes: &mut [u8]) {
 }
 
 #[test]
-fn a_state_comes_back_from_its_bytes() {
+fn snapshot_round_trips() {
     for state in samples() {
         assert_eq!(ShardState::decode(&state.encode()).unwrap(), state);
     }
@@ -118,7 +118,7 @@ fn assert_total(bytes: &[u8]) {
 }
 
 #[test]
-fn a_damaged_state_with_a_true_checksum_is_an_error_or_another_state() {
+fn corrupt_snapshot_with_valid_checksum_never_panics() {
     for state in samples() {
         let bytes = state.encode();
         for bit in 12 * 8..(bytes.len() - 4) * 8 {
@@ -137,7 +137,7 @@ fn a_damaged_state_with_a_true_checksum_is_an_error_or_another_state() {
 }
 
 #[test]
-fn a_newer_version_is_named() {
+fn newer_version_is_reported() {
     let mut bytes = data_shard().encode();
     bytes[8] = 4;
     reseal(&mut bytes);
@@ -146,7 +146,7 @@ fn a_newer_version_is_named() {
 }
 
 #[test]
-fn a_huge_count_is_refused_before_anything_is_allocated_for_it() {
+fn huge_count_is_rejected_before_allocating() {
     // An empty state ends with five counts and the checksum.
     let bytes = ShardState::new(ShardId::new(1)).encode();
     for count in 0..5 {
@@ -160,7 +160,7 @@ fn a_huge_count_is_refused_before_anything_is_allocated_for_it() {
 
 proptest! {
     #[test]
-    fn any_bytes_behind_a_true_header_and_checksum_are_handled(version in 1u32..4, body in proptest::collection::vec(any::<u8>(), 0..400)) {
+    fn arbitrary_body_with_valid_checksum_never_panics(version in 1u32..4, body in proptest::collection::vec(any::<u8>(), 0..400)) {
         let mut bytes = [b"DURSTATE".as_slice(), &version.to_le_bytes()].concat();
         bytes.extend_from_slice(&body);
         bytes.extend_from_slice(&[0; 4]);

@@ -13,11 +13,11 @@ impl ShardState {
     pub(crate) fn control(&mut self, id: EntryId, time: HybridTime, op: &ControlOp) -> Result {
         match op {
             ControlOp::CreateStream { tenant, name, config } => {
-                self.only_data()?;
+                self.require_data_shard()?;
                 if let Some(existing) = self.stream_id(tenant, name) {
                     return Err(Rejection::StreamExists(existing));
                 }
-                cap(self.streams.len(), "streams in the shard", MAX_STREAMS_PER_SHARD)?;
+                check_limit(self.streams.len(), "streams in the shard", MAX_STREAMS_PER_SHARD)?;
                 let stream = StreamId::new(id.index.get());
                 self.insert_stream(stream, Stream::new(tenant.clone(), name.clone(), config.clone(), time));
                 Ok(ControlResult::Created(stream))
@@ -32,16 +32,16 @@ impl ShardState {
             }
             ControlOp::TrimStream { stream, to } => {
                 let stream = self.stream_mut(*stream)?;
-                within_tail(stream, *to)?;
+                check_within_tail(stream, *to)?;
                 stream.trimmed = stream.trimmed.max(*to);
                 Ok(ControlResult::Trimmed(stream.trimmed))
             }
             ControlOp::DeleteStream { stream } => self.delete_stream(*stream),
             ControlOp::CommitCursor { stream, cursor, offset } => {
                 let stream = self.stream_mut(*stream)?;
-                within_tail(stream, *offset)?;
+                check_within_tail(stream, *offset)?;
                 if !stream.cursors.contains_key(cursor) {
-                    cap(stream.cursors.len(), "cursors of the stream", MAX_CURSORS_PER_STREAM)?;
+                    check_limit(stream.cursors.len(), "cursors of the stream", MAX_CURSORS_PER_STREAM)?;
                 }
                 stream.cursors.insert(cursor.clone(), Cursor { offset: *offset, committed: time });
                 Ok(ControlResult::Done)
@@ -63,29 +63,29 @@ impl ShardState {
                 Ok(ControlResult::Done)
             }
             ControlOp::AllocateProducer => {
-                self.only_meta()?;
+                self.require_meta_shard()?;
                 Ok(ControlResult::Producer(ProducerId::new(id.index.get())))
             }
             ControlOp::CreateTenant { tenant } => {
-                self.only_meta()?;
+                self.require_meta_shard()?;
                 if self.tenants.contains_key(tenant) {
                     return Err(Rejection::TenantExists);
                 }
-                cap(self.tenants.len(), "tenants", MAX_TENANTS)?;
+                check_limit(self.tenants.len(), "tenants", MAX_TENANTS)?;
                 self.tenants.insert(tenant.clone(), time);
                 Ok(ControlResult::Done)
             }
             ControlOp::CreateRestorePoint { name, time } => {
-                self.only_meta()?;
+                self.require_meta_shard()?;
                 if let Some(existing) = self.restore_points.get(name) {
                     return Err(Rejection::RestorePointExists(*existing));
                 }
-                cap(self.restore_points.len(), "restore points", MAX_RESTORE_POINTS)?;
+                check_limit(self.restore_points.len(), "restore points", MAX_RESTORE_POINTS)?;
                 self.restore_points.insert(name.clone(), *time);
                 Ok(ControlResult::Done)
             }
             ControlOp::DeleteRestorePoint { name } => {
-                self.only_meta()?;
+                self.require_meta_shard()?;
                 let removed = self.restore_points.remove(name);
                 removed.map(|_| ControlResult::Done).ok_or(Rejection::UnknownRestorePoint)
             }
@@ -114,19 +114,19 @@ impl ShardState {
         self.streams.get_mut(&id).ok_or(Rejection::UnknownStream(id))
     }
 
-    fn only_meta(&self) -> std::result::Result<(), Rejection> {
+    fn require_meta_shard(&self) -> std::result::Result<(), Rejection> {
         if self.shard == ShardId::META { Ok(()) } else { Err(Rejection::WrongShard("meta")) }
     }
 
-    fn only_data(&self) -> std::result::Result<(), Rejection> {
+    fn require_data_shard(&self) -> std::result::Result<(), Rejection> {
         if self.shard == ShardId::META { Err(Rejection::WrongShard("data")) } else { Ok(()) }
     }
 }
 
-fn within_tail(stream: &Stream, offset: Offset) -> std::result::Result<(), Rejection> {
+fn check_within_tail(stream: &Stream, offset: Offset) -> std::result::Result<(), Rejection> {
     if offset > stream.next { Err(Rejection::BeyondTail { offset, tail: stream.next }) } else { Ok(()) }
 }
 
-const fn cap(count: usize, what: &'static str, limit: usize) -> std::result::Result<(), Rejection> {
+const fn check_limit(count: usize, what: &'static str, limit: usize) -> std::result::Result<(), Rejection> {
     if count >= limit { Err(Rejection::TooMany { what, limit }) } else { Ok(()) }
 }
