@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{StreamName, TenantName};
 
-const PREFIX: &str = "duramen_";
-const DIGITS: usize = 64;
+const TOKEN_PREFIX: &str = "duramen_";
+const TOKEN_DIGITS: usize = 64;
 
 /// The tenant of the two reserved streams. It need not exist, and users may have streams in it.
 pub const RESERVED_TENANT: &str = "duramen";
@@ -32,13 +32,14 @@ pub struct NotAToken;
 
 impl Secret {
     pub fn from_random(bytes: [u8; 32]) -> Self {
-        Self(format!("{PREFIX}{}", blake3::Hash::from(bytes)))
+        Self(format!("{TOKEN_PREFIX}{}", blake3::Hash::from(bytes)))
     }
 
     /// Parses a token, ignoring surrounding whitespace and a leading byte order mark.
     pub fn parse(text: &str) -> Result<Self, NotAToken> {
         let text = text.trim_start_matches('\u{feff}').trim();
-        let fits = text.strip_prefix(PREFIX).is_some_and(|digits| blake3::Hash::from_hex(digits).is_ok());
+        let fits =
+            text.strip_prefix(TOKEN_PREFIX).is_some_and(|digits| blake3::Hash::from_hex(digits).is_ok());
         fits.then(|| Self(text.to_owned())).ok_or(NotAToken)
     }
 
@@ -59,14 +60,14 @@ impl fmt::Debug for Secret {
 
 /// Redacts a message. Hides tokens that were typed in the wrong place, and the credentials and HTTP queries of URLs.
 pub fn redacted(text: &str) -> String {
-    let hidden = without_secrets_of_urls(&without_tokens(text));
+    let hidden = redact_urls(&redact_tokens(text));
     if !hidden.contains('%') {
         return hidden;
     }
     // A URL in the query of another URL may be fully or partly percent-encoded.
     let signs = [("%3A", ":"), ("%3a", ":"), ("%2F", "/"), ("%2f", "/"), ("%40", "@")];
     let decoded = signs.iter().fold(hidden.clone(), |text, (code, sign)| text.replace(code, sign));
-    Some(without_secrets_of_urls(&decoded)).filter(|again| *again != decoded).unwrap_or(hidden)
+    Some(redact_urls(&decoded)).filter(|again| *again != decoded).unwrap_or(hidden)
 }
 
 /// Redacts a server URL, however malformed it is. Everything before an `@` is treated as credentials.
@@ -76,34 +77,35 @@ pub fn redacted_endpoint(url: &str) -> String {
     let (shown, rest) =
         url.rsplit_once('@').map_or((String::new(), url), |(_, rest)| (format!("{scheme}***@"), rest));
     // That `@` may be part of the query.
-    let (place, query) = rest.split_once(['?', '&']).map_or((rest, ""), |(place, _)| (place, "?***"));
-    without_tokens(&[&shown, place, query].concat())
+    let (location, query) =
+        rest.split_once(['?', '&']).map_or((rest, ""), |(location, _)| (location, "?***"));
+    redact_tokens(&[&shown, location, query].concat())
 }
 
 /// Redacts an archive URL. Its parameters are hidden completely if they contain credentials or a nested query.
 pub fn redacted_archive(url: &str) -> String {
     let url = redacted(url);
-    let (place, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+    let (location, query) = url.split_at(url.find('?').unwrap_or(url.len()));
     let is_secret = ["@", "%40", "?", "%3F", "%3f"]
         .iter()
         .any(|sign| query.get(1..).is_some_and(|query| query.contains(sign)));
     let query = if is_secret { "?***" } else { query };
-    let login = place.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?)));
+    let login = location.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?)));
     match login {
         Some((scheme, (login, rest))) if login.split('/').next().is_some_and(|user| user.contains(':')) => {
             format!("{scheme}://***@{rest}{query}")
         }
-        _ => [place, query].concat(),
+        _ => [location, query].concat(),
     }
 }
 
 /// Hides the credentials of URLs, and the query of HTTP URLs, because some services take their key in the query.
-fn without_secrets_of_urls(mut text: &str) -> String {
+fn redact_urls(mut text: &str) -> String {
     let mut done = String::with_capacity(text.len());
     while let Some((before, rest)) = next_host(text).map(|at| text.split_at(at)) {
         done.push_str(before);
         text = rest;
-        if let Some(at) = end_of_login(until_next_host(text)) {
+        if let Some(at) = end_of_credentials(until_next_host(text)) {
             done.push_str("***");
             text = &rest[at..];
         }
@@ -131,12 +133,12 @@ fn until_next_host(text: &str) -> &str {
 }
 
 fn word(text: &str) -> &str {
-    text.split(|c: char| ends_text(c) || c.is_whitespace()).next().unwrap_or(text)
+    text.split(|c: char| ends_url(c) || c.is_whitespace()).next().unwrap_or(text)
 }
 
 /// Finds the `@` that ends the credentials in the text after a URL's scheme. A password may contain spaces or slashes.
-fn end_of_login(rest: &str) -> Option<usize> {
-    let host = rest.split(|c| ends_text(c) || c == '/').next()?;
+fn end_of_credentials(rest: &str) -> Option<usize> {
+    let host = rest.split(|c| ends_url(c) || c == '/').next()?;
     host.rfind('@').or_else(|| {
         let url = word(rest).split('?').next()?;
         let (_, port) = url.split('/').next().filter(|host| !host.starts_with('['))?.split_once(':')?;
@@ -145,16 +147,20 @@ fn end_of_login(rest: &str) -> Option<usize> {
 }
 
 /// Returns whether `c` can't be part of a URL, including a URL inside a JSON string.
-fn ends_text(c: char) -> bool {
+fn ends_url(c: char) -> bool {
     c.is_control() || matches!(c, '"' | '\\')
 }
 
-fn without_tokens(text: &str) -> String {
-    let mut parts = text.split(PREFIX);
+fn redact_tokens(text: &str) -> String {
+    let mut parts = text.split(TOKEN_PREFIX);
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |done, part| {
         let rest = part.trim_start_matches(|c: char| c.is_ascii_hexdigit());
-        if part.len() - rest.len() >= DIGITS / 2 { done + "***" + rest } else { done + PREFIX + part }
+        if part.len() - rest.len() >= TOKEN_DIGITS / 2 {
+            done + "***" + rest
+        } else {
+            done + TOKEN_PREFIX + part
+        }
     })
 }
 
@@ -225,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_read_as_editors_save_it_and_is_not_shown() {
+    fn secret_ignores_bom_and_newline_and_is_redacted() {
         let secret = Secret::from_random([7; 32]);
         let text = secret.expose();
         assert_eq!(Secret::parse(&format!("\u{feff}{text}\r\n")).unwrap().hash(), secret.hash());
@@ -234,8 +240,8 @@ mod tests {
     }
 
     #[test]
-    fn urls_keep_their_place_and_lose_their_secrets() {
-        for (said, shown) in [
+    fn redaction_hides_url_secrets_and_keeps_the_location() {
+        for (input, shown) in [
             ("at https://me:p@ss@host:1/x?key=k and", "at https://***@host:1/x?*** and"),
             (r#"{"a":"\"http://h?key=k\"","b":"ä@b?"}"#, r#"{"a":"\"http://h?***\"","b":"ä@b?"}"#),
             (
@@ -251,7 +257,7 @@ mod tests {
             ("http://h:1/b/p%40q, http://[::1]/p@q", "http://h:1/b/p%40q, http://[::1]/p@q"),
             ("file:///a@b :// http://", "file:///a@b :// http://"),
         ] {
-            assert_eq!(redacted(said), shown);
+            assert_eq!(redacted(input), shown);
         }
         assert_eq!(redacted_endpoint("http://me:12/?\"@h:1/x?key=k"), "http://***@h:1/x?***");
         assert_eq!(redacted_endpoint("http://h/?user=a@b&key=k"), "http://***@b?***");
@@ -262,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_ends_at_a_separator() {
+    fn stream_prefix_must_end_at_a_separator() {
         for wrong in ["acme*", "*", "", "a.*.b", "a~0", "a.*,b.*"] {
             assert!(Streams::parse(wrong).is_err(), "{wrong}");
         }

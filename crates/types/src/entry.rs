@@ -26,8 +26,8 @@ use crate::{
     ProducerId, Reader, StreamId, Term, Writer, leaf,
 };
 
-const WHAT: &str = "log entry";
-const SMALLEST_BATCH_HEADER: usize = 65;
+const FORMAT_NAME: &str = "log entry";
+const MIN_BATCH_HEADER_LEN: usize = 65;
 
 /// The idempotent producer's id, epoch and sequence on a batch (KIP-98).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -186,7 +186,7 @@ impl EntryHead {
 
     /// Reads a head; the bytes must hold nothing else.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(WHAT, bytes);
+        let mut reader = Reader::new(FORMAT_NAME, bytes);
         let kind = reader.u8()?;
         let time = HybridTime::from_micros(reader.u64()?);
         let body = match kind {
@@ -207,12 +207,15 @@ impl EntryHead {
         };
         reader.finish()?;
         if body.is_timed() == (time == HybridTime::ZERO) {
-            return Err(DecodeError::invalid(WHAT, format!("time {time} does not fit entry kind {kind}")));
+            return Err(DecodeError::invalid(
+                FORMAT_NAME,
+                format!("time {time} does not fit entry kind {kind}"),
+            ));
         }
         if let EntryBody::Rescue { batches, .. } = &body
             && batches.windows(2).any(|pair| pair.first().map(|b| b.stream) != pair.last().map(|b| b.stream))
         {
-            return Err(DecodeError::invalid(WHAT, "a rescue holds batches of more than one stream"));
+            return Err(DecodeError::invalid(FORMAT_NAME, "a rescue holds batches of more than one stream"));
         }
         Ok(Self { time, body })
     }
@@ -231,7 +234,7 @@ fn encode_headers(headers: &[BatchHeader], out: &mut Writer) {
 }
 
 fn decode_headers(reader: &mut Reader<'_>) -> Result<Vec<BatchHeader>, DecodeError> {
-    let count = reader.count(SMALLEST_BATCH_HEADER)?;
+    let count = reader.count(MIN_BATCH_HEADER_LEN)?;
     if count == 0 {
         return reader.invalid("an entry that carries batches has none");
     }
@@ -287,7 +290,10 @@ impl BatchHeader {
         let match_offset = if flags & 2 != 0 { Some(Offset::new(reader.u64()?)) } else { None };
         let fencing_token = if flags & 4 != 0 {
             let token = reader.short_text()?;
-            Some(FencingToken::parse(token).map_err(|error| DecodeError::invalid(WHAT, error.to_string()))?)
+            Some(
+                FencingToken::parse(token)
+                    .map_err(|error| DecodeError::invalid(FORMAT_NAME, error.to_string()))?,
+            )
         } else {
             None
         };
@@ -350,7 +356,7 @@ impl Entry {
 
     /// Reads a payload and checks that its batches have the lengths that its headers state.
     pub fn decode(payload: Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(WHAT, &payload);
+        let mut reader = Reader::new(FORMAT_NAME, &payload);
         let encoded = reader.long_bytes()?;
         let head_len = encoded.len();
         let head = EntryHead::decode(encoded)?;
@@ -366,7 +372,7 @@ impl Entry {
     pub fn from_parts(head: &[u8], data: &[u8]) -> Result<Self, DecodeError> {
         if u32::try_from(head.len()).is_err() {
             let size = u64::try_from(head.len()).unwrap_or(u64::MAX);
-            return Err(DecodeError::TooLarge { what: WHAT, size, limit: u32::MAX.into() });
+            return Err(DecodeError::TooLarge { what: FORMAT_NAME, size, limit: u32::MAX.into() });
         }
         let mut out =
             Writer::with_capacity(LENGTH_PREFIX.saturating_add(head.len()).saturating_add(data.len()));

@@ -6,12 +6,12 @@
 mod chain;
 mod choice;
 mod codec;
-mod counted;
 mod entry;
 mod error;
 mod ids;
 mod names;
 mod op;
+mod plural;
 mod time;
 
 pub mod access;
@@ -20,7 +20,6 @@ pub mod batch;
 pub use chain::{ChainValue, Hash, genesis, leaf};
 pub use choice::Choice;
 pub use codec::{Reader, Writer};
-pub use counted::counted;
 pub use entry::{AppendItem, BatchHeader, Entry, EntryBody, EntryHead, Producer, RescueOrigin};
 pub use error::DecodeError;
 pub use ids::{
@@ -35,4 +34,5 @@ pub use op::{
     Acknowledgement, Compression, ControlOp, RescuePolicy, RetentionPolicy, StreamConfig, TimestampPolicy,
     WindowOp, WindowScope,
 };
+pub use plural::counted;
 pub use time::{Clock, HybridTime, SystemClock};

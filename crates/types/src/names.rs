@@ -133,15 +133,15 @@ name!(
 fn check(
     kind: &'static str,
     name: &str,
-    longest: usize,
+    max_len: usize,
     alphabet: &str,
     allowed: fn(char) -> bool,
 ) -> Result<(), NameError> {
     if name.is_empty() {
         return Err(NameError::new(kind, name, "is empty"));
     }
-    if name.len() > longest {
-        let reason = format!("is {} bytes long, the limit is {longest}", name.len());
+    if name.len() > max_len {
+        let reason = format!("is {} bytes long, the limit is {max_len}", name.len());
         return Err(NameError::new(kind, name, reason));
     }
     if name.contains('~') {
@@ -161,12 +161,12 @@ fn check_kafka_like(kind: &'static str, name: &str) -> Result<(), NameError> {
     Ok(())
 }
 
-fn check_text(kind: &'static str, name: &str, longest: usize) -> Result<(), NameError> {
+fn check_text(kind: &'static str, name: &str, max_len: usize) -> Result<(), NameError> {
     if name.is_empty() {
         return Err(NameError::new(kind, name, "is empty"));
     }
-    if name.len() > longest {
-        let reason = format!("is {} bytes long, the limit is {longest}", name.len());
+    if name.len() > max_len {
+        let reason = format!("is {} bytes long, the limit is {max_len}", name.len());
         return Err(NameError::new(kind, name, reason));
     }
     match name.chars().find(|c| c.is_control()) {
@@ -175,11 +175,11 @@ fn check_text(kind: &'static str, name: &str, longest: usize) -> Result<(), Name
     }
 }
 
-const RESCUED: &str = "~rescued";
+const RESCUED_SUFFIX: &str = "~rescued";
 
 /// Checks for a user stream name, followed by an optional `~` and partition number, and then an optional `~rescued`.
 fn check_stream(name: &str) -> Result<(), NameError> {
-    let origin = name.strip_suffix(RESCUED).unwrap_or(name);
+    let origin = name.strip_suffix(RESCUED_SUFFIX).unwrap_or(name);
     let base = match origin.rsplit_once('~') {
         Some((base, number)) if is_partition(number) => base,
         _ => origin,
@@ -202,12 +202,12 @@ impl StreamName {
     /// The stream that receives this stream's rescued records, or `None` if this is already a `~rescued` stream.
     pub fn rescued(&self) -> Option<Self> {
         let is_origin = self.origin() == self.as_str();
-        is_origin.then(|| Self(format!("{self}{RESCUED}").into()))
+        is_origin.then(|| Self(format!("{self}{RESCUED_SUFFIX}").into()))
     }
 
     /// The name without its `~rescued` suffix: the stream that the records were first written to.
     fn origin(&self) -> &str {
-        self.as_str().strip_suffix(RESCUED).unwrap_or(self.as_str())
+        self.as_str().strip_suffix(RESCUED_SUFFIX).unwrap_or(self.as_str())
     }
 }
 

@@ -10,10 +10,10 @@ use std::io::Write;
 use duramen_types::Offset;
 use duramen_types::batch::{self, Batch, BatchBuilder, Codec, Error, Limits, Options, Record};
 
-const LIMIT: usize = 4 << 20;
-const BOMB: usize = 512 << 20;
+const UNCOMPRESSED_LIMIT: usize = 4 << 20;
+const BOMB_BYTES: usize = 512 << 20;
 /// Three times the limit while a buffer grows, plus the codecs' own buffers and memory that the allocator retains.
-const MOST: usize = 40 << 20;
+const MAX_MEMORY_GROWTH: usize = 40 << 20;
 
 /// A batch with a valid header whose compressed records are `data`.
 fn assemble(codec: Codec, data: &[u8]) -> Vec<u8> {
@@ -30,10 +30,10 @@ fn assemble(codec: Codec, data: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Compresses `BOMB` zero bytes with `writer`.
+/// Compresses `BOMB_BYTES` zero bytes with `writer`.
 fn zeros<W: Write>(mut writer: W, finish: impl FnOnce(W) -> Vec<u8>) -> Vec<u8> {
     let block = vec![0; 1 << 20];
-    for _ in 0..BOMB / block.len() {
+    for _ in 0..BOMB_BYTES / block.len() {
         writer.write_all(&block).expect("memory takes all");
     }
     finish(writer)
@@ -43,7 +43,7 @@ fn zeros<W: Write>(mut writer: W, finish: impl FnOnce(W) -> Vec<u8>) -> Vec<u8> 
 fn zstd_runs(log: u8) -> Vec<u8> {
     let mut frame = vec![0x28, 0xb5, 0x2f, 0xfd, 0, (log - 10) << 3];
     let run = |last: u32| (last | 1 << 1 | (128 << 10) << 3).to_le_bytes();
-    for _ in 1..BOMB / (128 << 10) {
+    for _ in 1..BOMB_BYTES / (128 << 10) {
         frame.extend_from_slice(&run(0)[..3]);
         frame.push(0);
     }
@@ -58,11 +58,11 @@ fn bombs() -> Vec<(&'static str, Codec, Vec<u8>)> {
     let largest = FrameInfo::new().block_size(BlockSize::Max4MB);
     let lz4 = FrameEncoder::with_frame_info(largest, Vec::new());
     let mut zstd = zstd::stream::write::Encoder::new(Vec::new(), 1).expect("there is memory for it");
-    zstd.set_pledged_src_size(Some(BOMB as u64)).expect("nothing was written yet");
+    zstd.set_pledged_src_size(Some(BOMB_BYTES as u64)).expect("nothing was written yet");
 
     let block = snap::raw::Encoder::new().compress_vec(&vec![0; 1 << 20]).expect("memory takes all");
     let mut xerial = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01".to_vec();
-    for _ in 0..BOMB >> 20 {
+    for _ in 0..BOMB_BYTES >> 20 {
         xerial.extend(u32::try_from(block.len()).expect("it is small").to_be_bytes());
         xerial.extend_from_slice(&block);
     }
@@ -93,17 +93,18 @@ fn reset_peak() -> usize {
 }
 
 #[test]
-fn bombs_are_refused_at_the_limit_in_bounded_memory() {
-    let limits = Limits { max_batch_bytes: 64 << 20, max_uncompressed_bytes: LIMIT, ..Limits::default() };
+fn bombs_are_rejected_at_the_limit_in_bounded_memory() {
+    let limits =
+        Limits { max_batch_bytes: 64 << 20, max_uncompressed_bytes: UNCOMPRESSED_LIMIT, ..Limits::default() };
     let bombs = bombs();
     for (name, codec, data) in bombs {
         let bytes = bytes::Bytes::from(assemble(codec, &data));
         let before = reset_peak();
-        let refused = batch::validate(bytes.clone(), &limits);
+        let result = batch::validate(bytes.clone(), &limits);
         let grown = peak() - before;
         println!("{name}: {} bytes, {} KiB more memory", bytes.len(), grown >> 10);
-        assert_eq!(refused, Err(Error::UncompressedTooLarge { limit: LIMIT }), "{name}");
-        assert!(grown < MOST, "{name} took {grown} bytes");
+        assert_eq!(result, Err(Error::UncompressedTooLarge { limit: UNCOMPRESSED_LIMIT }), "{name}");
+        assert!(grown < MAX_MEMORY_GROWTH, "{name} took {grown} bytes");
         let trusted = Batch::from_trusted(bytes).expect("its header is sound");
         assert!(trusted.records(Offset::ZERO).is_err(), "{name} is more than any batch may be");
     }

@@ -55,7 +55,7 @@ fn read(bytes: &[u8]) -> Result<(Batch, Vec<Record>), batch::Error> {
 }
 
 #[test]
-fn uncompressed_batches_are_the_golden_ones() {
+fn uncompressed_batches_match_golden_files() {
     let stamped = Options { producer: Some(PRODUCER), ..Options::default() };
     let arrived = Options { arrival: Some(1_700_000_001_000), ..Options::default() };
     for (name, options) in [("batch-none.bin", stamped), ("batch-arrival.bin", arrived)] {
@@ -73,7 +73,7 @@ fn uncompressed_batches_are_the_golden_ones() {
 
 /// Another version of a codec's library may compress differently, so the records are compared after decompression.
 #[test]
-fn compressed_batches_read_like_the_golden_ones() {
+fn compressed_golden_files_decode_to_same_records() {
     for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
         let batch =
             build(&records(), Options { compression: codec, producer: Some(PRODUCER), ..Options::default() });
@@ -177,7 +177,7 @@ fn log() -> Vec<(&'static str, EntryId, Entry)> {
 /// An entry has no checksum of its own. It is protected by the WAL record, the archived segment's block and page, and the hash chain. So
 /// corruption may produce a different entry here, but never a panic or an allocation sized by a corrupt length.
 #[test]
-fn entries_are_the_golden_ones() {
+fn entries_match_golden_files() {
     for (name, id, entry) in log() {
         let file = format!("entry-{:02}-{name}.bin", id.index.get());
         let bytes = GOLDEN.assert_golden(&file, entry.payload());
@@ -195,7 +195,7 @@ fn entries_are_the_golden_ones() {
 
 /// One line for each entry: index, term, effective time, leaf, chain value; the first line is the genesis value.
 #[test]
-fn the_chain_is_the_golden_one() {
+fn chain_matches_golden_file() {
     let mut chain = genesis(ShardId::new(1));
     let mut time = HybridTime::ZERO;
     let mut text = format!("genesis of shard 1 {chain}\n");

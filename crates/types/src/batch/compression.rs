@@ -67,13 +67,13 @@ const XERIAL_HEADER: &[u8; 16] = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
 const XERIAL_MAGIC: &[u8; 8] = b"\x82SNAPPY\0";
 const XERIAL_BLOCK: usize = 32 << 10;
 /// The maximum expansion ratio: a snappy copy produces at most 64 bytes from 3.
-const SNAPPY_MOST_EXPANSION: usize = 22;
+const SNAPPY_MAX_EXPANSION: usize = 22;
 /// The magic number of the LZ4 frame format. The legacy frame format, which Kafka doesn't support, has a different one.
 const LZ4_MAGIC: [u8; 4] = 0x184d_2204_u32.to_le_bytes();
 const ZSTD_LEVEL: i32 = 3;
 /// The initial size of zstd's output buffer, as a multiple of the input size. The buffer grows only after it has been filled.
-const ZSTD_FIRST_GUESS: usize = 8;
-const ZSTD_SMALLEST_ROOM: usize = 64 << 10;
+const ZSTD_INITIAL_RATIO: usize = 8;
+const ZSTD_MIN_CAPACITY: usize = 64 << 10;
 
 /// Appends `records`, compressed, to `out`.
 pub(super) fn compress(codec: Codec, records: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
@@ -130,7 +130,7 @@ fn compress_zstd(records: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
 /// (while a buffer grows), plus the codec's fixed buffers (12 MiB for LZ4, far less for the others).
 pub(super) fn decompress(codec: Codec, data: &[u8], limit: usize) -> Result<Bytes, Error> {
     let decompressed = match codec {
-        Codec::None if data.len() > limit => Err(Failure::TooLarge),
+        Codec::None if data.len() > limit => Err(DecompressError::TooLarge),
         Codec::None => Ok(data.to_vec()),
         Codec::Gzip => decompress_gzip(data, limit),
         Codec::Snappy => decompress_snappy(data, limit),
@@ -138,22 +138,22 @@ pub(super) fn decompress(codec: Codec, data: &[u8], limit: usize) -> Result<Byte
         Codec::Zstd => decompress_zstd(data, limit),
     };
     decompressed.map(Bytes::from).map_err(|failure| match failure {
-        Failure::TooLarge => Error::UncompressedTooLarge { limit },
-        Failure::Corrupt(reason) => Error::Decompress { codec, reason },
+        DecompressError::TooLarge => Error::UncompressedTooLarge { limit },
+        DecompressError::Corrupt(reason) => Error::Decompress { codec, reason },
     })
 }
 
-enum Failure {
+enum DecompressError {
     TooLarge,
     Corrupt(String),
 }
 
-impl Failure {
+impl DecompressError {
     fn corrupt(reason: impl fmt::Display) -> Self {
         Self::Corrupt(reason.to_string())
     }
 
-    fn trailing(rest: &[u8]) -> Result<(), Self> {
+    fn reject_trailing(rest: &[u8]) -> Result<(), Self> {
         match rest.len() {
             0 => Ok(()),
             extra => Err(Self::Corrupt(format!("{extra} bytes follow its end"))),
@@ -162,116 +162,116 @@ impl Failure {
 }
 
 /// Reads to the end, but stops as soon as the output exceeds `limit`.
-fn read_all(reader: &mut impl Read, limit: usize) -> Result<Vec<u8>, Failure> {
+fn read_all(reader: &mut impl Read, limit: usize) -> Result<Vec<u8>, DecompressError> {
     let mut out = Vec::new();
-    let most = u64::try_from(limit).unwrap_or(u64::MAX).saturating_add(1);
-    reader.take(most).read_to_end(&mut out).map_err(Failure::corrupt)?;
-    if out.len() > limit { Err(Failure::TooLarge) } else { Ok(out) }
+    let max_len = u64::try_from(limit).unwrap_or(u64::MAX).saturating_add(1);
+    reader.take(max_len).read_to_end(&mut out).map_err(DecompressError::corrupt)?;
+    if out.len() > limit { Err(DecompressError::TooLarge) } else { Ok(out) }
 }
 
-fn decompress_gzip(data: &[u8], limit: usize) -> Result<Vec<u8>, Failure> {
+fn decompress_gzip(data: &[u8], limit: usize) -> Result<Vec<u8>, DecompressError> {
     let mut decoder = flate2::bufread::GzDecoder::new(data);
     let out = read_all(&mut decoder, limit)?;
-    Failure::trailing(decoder.into_inner())?;
+    DecompressError::reject_trailing(decoder.into_inner())?;
     Ok(out)
 }
 
-fn decompress_lz4(data: &[u8], limit: usize) -> Result<Vec<u8>, Failure> {
+fn decompress_lz4(data: &[u8], limit: usize) -> Result<Vec<u8>, DecompressError> {
     if !data.starts_with(&LZ4_MAGIC) {
-        return Err(Failure::corrupt("it is not an LZ4 frame"));
+        return Err(DecompressError::corrupt("it is not an LZ4 frame"));
     }
-    let mut decoder = lz4_flex::frame::FrameDecoder::new(Input { rest: data, overrun: false });
+    let mut decoder = lz4_flex::frame::FrameDecoder::new(OverrunReader { rest: data, overrun: false });
     let out = read_all(&mut decoder, limit)?;
     let input = decoder.into_inner();
     if input.overrun {
-        return Err(Failure::corrupt("it has no end mark"));
+        return Err(DecompressError::corrupt("it has no end mark"));
     }
-    Failure::trailing(input.rest)?;
+    DecompressError::reject_trailing(input.rest)?;
     Ok(out)
 }
 
 /// A reader that records any attempt to read past its end, because `FrameDecoder` treats truncated input as the end of the frame.
-struct Input<'a> {
+struct OverrunReader<'a> {
     rest: &'a [u8],
     overrun: bool,
 }
 
-impl Read for Input<'_> {
+impl Read for OverrunReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.overrun |= buffer.len() > self.rest.len();
         self.rest.read(buffer)
     }
 }
 
-fn decompress_snappy(data: &[u8], limit: usize) -> Result<Vec<u8>, Failure> {
+fn decompress_snappy(data: &[u8], limit: usize) -> Result<Vec<u8>, DecompressError> {
     let mut out = Vec::new();
     if !data.starts_with(XERIAL_MAGIC) {
         append_snappy_block(data, limit, &mut out)?;
         return Ok(out);
     }
     let mut rest =
-        data.get(XERIAL_HEADER.len()..).ok_or_else(|| Failure::corrupt("its header is cut short"))?;
+        data.get(XERIAL_HEADER.len()..).ok_or_else(|| DecompressError::corrupt("its header is cut short"))?;
     while !rest.is_empty() {
         let (block, after) = rest
             .split_first_chunk()
             .and_then(|(len, after)| after.split_at_checked(usize::try_from(u32::from_be_bytes(*len)).ok()?))
-            .ok_or_else(|| Failure::corrupt("a block runs past its end"))?;
+            .ok_or_else(|| DecompressError::corrupt("a block runs past its end"))?;
         rest = after;
         append_snappy_block(block, limit, &mut out)?;
     }
     Ok(out)
 }
 
-fn append_snappy_block(block: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let len = snap::raw::decompress_len(block).map_err(Failure::corrupt)?;
+fn append_snappy_block(block: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), DecompressError> {
+    let len = snap::raw::decompress_len(block).map_err(DecompressError::corrupt)?;
     let start = out.len();
     let end = start.saturating_add(len);
     if end > limit {
-        return Err(Failure::TooLarge);
+        return Err(DecompressError::TooLarge);
     }
-    if len > block.len().saturating_mul(SNAPPY_MOST_EXPANSION) {
-        return Err(Failure::corrupt("a block states more bytes than it can hold"));
+    if len > block.len().saturating_mul(SNAPPY_MAX_EXPANSION) {
+        return Err(DecompressError::corrupt("a block states more bytes than it can hold"));
     }
     out.resize(end, 0);
     let room = out.get_mut(start..).unwrap_or_default();
-    snap::raw::Decoder::new().decompress(block, room).map(drop).map_err(Failure::corrupt)
+    snap::raw::Decoder::new().decompress(block, room).map(drop).map_err(DecompressError::corrupt)
 }
 
 /// Decompresses in one call, and retries with a larger buffer if the buffer is too small. Streaming would need a window buffer in addition
 /// to the output, and the data chooses that buffer's size (up to 128 MiB).
-fn decompress_zstd(data: &[u8], limit: usize) -> Result<Vec<u8>, Failure> {
-    let frame = zstd_safe::find_frame_compressed_size(data).map_err(zstd_failure)?;
-    Failure::trailing(data.get(frame..).unwrap_or_default())?;
+fn decompress_zstd(data: &[u8], limit: usize) -> Result<Vec<u8>, DecompressError> {
+    let frame = zstd_safe::find_frame_compressed_size(data).map_err(zstd_error)?;
+    DecompressError::reject_trailing(data.get(frame..).unwrap_or_default())?;
     let stated = zstd_safe::get_frame_content_size(data)
-        .map_err(|_| Failure::corrupt("its header is invalid"))?
+        .map_err(|_| DecompressError::corrupt("its header is invalid"))?
         .map(|size| usize::try_from(size).unwrap_or(usize::MAX));
     if stated.is_some_and(|size| size > limit) {
-        return Err(Failure::TooLarge);
+        return Err(DecompressError::TooLarge);
     }
-    let most = stated.unwrap_or(limit);
-    let mut room = data.len().saturating_mul(ZSTD_FIRST_GUESS).max(ZSTD_SMALLEST_ROOM).min(most);
+    let max_len = stated.unwrap_or(limit);
+    let mut room = data.len().saturating_mul(ZSTD_INITIAL_RATIO).max(ZSTD_MIN_CAPACITY).min(max_len);
     let mut context =
-        zstd_safe::DCtx::try_create().ok_or_else(|| Failure::corrupt("no memory for its context"))?;
+        zstd_safe::DCtx::try_create().ok_or_else(|| DecompressError::corrupt("no memory for its context"))?;
     loop {
         let mut out = Vec::with_capacity(room);
         match context.decompress(&mut out, data) {
             Ok(_) => return Ok(out),
-            Err(code) if !is_room_too_small(code) => return Err(zstd_failure(code)),
-            Err(_) if room < most => room = room.saturating_mul(4).min(most),
+            Err(code) if !is_buffer_too_small(code) => return Err(zstd_error(code)),
+            Err(_) if room < max_len => room = room.saturating_mul(4).min(max_len),
             Err(_) if stated.is_some() => {
-                return Err(Failure::corrupt("it holds more than its header states"));
+                return Err(DecompressError::corrupt("it holds more than its header states"));
             }
-            Err(_) => return Err(Failure::TooLarge),
+            Err(_) => return Err(DecompressError::TooLarge),
         }
     }
 }
 
-fn zstd_failure(code: zstd_safe::ErrorCode) -> Failure {
-    Failure::corrupt(zstd_safe::get_error_name(code))
+fn zstd_error(code: zstd_safe::ErrorCode) -> DecompressError {
+    DecompressError::corrupt(zstd_safe::get_error_name(code))
 }
 
 /// Zstd returns errors as the negated codes of its `zstd_errors.h`, whose numbers are stable.
-fn is_room_too_small(code: zstd_safe::ErrorCode) -> bool {
+fn is_buffer_too_small(code: zstd_safe::ErrorCode) -> bool {
     const DESTINATION_TOO_SMALL: usize = 70;
     code == 0_usize.wrapping_sub(DESTINATION_TOO_SMALL)
 }

@@ -53,7 +53,7 @@ pub(super) struct Header {
 impl Header {
     /// Reads and checks the header of a normalised batch; `bytes` must be exactly one batch.
     pub(super) fn parse(bytes: &[u8], checksum: Checksum) -> Result<Self, Error> {
-        let mut fields = Fields { rest: bytes, whole: bytes.len() };
+        let mut fields = FieldReader { rest: bytes, whole: bytes.len() };
         let base_offset = i64::from_be_bytes(fields.next()?);
         let stated = i32::from_be_bytes(fields.next()?);
         let found = fields.rest.len();
@@ -156,21 +156,21 @@ impl Header {
 }
 
 fn parse_attributes(bits: u16) -> Result<(Codec, TimestampType), Error> {
-    let refuse = |reason| Err(Error::Attributes { bits, reason });
+    let reject = |reason| Err(Error::Attributes { bits, reason });
     if bits & TRANSACTIONAL_BIT != 0 {
-        return refuse("transactions are not supported");
+        return reject("transactions are not supported");
     }
     if bits & CONTROL_BIT != 0 {
-        return refuse("control batches are not accepted");
+        return reject("control batches are not accepted");
     }
     if bits & DELETE_HORIZON_BIT != 0 {
-        return refuse("a delete horizon is not accepted: it belongs to compacted logs");
+        return reject("a delete horizon is not accepted: it belongs to compacted logs");
     }
     if bits & !(CODEC_BITS | ARRIVAL_BIT) != 0 {
-        return refuse("bits 7 to 15 must be 0");
+        return reject("bits 7 to 15 must be 0");
     }
     let Some(codec) = Codec::from_id(bits & CODEC_BITS) else {
-        return refuse("the codec is unknown: use none, gzip, snappy, lz4 or zstd");
+        return reject("the codec is unknown: use none, gzip, snappy, lz4 or zstd");
     };
     Ok((codec, if bits & ARRIVAL_BIT == 0 { TimestampType::Create } else { TimestampType::Arrival }))
 }
@@ -209,12 +209,12 @@ pub(super) fn patch(batch: &mut [u8], at: usize, with: &[u8]) {
 }
 
 /// A cursor that reads the header's fields in order.
-struct Fields<'a> {
+struct FieldReader<'a> {
     rest: &'a [u8],
     whole: usize,
 }
 
-impl Fields<'_> {
+impl FieldReader<'_> {
     fn next<const N: usize>(&mut self) -> Result<[u8; N], Error> {
         let (field, rest) =
             self.rest.split_first_chunk().ok_or(Error::Truncated { needed: LEN, found: self.whole })?;

@@ -69,10 +69,12 @@ impl<'a> Headers<'a> {
     }
 
     fn step(&mut self) -> Result<(&'a str, Option<&'a [u8]>), &'static str> {
-        let key =
-            sized(&mut self.rest).flatten().ok_or("a header's key is null or runs past the record's end")?;
+        let key = take_length_prefixed(&mut self.rest)
+            .flatten()
+            .ok_or("a header's key is null or runs past the record's end")?;
         let key = std::str::from_utf8(key).map_err(|_| "a header's key is not UTF-8")?;
-        let value = sized(&mut self.rest).ok_or("a header's value runs past the record's end")?;
+        let value =
+            take_length_prefixed(&mut self.rest).ok_or("a header's value runs past the record's end")?;
         Ok((key, value))
     }
 }
@@ -197,8 +199,8 @@ impl<'a> Iter<'a> {
         if u32::try_from(offset_delta) != Ok(index) {
             return Err("its offset delta is not its position in the batch");
         }
-        let key = sized(&mut body).ok_or("its key runs past its end")?;
-        let value = sized(&mut body).ok_or("its value runs past its end")?;
+        let key = take_length_prefixed(&mut body).ok_or("its key runs past its end")?;
+        let value = take_length_prefixed(&mut body).ok_or("its value runs past its end")?;
         let count = varint::read_i32(&mut body).ok_or("its header count is cut short or too large")?;
         let count = u32::try_from(count).map_err(|_| "its header count is negative")?;
 
@@ -227,7 +229,7 @@ fn take<'a>(input: &mut &'a [u8], len: usize) -> Option<&'a [u8]> {
 }
 
 /// Consumes a length-prefixed byte string from `input`. The inner `None` is null (length -1).
-fn sized<'a>(input: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
+fn take_length_prefixed<'a>(input: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     match varint::read_i32(input)? {
         -1 => Some(None),
         len => take(input, usize::try_from(len).ok()?).map(Some),

@@ -1,6 +1,6 @@
-mod damage;
+mod corruption;
 mod oracle;
-mod refusals;
+mod rejections;
 mod round_trip;
 
 use bytes::Bytes;

@@ -22,7 +22,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 #[test]
-fn the_chain_is_the_documented_one() {
+fn chain_matches_documented_formula() {
     let derive = |context, parts: &[&[u8]]| blake3::derive_key(context, &parts.concat());
     let start = derive("duramen 2026 genesis", &[&[3, 0]]);
     assert_eq!(genesis(ShardId::new(3)).as_bytes(), &start);
@@ -36,7 +36,7 @@ fn the_chain_is_the_documented_one() {
 }
 
 #[test]
-fn the_values_stay_what_they_are() {
+fn chain_values_are_stable() {
     // These values must never change, or existing archives would fail verification.
     let id = EntryId { index: Index::new(1), term: Term::new(2) };
     let value = genesis(ShardId::new(1)).extend(&leaf(id, HybridTime::from_micros(3), b"head"));
@@ -48,14 +48,14 @@ fn the_values_stay_what_they_are() {
 }
 
 #[test]
-fn every_shard_has_its_own_beginning() {
+fn genesis_is_unique_per_shard() {
     let all: std::collections::HashSet<_> =
         (0..=u16::MAX).map(|shard| genesis(ShardId::new(shard))).collect();
     assert_eq!(all.len(), 1 << 16);
 }
 
 #[test]
-fn a_hash_is_written_and_read_as_64_digits() {
+fn hash_round_trips_as_64_hex_digits() {
     let hash = genesis(ShardId::new(1));
     assert_eq!(hash.to_string().len(), 64);
     assert_eq!(hash.to_string().parse::<Hash>(), Ok(hash));
@@ -67,7 +67,7 @@ fn a_hash_is_written_and_read_as_64_digits() {
 
 proptest! {
     #[test]
-    fn a_history_that_differs_anywhere_has_another_value(
+    fn any_change_to_history_changes_chain_value(
         steps in steps(),
         at in any::<prop::sample::Index>(),
         other in any::<prop::sample::Index>(),

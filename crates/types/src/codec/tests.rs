@@ -2,11 +2,11 @@ use proptest::prelude::*;
 
 use super::*;
 
-const WHAT: &str = "a test";
+const FORMAT_NAME: &str = "a test";
 
 proptest! {
     #[test]
-    fn what_is_written_is_read_back(
+    fn writer_and_reader_round_trip(
         numbers in any::<(u8, u16, u32, u64, i64, bool)>(),
         short in proptest::collection::vec(any::<u8>(), 0..300),
         text in "\\PC{0,40}",
@@ -20,7 +20,7 @@ proptest! {
         let bytes = out.into_bytes();
         prop_assert_eq!(bytes.len(), len);
 
-        let mut reader = Reader::new(WHAT, &bytes);
+        let mut reader = Reader::new(FORMAT_NAME, &bytes);
         let read = (
             reader.u8().unwrap(), reader.u16().unwrap(), reader.u32().unwrap(), reader.u64().unwrap(),
             reader.i64().unwrap(), reader.bool().unwrap(),
@@ -36,8 +36,8 @@ proptest! {
     }
 
     #[test]
-    fn a_count_never_exceeds_what_is_there(bytes in proptest::collection::vec(any::<u8>(), 0..40), min_size in 0_usize..20) {
-        let mut reader = Reader::new(WHAT, &bytes);
+    fn count_never_exceeds_remaining_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..40), min_size in 0_usize..20) {
+        let mut reader = Reader::new(FORMAT_NAME, &bytes);
         if let Ok(count) = reader.count(min_size) {
             prop_assert!(count * min_size.max(1) <= bytes.len() - 4);
         }
@@ -58,30 +58,39 @@ fn numbers_are_little_endian() {
 }
 
 #[test]
-fn an_error_says_where_how_much_is_missing_and_moves_nothing() {
-    let mut reader = Reader::new(WHAT, &[5, 0, 1, 2]);
+fn truncation_reports_position_and_does_not_advance() {
+    let mut reader = Reader::new(FORMAT_NAME, &[5, 0, 1, 2]);
     assert_eq!(reader.u8(), Ok(5));
-    assert_eq!(reader.u64(), Err(DecodeError::Truncated { what: WHAT, at: 1, needed: 5 }));
+    assert_eq!(reader.u64(), Err(DecodeError::Truncated { what: FORMAT_NAME, at: 1, needed: 5 }));
     assert_eq!(
         reader.take(usize::MAX).unwrap_err(),
-        DecodeError::Truncated { what: WHAT, at: 1, needed: usize::MAX - 3 }
+        DecodeError::Truncated { what: FORMAT_NAME, at: 1, needed: usize::MAX - 3 }
     );
     assert_eq!(reader.position(), 1);
     assert_eq!(reader.take(3), Ok(&[0, 1, 2][..]));
-    assert_eq!(Reader::new(WHAT, &[1, 2]).finish(), Err(DecodeError::Trailing { what: WHAT, extra: 2 }));
+    assert_eq!(
+        Reader::new(FORMAT_NAME, &[1, 2]).finish(),
+        Err(DecodeError::Trailing { what: FORMAT_NAME, extra: 2 })
+    );
 }
 
 #[test]
-fn a_flag_is_zero_or_one_and_text_is_utf_8() {
-    assert!(matches!(Reader::new(WHAT, &[2]).bool(), Err(DecodeError::Invalid { .. })));
-    assert!(matches!(Reader::new(WHAT, &[255, 1]).option(Reader::u8), Err(DecodeError::Invalid { .. })));
-    assert!(matches!(Reader::new(WHAT, &[1, 0, 255]).short_text(), Err(DecodeError::Invalid { .. })));
+fn invalid_flag_and_invalid_utf_8_are_rejected() {
+    assert!(matches!(Reader::new(FORMAT_NAME, &[2]).bool(), Err(DecodeError::Invalid { .. })));
+    assert!(matches!(
+        Reader::new(FORMAT_NAME, &[255, 1]).option(Reader::u8),
+        Err(DecodeError::Invalid { .. })
+    ));
+    assert!(matches!(Reader::new(FORMAT_NAME, &[1, 0, 255]).short_text(), Err(DecodeError::Invalid { .. })));
 }
 
 #[test]
-fn a_huge_count_is_truncated_whatever_the_size_of_its_items() {
+fn huge_count_is_rejected_for_any_item_size() {
     let bytes = [u32::MAX.to_le_bytes(), [0; 4]].concat();
     for min_size in [0, 1, 65, usize::MAX] {
-        assert!(matches!(Reader::new(WHAT, &bytes).count(min_size), Err(DecodeError::Truncated { .. })));
+        assert!(matches!(
+            Reader::new(FORMAT_NAME, &bytes).count(min_size),
+            Err(DecodeError::Truncated { .. })
+        ));
     }
 }

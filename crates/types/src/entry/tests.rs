@@ -1,4 +1,4 @@
-mod damage;
+mod corruption;
 mod round_trip;
 mod strategies;
 

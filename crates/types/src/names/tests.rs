@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 
 #[test]
-fn names_outside_their_rule_are_refused_with_the_rule() {
+fn invalid_names_are_rejected_with_the_reason() {
     for (name, part) in [
         ("", "is empty"),
         ("a/b", "contains '/'"),
@@ -30,7 +30,7 @@ fn names_outside_their_rule_are_refused_with_the_rule() {
 }
 
 #[test]
-fn a_system_name_is_a_users_name_and_a_known_suffix() {
+fn system_name_is_user_name_plus_known_suffix() {
     for name in ["a~rescued", "a~0", "a~4294967295", "a~17~rescued", "...~3"] {
         let parsed = StreamName::parse(name).unwrap();
         assert!(parsed.is_system(), "{name}");
@@ -65,7 +65,7 @@ fn a_system_name_is_a_users_name_and_a_known_suffix() {
 }
 
 #[test]
-fn what_is_rescued_of_a_stream_goes_to_one_other_stream_in_its_shard() {
+fn rescued_stream_is_in_the_same_shard_as_its_origin() {
     let tenant = TenantName::parse("default").unwrap();
     for name in ["a", "orders", "orders~7"] {
         let stream = StreamName::parse(name).unwrap();
@@ -86,14 +86,14 @@ fn what_is_rescued_of_a_stream_goes_to_one_other_stream_in_its_shard() {
 }
 
 #[test]
-fn an_error_shows_the_beginning_of_a_long_name() {
+fn error_truncates_long_name() {
     let message = StreamName::parse(&"ä".repeat(1 << 20)).unwrap_err().to_string();
     assert!(message.len() < 300, "{} bytes", message.len());
     assert!(message.contains("2097152 bytes long"), "{message}");
 }
 
 #[test]
-fn a_stream_keeps_its_shard() {
+fn shard_assignment_is_stable() {
     let shard = |tenant: &str, name: &str, shards| {
         shard_of(&TenantName::parse(tenant).unwrap(), &StreamName::parse(name).unwrap(), shards).get()
     };
@@ -145,7 +145,7 @@ where
 
 proptest! {
     #[test]
-    fn any_text_is_a_name_as_it_stands_or_an_error(text in "\\PC{0,300}|[a-z0-9-]{0,70}|[A-Za-z._~/-]{0,6}|.{0,8}") {
+    fn any_text_parses_unchanged_or_is_rejected(text in "\\PC{0,300}|[a-z0-9-]{0,70}|[A-Za-z._~/-]{0,6}|.{0,8}") {
         assert_round_trips(&text, TenantName::parse);
         assert_round_trips(&text, BranchName::parse);
         assert_round_trips(&text, StreamName::parse);
@@ -155,7 +155,7 @@ proptest! {
     }
 
     #[test]
-    fn names_of_one_kind_keep_the_rule_of_design(text in "[a-z0-9-]{1,63}|[A-Z~ ./_a-z]{1,4}|[a.]{0,2}~[0-9+]{0,3}|\\PC{1,3}") {
+    fn name_validation_matches_reference_rules(text in "[a-z0-9-]{1,63}|[A-Z~ ./_a-z]{1,4}|[a.]{0,2}~[0-9+]{0,3}|\\PC{1,3}") {
         let tenant = text.len() <= 63 && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
         prop_assert_eq!(TenantName::parse(&text).is_ok(), tenant);
         let user = |name: &str| {
@@ -182,7 +182,7 @@ proptest! {
     }
 
     #[test]
-    fn a_shard_is_one_of_the_data_shards(name in "[a-z]{1,20}", shards in 1_u16..=256) {
+    fn shard_of_returns_a_data_shard(name in "[a-z]{1,20}", shards in 1_u16..=256) {
         let shard = shard_of(&TenantName::parse("default").unwrap(), &StreamName::parse(&name).unwrap(), shards);
         prop_assert!((1..=shards).contains(&shard.get()));
     }

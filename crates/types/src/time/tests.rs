@@ -9,7 +9,7 @@ fn time() -> impl Strategy<Value = HybridTime> {
 
 proptest! {
     #[test]
-    fn a_stamp_is_the_smallest_time_that_keeps_every_order(clock in time(), last in time(), seen in time()) {
+    fn stamp_is_smallest_time_that_preserves_order(clock in time(), last in time(), seen in time()) {
         let stamp = HybridTime::stamp(clock, last, seen);
         prop_assert!(stamp >= clock);
         for earlier in [last, seen] {
@@ -20,7 +20,7 @@ proptest! {
     }
 
     #[test]
-    fn a_stamp_never_runs_backwards_with_its_clock(clocks in proptest::collection::vec(time(), 1..20), seen in 0..u64::MAX / 2) {
+    fn stamps_increase_even_if_clock_goes_backwards(clocks in proptest::collection::vec(time(), 1..20), seen in 0..u64::MAX / 2) {
         let mut last = HybridTime::ZERO;
         for clock in clocks.into_iter().filter(|clock| clock.as_micros() < u64::MAX / 2) {
             let stamp = HybridTime::stamp(clock, last, HybridTime::from_micros(seen));
@@ -30,7 +30,7 @@ proptest! {
     }
 
     #[test]
-    fn moving_a_time_saturates(from in time(), by in any::<u64>()) {
+    fn time_arithmetic_saturates(from in time(), by in any::<u64>()) {
         let duration = Duration::from_micros(by);
         prop_assert_eq!(from.after(duration).as_micros(), from.as_micros().saturating_add(by));
         prop_assert_eq!(from.before(duration).as_micros(), from.as_micros().saturating_sub(by));
@@ -42,7 +42,7 @@ proptest! {
 }
 
 #[test]
-fn the_machines_clocks_give_this_century_and_do_not_run_backwards() {
+fn system_clock_is_plausible_and_monotonic() {
     let clock = SystemClock::new();
     let (one, other) = (clock.monotonic(), clock.monotonic());
     assert!(one <= other);

@@ -48,7 +48,7 @@ fn to_kafka(index: usize, record: &Record, producer: Option<Producer>) -> kafka:
 
 proptest! {
     #[test]
-    fn each_reads_what_the_other_writes(
+    fn batches_round_trip_with_kafka_protocol(
         records in vec(any_record(), 1..12),
         compression in proptest::sample::select(&CODECS[..]),
         stamp in option::of((0..1_u64 << 62, 0..1_u16 << 15, 0..1_u32 << 30)),
@@ -77,21 +77,21 @@ proptest! {
 }
 
 #[test]
-fn the_time_of_arrival_is_understood() {
+fn kafka_protocol_reads_arrival_timestamps() {
     let stamped = sample(Codec::Gzip).stamp_arrival(99);
     let decoded = kafka::RecordBatchDecoder::decode(&mut stamped.into_bytes()).unwrap();
     assert!(decoded.records.iter().all(|record| record.timestamp_type == kafka::TimestampType::LogAppend));
 }
 
 #[test]
-fn a_served_base_offset_is_understood() {
+fn kafka_protocol_reads_served_base_offset() {
     let mut served = sample(Codec::Snappy).with_base_offset(Offset::new(500));
     let decoded = kafka::RecordBatchDecoder::decode(&mut served).unwrap();
     assert_eq!(decoded.records.iter().map(|record| record.offset).collect::<Vec<_>>(), [500, 501, 502]);
 }
 
 #[test]
-fn the_crate_still_collapses_header_keys_that_occur_twice() {
+fn kafka_protocol_still_collapses_repeated_header_keys() {
     let decoded = kafka::RecordBatchDecoder::decode(&mut sample(Codec::None).into_bytes()).unwrap();
     assert_eq!(decoded.records[0].headers.len(), 3, "if this changes, docs/adr/0001 may be reconsidered");
 }

@@ -4,8 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn any_bytes(most: usize) -> impl Strategy<Value = Option<Bytes>> {
-    option::of(vec(any::<u8>(), 0..most).prop_map(Bytes::from))
+fn any_bytes(max_len: usize) -> impl Strategy<Value = Option<Bytes>> {
+    option::of(vec(any::<u8>(), 0..max_len).prop_map(Bytes::from))
 }
 
 fn any_record() -> impl Strategy<Value = Record> {
@@ -26,7 +26,7 @@ fn any_producer() -> impl Strategy<Value = Option<Producer>> {
 
 proptest! {
     #[test]
-    fn what_is_built_validates_and_reads_back_the_same(
+    fn built_batch_validates_and_round_trips(
         records in vec(any_record(), 1..20),
         compression in proptest::sample::select(&CODECS[..]),
         producer in any_producer(),
@@ -67,7 +67,7 @@ proptest! {
     }
 
     #[test]
-    fn a_varint_takes_the_stated_length_and_reads_back(value in any::<i64>(), shift in 0..64_u32) {
+    fn varint_round_trips_with_predicted_length(value in any::<i64>(), shift in 0..64_u32) {
         let value = value >> shift;
         let mut bytes = Vec::new();
         varint::write(&mut bytes, value);
@@ -79,7 +79,7 @@ proptest! {
 }
 
 #[test]
-fn the_layout_is_kafkas_byte_by_byte() {
+fn encoding_matches_kafka_byte_for_byte() {
     let mut one = record(1000, Some("k"), None);
     one.headers = vec![("h".into(), None)];
     let batch = build(&[one, record(1064, None, Some("vv"))], Options::default());
@@ -115,7 +115,7 @@ fn records_of_an_uncompressed_batch_are_not_copied() {
 }
 
 #[test]
-fn stamping_the_arrival_is_the_same_as_building_with_it() {
+fn stamp_arrival_equals_building_with_arrival() {
     for codec in CODECS {
         let created = sample(codec);
         let stamped = created.clone().stamp_arrival(42);
@@ -135,14 +135,14 @@ fn stamping_the_arrival_is_the_same_as_building_with_it() {
 }
 
 #[test]
-fn stamping_the_only_owner_copies_nothing() {
+fn stamp_arrival_does_not_copy_unshared_bytes() {
     let batch = check(sample(Codec::Zstd).bytes().to_vec()).unwrap();
     let before = batch.bytes().as_ptr();
     assert_eq!(batch.stamp_arrival(7).bytes().as_ptr(), before);
 }
 
 #[test]
-fn a_base_offset_is_filled_in_when_served_and_taken_out_again() {
+fn base_offset_is_set_when_served_and_reset_by_normalise() {
     let batch = sample(Codec::Lz4);
     let base = Offset::new(0x0102_0304_0506);
     let served = batch.with_base_offset(base);
@@ -165,7 +165,7 @@ fn a_base_offset_is_filled_in_when_served_and_taken_out_again() {
 }
 
 #[test]
-fn normalising_repairs_what_clients_put_into_the_leader_epoch() {
+fn normalise_resets_leader_epoch() {
     let batch = sample(Codec::None);
     let mut bytes = batch.bytes().to_vec();
     bytes[12..16].fill(0);
@@ -180,7 +180,7 @@ fn normalising_repairs_what_clients_put_into_the_leader_epoch() {
 }
 
 #[test]
-fn offsets_beyond_the_last_saturate() {
+fn record_offsets_saturate() {
     let batch = sample(Codec::None);
     let records = batch.records(Offset::MAX).unwrap();
     assert!(records.iter().all(|item| item.unwrap().offset == Offset::MAX));
@@ -196,7 +196,7 @@ fn equal_records_compressed_differently_have_different_hashes() {
 }
 
 #[test]
-fn data_that_shrinks_or_does_not_shrink_a_lot_survives_every_codec() {
+fn every_codec_round_trips_random_and_repetitive_data() {
     let mut state = 1_u32;
     let noise: Vec<u8> = std::iter::repeat_with(|| {
         state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);

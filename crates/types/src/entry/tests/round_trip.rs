@@ -5,7 +5,7 @@ use super::*;
 
 proptest! {
     #[test]
-    fn an_entry_comes_back_from_its_payload((head, batches) in parts()) {
+    fn entry_round_trips((head, batches) in parts()) {
         let entry = Entry::with_batches(head.clone(), &batches);
         prop_assert_eq!(entry.head(), &head);
         prop_assert_eq!(EntryHead::decode(&entry.head_bytes()).unwrap(), head.clone());
@@ -27,7 +27,7 @@ proptest! {
     }
 
     #[test]
-    fn a_control_operation_comes_back_from_its_bytes(op in control_op()) {
+    fn control_operation_round_trips(op in control_op()) {
         let mut out = Writer::new();
         op.encode(&mut out);
         let bytes = out.into_bytes();
@@ -49,7 +49,7 @@ proptest! {
 }
 
 #[test]
-fn the_encoding_is_the_documented_one() {
+fn encoding_matches_documented_layout() {
     let append = samples().remove(4);
     let head_len: u32 = 1 + 8 + 4 + 3 * 65 + 14 + 8 + 2 + 9;
     let mut expected = head_len.to_le_bytes().to_vec();
@@ -89,7 +89,7 @@ fn batches_are_slices_of_the_payload_and_not_copies() {
 }
 
 #[test]
-fn only_entries_of_users_and_ticks_have_a_time_of_their_own() {
+fn only_user_entries_and_ticks_are_timed() {
     let predecessor = HybridTime::from_micros(9);
     for entry in samples() {
         let head = entry.head();

@@ -43,7 +43,7 @@ fn every_flipped_bit_is_an_error() {
 
 /// With a recomputed checksum, a flipped bit may produce a different valid batch, which must then be readable.
 #[test]
-fn every_flipped_bit_under_a_true_checksum_is_an_error_or_a_sound_batch() {
+fn bit_flip_with_valid_checksum_is_an_error_or_a_valid_batch() {
     for codec in CODECS {
         let bytes = sample(codec).into_bytes();
         for bit in 21 * 8..bytes.len() * 8 {
@@ -59,7 +59,7 @@ fn every_flipped_bit_under_a_true_checksum_is_an_error_or_a_sound_batch() {
 }
 
 #[test]
-fn every_truncation_of_the_records_under_a_true_checksum_is_an_error() {
+fn truncated_records_with_valid_checksum_are_an_error() {
     for codec in CODECS {
         let bytes = sample(codec).into_bytes();
         for len in header::LEN..bytes.len() {
@@ -73,7 +73,7 @@ fn every_truncation_of_the_records_under_a_true_checksum_is_an_error() {
 
 proptest! {
     #[test]
-    fn arbitrary_records_are_an_error_or_a_sound_batch(
+    fn arbitrary_records_are_an_error_or_a_valid_batch(
         codec in proptest::sample::select(&CODECS[..]),
         count in prop_oneof![1..5_i32, Just(i32::MAX), any::<i32>()],
         records in vec(any::<u8>(), 0..80),
@@ -98,7 +98,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_are_no_batch(bytes in vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_are_rejected(bytes in vec(any::<u8>(), 0..200)) {
         prop_assert!(check(bytes.clone()).is_err());
         prop_assert!(Batch::from_trusted(bytes.into()).is_err());
     }

@@ -24,7 +24,7 @@ fn every_truncation_is_an_error() {
 }
 
 #[test]
-fn bytes_after_the_end_are_an_error() {
+fn trailing_bytes_are_an_error() {
     for entry in samples() {
         let longer = [&entry.payload()[..], &[0]].concat();
         assert!(Entry::decode(longer.into()).is_err());
@@ -34,7 +34,7 @@ fn bytes_after_the_end_are_an_error() {
 }
 
 #[test]
-fn every_bit_flip_is_an_error_or_the_encoding_of_what_it_decodes_to() {
+fn every_bit_flip_is_an_error_or_a_canonical_encoding() {
     for entry in samples() {
         for bit in 0..entry.payload().len() * 8 {
             let mut flipped = entry.payload().to_vec();
@@ -45,7 +45,7 @@ fn every_bit_flip_is_an_error_or_the_encoding_of_what_it_decodes_to() {
 }
 
 #[test]
-fn every_byte_set_to_any_value_is_an_error_or_the_encoding_of_what_it_decodes_to() {
+fn every_byte_change_is_an_error_or_a_canonical_encoding() {
     for entry in samples() {
         for at in 0..entry.payload().len().min(120) {
             for value in 0..=u8::MAX {
@@ -58,7 +58,7 @@ fn every_byte_set_to_any_value_is_an_error_or_the_encoding_of_what_it_decodes_to
 }
 
 #[test]
-fn huge_counts_and_lengths_are_refused_before_anything_is_allocated_for_them() {
+fn huge_counts_and_lengths_are_rejected_before_allocating() {
     let time = 1_u64.to_le_bytes();
     let huge = u32::MAX.to_le_bytes();
     let timed = |kind: u8, rest: &[&[u8]]| [&[kind][..], &time, &rest.concat()].concat();
@@ -76,7 +76,7 @@ fn huge_counts_and_lengths_are_refused_before_anything_is_allocated_for_them() {
 }
 
 #[test]
-fn headers_that_state_other_lengths_than_their_batches_have_are_refused() {
+fn batch_length_mismatch_is_rejected() {
     let entry = samples().remove(4);
     let (head, data) = (entry.head_bytes(), &b"first2third!"[..]);
     assert_eq!(Entry::from_parts(&head, data).unwrap(), entry);
@@ -88,7 +88,7 @@ fn headers_that_state_other_lengths_than_their_batches_have_are_refused() {
 }
 
 #[test]
-fn heads_that_break_a_rule_are_refused_with_the_rule() {
+fn invalid_heads_are_rejected_with_the_reason() {
     let origin = RescueOrigin { term: Term::new(1), index: Index::new(1) };
     let mixed = EntryBody::Rescue { origin, batches: vec![header(5, 1), header(5, 1), header(6, 1)] };
     let no_records = EntryBody::Append(vec![BatchHeader { records: 0, ..header(5, 1) }]);

@@ -3,15 +3,15 @@
 use std::fmt::Display;
 
 /// Formats a count with its noun, given in the singular: "1 record", "2 records", "0 entries".
-pub fn counted(count: impl Display, one: &str) -> String {
+pub fn counted(count: impl Display, singular: &str) -> String {
     let count = count.to_string();
     if count == "1" {
-        return format!("1 {one}");
+        return format!("1 {singular}");
     }
-    match one.strip_suffix('y') {
+    match singular.strip_suffix('y') {
         Some(stem) => format!("{count} {stem}ies"),
-        None if one.ends_with("ch") => format!("{count} {one}es"),
-        None => format!("{count} {one}s"),
+        None if singular.ends_with("ch") => format!("{count} {singular}es"),
+        None => format!("{count} {singular}s"),
     }
 }
 
@@ -20,7 +20,7 @@ mod tests {
     use super::counted;
 
     #[test]
-    fn one_is_not_many_and_none_is() {
+    fn noun_is_plural_unless_count_is_one() {
         assert_eq!(counted(1, "record"), "1 record");
         assert_eq!(counted(0_u64, "record"), "0 records");
         assert_eq!(counted(21_usize, "entry"), "21 entries");

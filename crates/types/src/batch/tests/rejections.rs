@@ -12,7 +12,7 @@ fn changed(at: usize, with: &[u8]) -> Result<Batch, Error> {
 }
 
 #[test]
-fn each_header_field_out_of_range_is_refused() {
+fn out_of_range_header_fields_are_rejected() {
     let attributes = |bits: u16| match changed(21, &bits.to_be_bytes()) {
         Err(Error::Attributes { bits: found, reason }) => {
             assert_eq!(found, bits);
@@ -50,7 +50,7 @@ fn each_header_field_out_of_range_is_refused() {
 }
 
 #[test]
-fn a_producer_that_kafka_has_no_fields_for_is_refused() {
+fn producer_outside_kafka_range_is_rejected() {
     let good = Producer { id: ProducerId::new(1), epoch: 1, sequence: 1 };
     for producer in [
         Producer { id: ProducerId::MAX, ..good },
@@ -65,7 +65,7 @@ fn a_producer_that_kafka_has_no_fields_for_is_refused() {
 }
 
 #[test]
-fn each_malformed_record_is_refused_by_number_and_reason() {
+fn malformed_records_are_rejected_with_index_and_reason() {
     // Length, attributes, timestamp delta, offset delta, key, value, headers; -1 is the varint 1.
     let good = [12, 0, 0, 0, 1, 1, 0];
     assert!(
@@ -120,7 +120,7 @@ fn each_malformed_record_is_refused_by_number_and_reason() {
 }
 
 #[test]
-fn a_huge_count_over_few_bytes_is_refused() {
+fn huge_count_in_small_batch_is_rejected() {
     let bytes = assemble(Codec::None, i32::MAX, &[12, 0, 0, 0, 1, 1, 0]);
     let limit = Limits::default().max_records;
     let count = i32::MAX.unsigned_abs();
@@ -134,7 +134,7 @@ fn a_huge_count_over_few_bytes_is_refused() {
 }
 
 #[test]
-fn each_limit_holds_to_the_byte_when_validating() {
+fn validation_enforces_each_limit_exactly() {
     let batch = sample(Codec::None);
     let records = batch.records(Offset::ZERO).unwrap();
     let largest = records.iter().map(|item| item.unwrap().encoded_len()).max().unwrap();
@@ -164,38 +164,38 @@ fn each_limit_holds_to_the_byte_when_validating() {
 }
 
 #[test]
-fn the_builder_refuses_what_validation_would_and_stays_usable() {
+fn builder_enforces_limits_and_stays_usable() {
     let batch = sample(Codec::None);
     let records = sample_records();
     let build = |limits: Limits| {
         let mut builder = BatchBuilder::new(limits);
-        let mut refused = Vec::new();
+        let mut rejected = Vec::new();
         for record in &records {
             let before = (builder.size(), builder.count());
             if let Err(error) = builder.push_record(record) {
                 assert_eq!((builder.size(), builder.count()), before);
-                refused.push(error);
+                rejected.push(error);
             }
         }
-        (builder.finish(Options::default()), refused)
+        (builder.finish(Options::default()), rejected)
     };
     let size = batch.bytes().len();
     let limits = Limits::default();
-    let (built, refused) = build(Limits { max_record_bytes: 20, ..limits });
+    let (built, rejected) = build(Limits { max_record_bytes: 20, ..limits });
     assert_eq!(built.unwrap().count(), 2);
-    assert!(matches!(refused[..], [Error::RecordTooLarge { index: 0, limit: 20, .. }]));
-    let (built, refused) = build(Limits { max_records: 2, ..limits });
-    assert_eq!((built.unwrap().count(), refused), (2, vec![Error::TooManyRecords { count: 3, limit: 2 }]));
+    assert!(matches!(rejected[..], [Error::RecordTooLarge { index: 0, limit: 20, .. }]));
+    let (built, rejected) = build(Limits { max_records: 2, ..limits });
+    assert_eq!((built.unwrap().count(), rejected), (2, vec![Error::TooManyRecords { count: 3, limit: 2 }]));
     let limit = size - header::LEN - 1;
-    let (built, refused) = build(Limits { max_uncompressed_bytes: limit, ..limits });
-    assert_eq!((built.unwrap().count(), refused), (2, vec![Error::UncompressedTooLarge { limit }]));
-    let (built, refused) = build(Limits { max_batch_bytes: size - 1, ..limits });
-    assert_eq!((built, refused), (Err(Error::BatchTooLarge { size, limit: size - 1 }), vec![]));
+    let (built, rejected) = build(Limits { max_uncompressed_bytes: limit, ..limits });
+    assert_eq!((built.unwrap().count(), rejected), (2, vec![Error::UncompressedTooLarge { limit }]));
+    let (built, rejected) = build(Limits { max_batch_bytes: size - 1, ..limits });
+    assert_eq!((built, rejected), (Err(Error::BatchTooLarge { size, limit: size - 1 }), vec![]));
     assert_eq!(BatchBuilder::new(limits).finish(Options::default()), Err(Error::Empty));
 }
 
 #[test]
-fn timestamps_too_far_apart_for_a_difference_are_refused() {
+fn timestamp_delta_overflow_is_rejected() {
     let mut builder = BatchBuilder::new(Limits::default());
     builder.push_record(&record(i64::MAX, None, None)).unwrap();
     assert!(matches!(builder.push_record(&record(-2, None, None)), Err(Error::Record { index: 1, .. })));
@@ -210,7 +210,7 @@ fn data(codec: Codec) -> Bytes {
 }
 
 #[test]
-fn a_second_member_or_frame_is_refused() {
+fn second_compressed_member_or_frame_is_rejected() {
     for codec in [Codec::Gzip, Codec::Lz4, Codec::Zstd] {
         match check(assemble(codec, 6, &[data(codec), data(codec)].concat())) {
             Err(Error::Decompress { codec: found, reason }) => {
@@ -223,7 +223,7 @@ fn a_second_member_or_frame_is_refused() {
 }
 
 #[test]
-fn an_lz4_frame_without_its_end_mark_is_refused() {
+fn lz4_frame_without_end_mark_is_rejected() {
     let data = data(Codec::Lz4);
     for cut in 1..=4 {
         let result = check(assemble(Codec::Lz4, 3, &data[..data.len() - cut]));
@@ -233,7 +233,7 @@ fn an_lz4_frame_without_its_end_mark_is_refused() {
 }
 
 #[test]
-fn a_legacy_lz4_frame_is_refused() {
+fn legacy_lz4_frame_is_rejected() {
     let mut legacy = data(Codec::Lz4).to_vec();
     legacy[..4].copy_from_slice(&[0x02, 0x21, 0x4c, 0x18]);
     let reason = "it is not an LZ4 frame".to_owned();
@@ -242,7 +242,7 @@ fn a_legacy_lz4_frame_is_refused() {
 }
 
 #[test]
-fn what_other_writers_produce_is_accepted() {
+fn codec_variants_of_other_producers_are_accepted() {
     let plain = &data(Codec::None)[..];
     let raw_snappy = snap::raw::Encoder::new().compress_vec(plain).unwrap();
     // A zstd stream of unknown length, at a level whose window is 128 MiB.
@@ -268,7 +268,7 @@ fn what_other_writers_produce_is_accepted() {
 }
 
 #[test]
-fn errors_say_what_is_wrong_and_what_to_do() {
+fn error_messages_state_problem_and_remedy() {
     let error = Error::RecordTooLarge { index: 4, size: 2_000_000, limit: 1_048_576 };
     assert_eq!(
         error.to_string(),
