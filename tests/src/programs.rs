@@ -96,7 +96,7 @@ fn cargo_build(kind: &str) -> Result<PathBuf> {
     let profile_directory = profile_directory()?;
     let target_directory = profile_directory.parent().context(LAYOUT)?;
     let profile = match profile_directory.file_name().and_then(|name| name.to_str()).context(LAYOUT)? {
-        "debug" => "dev",
+        "debug" => "test",
         profile => profile,
     };
 
