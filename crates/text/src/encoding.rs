@@ -1,7 +1,47 @@
-//! Decodes small text files and request bodies in UTF-8 or UTF-16.
+//! Byte order marks, and the decoding of small text files and request bodies in UTF-8 or UTF-16.
 
 use std::io;
 use std::path::Path;
+
+/// The encoding that a byte order mark announces.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Bom {
+    Utf8,
+    Utf16(ByteOrder),
+    Utf32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ByteOrder {
+    Little,
+    Big,
+}
+
+impl Bom {
+    /// All marks, in the order in which to try them: the UTF-16LE mark is a prefix of the UTF-32LE mark.
+    pub const ALL: [(&[u8], Self); 5] = [
+        (b"\xef\xbb\xbf", Self::Utf8),
+        (b"\xff\xfe\0\0", Self::Utf32),
+        (b"\0\0\xfe\xff", Self::Utf32),
+        (b"\xff\xfe", Self::Utf16(ByteOrder::Little)),
+        (b"\xfe\xff", Self::Utf16(ByteOrder::Big)),
+    ];
+
+    /// The mark that `bytes` start with, and the bytes after it.
+    pub fn split(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        Self::ALL.into_iter().find_map(|(mark, bom)| Some((bom, bytes.strip_prefix(mark)?)))
+    }
+}
+
+impl ByteOrder {
+    /// The function that converts two bytes to a UTF-16 code unit.
+    pub const fn unit(self) -> fn([u8; 2]) -> u16 {
+        match self {
+            Self::Little => u16::from_le_bytes,
+            Self::Big => u16::from_be_bytes,
+        }
+    }
+}
 
 /// Reads a text file in UTF-8, with or without a byte order mark, or in UTF-16 with one. UTF-32, gzip and invalid text are rejected with an
 /// error that says what to do. A file without a byte order mark is always treated as UTF-8.
@@ -17,17 +57,16 @@ pub fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
 }
 
 fn decode(bytes: Vec<u8>) -> Result<String, String> {
-    let utf16 = |rest: &[u8], unit| {
-        utf16(rest, unit).ok_or("it is written in UTF-16, and damaged: save it as UTF-8".to_owned())
-    };
-    match &*bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-            return Err("it is written in UTF-32: save it as UTF-8".to_owned());
+    match Bom::split(&bytes) {
+        Some((Bom::Utf32, _)) => return Err("it is written in UTF-32: save it as UTF-8".to_owned()),
+        Some((Bom::Utf16(order), rest)) => {
+            return utf16(rest, order.unit())
+                .ok_or("it is written in UTF-16, and damaged: save it as UTF-8".to_owned());
         }
-        [0xff, 0xfe, rest @ ..] => return utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => return utf16(rest, u16::from_be_bytes),
-        [0x1f, 0x8b, ..] => return Err("it is packed with gzip: unpack it first".to_owned()),
-        _ => {}
+        None if bytes.starts_with(b"\x1f\x8b") => {
+            return Err("it is packed with gzip: unpack it first".to_owned());
+        }
+        Some((Bom::Utf8, _)) | None => {}
     }
     match String::from_utf8(bytes) {
         Ok(text) => Ok(text.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(text)),

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
+use duramen_client::text::{Bom, ByteOrder};
 use flate2::bufread::MultiGzDecoder;
 
 /// A buffered byte stream from any source.
@@ -13,22 +14,19 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// How many leading bytes are examined to guess the encoding of a text without a byte order mark.
 const SAMPLE_BYTES: usize = 64;
 
-/// The magic numbers and byte order marks that identify a format.
-const SIGNATURES: [(&[u8], Format); 10] = [
+/// The magic numbers of compression formats.
+const MAGIC_NUMBERS: [(&[u8], Format); 5] = [
     (b"\x1f\x8b", Format::Gzip),
     (b"\x28\xb5\x2f\xfd", Format::Zstd),
     (b"\xfd7zXZ\0", Format::Unsupported("packed with xz", "xz -dc")),
     (b"BZh91AY&SY", Format::Unsupported("packed with bzip2", "bzip2 -dc")),
     (b"PK\x03\x04", Format::Unsupported("packed with zip", "unzip -p")),
-    (b"\xef\xbb\xbf", Format::Utf8),
-    // This must precede the UTF-16LE mark, which is a prefix of it.
-    (b"\xff\xfe\0\0", UTF_32),
-    (b"\0\0\xfe\xff", UTF_32),
-    (b"\xff\xfe", Format::Utf16(ByteOrder::Little)),
-    (b"\xfe\xff", Format::Utf16(ByteOrder::Big)),
 ];
 
-const UTF_32: Format = Format::Unsupported("written in UTF-32", "iconv -f UTF-32 -t UTF-8");
+/// The prefixes that identify a format.
+fn signatures() -> impl Iterator<Item = (&'static [u8], Format)> {
+    MAGIC_NUMBERS.into_iter().chain(Bom::ALL.map(|(mark, bom)| (mark, Format::Text(bom))))
+}
 
 #[derive(Debug, Clone, Copy)]
 enum Format {
@@ -36,14 +34,7 @@ enum Format {
     Zstd,
     /// An unsupported format, with its description and a shell command that converts it to text.
     Unsupported(&'static str, &'static str),
-    Utf8,
-    Utf16(ByteOrder),
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ByteOrder {
-    Little,
-    Big,
+    Text(Bom),
 }
 
 pub fn buffered(source: impl Read + Send + 'static) -> Source {
@@ -52,7 +43,7 @@ pub fn buffered(source: impl Read + Send + 'static) -> Source {
 
 /// Whether the first buffered bytes start with a magic number or a byte order mark.
 pub fn has_signature(source: &mut Source) -> bool {
-    source.fill_buf().is_ok_and(|prefix| SIGNATURES.iter().any(|(mark, _)| prefix.starts_with(mark)))
+    source.fill_buf().is_ok_and(|prefix| signatures().any(|(mark, _)| prefix.starts_with(mark)))
 }
 
 /// Returns the input as decompressed UTF-8 text without a byte order mark. Blocks until there are enough bytes to identify the format,
@@ -63,8 +54,11 @@ pub fn text(source: Source, is_json: bool) -> io::Result<Source> {
         Some(Format::Gzip) => text(buffered(MultiGzDecoder::new(source)), is_json)?,
         Some(Format::Zstd) => text(buffered(zstd::stream::read::Decoder::with_buffer(source)?), is_json)?,
         Some(Format::Unsupported(what, unpack)) => return Err(unsupported(what, unpack)),
-        Some(Format::Utf8) => source,
-        Some(Format::Utf16(order)) => buffered(Utf16::new(source, order)),
+        Some(Format::Text(Bom::Utf32)) => {
+            return Err(unsupported("written in UTF-32", "iconv -f UTF-32 -t UTF-8"));
+        }
+        Some(Format::Text(Bom::Utf8)) => source,
+        Some(Format::Text(Bom::Utf16(order))) => buffered(Utf16::new(source, order)),
         None => without_signature(source, is_json)?,
     })
 }
@@ -74,11 +68,10 @@ fn unsupported(what: &str, unpack: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// Identifies the format from the first bytes. A UTF-8 or UTF-16 byte order mark is consumed.
+/// Identifies the format from the first bytes. A byte order mark is consumed.
 fn detect_format(mut source: Source) -> io::Result<(Option<Format>, Source)> {
-    let is_ambiguous = |prefix: &[u8]| {
-        SIGNATURES.iter().any(|(mark, _)| mark.len() > prefix.len() && mark.starts_with(prefix))
-    };
+    let is_ambiguous =
+        |prefix: &[u8]| signatures().any(|(mark, _)| mark.len() > prefix.len() && mark.starts_with(prefix));
     if is_ambiguous(source.fill_buf()?) {
         // A pipe has delivered only a prefix of a signature so far. Read on until the prefix is no longer ambiguous.
         let mut prefix = Vec::new();
@@ -94,11 +87,11 @@ fn detect_format(mut source: Source) -> io::Result<(Option<Format>, Source)> {
         source = buffered(Cursor::new(prefix).chain(source));
     }
     let prefix = source.fill_buf()?;
-    let found = SIGNATURES.iter().find(|(mark, _)| prefix.starts_with(mark));
-    if let Some((mark, Format::Utf8 | Format::Utf16(_))) = found {
+    let found = signatures().find(|(mark, _)| prefix.starts_with(mark));
+    if let Some((mark, Format::Text(_))) = found {
         source.consume(mark.len());
     }
-    Ok((found.map(|(_, mark)| *mark), source))
+    Ok((found.map(|(_, format)| format), source))
 }
 
 /// Handles an input without a signature, which may still be a tar archive, UTF-32 or UTF-16. Such UTF-16 is decoded only for JSON, where
@@ -170,10 +163,9 @@ impl Utf16 {
         let bytes = self.source.fill_buf()?;
         let taken = bytes.len();
         for byte in bytes {
-            match (self.half.take(), self.order) {
-                (None, _) => self.half = Some(*byte),
-                (Some(first), ByteOrder::Little) => self.units.push(u16::from_le_bytes([first, *byte])),
-                (Some(first), ByteOrder::Big) => self.units.push(u16::from_be_bytes([first, *byte])),
+            match self.half.take() {
+                None => self.half = Some(*byte),
+                Some(first) => self.units.push(self.order.unit()([first, *byte])),
             }
         }
         self.source.consume(taken);

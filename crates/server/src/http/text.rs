@@ -2,36 +2,30 @@
 
 use axum::http::{HeaderMap, header};
 use bytes::Bytes;
+use duramen_text::encoding::{Bom, ByteOrder, utf16};
 
 use super::error::{HttpError, quote_truncated};
-
-const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// Returns the body as UTF-8 without a byte order mark. The body is unchanged unless a byte order mark, its first bytes or its charset
 /// indicate another encoding.
 pub(super) fn to_utf8(body: Bytes, headers: &HeaderMap) -> Result<Bytes, HttpError> {
-    if body.starts_with(UTF8_BOM) {
-        return Ok(body.slice(UTF8_BOM.len()..));
-    }
-    let [little, big]: [fn([u8; 2]) -> u16; 2] = [u16::from_le_bytes, u16::from_be_bytes];
-    let (unit, mark) = match &*body {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
+    let (order, rest) = match (Bom::split(&body), &*body) {
+        (Some((Bom::Utf8, rest)), _) => return Ok(body.slice_ref(rest)),
+        (Some((Bom::Utf32, _)), _) => {
             return Err(HttpError::invalid("the body is written in UTF-32: send it in UTF-8"));
         }
-        [0xff, 0xfe, ..] => (little, 2),
-        [0xfe, 0xff, ..] => (big, 2),
+        (Some((Bom::Utf16(order), rest)), _) => (order, rest),
         // The first character of a JSON text in UTF-16.
-        [first, 0, ..] if begins_json(*first) => (little, 0),
-        [0, second, ..] if begins_json(*second) => (big, 0),
+        (None, all @ [first, 0, ..]) if begins_json(*first) => (ByteOrder::Little, all),
+        (None, all @ [0, second, ..]) if begins_json(*second) => (ByteOrder::Big, all),
         // Many clients declare a charset that they don't use. UTF-16 text with a newline or a digit always contains a NUL byte.
-        rest => match charset(headers).as_deref() {
-            Some("utf-16le") if rest.contains(&0) => (little, 0),
-            Some("utf-16" | "utf-16be") if rest.contains(&0) => (big, 0),
+        (None, all) => match charset(headers).as_deref() {
+            Some("utf-16le") if all.contains(&0) => (ByteOrder::Little, all),
+            Some("utf-16" | "utf-16be") if all.contains(&0) => (ByteOrder::Big, all),
             _ => return Ok(body),
         },
     };
-    let text = duramen_text::encoding::utf16(body.get(mark..).unwrap_or_default(), unit);
-    let text = text
+    let text = utf16(rest, order.unit())
         .ok_or_else(|| HttpError::invalid("the body is written in UTF-16, and damaged: send it in UTF-8"))?;
     Ok(text.into())
 }
