@@ -9,5 +9,6 @@ mod grpc;
 mod http;
 pub mod listener;
 pub mod profile;
+mod request;
 
 pub use http::openapi;

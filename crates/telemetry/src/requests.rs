@@ -85,8 +85,7 @@ impl Ended {
                     }
                     text.push(letter.to_ascii_uppercase());
                 }
-                // The specification spells this code `OK`.
-                if code == tonic::Code::Ok { "OK".to_owned() } else { text }
+                text
             }
             Self::Unanswered => "unanswered".to_owned(),
         }

@@ -3,11 +3,7 @@
 use duramen_api::Result;
 
 use super::convert::invalid;
-
-/// The page size if the request doesn't set one.
-const DEFAULT_PAGE_SIZE: usize = 100;
-/// The largest page size.
-const MAX_PAGE_SIZE: usize = 1000;
+use crate::request::{DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE};
 
 /// The effective page size for a requested size.
 pub(super) fn size(requested: u32) -> usize {

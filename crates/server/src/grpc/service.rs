@@ -9,18 +9,17 @@ use std::time::Duration;
 use duramen_api::Result;
 use duramen_node::access::Guard;
 use duramen_proto::v1::log_server::Log;
-use duramen_proto::{LEADS_HEADER, SEEN_HEADER, TIME_HEADER, v1};
-use duramen_telemetry::continue_trace;
-use duramen_types::HybridTime;
+use duramen_proto::{LEADS_HEADER, TIME_HEADER, v1};
 use futures::future::BoxFuture;
 use futures::{Stream, TryFutureExt as _};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status};
-use tracing::{Instrument as _, Span, field};
+use tracing::Instrument as _;
 
 use super::framing::Incoming;
 use super::{calls, convert, error_status, read, session};
 use crate::edge::{Edge, mutation_with_timeout, query_with_timeout};
+use crate::request::{seen, span};
 
 type CallResult<T> = std::result::Result<Response<T>, Status>;
 
@@ -60,31 +59,8 @@ fn deadline(metadata: &MetadataMap) -> Option<Duration> {
     })
 }
 
-/// The highest hybrid time that the client has seen.
-fn seen(metadata: &MetadataMap) -> Result<HybridTime> {
-    let Some(value) = metadata.get(SEEN_HEADER) else { return Ok(HybridTime::ZERO) };
-    let micros = value.to_str().ok().and_then(|text| text.parse().ok());
-    micros.map(HybridTime::from_micros).ok_or_else(|| {
-        convert::invalid(format!("{SEEN_HEADER} is not a hybrid time: send back what {TIME_HEADER} gave"))
-    })
-}
-
 fn guard_of<M>(request: &Request<M>) -> Guard {
-    request.extensions().get().cloned().expect("every request has passed the door")
-}
-
-/// Creates the span of a call.
-fn span(request_id: &str, call: &'static str, metadata: &MetadataMap) -> Span {
-    // The span has the error level, so that log lines of every level carry the request's fields.
-    let span = tracing::error_span!(
-        "request",
-        request_id,
-        method = call,
-        tenant = field::Empty,
-        stream = field::Empty
-    );
-    continue_trace(&span, metadata.as_ref());
-    span
+    request.extensions().get().cloned().expect("every request has been authenticated")
 }
 
 /// Runs a unary call.
@@ -100,11 +76,11 @@ where
     F: Future<Output = Result<T>> + Send,
 {
     let guard = guard_of(&request);
-    let span = span(guard.request_id(), call, request.metadata());
+    let span = span(guard.request_id(), call, request.metadata().as_ref());
     let (metadata, _, message) = request.into_parts();
     let limit = deadline(&metadata);
     let run = async {
-        edge.observe_time(seen(&metadata)?).await?;
+        edge.observe_time(seen(metadata.as_ref())?).await?;
         operation(guard.clone(), message).await
     };
     async {
@@ -132,8 +108,8 @@ impl LogService {
     ) -> CallResult<impl Stream<Item = std::result::Result<v1::AppendSessionResponse, Status>> + Send + use<>>
     {
         let guard = guard_of(&request);
-        let span = span(guard.request_id(), "AppendSession", request.metadata());
-        let observed = match seen(request.metadata()) {
+        let span = span(guard.request_id(), "AppendSession", request.metadata().as_ref());
+        let observed = match seen(request.metadata().as_ref()) {
             Ok(seen) => self.edge.observe_time(seen).await,
             Err(error) => Err(error),
         };
@@ -156,8 +132,8 @@ impl LogService {
     ) -> CallResult<impl Stream<Item = std::result::Result<v1::ReadResponse, Status>> + Send + use<>> {
         let edge = Arc::clone(&self.edge);
         let follow = request.get_ref().follow;
-        let seen =
-            seen(request.metadata()).map_err(|error| error_status(&self.edge, &guard_of(&request), error))?;
+        let seen = seen(request.metadata().as_ref())
+            .map_err(|error| error_status(&self.edge, &guard_of(&request), error))?;
         unary(Arc::clone(&self.edge), "Read", Effect::ReadOnly, request, |guard, message| async move {
             calls::traced_stream(&message.tenant, &message.stream)?;
             let (read, format) = convert::read(message, seen)?;

@@ -10,13 +10,12 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use duramen_node::access::Guard;
-use duramen_proto::{SEEN_HEADER, TIME_HEADER};
-use duramen_telemetry::continue_trace;
-use duramen_types::HybridTime;
-use tracing::{Instrument as _, field};
+use duramen_proto::TIME_HEADER;
+use tracing::Instrument as _;
 
 use super::error::{ErrorExtension, HttpError};
 use crate::edge::Edge;
+use crate::request::{seen, span};
 
 /// The header in which a browser says how the requesting page is related to this origin.
 const FETCH_SITE_HEADER: &str = "sec-fetch-site";
@@ -28,15 +27,7 @@ pub(crate) async fn observe(
     request: Request,
     next: Next,
 ) -> Response {
-    // The span has the error level, so that log lines of every level carry the request's fields.
-    let span = tracing::error_span!(
-        "request",
-        request_id = guard.request_id(),
-        method = %request.method(),
-        tenant = field::Empty,
-        stream = field::Empty,
-    );
-    continue_trace(&span, request.headers());
+    let span = span(guard.request_id(), request.method(), request.headers());
     let mut segments = request.uri().path().split('/').skip(2);
     for (collection, name) in [("tenants", "tenant"), ("streams", "stream")] {
         if segments.next() == Some(collection)
@@ -46,7 +37,7 @@ pub(crate) async fn observe(
         }
     }
     let mut response = async {
-        let admitted = match reject_cross_site(&request).and_then(|()| seen(&request)) {
+        let admitted = match reject_cross_site(&request).and_then(|()| Ok(seen(request.headers())?)) {
             Ok(seen) => edge.observe_time(seen).await.map_err(HttpError::from),
             Err(failure) => Err(failure),
         };
@@ -116,12 +107,4 @@ fn is_safe_from_rebinding(host: &[u8]) -> bool {
         let host = authority.host();
         host.eq_ignore_ascii_case("localhost") || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
     })
-}
-
-fn seen(request: &Request) -> Result<HybridTime, HttpError> {
-    let Some(value) = request.headers().get(SEEN_HEADER) else { return Ok(HybridTime::ZERO) };
-    let micros = value.to_str().ok().and_then(|text| text.parse().ok()).ok_or_else(|| {
-        HttpError::invalid(format!("{SEEN_HEADER} is not a hybrid time: send back what {TIME_HEADER} gave"))
-    })?;
-    Ok(HybridTime::from_micros(micros))
 }

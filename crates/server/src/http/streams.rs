@@ -22,11 +22,7 @@ use super::json::parse_point_in_time;
 use super::json_errors::{Example, example};
 use super::query::Query;
 use crate::edge::Edge;
-
-/// The number of streams in a page if the request doesn't set a limit.
-const DEFAULT_PAGE_SIZE: usize = 100;
-/// The maximum number of streams in a page.
-const MAX_PAGE_SIZE: usize = 1000;
+use crate::request::{DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE};
 
 /// Parses the tenant and stream names of a request path.
 pub(super) fn stream_ref(tenant: &str, stream: &str) -> Result<StreamRef, HttpError> {
