@@ -1,4 +1,6 @@
-//! The public Rust paths of release 0.2.0 in the crates that were split since. The test is that this file compiles. It never changes.
+//! The public Rust paths of release 0.2.0 in the crates that were split since, and the signatures that wrappers keep.
+//!
+//! The test is that this file compiles. Nothing in it may be changed or removed.
 
 #![expect(unused_imports, reason = "only their existence is checked")]
 
@@ -170,4 +172,67 @@ mod duramen_node_time_paths {
 
 mod duramen_node_tls_paths {
     use duramen_node::tls::{Certificate, Connection};
+}
+
+/// The methods whose implementations now take other types. A wrapper in a `compat` module, or a generic parameter, keeps each signature.
+#[expect(dead_code, reason = "only its compilation is checked")]
+mod signatures {
+    use std::collections::{BTreeMap, BTreeSet};
+    use std::io;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use bytes::Bytes;
+    use duramen_node::Node;
+    use duramen_node::peers::{Failed, Greeting, Kind, Known, Peer, Peers, Transport, joined, shown, who_is};
+    use duramen_node::shard::{Members, NotProposed, Shard};
+    use duramen_node::tls::Certificate;
+    use duramen_types::{Index, ShardId};
+
+    const _: fn(Arc<Certificate>, &Node) = |certificate, node| Certificate::watch(certificate, node);
+    const _: u64 = shown(joined(1_u64));
+
+    async fn peers(
+        peers: Arc<Peers>,
+        transport: &dyn Transport,
+        known: &Known,
+        peer: &Peer,
+        id: u64,
+        shard: ShardId,
+        limit: Duration,
+    ) {
+        let _: Result<Bytes, Failed> = who_is(transport, "", Kind::Greet, limit).await;
+        let _: Result<Bytes, Failed> = peers.ask(id, Kind::GoOnFrom, Bytes::new(), limit).await;
+        let _: Result<Bytes, Failed> = peers.beat(id, Bytes::new(), limit).await;
+        let _: Result<Greeting, Failed> = peers.greet("", Bytes::new(), limit).await;
+        let _: Result<(), String> = peers.met(Arc::<Greeting>::default(), Some(""));
+        let _: Option<tokio::sync::OwnedSemaphorePermit> = peers.turn_to_catch_up(id).await;
+        let _: (u64, Option<Arc<Greeting>>, BTreeMap<u64, Peer>) =
+            (peers.kept(id, shard), peers.greeting(id), peers.all());
+        let _: [bool; 3] = [peers.awaits_commits(id), peers.is_silent(id, limit), peers.is_near(peer, limit)];
+        peers.heard_of(known);
+        peers.acknowledged(id, shard, 0_u64);
+        peers.note_awaiting(id);
+        peers.forget(id);
+    }
+
+    async fn shard(shard: &Shard, id: u64, age: Duration) {
+        let Members { voters, replicas, is_changing } = shard.members();
+        let _: [bool; 3] = [is_changing, shard.has_others(), shard.has_all().await];
+        let _: [BTreeSet<u64>; 3] = [shard.committed_replicas(), shard.near(), shard.answering(age)];
+        let _: (Option<u64>, BTreeMap<u64, u64>) = (shard.leader(), shard.behind());
+        let _: Vec<(u64, u64)> = shard.acknowledged();
+        let _: Result<(), NotProposed> = shard.settle().await;
+        let _: Result<Bytes, String> = shard.answer(Kind::Append, Bytes::new()).await;
+        let _: Result<Bytes, String> = shard.go_on_from(&[], async |_: Index| Err(String::new())).await;
+        let _: [io::Result<()>; 4] = [
+            shard.refer(id).await,
+            shard.add(id).await,
+            shard.vote_by(voters).await,
+            shard.drop_learners(replicas).await,
+        ];
+        shard.hand_over(Some(id)).await;
+        shard.step_back(|node: u64| node == id).await;
+        shard.close_window_for_good().await;
+    }
 }
