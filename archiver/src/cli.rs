@@ -7,7 +7,7 @@ use clap::{Args, Parser, Subcommand};
 use duramen_text::when;
 use duramen_types::{BranchName, Clock as _, HybridTime, SystemClock};
 
-/// The command line makes no sense; also what clap exits with.
+/// The exit code for a usage error. clap uses the same code.
 pub const EXIT_USAGE: u8 = 2;
 
 const EXIT_CODES: &str = "\

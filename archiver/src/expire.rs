@@ -1,4 +1,4 @@
-//! The `expire` command: it asks before it gives up more than a daily run does.
+//! The `expire` command. It asks for confirmation before it expires more than a routine daily run would.
 
 use std::io::{IsTerminal as _, stdin};
 
@@ -60,7 +60,9 @@ async fn confirm(store: &Store, options: &Options<'_>) -> anyhow::Result<()> {
     }
 }
 
-/// Names the branches that will lapse, if there are any: in 0.1.0, `copy-` was a name like any other.
+/// Returns a warning that names the copy branches that will lapse, or an empty string if there are none.
+///
+/// Release 0.1.0 gave the `copy-` prefix no special meaning, so a user may not expect these branches to expire.
 async fn copies(store: &Store) -> duramen_archive::Result<String> {
     let mut names = Vec::new();
     for name in Branch::list(store).await?.into_iter().filter(Branch::is_copy) {

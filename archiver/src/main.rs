@@ -1,4 +1,4 @@
-//! The `duramen-archiver` program: archives what a stopped node has left, and tidies an archive.
+//! The `duramen-archiver` binary: archives the WAL of a stopped node, and deletes orphaned and expired segments from an archive.
 
 mod cli;
 mod expire;
@@ -20,7 +20,7 @@ use self::cli::{Cli, Command, EXIT_USAGE};
 fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        // The parser repeats a secret that was given as an argument.
+        // clap echoes invalid arguments in its error message, and an argument may contain a secret.
         Err(error) if error.use_stderr() && redacted(&error.to_string()) != error.to_string() => {
             eprint!("{}", redacted(&error.to_string()));
             return ExitCode::from(EXIT_USAGE);
@@ -71,7 +71,7 @@ async fn work(command: Command, archive: &str, json: bool) -> anyhow::Result<()>
         Command::Run { data, snapshot } => run::run(&store, &data, snapshot, clock, random, json).await,
         Command::Orphans { branch, delete } => orphans(&store, &branch, delete, json).await,
         Command::Expire(arguments) => expire::run(&store, &arguments, json).await,
-        // Answered before there was a store.
+        // Handled in `main`, before the store is opened.
         Command::Completions { .. } => Ok(()),
     }
 }
@@ -97,7 +97,7 @@ async fn orphans(store: &Store, branch: &BranchName, delete: bool, json: bool) -
     Ok(())
 }
 
-/// Prints a line; a reader that has closed the output has read enough.
+/// Prints a line to stdout. A broken pipe is not an error, because it means that the reader needs no more output.
 fn say(line: &str) -> anyhow::Result<()> {
     use std::io::Write as _;
     match writeln!(std::io::stdout().lock(), "{line}") {

@@ -1,4 +1,4 @@
-//! `run`: archives all that a stopped node's log has, and closes every shard through its last entry.
+//! The `run` command: archives a stopped node's whole WAL, and advances every shard's closed timestamp to the node's last entry.
 
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -20,14 +20,14 @@ use tokio::sync::Semaphore;
 
 use crate::say;
 
-/// Memory for index pages while states are rebuilt.
+/// The size in bytes of the cache that holds index pages while shard states are rebuilt.
 const CACHE: usize = 32 << 20;
 const SEGMENT_BYTES: u64 = 64 << 20;
 const UPLOADS: usize = 4;
-/// Bytes of entries looked at together.
+/// How many bytes of WAL entries are read at a time.
 const READ_BYTES: u64 = 4 << 20;
 
-/// Archives the node in `data`, which is locked meanwhile; can be repeated after any failure.
+/// Archives the node whose data directory is `data`, holding the directory's lock. It is safe to run again after any failure.
 pub async fn run(
     store: &Store,
     data: &Path,
@@ -36,7 +36,7 @@ pub async fn run(
     random: Random,
     json: bool,
 ) -> anyhow::Result<()> {
-    // Opening makes what is missing, and a directory of that name is not what is missing.
+    // `DataDir::open` creates a missing directory, which would hide a mistyped path.
     ensure!(
         data.join("node.json").is_file(),
         "{} is no node's data directory, it has no node.json: name the one that the node was started with",
@@ -88,15 +88,15 @@ pub async fn run(
     };
     let mut closed = Vec::new();
     let mut last = HybridTime::ZERO;
-    // A damaged shard keeps none of the others from being archived.
+    // A corrupt shard does not prevent the other shards from being archived.
     let mut failed = Vec::new();
     for shard in view.shard_ids() {
         let log = view.log(shard).await?.clone();
         let boundary = history.state_at(&view.shard(shard).await?, log.tip().end).await?;
         check_own(&wal, &branch, shard, log.tip())?;
         let mut archiver = ShardArchiver::new(log, boundary, settings.clone()).await?;
-        // A sole voter's log is committed as far as it reaches. What the node wrote for itself is archived along with
-        // what users caused, never for its own sake.
+        // On a single voter, every entry in the WAL is committed. The node's internal entries are archived together with user entries, but
+        // never trigger an upload on their own.
         let end = wal.log_state(shard).end;
         let cut = match has_user_entries(&wal, shard, archiver.end()..end) {
             true => archiver.cut(&wal, end, |_| {}).await,
@@ -148,7 +148,7 @@ pub async fn run(
     }
 }
 
-/// Whether users caused any of the log's entries in `range`. One that can't be read counts: the cut says what is wrong with it.
+/// Returns whether `range` contains a user entry. An unreadable entry counts as one, so that the upload runs and reports the error.
 fn has_user_entries(wal: &Wal, shard: ShardId, range: Range<Index>) -> bool {
     let mut next = range.start;
     while next < range.end {
@@ -163,11 +163,10 @@ fn has_user_entries(wal: &Wal, shard: ShardId, range: Range<Index>) -> bool {
     false
 }
 
-/// Says in the archive that every shard is complete through `last`, the time of the latest entry of all; gives through
-/// when they are.
+/// Records `last`, the time of the latest entry on any shard, as the closed timestamp of every shard. Returns the resulting recovery point.
 ///
-/// True without a tick on each shard: the node is stopped, its log is archived whole, and whoever writes the branch next
-/// recovers that log, or what is archived of it, before it stamps anything, with a later time.
+/// This is safe without a tick on each shard. The node is stopped and its whole WAL is archived. The branch's next writer recovers that
+/// WAL, or its archived part, before it timestamps any entry, and so uses later times.
 async fn close(
     store: &Store,
     branch: &BranchName,
@@ -175,11 +174,11 @@ async fn close(
     shards: Vec<ClosedShard>,
     last: HybridTime,
 ) -> anyhow::Result<HybridTime> {
-    // Anew: the view of the beginning has the ends of then.
+    // Open a new view, because the first one still has the shard ends from before the upload.
     let view = BranchView::open(store, branch).await?;
     let known = ClosedTimes::of(&view).await?.latest();
     let previous = Closed::last_of(&view, node).await?;
-    // What the node itself has closed with a tick at `last` lacks no more than what came in that very moment.
+    // If the node itself wrote a closed timestamp for a tick at `last`, only entries from that exact moment can be uncovered.
     if known >= last || previous >= Some(last) {
         return Ok(known);
     }

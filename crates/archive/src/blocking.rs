@@ -1,22 +1,22 @@
-//! Where work is done that holds a thread for a while.
+//! Runs blocking and CPU-heavy work, either on a thread pool or inline.
 
 use tokio::task::{JoinError, JoinHandle};
 
-/// Where work that blocks, or computes for long, is done.
+/// Selects where blocking or CPU-heavy work runs.
 ///
-/// A simulation needs one thread to do everything in an order that its seed decides; a program wants its async threads
-/// free. Whoever opens things says which, once, and they pass it on.
+/// A simulation must run everything on one thread, in an order that its seed determines. A production binary must keep its async threads
+/// free. The caller chooses once when it opens a component, and the component passes the choice on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Blocking {
-    /// On the runtime's threads for blocking work.
+    /// On the runtime's blocking thread pool.
     #[default]
     Threads,
-    /// At once, on the task that asks for it.
+    /// Immediately, on the calling task.
     Inline,
 }
 
 impl Blocking {
-    /// Begins `work`; with [`Blocking::Inline`] it is done when this returns.
+    /// Starts `work`. With [`Blocking::Inline`], the work has finished when this returns.
     pub fn start<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> Work<T> {
         match self {
             Self::Threads => Work::Thread(tokio::task::spawn_blocking(work)),
@@ -24,9 +24,9 @@ impl Blocking {
         }
     }
 
-    /// Does `work` and gives its result; an error if it panicked, or if the runtime ended before it began.
+    /// Runs `work` and returns its result. Fails if the work panicked, or if the runtime shut down before the work started.
     ///
-    /// Dropping the future does not stop work that has begun.
+    /// Dropping the future does not stop work that has started.
     pub async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -34,13 +34,13 @@ impl Blocking {
         self.start(work).finished().await
     }
 
-    /// The same for long computations that nobody waits for: where the processor is wanted, others get most of it.
+    /// Like [`Blocking::run`], but at a low CPU priority. Use it for long computations that no request waits for.
     pub async fn run_in_background<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JoinError> {
         match self {
-            // On a thread of its own, because one that gave way can't take its priority back.
+            // Use a dedicated thread, because a pool thread could not raise its priority again afterwards.
             Self::Threads => {
                 let patiently = || {
                     give_way();
@@ -54,14 +54,14 @@ impl Blocking {
     }
 }
 
-/// Gives this thread, and those that it starts, a tenth of the weight that others have for the scheduler.
+/// Lowers the scheduler weight of this thread, and of the threads that it starts, to a tenth of the normal weight.
 fn give_way() {
-    // Elsewhere it is the whole process that has a priority. A refusal costs others a part of their speed, and nothing else.
+    // Only Linux has per-thread priorities. A failure is ignored, because it only slows other threads down.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::nice(10);
 }
 
-/// Work that was begun, and goes on when this is dropped.
+/// A handle to started work. Dropping the handle does not cancel the work.
 #[derive(Debug)]
 pub enum Work<T> {
     Thread(JoinHandle<T>),
@@ -69,7 +69,7 @@ pub enum Work<T> {
 }
 
 impl<T> Work<T> {
-    /// Whether [`Work::finished`] would give its result at once.
+    /// Returns whether [`Work::finished`] would return without waiting.
     pub fn is_finished(&self) -> bool {
         match self {
             Self::Thread(handle) => handle.is_finished(),
@@ -77,7 +77,7 @@ impl<T> Work<T> {
         }
     }
 
-    /// The result, once it is there; an error as in [`Blocking::run`].
+    /// Waits for the result. Fails in the same cases as [`Blocking::run`].
     pub async fn finished(self) -> Result<T, JoinError> {
         match self {
             Self::Thread(handle) => handle.await,

@@ -1,4 +1,4 @@
-//! `branches/{branch}.json`: where a branch's history begins, written once.
+//! `branches/{branch}.json`: the immutable record of where a branch's history begins.
 
 use std::sync::Arc;
 
@@ -13,62 +13,62 @@ use crate::{Error, FormatError, HistoryPoint, Identity, ObjectKey, Result, Store
 
 const DOCUMENT: Document = Document { format: "duramen-branch", oldest: 1, version: 1 };
 
-/// The longest line of ancestors; every one of them costs a request when a branch is opened.
+/// The maximum length of a branch's ancestry. Each ancestor costs one request when the branch is opened.
 const MAX_ANCESTORS: usize = 256;
 
-/// One history in an archive: a root, or what follows a cut of its parent.
+/// One history in an archive. A branch is either a root, or continues its parent from a restore position (a [`Cut`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Branch {
     pub name: BranchName,
     /// Oldest first, the parent last; empty for a root.
     pub ancestry: Vec<Ancestor>,
-    /// Where the parent was cut; `None` for a root.
+    /// The position in the parent at which this branch begins; `None` for a root.
     pub cut: Option<Cut>,
-    /// Who created it, for people.
+    /// A human-readable description of the branch's creator.
     pub creator: String,
     /// Microseconds since 1970.
     pub created: HybridTime,
-    /// Random: tells two creations of the same branch apart.
+    /// A random value that distinguishes two attempts to create the same branch.
     pub nonce: Uuid,
 }
 
-/// What a branch has of one of its ancestors.
+/// The part of an ancestor's history that a branch inherits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ancestor {
     pub branch: BranchName,
-    /// For each shard, from 0, the end of the ancestor's part: the branch has nothing of it from there on.
+    /// The exclusive end of the inherited entries on each shard, indexed by shard number.
     pub ends: Vec<Index>,
-    /// Every shard of the ancestor is closed through this time at these ends.
+    /// The closed timestamp of every shard of the ancestor at these ends.
     pub time: HybridTime,
 }
 
-/// Where a branch begins.
+/// A restore position: a consistent point across all shards, at which a branch can begin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cut {
-    /// The cut holds every entry of the parent with a time at or before this one, and none after it.
+    /// The position includes exactly those entries of the parent whose time is at or before this time.
     pub time: HybridTime,
-    /// For each shard, from 0, the point where it was cut.
+    /// The position on each shard, indexed by shard number.
     pub shards: Vec<HistoryPoint>,
 }
 
 impl Branch {
-    /// What begins the name of a branch that nobody goes on with: a copy to look at, or to practise on.
+    /// The name prefix of a copy branch. A copy is meant for inspection or a drill, and never becomes its parent's successor.
     pub const COPY: &str = "copy-";
 
-    /// Whether nobody goes on with a branch, by its name.
+    /// Returns whether `name` is the name of a copy branch.
     pub fn is_copy(name: &BranchName) -> bool {
         name.as_str().starts_with(Self::COPY)
     }
 
-    /// Whether expiry gives it up a window after its last write. A root is no copy of anything, whatever its name.
+    /// Returns whether this branch expires one retention window after its last write. A root never does, whatever its name.
     pub fn lapses(&self) -> bool {
         self.cut.is_some() && Self::is_copy(&self.name)
     }
 
-    /// A branch that begins with nothing.
+    /// Returns a new root branch, whose history starts empty.
     pub fn root(store: &Store, name: BranchName, creator: &str) -> Self {
         Self {
             name,
@@ -80,7 +80,7 @@ impl Branch {
         }
     }
 
-    /// A branch that begins at a cut of `parent`, wherever in the parent's ancestry that lies.
+    /// Returns a new branch that begins at `cut`. The position may lie anywhere in `parent` or in its ancestry.
     pub fn child(store: &Store, parent: &Self, name: BranchName, cut: Cut, creator: &str) -> Result<Self> {
         let ends: Vec<_> = cut.shards.iter().map(|point| point.end).collect();
         let bad = |reason: String| Err(Error::BadCut { branch: name.clone(), reason });
@@ -94,7 +94,7 @@ impl Branch {
         if parent.ancestry.len() >= MAX_ANCESTORS {
             return bad(format!("its parent has {MAX_ANCESTORS} ancestors already"));
         }
-        // A cut may lie before the parent's own beginning: then the parent has no part in the new branch.
+        // The position may lie before the parent's own start. The new branch then inherits no entries from the parent itself.
         let clipped = |ancestor: &Ancestor| Ancestor {
             branch: ancestor.branch.clone(),
             ends: ancestor.ends.iter().zip(&ends).map(|(end, cut)| *end.min(cut)).collect(),
@@ -105,7 +105,7 @@ impl Branch {
         Ok(Self { ancestry, cut: Some(cut), ..Self::root(store, name, creator) })
     }
 
-    /// Where this branch's own part of a shard begins.
+    /// Returns the point at which this branch's own entries begin on `shard`.
     pub fn start(&self, shard: ShardId) -> Option<HistoryPoint> {
         match &self.cut {
             None => Some(HistoryPoint::genesis(shard)),
@@ -113,9 +113,9 @@ impl Branch {
         }
     }
 
-    /// Writes the branch; from then on it exists. [`Error::BranchExists`] if its name is taken.
+    /// Creates the branch in the archive. Fails with [`Error::BranchExists`] if the name is taken.
     ///
-    /// After a retryable error, calling again with the same value settles the outcome.
+    /// After a retryable error the outcome is unknown. Call this again with the same value to resolve it.
     pub async fn create(&self, store: &Store) -> Result<()> {
         match store.create(&ObjectKey::Branch(self.name.clone()), self.encode()).await {
             Err(Error::Exists(_)) => {
@@ -125,8 +125,9 @@ impl Branch {
         }
     }
 
-    /// The branch of this name; [`Error::UnknownBranch`] says which ones there are, [`Error::NoArchive`] that there is no
-    /// archive to have any.
+    /// Reads the branch called `name`.
+    ///
+    /// Fails with [`Error::UnknownBranch`], which lists the existing branches, or with [`Error::NoArchive`] if there is no archive.
     pub async fn open(store: &Store, name: &BranchName) -> Result<Self> {
         match Self::open_if_present(store, name).await? {
             Some(branch) => Ok(branch),
@@ -152,7 +153,7 @@ impl Branch {
         Ok(Some(branch))
     }
 
-    /// The branch of this name, created as a root where there is none. Of several that do so at once, one wins.
+    /// Reads the branch called `name`, or creates it as a root if it does not exist. If several callers race, one creation wins.
     pub async fn open_or_create_root(store: &Store, name: &BranchName, creator: &str) -> Result<Self> {
         if let Some(branch) = Self::open_if_present(store, name).await? {
             return Ok(branch);
@@ -165,7 +166,7 @@ impl Branch {
         }
     }
 
-    /// The names of all branches, in their order.
+    /// Returns the names of all branches, in key order.
     pub async fn list(store: &Store) -> Result<Vec<BranchName>> {
         let listed = store.list(paths::BRANCHES, None);
         let names = listed.try_filter_map(async |object| {
@@ -177,22 +178,24 @@ impl Branch {
         names.try_collect().await
     }
 
-    /// Whether anything is archived on the branch itself. One request.
+    /// Returns whether the branch has archived anything of its own. Costs one request.
     pub async fn is_written(store: &Store, name: &BranchName) -> Result<bool> {
         let own = paths::branch_prefix(name);
         let shards = format!("{own}shard-");
         Ok(store.folders(&own).await?.iter().any(|folder| folder.starts_with(&shards)))
     }
 
-    /// The branches that are none of `known` and have an owner all the same: their descriptions are lost, since no branch can be
-    /// written to before it is described. One request, and one more for each.
+    /// Returns the branches that have an owner but whose branch file is lost, skipping those in `known`.
+    ///
+    /// A branch file is always written before the owner, so an owner without a branch file proves a loss. Costs one listing, plus up to two
+    /// reads for each folder that is not in `known`.
     pub async fn lost(store: &Store, known: &[BranchName]) -> Result<Vec<BranchName>> {
         let mut lost = Vec::new();
         for folder in store.folders("").await? {
             let name = BranchName::parse(&folder).ok().filter(|name| !known.contains(name));
             if let Some(name) = name
                 && store.get_if_present(&ObjectKey::Owner(name.clone()), MAX_DOCUMENT).await?.is_some()
-                // It may have been made since.
+                // The branch may have been created after the caller listed `known`.
                 && Self::open_if_present(store, &name).await?.is_none()
             {
                 lost.push(name);

@@ -8,9 +8,10 @@ use foyer_memory::{Cache, CacheBuilder};
 
 use crate::{Block, SegmentIndex, StreamRow};
 
-/// A bounded cache of blocks, stream pages and directories. Cheap to clone; all clones are the same cache.
+/// A bounded cache of blocks, stream pages and directories. Clones are cheap and share the same cache.
 ///
-/// Weighted by bytes of memory. What a reader holds stays alive after it was evicted, beyond the capacity.
+/// Entries are weighted by their size in memory. An evicted entry stays alive while a reader holds it, so memory use can exceed the
+/// capacity.
 #[derive(Clone)]
 pub struct SegmentCache {
     parts: Cache<Key, CachedPart>,
@@ -43,7 +44,7 @@ enum CachedPart {
     Block(Arc<Block>),
 }
 
-/// Below this a cache is not divided, so that one block does not fill a division.
+/// The smallest capacity at which the cache is sharded. In a smaller cache, a single block could fill a cache shard.
 const DIVIDED_FROM: usize = 64 << 20;
 
 impl SegmentCache {
@@ -67,7 +68,7 @@ impl SegmentCache {
         self.parts.capacity()
     }
 
-    /// How many parts were looked for and found, and how many were not there.
+    /// Returns the number of cache hits and misses, in that order.
     pub fn lookups(&self) -> (u64, u64) {
         let Lookups { hits, misses } = &*self.lookups;
         (hits.load(Ordering::Relaxed), misses.load(Ordering::Relaxed))

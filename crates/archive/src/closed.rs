@@ -1,13 +1,14 @@
-//! `{branch}/closed/{time}-{node}`: up to which time each shard can hold nothing that is not archived.
+//! `{branch}/closed/{time}-{node}`: closed timestamps, up to which every user entry of a shard is archived.
 //!
 //! ```text
 //! message Closed      { node 1, time 2, repeated ClosedShard shards 3, previous 4 }
 //! message ClosedShard { shard 1, end 2, closed 3 }
 //! ```
 //!
-//! Framed (`frame`), magic `DURCLOSE`. An item says: every user entry with a time ≤ `closed` has an index < `end`. It
-//! is usable once the shard's archived history reaches `end`. The archived entries themselves close their shard
-//! through the time of the last one, and a branch's cut closes it through the cut's time.
+//! The object is framed (see `frame`) with the magic `DURCLOSE`. Each item states that every user entry with a time ≤ `closed` has an index
+//! < `end`. An item is usable once the shard's archived history reaches `end`.
+//!
+//! Closed timestamps have two other sources: the time of a shard's last archived entry, and the time of the branch's restore position.
 
 #![cfg_attr(
     not(test),
@@ -29,28 +30,28 @@ use crate::{BranchView, FormatError, MAX_SHARDS, ObjectKey, Result, Store, paths
 const FRAME: Frame = Frame { what: "closed times", magic: b"DURCLOSE", version: 1 };
 const MAX_BYTES: u64 = 64 << 10;
 
-/// How far before the newest archived entry closed objects are looked for, until every shard is found.
+/// How far before the newest archived entry each successive listing starts. The search stops once every shard is found.
 const LOOK_BACK: [Duration; 3] =
     [Duration::from_secs(600), Duration::from_secs(24 * 3600), Duration::from_secs(32 * 24 * 3600)];
 
-/// What one node says of the shards that it leads: of each, however little is new.
+/// A closed-timestamp object. A node lists every shard that it leads, even if the shard has no new entries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Closed {
     pub node: NodeId,
-    /// The largest of the closed times; part of the key.
+    /// The largest closed timestamp in `shards`. It is part of the key.
     pub time: HybridTime,
     pub shards: Vec<ClosedShard>,
-    /// The time of the closed object that the node wrote before this one, if it knows: the loss of one leaves a trace.
+    /// The time of the node's previous closed-timestamp object, if known. This link makes a lost object detectable.
     pub previous: Option<HybridTime>,
 }
 
-/// Up to where one shard is closed.
+/// The closed timestamp of one shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct ClosedShard {
     pub shard: ShardId,
-    /// Usable when the archived history reaches this index: the end of the last user entry before the tick.
+    /// The end of the last user entry before the tick. The item is usable once the archived history reaches this index.
     pub end: Index,
-    /// No entry that follows `end` is a user entry with a time at or before this one.
+    /// Every user entry from `end` onwards has a time later than this.
     pub closed: HybridTime,
 }
 
@@ -77,10 +78,10 @@ struct WireShard {
 }
 
 impl Closed {
-    /// What `node` says of `shards`, of which there is at least one; `previous` is the time of what it said before.
+    /// Builds `node`'s object for `shards`, which must not be empty. `previous` is the time of the node's previous object.
     pub fn new(node: NodeId, shards: Vec<ClosedShard>, previous: Option<HybridTime>) -> Self {
         let time = shards.iter().map(|shard| shard.closed).max().unwrap_or_default();
-        // A clock that was set back, on a directory that lost its end: then there is nothing to point to.
+        // `previous` can be too late if the clock was set back and the data directory lost its tail. The link is then omitted.
         let previous = previous.filter(|previous| *previous < time);
         Self { node, time, shards, previous }
     }
@@ -105,7 +106,7 @@ impl Closed {
         Ok(None)
     }
 
-    /// Writes it; on `Ok` it is durable.
+    /// Writes the object. It is durable when this returns `Ok`.
     pub async fn write(&self, store: &Store, branch: &BranchName) -> Result<()> {
         duramen_failpoint::reached(Point::CloseDue);
         store.create(&self.key(branch), self.encode()).await?;
@@ -113,7 +114,7 @@ impl Closed {
         Ok(())
     }
 
-    /// The closed object of `branch` under `key`.
+    /// Reads the closed-timestamp object of `branch` at `key`.
     pub async fn read(store: &Store, branch: &BranchName, key: &ObjectKey) -> Result<Self> {
         let bytes = store.get(key, MAX_BYTES).await?;
         let found = Self::decode(&bytes).map_err(|error| store.unreadable(key, error))?;
@@ -159,32 +160,32 @@ impl Closed {
     }
 }
 
-/// Up to which time each shard of a branch is closed, as far as the archive proves it.
+/// The closed timestamp of each shard of a branch, according to the objects in the archive.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct ClosedTimes {
-    /// Every shard of the archive; zero for one that nothing closes.
+    /// The closed timestamp of every shard of the archive; zero for a shard that has none.
     pub shards: BTreeMap<ShardId, HybridTime>,
-    /// The shards whose entries were closed further than their history can be read, with an object that says so.
+    /// The shards that have a closed timestamp past the end of their readable history, each with the key of an object that shows this.
     #[serde(skip)]
     pub beyond: BTreeMap<ShardId, ObjectKey>,
 }
 
 impl ClosedTimes {
-    /// The latest time that can be restored on all shards together: the smallest of the shards' closed times.
+    /// Returns the recovery point: the latest time to which all shards can be restored, which is the smallest closed timestamp.
     pub fn latest(&self) -> HybridTime {
         self.shards.values().copied().min().unwrap_or_default()
     }
 
-    /// The shard that is closed least far.
+    /// Returns the shard with the oldest closed timestamp.
     pub fn slowest(&self) -> Option<ShardId> {
         self.shards.iter().min_by_key(|(_, closed)| **closed).map(|(shard, _)| *shard)
     }
 
-    /// Computes them from what the view has archived, and from the newest closed objects of its branch.
+    /// Computes the closed timestamps from the view's archived entries and its branch's newest closed-timestamp objects.
     ///
-    /// Lists near the newest archived entry first, and further back only while a shard is not found there: years of
-    /// history are never listed for the sake of the present. A damaged object is passed over with a warning: it closes nothing.
-    /// A shard whose history can't be read to its end is closed as far as what can be read goes.
+    /// The listing starts near the newest archived entry, and goes further back only while some shard has not been found. This avoids
+    /// listing years of history to learn the current state. A corrupt object is skipped with a warning. If a shard's history is unreadable
+    /// past some point, its closed timestamp covers only the readable part.
     pub async fn of(view: &BranchView) -> Result<Self> {
         let mut known = Known::archived(view).await?;
         let anchor = known.closed.values().copied().max().unwrap_or_default();
@@ -201,13 +202,14 @@ impl ClosedTimes {
     }
 }
 
-/// A part of the closed objects: those whose keys are after `after` and not after `before`.
+/// The closed-timestamp objects whose keys are in the range `(after, before]`. `None` means unbounded.
 struct Window {
     after: Option<String>,
     before: Option<String>,
 }
 
-/// From the newest closed objects, those around `anchor` and later, to the oldest.
+/// Returns adjacent key ranges that cover all closed-timestamp objects, newest first. The first range includes `anchor` and all later
+/// times.
 fn windows(view: &BranchView, anchor: HybridTime) -> impl Iterator<Item = Window> {
     let branch = view.branch().name.clone();
     let mut before = None;
@@ -217,12 +219,12 @@ fn windows(view: &BranchView, anchor: HybridTime) -> impl Iterator<Item = Window
     })
 }
 
-/// The key before all closed objects of `time` and later. No node has the number 0; the key itself need not exist.
+/// Returns a key that sorts before every closed-timestamp object of `time` or later. No node has the id 0, so the key never exists.
 fn key_at(branch: &BranchName, time: HybridTime) -> String {
     ObjectKey::Closed { branch: branch.clone(), time, node: NodeId::ZERO }.to_string()
 }
 
-/// The keys of a window and the times in them, oldest first.
+/// Lists the objects in a key range, oldest first, with the time and node from each key.
 async fn listed(view: &BranchView, window: &Window) -> Result<Vec<(ObjectKey, HybridTime, NodeId)>> {
     let mut keys = Vec::new();
     let mut listed = view.store().list(&paths::closed_prefix(&view.branch().name), window.after.as_deref());
@@ -237,19 +239,19 @@ async fn listed(view: &BranchView, window: &Window) -> Result<Vec<(ObjectKey, Hy
     Ok(keys)
 }
 
-/// What is found so far.
+/// The state of a search for the closed timestamps of all shards.
 struct Known {
     ends: BTreeMap<ShardId, Index>,
     closed: BTreeMap<ShardId, HybridTime>,
-    /// The shards that no usable item was found for.
+    /// The shards for which no usable item has been found yet.
     missing: BTreeSet<ShardId>,
-    /// Those whose history can't be read to its end: the newest objects speak of what is behind.
+    /// The shards whose history is unreadable past some point. The newest objects refer to entries after that point.
     cut_short: BTreeSet<ShardId>,
     beyond: BTreeMap<ShardId, ObjectKey>,
 }
 
 impl Known {
-    /// What the archived entries and the branch's cut say.
+    /// Starts with the closed timestamps that follow from the archived entries and the branch's restore position.
     async fn archived(view: &BranchView) -> Result<Self> {
         let cut = view.branch().cut.as_ref().map_or(HybridTime::ZERO, |cut| cut.time);
         let (ends, closed) = (BTreeMap::new(), BTreeMap::new());
@@ -272,10 +274,10 @@ impl Known {
         Ok(known)
     }
 
-    /// Takes the closed objects of a window, newest first.
+    /// Applies the objects in a key range, newest first.
     async fn read(&mut self, view: &BranchView, window: &Window) -> Result<()> {
         for (key, ..) in listed(view, window).await?.into_iter().rev() {
-            // Who writes a shard says in each object how far it is closed: older ones say nothing more.
+            // A shard's writer includes the shard in every object, so older objects add nothing once all shards are found.
             if self.missing.is_empty() {
                 break;
             }
@@ -290,7 +292,8 @@ impl Known {
         Ok(())
     }
 
-    /// Finds the last object that closes a shard no further than its history can be read: ends grow with the times in the keys.
+    /// Applies the last object whose item for `shard` lies within the readable history. A binary search works because ends grow with the
+    /// times in the keys.
     async fn search(&mut self, view: &BranchView, shard: ShardId) -> Result<()> {
         let from = self.closed.get(&shard).copied().unwrap_or_default();
         let keys =

@@ -1,4 +1,4 @@
-//! Any object of an archive as JSON, for people.
+//! Renders any archive object as human-readable JSON.
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use crate::{
     Trailer, Verdict,
 };
 
-/// What an object says, as JSON. Hashes and ids are text, times are microseconds since 1970.
+/// Decodes an object and returns its contents as JSON. Hashes and ids are strings, and times are microseconds since 1970.
 pub fn describe(key: &ObjectKey, bytes: &Bytes) -> Result<Value, FormatError> {
     let value = match key {
         ObjectKey::Archive => to_json(&Identity::decode(bytes)?),
@@ -30,7 +30,7 @@ pub fn describe(key: &ObjectKey, bytes: &Bytes) -> Result<Value, FormatError> {
     Ok(value)
 }
 
-/// A segment's trailer; its entries are not decoded.
+/// Describes a segment's trailer, without decoding the entries.
 fn segment(bytes: &Bytes) -> Result<Value, FormatError> {
     let tail = bytes.len().saturating_sub(Trailer::LEN);
     let trailer = Trailer::decode(&bytes.slice(tail..))?;
@@ -53,7 +53,7 @@ fn segment(bytes: &Bytes) -> Result<Value, FormatError> {
     }))
 }
 
-/// A snapshot's position and what is in its catalogue.
+/// Describes a snapshot's position and catalogue.
 fn snapshot(snapshot: &Snapshot) -> Value {
     let state = &snapshot.state;
     let streams = state.streams().map(|(id, stream)| {
@@ -102,7 +102,7 @@ mod tests {
     use crate::store::tests::memory;
     use crate::{BranchView, ClosedShard, Cut, Depth, HistoryPoint, LogOptions, Store};
 
-    /// An archive with an object of every kind that this module knows.
+    /// Builds a small archive with objects of most kinds.
     async fn archive() -> Store {
         let store = memory();
         Identity::open_or_create(&store, 1).await.unwrap();

@@ -4,8 +4,8 @@
 //! {"format":"duramen-branch","version":1,"crc32":"0a1b2c3d","body":{…}}
 //! ```
 //!
-//! The checksum is the CRC-32 of the body's text as it stands in the object, in hexadecimal: any JSON tool can read
-//! these objects, and damage is noticed all the same.
+//! The checksum is the hexadecimal CRC-32 of the body's exact text in the object. Any JSON tool can read these objects, and corruption is
+//! still detected.
 
 #![cfg_attr(
     not(test),
@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-/// The largest JSON object that is read.
+/// The size limit in bytes for reading a JSON object.
 pub(crate) const MAX_DOCUMENT: u64 = 4 << 20;
 
 /// A kind of JSON object.
@@ -26,13 +26,13 @@ pub(crate) const MAX_DOCUMENT: u64 = 4 << 20;
 pub(crate) struct Document {
     /// The envelope's `format`, which also names the kind in errors.
     pub format: &'static str,
-    /// The oldest version that is read.
+    /// The oldest version that this release reads.
     pub oldest: u32,
-    /// The newest version that is read, and the one that is written.
+    /// The version that this release writes, which is also the newest that it reads.
     pub version: u32,
 }
 
-/// What every version of an envelope has.
+/// The fields that every envelope version has.
 #[derive(Deserialize)]
 struct Kind {
     format: String,
@@ -49,7 +49,7 @@ struct Envelope {
 }
 
 impl Envelope {
-    /// The object's bytes; there is one way to write it.
+    /// Returns the canonical encoding: compact JSON followed by a line feed.
     fn written(&self) -> Vec<u8> {
         let mut bytes = serde_json::to_vec(self).expect("an envelope holds texts, a number and valid JSON");
         bytes.push(b'\n');
@@ -67,7 +67,7 @@ impl Document {
     pub(crate) fn decode<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, DecodeError> {
         let what = self.format;
         let invalid = |error: serde_json::Error| DecodeError::invalid(what, error.to_string());
-        // The version first: a newer envelope may have members that this one doesn't know.
+        // Check the version first, because a newer envelope may have fields that this release does not know.
         let kind: Kind = serde_json::from_slice(bytes).map_err(invalid)?;
         if kind.format != self.format {
             return Err(DecodeError::invalid(what, format!("its format is {:?}", kind.format)));
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn whatever_is_not_as_it_was_written_is_an_error() {
         let document = Document { format: "duramen-test", oldest: 1, version: 1 };
-        // Its checksum has letters, whose case is one bit, and begins with a zero.
+        // Pick a body whose checksum starts with a zero and contains a letter, since a single bit flip changes a letter's case.
         let body = (0_u32..).find(|number| {
             let crc = format!("{:08x}", crc32fast::hash(number.to_string().as_bytes()));
             crc.starts_with('0') && crc.contains(|c: char| c.is_ascii_lowercase())

@@ -1,14 +1,14 @@
-//! The one error of this crate: what was attempted, on which object of which archive, and what to do about it.
+//! The crate's error type. An error names the operation, the object and the archive, and suggests a fix.
 
 use std::fmt;
 use std::sync::Arc;
 
 use duramen_types::{BranchName, ClusterId, DecodeError, Index, ShardId, counted};
 
-/// The result of everything that touches an archive.
+/// The result type of archive operations.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// What was being done to an object.
+/// The kind of store request that failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Operation {
     Create,
@@ -31,13 +31,13 @@ impl Operation {
     }
 }
 
-/// An operation on a key of an archive: the "where" of every store error.
+/// The context of a store error: the operation, the key and the archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct At {
     pub operation: Operation,
     /// The key below the archive's prefix.
     pub key: Box<str>,
-    /// The archive, as the user named it, without secrets.
+    /// The archive's URL as the user gave it, without secrets.
     pub url: Arc<str>,
 }
 
@@ -47,7 +47,7 @@ impl fmt::Display for At {
     }
 }
 
-/// Why an archive could not be used as asked.
+/// The error type of archive operations.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     #[error("{0}: there is no such object")]
@@ -63,7 +63,7 @@ pub enum Error {
          AWS_PROFILE, a web identity, a container's or an instance's role, or `anonymous` for a public bucket"
     )]
     NoCredentials { at: At, reason: String },
-    /// What gives the credentials did not answer; no request was sent to the store.
+    /// The credential provider did not respond. No request was sent to the store.
     #[error(
         "{at}: credentials are temporarily unavailable ({}): {reason}; if this continues, check that source",
         counted(.attempts, "attempt")
@@ -95,13 +95,13 @@ pub enum Error {
     TooLarge { at: At, size: u64, limit: u64 },
     #[error("{0}: what was read back is not what was written: the store or the network alters data")]
     AlteredInStore(At),
-    /// The bytes under a key are not what the key says: damage, or another program's object.
+    /// The object's contents do not match its key. It is corrupt, or another program wrote it.
     #[error("object {key:?} of {url} is damaged: {source}")]
     Damaged { key: Box<str>, url: Arc<str>, source: DecodeError },
     /// The object is of a format version that this release does not know.
     #[error("object {key:?} of {url} was written by a newer release: {reason}")]
     Newer { key: Box<str>, url: Arc<str>, reason: DecodeError },
-    /// The object uses a feature that this release has no code for.
+    /// The object uses a feature that this release does not implement.
     #[error("object {key:?} of {url} uses {feature}, which this release cannot read: use a newer release")]
     NotSupported { key: Box<str>, url: Arc<str>, feature: &'static str },
     #[error("the archive {url} cannot be configured like this: {}", .problems.join("; "))]
@@ -132,16 +132,16 @@ pub enum Error {
          (`duramen-restore branch`)"
     )]
     Owned { url: Arc<str>, branch: BranchName, owner: ClusterId, us: ClusterId },
-    /// Another writer committed the manifest first: refresh the log and cut again from its new end.
+    /// Another writer committed the manifest first. Refresh the manifest log and upload again from its new end.
     #[error("another writer committed {key:?} of {url} first: reload and archive from the new end")]
     Lost { key: Box<str>, url: Arc<str> },
-    /// What was to be committed does not join what is there; archiving of the shard stops.
+    /// The rows to commit do not continue the archived history. Archiving of the shard stops.
     #[error("shard {shard} of branch {branch} cannot go on at index {end}: {reason}")]
     Discontinuous { branch: BranchName, shard: ShardId, end: Index, reason: String },
-    /// A manifest, page or range that must be there is not.
+    /// A required manifest, page or index range is missing.
     #[error("the history of shard {shard} of branch {branch} has a gap: {reason}")]
     Gap { branch: BranchName, shard: ShardId, reason: String },
-    /// What follows a missing manifest can't be read.
+    /// A manifest is missing although a later one exists. The shard is unreadable past the missing manifest.
     #[error(
         "manifest {key:?} of {url} is missing, and {later:?} is there: put it back from a copy (in a replica that is behind it may \
          still come)"
@@ -151,13 +151,13 @@ pub enum Error {
     BadCut { branch: BranchName, reason: String },
 }
 
-/// What else may be wrong with a folder in which there is nothing.
+/// Returns an extra hint for a `file:` archive, whose directory may be empty because its file system is not mounted.
 fn unmounted(url: &str) -> &'static str {
     if url.starts_with("file:") { ", and whether what it is on is mounted" } else { "" }
 }
 
 impl Error {
-    /// Whether the same call may succeed later without anyone's doing.
+    /// Returns whether the same call may succeed later without operator action.
     pub const fn is_retryable(&self) -> bool {
         matches!(
             self,
@@ -168,8 +168,8 @@ impl Error {
         )
     }
 
-    /// Whether what the store has is not what it should have: damaged, gone, or another object. Not so where it only can't be
-    /// asked, for whatever reason.
+    /// Returns whether the error shows that stored data is corrupt, missing or replaced. A failure to query the store, for any reason, does
+    /// not count.
     pub const fn is_damage(&self) -> bool {
         matches!(
             self,
@@ -185,13 +185,15 @@ impl Error {
         )
     }
 
-    /// Whether what there is can't be read for good: damage, or an object that only a newer release reads.
+    /// Returns whether the data is permanently unreadable, because it is corrupt or needs a newer release.
     pub(crate) const fn is_unreadable(&self) -> bool {
         self.is_damage() || matches!(self, Self::Newer { .. } | Self::NotSupported { .. })
     }
 
-    /// Whether the store has shown that what it holds is not the archive that was asked for, or not for this release. Whatever else
-    /// fails proves nothing of the kind: a refusal, a wrong key or clock, an outage and an answer that makes no sense may pass.
+    /// Returns whether the error proves that this is not the requested archive, or that this release cannot use it.
+    ///
+    /// Other errors prove no such thing. A rejected request, a wrong access key, clock skew, an outage or a malformed response may all be
+    /// temporary.
     pub const fn is_wrong_archive(&self) -> bool {
         matches!(
             self,
@@ -207,12 +209,12 @@ impl Error {
         )
     }
 
-    /// Whether the store did not take the credentials, and might take others.
+    /// Returns whether the store rejected the credentials themselves, so that different credentials might work.
     pub(crate) fn is_about_credentials(&self) -> bool {
         matches!(self, Self::Denied { reason, .. } if says(reason, is_about_credentials))
     }
 
-    /// Whether the failed call may have changed the archive all the same.
+    /// Returns whether the call may have changed the archive despite failing.
     pub const fn may_have_had_effect(&self) -> bool {
         match self {
             Self::Throttled { at, .. } | Self::Unavailable { at, .. } => {
@@ -223,13 +225,13 @@ impl Error {
         }
     }
 
-    /// Whether the object that was asked for is not there.
+    /// Returns whether the requested object does not exist.
     pub const fn is_missing(&self) -> bool {
         matches!(self, Self::Missing(_))
     }
 }
 
-/// Whether a store's error code says that the credentials are wrong, whatever they would permit.
+/// Returns whether a store's error code means that the credentials are invalid, as opposed to lacking a permission.
 pub(crate) fn is_about_credentials(code: &str) -> bool {
     matches!(
         code,
@@ -247,12 +249,12 @@ pub(crate) fn is_about_credentials(code: &str) -> bool {
     )
 }
 
-/// The words of a reason, among which a store's code is.
+/// Returns whether any word of `reason` satisfies the predicate. The store's error code is one of those words.
 fn says(reason: &str, is_it: impl Fn(&str) -> bool) -> bool {
     reason.split(|c: char| !c.is_ascii_alphanumeric()).any(is_it)
 }
 
-/// What helps against a refusal that has this reason.
+/// Returns the hint for a permission error with this reason.
 fn permit(operation: Operation, reason: &str) -> &'static str {
     if says(reason, |word| word.starts_with("ExpiredToken")) {
         "the session token has expired: get new credentials, and put them where these come from (AWS_ACCESS_KEY_ID, \
@@ -267,7 +269,7 @@ fn permit(operation: Operation, reason: &str) -> &'static str {
     }
 }
 
-/// What else to do about a refused request.
+/// Returns the hint to append to the message of a rejected request, or an empty string.
 fn remedy(reason: &str) -> &'static str {
     if says(reason, |word| word == "InvalidObjectState") {
         "; the object was moved to a storage class that can't be read at once: restore it from there, and remove the \

@@ -1,6 +1,6 @@
-//! `{branch}/shard-{shard}/expired/{number}`: the segments that expiry has found dispensable.
+//! `{branch}/shard-{shard}/expired/{number}`: expiry notes, which list the segments that are no longer needed.
 //!
-//! A note is durable a week before its segments go. By it, readers tell an expired segment from a lost one.
+//! A note is durable a week before its segments are deleted. Readers use it to tell an expired segment from a lost one.
 
 use bytes::Bytes;
 use duramen_types::{BranchName, DecodeError, Index, ShardId};
@@ -12,30 +12,30 @@ use crate::{FormatError, MAX_PUT_BYTES, ObjectKey, Result, SegmentRow, Store};
 
 const DOCUMENT: Document = Document { format: "duramen-expired", oldest: 1, version: 1 };
 
-/// All that was ever found dispensable of the segments that one branch wrote to one shard.
+/// An expiry note: the cumulative list of expired segments that one branch wrote to one shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Expired {
     pub branch: BranchName,
     pub shard: ShardId,
-    /// From 1; 0 where there is no note.
+    /// The note's sequence number, starting at 1; 0 if no note exists.
     pub number: u64,
-    /// In order.
+    /// The expired ranges, in index order.
     pub ranges: Vec<Noted>,
 }
 
-/// Whole segments, one after the other.
+/// An index range that consists of whole, consecutive expired segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Noted {
     pub first: Index,
     pub end: Index,
-    /// The [`Floor::age_seconds`](crate::Floor::age_seconds) from which they may be deleted; 0 once that has passed.
+    /// The [`Floor::age_seconds`](crate::Floor::age_seconds) at which the segments may be deleted; 0 once that age has passed.
     pub due: u64,
 }
 
 impl Expired {
-    /// The newest note, or an empty one. One listing, and one read.
+    /// Reads the newest note, or returns an empty one if there is none. Costs one listing and one read.
     pub async fn of(store: &Store, branch: &BranchName, shard: ShardId) -> Result<Self> {
         let Some(key) = store.last(&ShardFolder::Expired.prefix(branch, shard)).await? else {
             return Ok(Self { branch: branch.clone(), shard, number: 0, ranges: Vec::new() });
@@ -56,7 +56,7 @@ impl Expired {
         Ok(Self::of(store, branch, *shard).await?.at(*first).is_some())
     }
 
-    /// The range that holds an index.
+    /// Returns the range that contains `index`.
     pub fn at(&self, index: Index) -> Option<&Noted> {
         let found = self.ranges.get(self.ranges.partition_point(|range| range.end <= index));
         found.filter(|range| range.first <= index)
@@ -69,7 +69,7 @@ impl Expired {
         Self { branch: self.branch.clone(), shard: self.shard, number, ranges: Vec::new() }
     }
 
-    /// Adds a segment that lies behind all others.
+    /// Appends a segment, which must come after all segments already in the note.
     pub fn push(&mut self, row: &SegmentRow, due: u64) {
         match self.ranges.last_mut() {
             Some(last) if (last.end, last.due) == (row.first, due) => last.end = row.end,
@@ -81,7 +81,7 @@ impl Expired {
         ObjectKey::Expired { branch: self.branch.clone(), shard: self.shard, number: self.number }
     }
 
-    /// [`Error::Exists`](crate::Error::Exists) if another run was first.
+    /// Writes the note. Fails with [`Error::Exists`](crate::Error::Exists) if another expiry run wrote this number first.
     pub async fn write(&self, store: &Store) -> Result<()> {
         store.create(&self.key(), self.encode()).await
     }

@@ -1,4 +1,4 @@
-//! `_floors/{number}`: from where on each branch is kept. Each run of expiry writes the next one.
+//! `_floors/{number}`: the retention horizon of each branch. Each expiry run writes the next number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,24 +13,24 @@ use crate::{Branch, FormatError, MAX_PUT_BYTES, ObjectKey, Result, Store, paths}
 
 const DOCUMENT: Document = Document { format: "duramen-floor", oldest: 1, version: 1 };
 
-/// What expiry promises to keep.
+/// A retention horizon: the history that expiry promises to keep.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Floor {
-    /// From 1, without gaps.
+    /// The sequence number, starting at 1 and without gaps.
     pub number: u64,
-    /// Random: of two runs that write the same number, one loses.
+    /// A random value, so that only one of two runs that write the same number succeeds.
     pub nonce: Uuid,
     pub written: HybridTime,
-    /// Expiry's own clock: the time since the first floor, without the jumps of machines' clocks.
+    /// Expiry's logical clock: the seconds elapsed since the first horizon, excluding jumps of the machines' clocks.
     pub age_seconds: u64,
-    /// What the age is made of: the clocks of expiry's runs, and the times that nodes wrote.
+    /// The two inputs of the age: the clocks of the expiry runs, and the timestamps that nodes wrote.
     pub runs: Witness,
     pub writers: Witness,
     pub window_seconds: u64,
-    /// A branch that is being written is kept from this instant on.
+    /// The time from which an active branch is retained.
     pub time: HybridTime,
-    /// `None` for a copy that has lapsed.
+    /// The earliest retained position of each branch; `None` for a copy that has lapsed.
     pub branches: BTreeMap<BranchName, Option<Kept>>,
     /// See [`Floor::of_hold`].
     pub holds: BTreeMap<Uuid, u64>,
@@ -38,26 +38,26 @@ pub struct Floor {
     pub lost: BTreeSet<String>,
 }
 
-/// A source of time, of which no stretch counts twice.
+/// A time source for expiry's clock. No interval is counted twice, even if the source moves backwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Witness {
-    /// The latest time that it has ever shown, and how much of the way there was believed.
+    /// The latest time that the source has ever reported. `seconds` is how much of its advance was accepted as elapsed time.
     pub latest: HybridTime,
     pub seconds: u64,
 }
 
-/// The earliest cut of a branch that can be restored.
+/// The earliest restorable position of a branch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Kept {
     pub time: HybridTime,
-    /// For each shard, from 0.
+    /// The position on each shard, indexed by shard number.
     pub ends: Vec<Index>,
 }
 
 impl Kept {
-    /// From the branch's own beginning.
+    /// Returns the position at which the branch itself begins.
     pub fn from_start(branch: &Branch) -> Self {
         let parent = branch.ancestry.last();
         parent.map_or_else(Self::default, |parent| Self { time: parent.time, ends: parent.ends.clone() })
@@ -67,7 +67,7 @@ impl Kept {
         self.ends.get(usize::from(shard.get())).copied().unwrap_or_default()
     }
 
-    /// Whether the cut with these ends, from shard 0, is kept.
+    /// Returns whether the position with these ends, indexed by shard number, is retained.
     pub fn covers(&self, ends: impl IntoIterator<Item = Index>) -> bool {
         self.ends.iter().zip(ends).all(|(kept, end)| *kept <= end)
     }
@@ -78,9 +78,10 @@ impl Floor {
         Duration::from_secs(self.window_seconds)
     }
 
-    /// From where on a branch is kept; `None` for a copy that has lapsed.
+    /// Returns the earliest retained position of `branch`; `None` for a copy that has lapsed.
     ///
-    /// A branch that is younger than the floor shares what its ancestor keeps, or else is kept from its own cut.
+    /// A branch created after this horizon shares its ancestor's retained position if that lies in the inherited history. Otherwise it is
+    /// retained from its own start.
     pub fn kept(&self, branch: &Branch) -> Option<Kept> {
         if let Some(named) = self.branches.get(&branch.name) {
             return named.clone();
@@ -92,14 +93,16 @@ impl Floor {
         Some(shared.flatten().unwrap_or_else(|| Kept::from_start(branch)))
     }
 
-    /// The number of a floor that was there before the hold, which goes on keeping what that one kept; 0 for none.
+    /// Returns the number of a horizon that predates the hold, or 0 if there is none. The hold protects everything that this older horizon
+    /// retained.
     ///
-    /// A run reads the last floor, lists the holds, and then writes its own. So a hold that it missed is younger than the last floor.
+    /// An expiry run reads the previous horizon, lists the holds, and then writes its own horizon. A hold that the run missed is therefore
+    /// newer than the previous horizon.
     pub fn of_hold(&self, id: Uuid) -> u64 {
         self.holds.get(&id).copied().unwrap_or(self.number.saturating_sub(1))
     }
 
-    /// `None` where expiry has never run. One listing, and one read.
+    /// Reads the newest horizon; `None` if expiry has never run. Costs one listing and one read.
     pub async fn newest(store: &Store) -> Result<Option<Self>> {
         match store.last(paths::FLOORS).await? {
             Some(ObjectKey::Floor { number }) => Self::read(store, number).await.map(Some),
@@ -107,7 +110,9 @@ impl Floor {
         }
     }
 
-    /// The floor that readers go by. A damaged one stops expiry, and so needs to stop no restore.
+    /// Returns the horizon that readers must respect; `None` if there is none or the store is set to ignore it.
+    ///
+    /// A corrupt horizon is ignored with a warning. It already stops expiry, so it does not need to stop a restore.
     pub async fn look(store: &Store) -> Result<Option<Self>> {
         if store.ignores_floor() {
             return Ok(None);
@@ -130,7 +135,7 @@ impl Floor {
         }
     }
 
-    /// [`Error::Exists`](crate::Error::Exists) if another run was first.
+    /// Writes the horizon. Fails with [`Error::Exists`](crate::Error::Exists) if another expiry run wrote this number first.
     pub async fn write(&self, store: &Store) -> Result<()> {
         store.create(&ObjectKey::Floor { number: self.number }, self.encode()).await
     }

@@ -29,12 +29,12 @@ pub(crate) struct Frame {
 
 const CRC_LEN: usize = 4;
 
-/// Why an object could not be read as what its key says.
+/// The reason why an object could not be decoded as the type that its key names.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     #[error(transparent)]
     Damaged(#[from] DecodeError),
-    /// It uses a feature that this release has no code for.
+    /// The object uses a feature that this release does not implement.
     #[error("it uses {0}, which this release cannot read: use a newer release")]
     NotSupported(&'static str),
 }
@@ -49,8 +49,10 @@ impl Frame {
         bytes.into()
     }
 
-    /// Reads the message in `bytes`. `limits` are the largest numbers of its repeated fields: they are counted before
-    /// anything is allocated for them, because a repeated message may be far larger in memory than in the object.
+    /// Checks the frame and decodes the message in `bytes`.
+    ///
+    /// `limits` holds `(tag, maximum count)` for each repeated field. The fields are counted before anything is allocated, because a
+    /// repeated message can be far larger in memory than in the object.
     pub(crate) fn open<M: prost::Message + Default>(
         self,
         bytes: &Bytes,
@@ -107,7 +109,7 @@ impl fmt::Display for Shown<'_> {
     }
 }
 
-/// `N` bytes of a protobuf field, or an error that names it.
+/// Converts a protobuf field to an array of `N` bytes. The error names the field.
 pub(crate) fn array<const N: usize>(
     what: &'static str,
     field: &'static str,

@@ -1,4 +1,4 @@
-//! The golden files of an archive's objects (`tests/golden`), but for segments and snapshots.
+//! Golden-file tests (`tests/golden`) for all archive objects except segments and snapshots.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub(crate) const GOLDEN: Golden = duramen_golden::golden!();
 
 const CREATED: HybridTime = HybridTime::from_micros(1_700_000_000_000_000);
 
-/// Every truncation and every single-bit flip of `bytes` is an error or the same value, in bounded memory.
+/// Asserts that every truncation and single-bit flip of `bytes` decodes to an error or to the same value, in bounded memory.
 pub(crate) fn resists_damage<T: PartialEq + std::fmt::Debug, E: std::fmt::Debug>(
     bytes: &[u8],
     decode: impl Fn(&Bytes) -> Result<T, E>,
@@ -33,8 +33,8 @@ pub(crate) fn resists_damage<T: PartialEq + std::fmt::Debug, E: std::fmt::Debug>
     duramen_golden::assert_resists_damage(bytes, |bytes| decode(&Bytes::copy_from_slice(bytes)))
 }
 
-/// The encoder gives the golden bytes, the decoder gives the value back, and damage is noticed, with checksums made to
-/// fit as well as without.
+/// Asserts that `encoded` matches the golden file, that it decodes to `value`, and that corruption is detected. The decoder must also
+/// survive corrupt input whose checksum has been recomputed.
 fn frozen<T: PartialEq + std::fmt::Debug>(
     name: &str,
     value: &T,
@@ -47,14 +47,14 @@ fn frozen<T: PartialEq + std::fmt::Debug>(
     assert_total_behind_checksums(&bytes, mend, |bytes| decode(&Bytes::copy_from_slice(bytes)));
 }
 
-/// Makes the checksum at the end of a framed object true again.
+/// Recomputes the checksum at the end of a framed object.
 fn mend_frame(bytes: &mut Vec<u8>) {
     bytes.truncate(bytes.len().saturating_sub(4));
     let crc = crc32fast::hash(bytes);
     bytes.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// Makes the checksum in a JSON object's envelope true again, where there still is one.
+/// Recomputes the checksum in a JSON object's envelope, if the envelope still has one.
 fn mend_document(bytes: &mut [u8]) {
     let find = |what: &[u8]| bytes.windows(what.len()).position(|found| found == what);
     let (Some(crc), Some(body)) = (find(b"\"crc32\":\""), find(b"\"body\":")) else { return };
@@ -201,7 +201,7 @@ fn a_verdict_is_the_golden_one() {
         |bytes| Verdict::decode(bytes),
     );
     let older = Verdict { newest: vec![], ..verdict };
-    // No release writes it any more: it is never made anew.
+    // No release writes version 1 any more, so this file is never regenerated.
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/verdict-v1.json");
     let first = std::fs::read(file).unwrap();
     let read = resists_damage(&first, |bytes| Verdict::decode(bytes));

@@ -1,7 +1,7 @@
-//! Reading the history: streams, whole entries, and the state of a shard at any cut.
+//! Reads archived history: streams, whole entries, and the state of a shard at any position.
 //!
-//! [`History`] joins what the manifests say ([`ShardView`](crate::ShardView)) with what the segments hold, from the object store or
-//! from a local copy of it, through one [`SegmentCache`].
+//! [`History`] combines the manifests ([`ShardView`](crate::ShardView)) with the contents of the segments. It reads segments from the
+//! object store or a local mirror, through one [`SegmentCache`].
 
 mod entries;
 mod error;
@@ -31,21 +31,21 @@ pub use stream::StreamReader;
 /// The result of reading history.
 type Result<T, E = HistoryError> = std::result::Result<T, E>;
 
-/// How history is read.
+/// Options for reading history.
 #[derive(Debug, Clone)]
 pub struct HistoryOptions {
-    /// A folder with copies of the archive's objects under their keys; each is used instead of the remote one.
+    /// A directory with local copies of archive objects, stored under their keys. A local copy is used instead of the remote object.
     pub mirror: Option<PathBuf>,
-    /// How many requests are under way ahead of what is being used.
+    /// How many read-ahead requests a reader keeps in flight.
     pub read_ahead: usize,
-    /// How many blocks all readers of streams together hold ahead, beside the one that each may always have. A reader may stop for
-    /// as long as it likes.
+    /// The read-ahead budget in blocks, shared by all stream readers. Each reader may always hold one more block of its own, so a reader
+    /// can pause indefinitely without blocking the others.
     pub blocks_ahead: usize,
-    /// The most that one request for neighbouring blocks or pages fetches, in bytes as stored.
+    /// The maximum size, in stored bytes, of one request for adjacent blocks or pages.
     pub request_bytes: u64,
-    /// The most that [`Entries`] keeps of decoded blocks, in bytes.
+    /// The maximum size in bytes of the decoded blocks that [`Entries`] keeps.
     pub entries_bytes: usize,
-    /// Where blocks are checked and decompressed, and files of the mirror are read.
+    /// Where to checksum and decompress blocks, and where to read mirror files.
     pub blocking: Blocking,
 }
 
@@ -73,13 +73,13 @@ struct Inner {
     store: Store,
     archive: ArchiveId,
     cache: SegmentCache,
-    /// Room for `blocks_ahead`.
+    /// One permit for each block of the `blocks_ahead` budget.
     ahead: Arc<Semaphore>,
     options: HistoryOptions,
 }
 
 impl History {
-    /// Reads the archive `archive` at `store`; `cache` may be shared with others.
+    /// Creates a reader for the archive `archive` in `store`. `cache` may be shared with other readers.
     pub fn new(store: Store, archive: ArchiveId, cache: SegmentCache, options: HistoryOptions) -> Self {
         let ahead = Arc::new(Semaphore::new(options.blocks_ahead));
         Self { inner: Arc::new(Inner { store, archive, cache, ahead, options }) }
@@ -93,15 +93,15 @@ impl History {
         &self.inner.cache
     }
 
-    /// Whether an error comes of a segment that expiry has deleted.
+    /// Returns whether `error` was caused by a segment that expiry has deleted.
     pub async fn has_expired(&self, error: &HistoryError) -> Result<bool> {
         let Some(key) = error.missing() else { return Ok(false) };
         Ok(Expired::has(self.store(), &key).await?)
     }
 
-    /// A reader of the row's segment, whose trailer was found to be the one that the manifest speaks of.
+    /// Opens the row's segment, after checking that its trailer matches the manifest.
     ///
-    /// At most one request if the directories are at the object's end, none if they are cached.
+    /// Costs at most one request if the directories fit in the first read of the object's tail, and none if they are cached.
     pub async fn open(&self, row: &ViewRow) -> Result<SegmentReader> {
         let source = source::open(&self.inner, &row.key())?;
         let segment = row.row.id;

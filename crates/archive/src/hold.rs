@@ -1,7 +1,7 @@
-//! `holds/{id}-{deadline}.json`: what expiry must leave alone for a while.
+//! `holds/{id}-{deadline}.json`: holds, which temporarily protect a branch from expiry.
 //!
-//! A hold protects whatever the branch it names reaches. It lapses by itself at its deadline, so that a process that
-//! dies leaves nothing behind for ever; it is renewed by another object with the same id and a later deadline.
+//! A hold protects everything that is reachable from its branch. It lapses at its deadline, so a crashed process cannot block expiry
+//! forever. To renew a hold, write another object with the same id and a later deadline.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,22 +17,22 @@ use crate::{Error, FormatError, ObjectKey, Result, Store, paths};
 
 const DOCUMENT: Document = Document { format: "duramen-hold", oldest: 1, version: 1 };
 
-/// A hold, as its latest object says.
+/// A hold, as described by its latest object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Hold {
     pub id: Uuid,
-    /// The branch whose history, ancestors included, stays as it is.
+    /// The branch whose history, including that of its ancestors, is protected.
     pub branch: BranchName,
-    /// What it is for, for people.
+    /// A human-readable reason for the hold.
     pub reason: String,
-    /// When this object was written, and when it lapses; wall clock, microseconds since 1970.
+    /// When this object was written. This and `deadline` are wall-clock times, in microseconds since 1970.
     pub written: HybridTime,
     pub deadline: HybridTime,
 }
 
 impl Hold {
-    /// Writes a hold on `branch` that lapses after `lasting`; on `Ok` it protects.
+    /// Places a hold on `branch` that lapses after `lasting`. The hold is in effect when this returns `Ok`.
     pub async fn place(store: &Store, branch: &BranchName, reason: &str, lasting: Duration) -> Result<Self> {
         let written = store.clock().now();
         let hold = Self {
@@ -46,7 +46,7 @@ impl Hold {
         Ok(hold)
     }
 
-    /// Moves the deadline to `lasting` from now by writing a new object; the older ones lapse, or go on release.
+    /// Moves the deadline to `lasting` from now by writing a new object. The older objects lapse, or are deleted on release.
     pub async fn renew(&self, store: &Store, lasting: Duration) -> Result<Self> {
         let written = store.clock().now();
         // Two renewals within a microsecond must not share a key.
@@ -56,7 +56,7 @@ impl Hold {
         Ok(renewed)
     }
 
-    /// Every hold with its latest deadline, lapsed ones included, by id.
+    /// Returns every hold with its latest deadline, ordered by id. Lapsed holds are included.
     pub async fn list(store: &Store) -> Result<Vec<Self>> {
         let mut latest = BTreeMap::new();
         for (id, deadline) in keys(store).await? {
@@ -65,13 +65,13 @@ impl Hold {
         }
         let mut holds = Vec::with_capacity(latest.len());
         for (id, deadline) in latest {
-            // Released while we read: then it holds nothing.
+            // A hold that was released after the listing is skipped.
             holds.extend(Self::read(store, &ObjectKey::Hold { id, deadline }).await?);
         }
         Ok(holds)
     }
 
-    /// Every object of every hold with its key; where one can't be read, why.
+    /// Returns every object of every hold with its key, or the error if the object is unreadable.
     pub async fn each(store: &Store) -> Result<Vec<(ObjectKey, Result<Self>)>> {
         let mut holds = Vec::new();
         for (id, deadline) in keys(store).await? {
@@ -93,12 +93,12 @@ impl Hold {
         Ok(Some(hold))
     }
 
-    /// Removes every object of the hold `id`; returns how many there were.
+    /// Deletes every object of the hold `id`, and returns their number.
     ///
-    /// Credentials that may not delete get [`Error::Denied`]: the hold then lapses at its deadline.
+    /// Fails with [`Error::Denied`] if the credentials may not delete. The hold then lapses at its deadline.
     pub async fn release(store: &Store, id: Uuid) -> Result<usize> {
         let mut objects: Vec<_> = keys(store).await?.into_iter().filter(|(found, _)| *found == id).collect();
-        // The latest deadline goes last: until then the hold is whole.
+        // Delete the latest deadline last, so that an interrupted release leaves the hold fully in effect.
         objects.sort_by_key(|(_, deadline)| *deadline);
         let count = objects.len();
         for (id, deadline) in objects {
@@ -107,7 +107,7 @@ impl Hold {
         Ok(count)
     }
 
-    /// Whether the hold protects nothing any more at `now`.
+    /// Returns whether the hold's deadline has passed at `now`.
     pub fn has_lapsed(&self, now: HybridTime) -> bool {
         self.deadline <= now
     }

@@ -1,4 +1,4 @@
-//! `archive.json`: which archive this is, written once.
+//! `archive.json`: the archive's immutable identity.
 
 use std::sync::Arc;
 
@@ -12,23 +12,25 @@ use crate::{Error, FormatError, ObjectKey, Result, Store, paths};
 
 const DOCUMENT: Document = Document { format: "duramen-archive", oldest: 1, version: 1 };
 
-/// The most data shards that a cluster may have.
+/// The maximum number of data shards in a cluster.
 pub const MAX_SHARDS: u16 = 256;
 
-/// What never changes about an archive.
+/// The immutable properties of an archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Identity {
     pub archive: ArchiveId,
-    /// How many data shards there are, beside the meta shard 0.
+    /// The number of data shards, not counting the meta shard 0.
     pub shards: u16,
     /// Microseconds since 1970.
     pub created: HybridTime,
 }
 
 impl Identity {
-    /// The identity of the archive at `store`; [`Error::NoArchive`] where there is none, [`Error::MissingIdentity`] where the rest of
-    /// one is.
+    /// Reads the identity of the archive in `store`.
+    ///
+    /// Fails with [`Error::NoArchive`] if there is no archive, and with [`Error::MissingIdentity`] if branches exist but `archive.json`
+    /// does not.
     pub async fn open(store: &Store) -> Result<Self> {
         if let Some(identity) = Self::read(store).await? {
             return Ok(identity);
@@ -43,10 +45,10 @@ impl Identity {
         Err(Error::NoArchive { url })
     }
 
-    /// The identity of the archive at `store`, which is created with `shards` data shards where nothing is.
+    /// Reads the identity of the archive in `store`, or creates an archive with `shards` data shards if the prefix is empty.
     ///
-    /// Refuses an archive with another number of shards, and a prefix that holds anything but an archive. Of several
-    /// that create it at once, one wins, and all get its identity.
+    /// Rejects an archive with a different number of shards, and a prefix that holds anything other than an archive. If several callers
+    /// race to create the archive, one wins and all receive the same identity.
     pub async fn open_or_create(store: &Store, shards: u16) -> Result<Self> {
         if !(1..=MAX_SHARDS).contains(&shards) {
             let problems = vec![format!("{shards} shards: there are 1 to {MAX_SHARDS}")];
@@ -71,10 +73,10 @@ impl Identity {
     pub(crate) async fn create(store: &Store, shards: u16) -> Result<Self> {
         let mut listed = store.list("", None);
         while let Some(object) = listed.try_next().await? {
-            // Checks leave their object where deleting is not allowed.
+            // A store check leaves its object behind if the credentials may not delete.
             let ours = object.path.starts_with(paths::CHECKS) || object.key == Some(ObjectKey::Archive);
             if !ours {
-                // Another node may have made the archive since it was looked for, and gone on to its branch.
+                // Another node may have created the archive and its branch since our first read.
                 let foreign = Error::NotEmpty { url: Arc::clone(store.url()), found: object.path };
                 return Self::read(store).await?.ok_or(foreign);
             }

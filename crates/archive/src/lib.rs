@@ -1,9 +1,9 @@
 //! The archive: its layout in an object store, the formats of its objects, and the rules by which they are written.
 //!
-//! Everything else reads and writes an archive only through this crate. Objects are immutable and created only once
-//! ([`Store::create`]); a shard's history is what its numbered manifests say.
+//! All other crates read and write an archive only through this crate. Objects are immutable and are created only once ([`Store::create`]).
+//! A shard's numbered manifests define its history.
 
-// Access to objects, the keys they have, and what is committed under them.
+// Object access, object keys and metadata objects.
 mod blocking;
 mod branch;
 mod closed;
@@ -49,7 +49,7 @@ pub use store::{
 pub use verdict::{Depth, Finding, Standing, Verdict, VerifiedShard};
 pub use view::{BranchView, Outline, ShardView, ViewCursor, ViewRow, ViewSnapshot};
 
-// The content of segments and snapshots, and reading it.
+// The segment and snapshot formats, and their readers.
 mod cache;
 mod history;
 mod segment;

@@ -1,9 +1,12 @@
 //! The manifest log: which segments and snapshots a shard's history on one branch consists of.
 //!
-//! Manifests are numbered from 0 without gaps and created once; creating one is what commits a range to the archive.
-//! Every 256 of them a checkpoint says the whole state, most of it in immutable pages that are loaded when needed.
-//! Invariants, checked when committing and when reading: rows are contiguous from the branch's start, each row's
-//! `chain_before` is its predecessor's `chain_after`, and times and terms never go back.
+//! Manifests are numbered from 0 without gaps, and each is created only once. Creating a manifest commits its range to the archive. Every
+//! 256 manifests, a manifest checkpoint records the whole state. Most of that state is in immutable pages that are loaded on demand.
+//!
+//! These invariants are checked on commit and on read:
+//! - Rows are contiguous from the branch's start.
+//! - Each row's `chain_before` equals its predecessor's `chain_after`.
+//! - Times and terms never decrease.
 
 mod checkpoint;
 mod filter;

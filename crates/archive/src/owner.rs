@@ -11,20 +11,22 @@ use crate::{Branch, Error, FormatError, ObjectKey, Result, Store};
 
 const DOCUMENT: Document = Document { format: "duramen-owner", oldest: 1, version: 1 };
 
-/// Who writes a branch, for ever.
+/// The cluster that writes a branch. Ownership is permanent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Owner {
     pub cluster: ClusterId,
-    /// When the branch was taken, by the owner's wall clock.
+    /// When the branch was claimed, by the owner's wall clock.
     pub claimed: HybridTime,
 }
 
 impl Owner {
-    /// Takes a branch for `cluster`, or finds that `cluster` has it already; [`Error::Owned`] if another one has, and
-    /// [`Error::UnknownBranch`] of one that has no owner and does not exist, of which nothing is written.
+    /// Claims `branch` for `cluster`. Succeeds if `cluster` already owns it.
     ///
-    /// The caller keeps `cluster` durably before it calls: after a crash it must come with the same one again.
+    /// Fails with [`Error::Owned`] if another cluster owns the branch. Fails with [`Error::UnknownBranch`], without writing anything, if
+    /// the branch has no owner and does not exist.
+    ///
+    /// The caller must persist `cluster` before this call, so that it retries with the same id after a crash.
     pub async fn claim(store: &Store, branch: &BranchName, cluster: ClusterId) -> Result<Self> {
         if let Some(owner) = Self::read(store, branch).await? {
             return owner.check(store, branch, cluster);
@@ -41,7 +43,7 @@ impl Owner {
         }
     }
 
-    /// Who writes the branch; `None` while nobody does.
+    /// Reads the branch's owner; `None` if the branch is unclaimed.
     pub async fn read(store: &Store, branch: &BranchName) -> Result<Option<Self>> {
         let key = ObjectKey::Owner(branch.clone());
         match store.get_if_present(&key, MAX_DOCUMENT).await? {

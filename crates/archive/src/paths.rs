@@ -1,4 +1,4 @@
-//! Every key of an archive: the only place that knows the layout.
+//! The object keys of an archive. No other module knows the layout.
 //!
 //! ```text
 //! archive.json
@@ -17,8 +17,8 @@
 //! checks/{id}
 //! ```
 //!
-//! Keys are relative to the archive's prefix. Numbers have leading zeros, so that the order of keys is the order of
-//! numbers. A key has exactly one spelling: [`ObjectKey::parse`] refuses every other.
+//! Keys are relative to the archive's prefix. Numbers are zero-padded, so that keys sort in numeric order. Each key has exactly one
+//! spelling, and [`ObjectKey::parse`] rejects all others.
 
 #![cfg_attr(
     not(test),
@@ -86,19 +86,19 @@ impl fmt::Display for ObjectKey {
 pub const BRANCHES: &str = "branches/";
 /// The prefix of all holds.
 pub const HOLDS: &str = "holds/";
-/// The prefix of all verdicts.
+/// The prefix of all verification reports.
 pub const VERDICTS: &str = "verdicts/";
-/// The prefix of what [`crate::Store::check`] writes and removes.
+/// The prefix of the temporary objects that [`crate::Store::check`] writes.
 pub const CHECKS: &str = "checks/";
-/// The prefix of all floors. No branch can have this name.
+/// The prefix of all retention horizons. It is not a valid branch name.
 pub const FLOORS: &str = "_floors/";
 
-/// The prefix of a branch's own objects; its description and what is said of it are elsewhere.
+/// Returns the prefix of a branch's own objects. Its branch file, holds and verification reports are elsewhere.
 pub fn branch_prefix(branch: &BranchName) -> String {
     format!("{branch}/")
 }
 
-/// The prefix of a branch's closed objects.
+/// Returns the prefix of a branch's closed-timestamp objects.
 pub fn closed_prefix(branch: &BranchName) -> String {
     format!("{branch}/closed/")
 }
@@ -136,10 +136,10 @@ impl ShardFolder {
 }
 
 impl ObjectKey {
-    /// The key with this spelling, or `None` if an archive has no such key.
+    /// Parses a key; `None` if it is not a valid archive key.
     pub fn parse(key: &str) -> Option<Self> {
         let parsed = Self::parse_loosely(key)?;
-        // Numbers without their zeros or ids in another notation would be second names of the same object.
+        // Reject unpadded numbers and other id notations, which would be aliases of the same object.
         (parsed.to_string() == key).then_some(parsed)
     }
 

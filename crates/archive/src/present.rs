@@ -1,4 +1,4 @@
-//! Which segments are there, by listings.
+//! Uses listings to check which segments exist in the store.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use crate::paths::ShardFolder;
 use crate::{Listed, ObjectKey, Result, Store, ViewRow};
 
-/// The segments that are there of one shard, to be asked for in their order.
+/// Checks whether the segments of one shard exist. They must be queried in index order.
 pub struct Present {
     store: Store,
     /// The branch whose folder is listed.
@@ -22,7 +22,7 @@ impl Present {
         Self { store: store.clone(), branch: None, listed: stream::empty().boxed(), ahead: None }
     }
 
-    /// The size of a segment that comes after all that were asked for before.
+    /// Returns the size of the row's segment, or `None` if it does not exist. `row` must come after all rows queried before.
     pub async fn size_of(&mut self, row: &ViewRow) -> Result<Option<u64>> {
         if self.branch.as_ref() != Some(&row.branch) {
             let folder = ShardFolder::Segments.prefix(&row.branch, row.shard);
@@ -51,10 +51,10 @@ impl fmt::Debug for Present {
     }
 }
 
-/// The segment that follows the end of a shard's history, where the manifest that would be next is not there.
+/// Returns the segment that starts at `end`, the end of a shard's history, if the next manifest `next` does not exist.
 ///
-/// Where a closed object speaks of entries behind the end, that manifest was there. A node that could not upload closes times ahead of
-/// what is archived; but then there is no segment.
+/// If a closed timestamp also refers to entries after `end`, such a segment shows that the manifest was lost. A node that cannot upload
+/// also writes closed timestamps ahead of the archived history, but it leaves no segment.
 pub async fn uncommitted(store: &Store, next: &ObjectKey, end: Index) -> Result<Option<ObjectKey>> {
     let ObjectKey::Manifest { branch, shard, .. } = next else { return Ok(None) };
     let folder = ShardFolder::Segments.prefix(branch, *shard);
@@ -62,7 +62,7 @@ pub async fn uncommitted(store: &Store, next: &ObjectKey, end: Index) -> Result<
     let segment = listed.and_then(|object| object.key);
     let segment = segment.filter(|key| matches!(key, ObjectKey::Segment { first, .. } if *first == end));
     match segment {
-        // It may have been committed a moment ago.
+        // Check the manifest again, because it may have been committed a moment ago.
         Some(segment) if store.size(next).await.is_err_and(|error| error.is_missing()) => Ok(Some(segment)),
         _ => Ok(None),
     }

@@ -1,4 +1,4 @@
-//! The one source of randomness of this crate: seeded, passed in, shared by its clones.
+//! The crate's only source of randomness. The caller seeds it and passes it in, and clones share one generator.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Archived segments: immutable objects with the committed entries of one index range of one shard.
 //!
-//! [`SegmentWriter`] makes one from entries in index order, [`SegmentReader`] reads one through a [`RangeSource`],
-//! wherever its bytes are. The format is described in `segment/format.rs`.
+//! [`SegmentWriter`] builds a segment from entries in index order. [`SegmentReader`] reads a segment from any [`RangeSource`]. The format
+//! is described in `segment/format.rs`.
 
 mod block;
 mod directory;

@@ -1,4 +1,4 @@
-//! Archived snapshots: a shard's state at one index, the nearest start for every later cut.
+//! Archived snapshots. A snapshot holds a shard's state at one index, so that a restore to a later position can start from it.
 //!
 //! ```text
 //! snapshot = magic "DURASNAP" | version u32 = 1 | encryption u8 = 0 | shard u16 | archive id 16
@@ -6,8 +6,8 @@
 //!          | zstd frame of the encoded state | BLAKE3 32 of everything before it
 //! ```
 //!
-//! Little-endian. `end` is the index after the last applied entry, `chain` the chain value there, and both are also
-//! in the state itself, whose encoding is `duramen_state`'s.
+//! Integers are little-endian. `end` is the index after the last applied entry, and `chain` is the chain value at `end`. Both are repeated
+//! in the state, whose encoding is defined by `duramen_state`.
 
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
@@ -23,21 +23,21 @@ const WHAT: &str = "snapshot";
 const MAGIC: &[u8; 8] = b"DURASNAP";
 const VERSION: u32 = 1;
 const HASH: usize = 32;
-/// The largest encoded state, and with it the memory that a hostile object can make a reader use.
+/// The maximum size of an encoded state. It bounds the memory that a malicious object can make a reader use.
 const MAX_RAW: u64 = 2 << 30;
 
-/// A shard's state, and whose it is.
+/// A shard's state, with the archive and branch that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
     pub archive: ArchiveId,
-    /// The branch whose snapshot this is: the one that wrote the last applied entry, or a descendant.
+    /// The branch that owns the snapshot: the branch that wrote the last applied entry, or a descendant.
     pub branch: BranchName,
     pub state: ShardState,
 }
 
 impl Snapshot {
-    /// The object's bytes. Equal snapshots give equal ones, but for another version of the compressor: who finds other bytes under the
-    /// key compares what they hold.
+    /// Encodes the snapshot. Equal snapshots give equal bytes only with the same zstd version, so a writer that finds different bytes under
+    /// the key must compare the decoded contents.
     pub fn encode(&self) -> Bytes {
         let raw = self.state.encode();
         let stored = zstd::bulk::compress(&raw, 3).expect("compression into memory has no reason to fail");
@@ -54,9 +54,9 @@ impl Snapshot {
         bytes.into()
     }
 
-    /// Reads what [`Snapshot::encode`] wrote; any damage is an error, and so is a newer or encrypted object.
+    /// Decodes the output of [`Snapshot::encode`]. Fails on any corruption, and on a newer or encrypted object.
     ///
-    /// Memory follows what is decompressed, never what the object states, up to 2 GiB.
+    /// Memory use grows with the data that is actually decompressed, up to 2 GiB, and never with the size that the object claims.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let body_len = bytes.len().saturating_sub(HASH);
         let (body, hash) = bytes.split_at_checked(body_len).unwrap_or_default();
@@ -99,7 +99,7 @@ impl Snapshot {
         ObjectKey::Snapshot { branch: self.branch.clone(), shard, index }
     }
 
-    /// The manifest's row of the snapshot, whose encoding is `bytes`.
+    /// Returns the snapshot's manifest row. `bytes` must be its encoding.
     pub fn row(&self, bytes: &[u8]) -> SnapshotRow {
         SnapshotRow {
             index: self.state.end(),
@@ -110,7 +110,7 @@ impl Snapshot {
         }
     }
 
-    /// Checks that this is the snapshot that a key and a row speak of.
+    /// Checks that this snapshot matches the given archive, branch, shard and manifest row.
     pub fn check(
         &self,
         archive: ArchiveId,

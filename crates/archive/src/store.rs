@@ -1,9 +1,10 @@
-//! Access to the objects of one archive: create-only writes whose outcome is certain, bounded reads, ordered listing.
+//! Access to the objects of one archive: verified create-only writes, bounded reads and ordered listings.
 //!
-//! Every request has a deadline, and is tried again with growing, jittered pauses while its error is retryable.
-//! A write that timed out, or that the store answered with "already exists", is settled by reading the object back:
-//! identical bytes are ours (every object that can be raced for carries its writer's nonce), other bytes are another
-//! writer's, and an absent object is written again.
+//! Every request has a deadline, and is retried with exponential backoff and jitter while its error is retryable.
+//!
+//! If a write times out or the store responds "already exists", the object is read back to resolve the outcome. Identical bytes mean that
+//! the write succeeded, because every object that writers can race for contains its writer's nonce. Different bytes belong to another
+//! writer. If the object is absent, the write is retried.
 
 mod answer;
 mod check;
@@ -37,7 +38,7 @@ pub use options::{Checksum, StoreOptions, without_secrets};
 
 use crate::{At, Error, FormatError, ObjectKey, Operation, Random, Result};
 
-/// The largest object that one PUT creates: nothing in an archive is larger before merging.
+/// The size limit of a single PUT. No unmerged archive object is larger.
 pub const MAX_PUT_BYTES: u64 = 256 << 20;
 
 /// An archive's object store below its prefix. Cheap to clone; all clones share connections and randomness.
@@ -60,26 +61,27 @@ struct Inner {
     ignores_floor: bool,
 }
 
-/// What is known of a store that is waited for.
+/// Outage state that all requests to a store share.
 #[derive(Debug, Default)]
 struct Waiting {
-    /// When somebody was last told; monotonic.
+    /// The monotonic time of the last warning about the outage.
     told: Mutex<Option<Duration>>,
-    /// A request has waited for as long as any may, and nothing was answered since: no other one begins to wait.
+    /// Set when a request exhausts its retries, and cleared by the next success or non-retryable error. While it is set, other requests
+    /// don't extend their retries by `patience`.
     in_vain: AtomicBool,
 }
 
-/// How long and how often requests are tried.
+/// Timeouts and retry limits for store requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// For one attempt, plus one second for each MiB that it moves.
+    /// The timeout of one attempt. One second is added for each MiB transferred.
     pub request_timeout: Duration,
-    /// At least 1.
+    /// The number of attempts per request, at least 1.
     pub attempts: u32,
-    /// Pauses start at `min_backoff` and double up to `max_backoff`.
+    /// The delay between attempts starts at `min_backoff` and doubles up to `max_backoff`.
     pub min_backoff: Duration,
     pub max_backoff: Duration,
-    /// A request is tried for so long, however many attempts that takes.
+    /// The minimum time for which a request is retried, even if that exceeds `attempts`.
     pub patience: Duration,
 }
 
@@ -106,7 +108,7 @@ impl From<&StoreOptions> for Limits {
 pub struct Listed {
     /// Relative to the archive's prefix.
     pub path: String,
-    /// What the path names, or `None` for an object that no archive has.
+    /// The parsed path, or `None` if it is not a valid archive key.
     pub key: Option<ObjectKey>,
     pub bytes: u64,
 }
@@ -129,7 +131,7 @@ impl Store {
         Ok(Self { inner: Arc::new(Inner { url, limits, credentials, ..Inner::clone(&new.inner) }) })
     }
 
-    /// The store in a directory of this machine, without a URL.
+    /// Creates a store in a local directory, without going through a URL.
     pub fn in_directory(root: PathBuf, clock: Arc<dyn Clock>, random: Random) -> Self {
         Self::new(Arc::new(directory::Directory::new(root)), Path::default(), clock, random)
     }
@@ -159,7 +161,8 @@ impl Store {
         Self { inner: Arc::new(Inner { limits, ..Inner::clone(&self.inner) }) }
     }
 
-    /// The same store for a reader that tries expired instants too: it gets one if all its objects are there.
+    /// Returns the same store, set to ignore the retention horizon. An expired point in time is then readable if all its objects still
+    /// exist.
     #[must_use]
     pub fn ignoring_floor(&self) -> Self {
         Self { inner: Arc::new(Inner { ignores_floor: true, ..Inner::clone(&self.inner) }) }
@@ -176,13 +179,13 @@ impl Store {
         Self { inner: Arc::new(Inner { objects, ..Inner::clone(&self.inner) }) }
     }
 
-    /// How many requests were made so far through this store and its clones, for each operation: each attempt counts,
-    /// and a listing counts once, however many pages it has. How many of them were tried again is counted beside it.
+    /// Returns the request and retry counts of this store and its clones, for each operation. Each attempt counts as a request. A listing
+    /// counts once, however many pages it has.
     pub fn requests(&self) -> impl Iterator<Item = (Operation, RequestCount)> {
         self.inner.requests.snapshot()
     }
 
-    /// The archive as the user named it, without secrets: for messages.
+    /// Returns the archive's URL without secrets, for use in messages.
     pub fn url(&self) -> &Arc<str> {
         &self.inner.url
     }
@@ -197,20 +200,22 @@ impl Store {
 
     /// Writes an object that must not exist yet.
     ///
-    /// On `Ok` it is durable, and was read back: its size and its end. That is also so when an earlier attempt, or another
-    /// writer, had written the same bytes. [`Error::Exists`] means that other bytes are there and stay there. After a
-    /// retryable error the outcome is unknown, and calling again with the same bytes settles it. Dropping the future
-    /// leaves the outcome unknown as well. [`Error::AlteredInStore`] means that the store acknowledged what it does not have.
+    /// On `Ok`, the object is durable, and its size and last bytes have been read back. The call also succeeds if an earlier attempt or
+    /// another writer has written the same bytes.
+    ///
+    /// - [`Error::Exists`]: an object with different bytes exists, and is left unchanged.
+    /// - [`Error::AlteredInStore`]: the store acknowledged the write but does not have these bytes.
+    /// - After a retryable error, or if the future is dropped, the outcome is unknown. Call again with the same bytes to resolve it.
     pub async fn create(&self, key: &ObjectKey, object: impl Into<PutPayload>) -> Result<()> {
         requests::create(self, key, &object.into()).await
     }
 
-    /// The whole object, if it has at most `limit` bytes; nothing is allocated before its size is known.
+    /// Reads the whole object, or fails if it is larger than `limit` bytes. Nothing is allocated before the size is known.
     pub async fn get(&self, key: &ObjectKey, limit: u64) -> Result<Bytes> {
         requests::get(self, key, limit).await
     }
 
-    /// Like [`Store::get`], with `None` for an object that is not there.
+    /// Like [`Store::get`], but returns `None` if the object does not exist.
     pub async fn get_if_present(&self, key: &ObjectKey, limit: u64) -> Result<Option<Bytes>> {
         match self.get(key, limit).await {
             Ok(bytes) => Ok(Some(bytes)),
@@ -219,14 +224,13 @@ impl Store {
         }
     }
 
-    /// Exactly the bytes `range` of an object; an object that is too short for it is [`Error::WrongSize`].
+    /// Reads exactly the bytes in `range`. Fails with [`Error::WrongSize`] if the object is too short.
     pub async fn get_range(&self, key: &ObjectKey, range: Range<u64>) -> Result<Bytes> {
         let mut pieces = self.get_pieces(key, range).await?;
         Ok(if pieces.len() == 1 { pieces.swap_remove(0) } else { pieces.concat().into() })
     }
 
-    /// Like [`Store::get_range`], in the pieces in which the bytes came: for who passes them on, and would copy them only
-    /// to have them in one.
+    /// Like [`Store::get_range`], but returns the chunks as they arrived. This saves a copy for callers that only forward the bytes.
     pub async fn get_pieces(&self, key: &ObjectKey, range: Range<u64>) -> Result<Vec<Bytes>> {
         requests::get_range(self, key, range).await
     }
@@ -236,9 +240,10 @@ impl Store {
         Ok(requests::head(self, key).await?.size)
     }
 
-    /// When the object was stored, by the store's clock and possibly rounded down to a second; `None` if the store doesn't say.
+    /// Returns when the object was stored, by the store's clock and possibly rounded down to a second; `None` if the store doesn't report
+    /// it.
     ///
-    /// A copy of an archive has the time of the copying.
+    /// In a copy of an archive, this is the time at which the object was copied.
     pub async fn modified(&self, key: &ObjectKey) -> Result<Option<duramen_types::HybridTime>> {
         let micros = requests::head(self, key).await?.last_modified.timestamp_micros();
         Ok(u64::try_from(micros)
@@ -247,8 +252,10 @@ impl Store {
             .map(duramen_types::HybridTime::from_micros))
     }
 
-    /// The objects whose paths begin with `folder` (a prefix of whole segments, such as `main/closed/`; empty for
-    /// all) and come after `after`, in the order of their paths. An interrupted listing goes on where it stopped.
+    /// Lists the objects in `folder` whose paths sort after `after`, in path order.
+    ///
+    /// `folder` must consist of whole path components, such as `main/closed/`, or be empty to list everything. An interrupted listing
+    /// resumes where it stopped.
     pub fn list(
         &self,
         folder: &str,
@@ -257,27 +264,28 @@ impl Store {
         requests::list(self.clone(), folder.to_owned(), after.map(str::to_owned))
     }
 
-    /// The last key of a folder.
+    /// Returns the last valid archive key in a folder.
     pub(crate) async fn last(&self, folder: &str) -> Result<Option<ObjectKey>> {
         self.list(folder, None)
             .try_fold(None, |last, object| std::future::ready(Ok(object.key.or(last))))
             .await
     }
 
-    /// The paths of the folders directly in `folder` (empty for the archive's top), in no order. One request for a thousand, however
-    /// much is in them.
+    /// Returns the paths of the direct subfolders of `folder`, in no particular order. An empty `folder` means the archive's root.
+    ///
+    /// Costs one request per thousand subfolders, however many objects they hold.
     pub async fn folders(&self, folder: &str) -> Result<Vec<String>> {
         requests::folders(self, folder).await
     }
 
-    /// Removes an object; one that is not there is no error.
+    /// Deletes an object. Deleting a missing object succeeds.
     pub async fn delete(&self, key: &ObjectKey) -> Result<()> {
         requests::delete(self, key).await
     }
 
-    /// Proves that the store does what an archive needs: create-only PUT, reading, ranges, listing.
+    /// Checks that the store supports what an archive needs: create-only PUT, reads, range reads and listings.
     ///
-    /// Writes one small object under `checks/` and removes it again if it may; see [`CheckReport`].
+    /// Writes one small object under `checks/`, and deletes it again if the credentials allow that. See [`CheckReport`].
     pub async fn check(&self) -> CheckReport {
         check::check(self).await
     }
@@ -286,7 +294,7 @@ impl Store {
         At { operation, key: key.into(), url: Arc::clone(&self.inner.url) }
     }
 
-    /// The error of an object that could not be read as what its key says.
+    /// Builds the error for an object at `key` that could not be decoded.
     pub fn unreadable(&self, key: &ObjectKey, error: impl Into<FormatError>) -> Error {
         let (key, url) = (key.to_string().into(), Arc::clone(&self.inner.url));
         match error.into() {

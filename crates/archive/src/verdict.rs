@@ -1,4 +1,4 @@
-//! `verdicts/{time}-{id}.json`: what a verification or a drill covered, and what it found.
+//! `verdicts/{time}-{id}.json`: verification reports, which record what a verification or drill covered and found.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::{FormatError, ObjectKey, Result, Store, paths};
 
 const DOCUMENT: Document = Document { format: "duramen-verdict", oldest: 1, version: 2 };
 
-/// How deeply an archive was looked at.
+/// How thoroughly an archive was verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Depth {
@@ -25,25 +25,25 @@ pub enum Depth {
     Drill,
 }
 
-/// What was verified, and how it came out.
+/// A verification report: what was verified, and the result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Verdict {
     pub id: Uuid,
-    /// When it ended; wall clock, microseconds since 1970.
+    /// When the verification ended, by the wall clock, in microseconds since 1970.
     pub time: HybridTime,
     pub depth: Depth,
     pub branch: BranchName,
-    /// What was covered; `verify --since` goes on from the ends of a verdict without findings.
+    /// The verified range of each shard. `verify --since` resumes from the ends of a report without findings.
     pub shards: Vec<VerifiedShard>,
     pub objects: u64,
     pub bytes: u64,
     /// How long it took, in milliseconds.
     pub took_ms: u64,
-    /// Each names an object and what is wrong with it; empty when all is well.
+    /// The problems found; empty if the archive is intact.
     pub findings: Vec<Finding>,
-    /// Keys of the objects that nothing else spoke of: the newest of each kind, other verdicts among them. As long as they are
-    /// named here, their loss leaves a trace. Empty in version 1, which had none.
+    /// The keys of the objects that no other object referred to: the newest of each kind, including other reports. Listing them here makes
+    /// their loss detectable. Version 1 did not have this field.
     #[serde(default)]
     pub newest: Vec<String>,
 }
@@ -59,7 +59,7 @@ pub struct VerifiedShard {
     pub chain: ChainValue,
 }
 
-/// One thing that is wrong.
+/// One problem that a verification found.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Finding {
@@ -68,22 +68,22 @@ pub struct Finding {
     pub problem: String,
 }
 
-/// What is known of a branch by its verdicts.
+/// The verification status of a branch, derived from its reports.
 ///
-/// What one found stands until one at least as deep looks again: a quick one does not see what a full one does, and after one with
-/// findings even one that goes on from an earlier one (`verify --since`) looks at everything.
+/// A finding remains until a verification of at least the same depth runs, because a quick verification cannot see everything that a full
+/// one does. After a report with findings, even an incremental verification (`verify --since`) checks everything.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Standing {
-    /// When the last one ended that read every byte, or every byte that the one before it had not.
+    /// When the last full verification ended. An incremental one that read every new byte also counts.
     pub full: Option<HybridTime>,
-    /// When the last quick one ended, if that was later.
+    /// When the last quick verification ended, if that was after the last full one.
     pub quick: Option<HybridTime>,
     /// Keys of the objects that are altered or missing.
     pub findings: BTreeSet<String>,
 }
 
 impl Verdict {
-    /// Whether nothing was found wrong.
+    /// Returns whether the verification found no problems.
     pub fn is_clean(&self) -> bool {
         self.findings.is_empty()
     }
@@ -93,12 +93,12 @@ impl Verdict {
         ObjectKey::Verdict { time: self.time, id: self.id }
     }
 
-    /// Writes the verdict; on `Ok` it is durable.
+    /// Writes the report. It is durable when this returns `Ok`.
     pub async fn write(&self, store: &Store) -> Result<()> {
         store.create(&self.key(), self.encode()).await
     }
 
-    /// Every verdict with its key, oldest first; where one can't be read, why.
+    /// Returns every report with its key, oldest first, or the error if the report is unreadable.
     pub async fn each(store: &Store) -> Result<Vec<(ObjectKey, Result<Self>)>> {
         let mut verdicts = Vec::new();
         for key in keys(store).await? {
@@ -109,7 +109,7 @@ impl Verdict {
         Ok(verdicts)
     }
 
-    /// What the verdicts on `branch` come to. `known` holds those that were read before, for the next time.
+    /// Computes the verification status of `branch`. `known` caches the reports between calls.
     pub async fn standing(
         store: &Store,
         branch: &BranchName,
@@ -122,7 +122,7 @@ impl Verdict {
             let verdict = match known.remove(id) {
                 Some(verdict) => Some(verdict),
                 None => match Self::read(store, &key).await {
-                    // Whatever it found, what was found before it stands. `verify` names it.
+                    // Skip a corrupt report, so that earlier findings remain. `verify` reports the corruption.
                     Err(error) if error.is_damage() => {
                         tracing::warn!(%error, "a verdict can't be read");
                         None

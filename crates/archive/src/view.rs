@@ -1,8 +1,8 @@
 //! A branch with its ancestors, as one history for each shard.
 //!
-//! A shard's history consists of parts, oldest first: each ancestor's rows up to where the next part begins, then the
-//! branch's own. Ancestors' manifest logs are read as they are now, clipped at the cut, so that what was merged there
-//! since is used here too.
+//! A shard's history consists of parts, oldest first: each ancestor's rows up to the start of the next part, then the branch's own rows. An
+//! ancestor's manifest log is read in its current state and clipped at the restore position, so segments that were merged after the branch
+//! was created are used too.
 
 mod outline;
 mod rows;
@@ -19,9 +19,9 @@ use crate::{Branch, HistoryPoint, Identity, LogOptions, ManifestLog, ObjectKey, 
 pub use outline::Outline;
 pub use rows::{ShardView, ViewCursor, ViewRow, ViewSnapshot};
 
-/// A branch, opened for reading, or by its owner for writing. Cheap to clone; all clones are the same view.
+/// A branch opened for reading, or by its owner for writing. Clones are cheap and share the same view.
 ///
-/// Manifest logs are opened when first asked for, so that opening a view costs a request for each ancestor only.
+/// Manifest logs are opened on first use, so opening a view reads only the identity and one branch file per ancestor.
 #[derive(Clone)]
 pub struct BranchView {
     inner: Arc<Inner>,
@@ -33,7 +33,7 @@ struct Inner {
     /// The ancestors, oldest first, then the branch itself.
     line: Vec<Arc<Branch>>,
     options: LogOptions,
-    /// For each member of the line, for each shard.
+    /// The manifest logs, indexed by position in `line` and then by shard.
     logs: Vec<Arc<[OnceCell<ManifestLog>]>>,
 }
 
@@ -43,7 +43,7 @@ impl BranchView {
         Self::open_with(store, branch, LogOptions::default()).await
     }
 
-    /// Like [`BranchView::open`], for logs that are kept otherwise.
+    /// Like [`BranchView::open`], with non-default manifest log options.
     pub async fn open_with(store: &Store, branch: &BranchName, options: LogOptions) -> Result<Self> {
         let identity = Identity::open(store).await?;
         let own = Branch::open(store, branch).await?;
@@ -100,22 +100,22 @@ impl BranchView {
         self.inner.identity.shard_ids()
     }
 
-    /// The branch's own manifest log of a shard of the archive: what its owner commits to. One that can't be read to its end is an
-    /// error.
+    /// Returns the branch's own manifest log for `shard`, to which its owner commits. Fails if that log cannot be read to its end.
     pub async fn log(&self, shard: ShardId) -> Result<&ManifestLog> {
         let log = self.member_log(self.inner.line.len().saturating_sub(1), shard).await?;
         log.check_whole()?;
         Ok(log)
     }
 
-    /// The whole history of a shard as it is known now; later commits do not change it. Opens what it needs. What can't be read to
-    /// its end is an error.
+    /// Returns an immutable view of a shard's whole history as currently known, opening manifest logs as needed. Fails if the history
+    /// cannot be read to its end.
     pub async fn shard(&self, shard: ShardId) -> Result<ShardView> {
         let view = self.readable(shard).await?;
         view.obstacle().cloned().map_or(Ok(view), Err)
     }
 
-    /// Like [`BranchView::shard`], as far as the history can be read: [`ShardView::obstacle`] says what ends it early.
+    /// Like [`BranchView::shard`], but returns the readable prefix of the history. [`ShardView::obstacle`] holds the error that ends it
+    /// early.
     pub async fn readable(&self, shard: ShardId) -> Result<ShardView> {
         let mut parts = Vec::new();
         let mut from = Index::ZERO;
@@ -133,7 +133,7 @@ impl BranchView {
         Ok(self.log(shard).await?.tip())
     }
 
-    /// Picks up what the branch's owner committed since; returns how many manifests that were.
+    /// Applies the manifests that the branch's owner has committed since the last read, and returns their number.
     pub async fn refresh(&self) -> Result<u64> {
         let mut found = 0_u64;
         for shard in self.shard_ids() {
@@ -142,7 +142,8 @@ impl BranchView {
         Ok(found)
     }
 
-    /// For each member of the line where its part ends; `None` for the branch itself, which goes on.
+    /// Returns where each branch's part of the history ends, oldest first. The last item is `None`, because the branch itself is
+    /// open-ended.
     fn ends(&self, shard: ShardId) -> impl Iterator<Item = Option<Index>> {
         let at = usize::from(shard.get());
         let ancestry = self.branch().ancestry.iter();

@@ -1,4 +1,4 @@
-//! Makes one archived segment of the log's next entries, replaying the state on the way.
+//! Builds one archived segment from the WAL's next entries, and replays the shard state along the way.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use duramen_wal::Wal;
 
 use crate::{Error, Result};
 
-/// Bytes of entries read from the log at once.
+/// How many bytes of WAL entries are read at a time.
 const READ_BYTES: u64 = 4 << 20;
 
-/// How a segment is made.
+/// The parameters for building one segment.
 #[derive(Debug, Clone)]
 pub(crate) struct Recipe {
     pub identity: SegmentIdentity,
@@ -30,10 +30,11 @@ pub(crate) struct Built {
     pub state: Arc<ShardState>,
 }
 
-/// Takes entries from `state`'s end to before `through` until the segment is full. Blocking, and works hard.
+/// Builds a segment from the entries between `state`'s end and `through` (exclusive), and stops early if the segment is full. Blocking and
+/// CPU-heavy.
 ///
-/// The log's entries must continue `state`: a different history would be archived otherwise. Where one can't be taken, the segment
-/// ends before it; it is an error only where it would be the first.
+/// The WAL's entries must continue `state`, or a different history would be archived. If an entry cannot be archived, the segment ends
+/// before it. That is an error only if it is the first entry.
 pub(crate) fn build(wal: &Wal, mut state: ShardState, through: Index, recipe: &Recipe) -> Result<Built> {
     let shard = state.shard();
     let mut writer = SegmentWriter::new(SegmentOptions {
@@ -45,7 +46,7 @@ pub(crate) fn build(wal: &Wal, mut state: ShardState, through: Index, recipe: &R
         threads: recipe.threads,
     });
     let filled = fill(&mut writer, &mut state, wal, through, recipe.max_bytes);
-    // A state that is ahead of the segment is none to go on from.
+    // If the state is ahead of the segment, the next segment cannot continue from it, so the error must be returned.
     if writer.is_empty() || writer.end() != state.end() {
         filled?;
     }
@@ -70,7 +71,7 @@ fn fill(
         let from = state.end();
         let entries = match wal.entries(shard, from..through, at_once) {
             Ok(entries) => entries,
-            // What lies before a damaged entry can still be read, one by one.
+            // Retry one entry at a time, because the entries before a corrupt entry are still readable.
             Err(_) if at_once > 1 => {
                 at_once = 1;
                 continue;

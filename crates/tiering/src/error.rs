@@ -1,8 +1,8 @@
-//! What can keep a shard from being archived.
+//! Errors of archiving a shard.
 
 use duramen_types::{BranchName, EntryId, Index, ShardId};
 
-/// Why archiving a shard failed; what was committed before stays committed.
+/// The reason why archiving a shard failed. Everything that was committed before stays committed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("shard {shard}: {source}")]
@@ -11,14 +11,14 @@ pub enum Error {
     History { shard: ShardId, source: duramen_archive::HistoryError },
     #[error("shard {shard}: {source}")]
     Log { shard: ShardId, source: duramen_wal::Error },
-    /// The log holds bytes that are not an entry, or entries that do not continue the archived history.
+    /// The WAL holds bytes that are not an entry, or entries that do not continue the archived history.
     #[error("shard {shard}: entry {id} can't be archived: {reason}; run `duramen-restore repair`")]
     Entry { shard: ShardId, id: EntryId, reason: String },
     #[error(
         "shard {shard}: the log does not hold index {index}, which follows the archived history; run `duramen-restore repair`"
     )]
     NotInLog { shard: ShardId, index: Index },
-    /// The archived history is another log's: somebody writes the branch with this one's identity.
+    /// The archived history comes from a different WAL: a competing writer archives the branch under this node's identity.
     #[error(
         "shard {shard}: another node archives branch {branch} as if it were this one: this log {found}, and the archive \
          holds index {index}. Is a copy of this data directory in use, or was it put back from one? Only one of them can go \
@@ -35,7 +35,7 @@ pub enum Error {
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
-    /// Whether the same call can succeed later without anybody's help.
+    /// Returns whether the same call may succeed later without operator action.
     pub const fn is_retryable(&self) -> bool {
         match self {
             Self::Archive { source, .. } => source.is_retryable(),

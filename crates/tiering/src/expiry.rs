@@ -1,7 +1,8 @@
-//! Deletes archived segments of which nobody needs a record any more. `docs/EXPIRY.md` has the rules, `specs/expiry.py` their model.
+//! Deletes archived segments whose records are no longer needed. `docs/EXPIRY.md` states the rules, and `specs/expiry.py` models them.
 //!
-//! A run surveys the archive, writes a floor, **then** lists holds and branches again, notes what is dispensable, and deletes what was
-//! noted a week ago. It may be killed anywhere: each step only builds on what is durable.
+//! A run surveys the archive and writes a retention horizon. Only **then** does it list holds and branches again, record the unneeded
+//! segments in expiry notes, and delete the segments that were noted a week ago. A run can be killed at any point, because each step
+//! depends only on durable state.
 
 mod floor;
 mod inventory;
@@ -22,27 +23,27 @@ pub use self::report::{Amount, Reason, Report, Stays};
 use self::survey::Survey;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// From the note to the delete.
+/// The delay between noting a segment as unneeded and deleting it.
 const WAIT: Duration = DAY.saturating_mul(7);
 const DELETES_AT_ONCE: usize = 16;
 
-/// How a run goes.
+/// The options of an expiry run.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Options<'a> {
-    /// How far back restores reach; without one, as in the last floor.
+    /// The retention window: how far back restores can reach. Defaults to the window of the last horizon.
     pub window: Option<Duration>,
-    /// Where the floor goes, however far that is from the last one.
+    /// An explicit retention horizon, which may be any distance past the last one.
     pub floor: Option<HybridTime>,
-    /// Without it, nothing is written or deleted.
+    /// Whether to change the archive. If false, nothing is written or deleted.
     pub delete: bool,
-    /// Keys of objects, or folders of segments, that are gone for good.
+    /// The keys of objects, or segment folders, whose permanent loss the operator accepts.
     pub lost: &'a [String],
 }
 
-/// Why a run stopped. Nothing that is needed was deleted.
+/// The reason why an expiry run stopped. No needed object was deleted.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The options make no sense for this archive.
+    /// The options are invalid for this archive.
     #[error("{0}")]
     Usage(String),
     #[error(
@@ -74,9 +75,9 @@ impl From<duramen_archive::Error> for Error {
     }
 }
 
-/// Runs expiry once, on all branches. Safe beside nodes, restores and other runs.
+/// Runs expiry once, on all branches. It is safe to run concurrently with nodes, restores and other expiry runs.
 ///
-/// A run that can't do its work writes no floor, so that one alert covers all that stops it.
+/// A run that cannot do its work writes no horizon, so a single alert on a stale horizon covers every cause.
 pub async fn expire(store: &Store, options: &Options<'_>) -> Result<Report> {
     Identity::open(store).await?;
     let last = Floor::newest(store).await?;
@@ -104,7 +105,7 @@ pub async fn expire(store: &Store, options: &Options<'_>) -> Result<Report> {
     Ok(Report::of(survey, floor, last.as_ref(), options))
 }
 
-/// A key that no segment has: deleting it shows whether these credentials may delete segments.
+/// Returns a key that no segment has. Deleting it tests whether the credentials may delete segments.
 fn no_segment() -> ObjectKey {
     let (branch, id) = (BranchName::default(), SegmentId::from_bytes([0; 16]));
     ObjectKey::Segment { branch, shard: ShardId::META, first: Index::ZERO, end: Index::ZERO, id }

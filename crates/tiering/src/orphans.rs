@@ -9,17 +9,17 @@ use futures::TryStreamExt;
 
 use crate::{Error, Result};
 
-/// What [`collect_orphans`] found, and removed unless it was a dry run.
+/// The orphaned segments that [`collect_orphans`] found, and deleted unless it was a dry run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Orphans {
     pub keys: Vec<String>,
     pub bytes: u64,
 }
 
-/// Finds the segments of a shard that no manifest names, and removes them unless `dry_run`.
+/// Finds the segments of a shard that no manifest lists, and deletes them unless `dry_run` is set.
 ///
-/// An object may belong to a commit that is still on its way, so only those are orphans that end before the archived
-/// history does by now: their range has been committed as another object.
+/// An unlisted segment may belong to a commit that is still in flight. It is an orphan only if it ends within the archived history, because
+/// its range has then been committed as a different object.
 pub async fn collect_orphans(view: &BranchView, shard: ShardId, dry_run: bool) -> Result<Orphans> {
     let archive = |source| Error::Archive { shard, source };
     view.log(shard).await.map_err(archive)?.refresh().await.map_err(archive)?;

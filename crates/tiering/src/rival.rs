@@ -1,7 +1,7 @@
-//! Whether somebody else archives the branch in this log's place.
+//! Detects a competing writer that archives the branch in place of this node.
 //!
-//! Every writer of a branch proves that its cluster owns it, and a copy of a data directory proves that as well. What tells
-//! the two apart is what they wrote: the archived history is this log's own if the log has its last entry, of that very
+//! Every writer checks that its cluster owns the branch, but a copy of a data directory passes that check too. The two can be told apart
+//! only by what they wrote. The archived history belongs to this WAL if the WAL holds its last entry, with the same timestamp to the
 //! microsecond.
 
 use duramen_archive::HistoryPoint;
@@ -10,10 +10,10 @@ use duramen_wal::Wal;
 
 use crate::{Error, Result};
 
-/// Makes sure that the log has the last entry before `tip`, the end of the archived history: [`Error::Rival`] if it holds
-/// another there, or ends before it.
+/// Checks that the WAL holds the last entry before `tip`, the end of the archived history. Fails with [`Error::Rival`] if the WAL holds a
+/// different entry at that index, or ends before it.
 ///
-/// A log that holds nothing of the shard, or had purged that entry, is not asked: what is purged was archived by this log.
+/// The check passes if the WAL holds nothing of the shard, or has purged that entry, because it purges only what it has archived.
 pub fn check_own(wal: &Wal, branch: &BranchName, shard: ShardId, tip: HistoryPoint) -> Result<()> {
     let log = wal.log_state(shard);
     let Some(last) = tip.end.previous() else { return Ok(()) };
@@ -33,11 +33,12 @@ pub fn check_own(wal: &Wal, branch: &BranchName, shard: ShardId, tip: HistoryPoi
     if wal.term_of(shard, last).is_some_and(|term| term != tip.term) {
         return rival("holds an entry of another term there".to_owned());
     }
-    // An entry without a time of its own has that of the one before it.
+    // An entry without its own timestamp inherits that of the previous entry.
     let mut index = last;
     while log.purged.is_none_or(|purged| purged.index < index) {
         let entry = wal.entries(shard, index..index.next(), 1).ok().and_then(|read| read.into_iter().next());
-        // A damaged log is no other one, and what is archived is read without it. Who needs the entry says what is wrong.
+        // Corruption is no evidence of a competing writer, and archived entries can be read without the WAL. Any reader that needs this
+        // entry reports the corruption.
         let Some(Ok(entry)) = entry.map(|(_, payload)| Entry::decode(payload)) else { return Ok(()) };
         let head = entry.head();
         if head.body.is_timed() {

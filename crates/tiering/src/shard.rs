@@ -1,4 +1,4 @@
-//! One shard's archived history, from the side that writes it.
+//! The writer of one shard's archived history.
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
@@ -20,26 +20,26 @@ use tracing::Instrument as _;
 use crate::build::{Built, Recipe, build};
 use crate::{Error, Result, check_own};
 
-/// A span for traces only, which a node sends where a collector is configured.
+/// Creates a span that is used only for distributed traces, which a node exports if a collector is configured.
 macro_rules! traced {
     ($($rest:tt)*) => { tracing::trace_span!(target: "duramen::trace", $($rest)*) };
 }
 
-/// A snapshot is due after this many segments: who starts from the archive replays what comes after it.
+/// A snapshot is due after this many segments. This bounds the replay for a reader that starts from the archive.
 const SEGMENTS_PER_SNAPSHOT: u64 = 256;
-/// The same where the last one was small, or there is none yet.
+/// The snapshot interval if the last snapshot was small, or if there is none yet.
 const SEGMENTS_PER_SMALL_SNAPSHOT: u64 = 64;
-/// Up to how many bytes a snapshot is small: that of some thousand streams.
+/// The largest size in bytes of a small snapshot, which is enough for a few thousand streams.
 const SMALL_SNAPSHOT: u64 = 256 << 10;
 
-/// How a shard is archived.
+/// The settings for archiving a shard.
 #[derive(Debug, Clone)]
 pub struct Settings {
     pub archive: ArchiveId,
     pub committer: Committer,
     /// The largest segment object, in bytes.
     pub segment_bytes: u64,
-    /// For streams that say nothing else.
+    /// The compression for streams that don't configure their own.
     pub compression: Compression,
     /// The zstd level.
     pub level: i32,
@@ -47,11 +47,11 @@ pub struct Settings {
     pub threads: NonZeroUsize,
     /// Where segments are built and snapshots encoded.
     pub blocking: Blocking,
-    /// Bounds the segments that are built and not committed yet, over all shards; until it is uploaded each is held in memory.
+    /// Limits the segments that are built but not yet committed, across all shards. Each is held in memory until it is uploaded.
     pub uploads: Arc<Semaphore>,
 }
 
-/// What one [`ShardArchiver::cut`] added.
+/// The totals that one [`ShardArchiver::cut`] archived.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Cut {
     pub segments: u64,
@@ -67,10 +67,10 @@ pub struct Snapshotted {
     pub bytes: u64,
 }
 
-/// Archives one shard: cuts its log into segments and commits them in order.
+/// Archives one shard: splits its WAL entries into segments, uploads them, and commits them in order.
 ///
-/// Only one exists for a shard of a branch at a time; should two work at once, one manifest wins and the other
-/// archiver gets an error, after which it is opened anew.
+/// Only one archiver should exist for a shard of a branch at a time. If two run at once, one manifest wins, and the other archiver gets an
+/// error and must be reloaded.
 #[derive(Debug)]
 pub struct ShardArchiver {
     shard: ShardId,
@@ -81,21 +81,21 @@ pub struct ShardArchiver {
     /// Segments committed since the last snapshot.
     since_snapshot: u64,
     last_snapshot: Option<Snapshotted>,
-    /// When [`ShardArchiver::check_alone`] found nobody.
+    /// The monotonic time at which [`ShardArchiver::check_alone`] last found no other writer.
     alone: Option<Duration>,
 }
 
-/// A segment on its way into the store.
+/// A segment upload in flight.
 struct Upload {
     task: JoinHandle<Result<SegmentRow>>,
     state: Arc<ShardState>,
-    /// Kept until the segment is committed: what has no manifest is lost work after a kill, and keeps its entries on the local
-    /// disk. The task has it too, because it may outlive this.
+    /// Held until the segment is committed, because a segment without a manifest is lost work after a kill and keeps its entries on the
+    /// local disk. The upload task shares the permit, because it may outlive this value.
     _place: Arc<OwnedSemaphorePermit>,
 }
 
 impl ShardArchiver {
-    /// `boundary` is the state at the end of `log`; another one is refused.
+    /// Creates an archiver. Fails unless `boundary` is the state at the end of `log`.
     pub async fn new(log: ManifestLog, boundary: ShardState, settings: Settings) -> Result<Self> {
         let shard = log.shard();
         let tip = log.tip();
@@ -140,12 +140,14 @@ impl ShardArchiver {
         self.last_snapshot.map(|last| last.index)
     }
 
-    /// Archives every committed entry before `through`, in as many segments as it takes.
+    /// Archives every committed entry before `through`, in as many segments as needed.
     ///
-    /// Segments are built and uploaded several at a time, and committed in order; `committed` is given the state at
-    /// the end of the archived history after each commit. Where the log holds an entry that can't be archived, everything before it
-    /// is, and then that is the error. When the future is dropped or fails, what was committed stays and
-    /// [`ShardArchiver::end`] says up to where; objects without a manifest are left for [`crate::collect_orphans`].
+    /// Several segments are built and uploaded concurrently, and they are committed in order. After each commit, `committed` receives the
+    /// state at the end of the archived history. If the WAL holds an entry that can't be archived, everything before it is archived, and
+    /// then its error is returned.
+    ///
+    /// If the future is dropped or fails, the committed segments remain, and [`ShardArchiver::end`] returns their end. Objects without a
+    /// manifest are left for [`crate::collect_orphans`].
     pub async fn cut(
         &mut self,
         wal: &Wal,
@@ -154,19 +156,19 @@ impl ShardArchiver {
     ) -> Result<Cut> {
         let mut cut = Cut::default();
         if self.boundary.end() < through {
-            // Also before anything is uploaded: each attempt would leave its segments where they do not belong.
+            // Check before uploading as well as before committing. Otherwise each attempt would leave segments in the wrong store.
             self.check_store().await.map_err(|source| Error::Archive { shard: self.shard, source })?;
         }
         let mut uploads: VecDeque<Upload> = VecDeque::new();
         let mut ahead = Arc::clone(&self.boundary);
-        // What ends the log for this cut, until the segments before it are committed.
+        // A build error, which is deferred until the segments before it are committed.
         let mut obstacle = None;
         loop {
-            // Build the next segment while earlier ones travel; commit the first when there is no room for more.
+            // Build the next segment while earlier ones upload. If no permit is free, commit the oldest upload.
             let permit = if obstacle.is_none() && ahead.end() < through {
                 match Arc::clone(&self.settings.uploads).try_acquire_owned() {
                     Ok(permit) => Some(permit),
-                    // Others have all places: wait only if nothing of this shard is under way.
+                    // No permit is free. Wait for one only if this shard has no upload in flight.
                     Err(_) if uploads.is_empty() => {
                         let permit = Arc::clone(&self.settings.uploads).acquire_owned().await;
                         Some(permit.expect("the semaphore is never closed"))
@@ -203,7 +205,7 @@ impl ShardArchiver {
         Ok(cut)
     }
 
-    /// Makes the segment that follows `state`.
+    /// Builds the segment that follows `state`.
     async fn build(&self, wal: &Wal, state: &Arc<ShardState>, through: Index) -> Result<Built> {
         let (recipe, wal, state) = (self.recipe(), wal.clone(), Arc::clone(state));
         let work = move || build(&wal, ShardState::clone(&state), through, &recipe);
@@ -211,7 +213,7 @@ impl ShardArchiver {
         built.map_err(|error| Error::Cancelled { shard: self.shard, reason: error.to_string() })?
     }
 
-    /// Sends a segment on its way.
+    /// Starts uploading a segment in the background.
     fn upload(&self, built: Built, permit: OwnedSemaphorePermit) -> Upload {
         let Built { object, state } = built;
         let bytes = i64::try_from(object.facts.bytes).unwrap_or(i64::MAX);
@@ -226,10 +228,10 @@ impl ShardArchiver {
         Upload { task: tokio::spawn(work.instrument(span)), state, _place: place }
     }
 
-    /// Makes sure that nobody else has written the shard: who closes it speaks for everything that is in the archive of it. Asks
-    /// the store unless it did so less than `every` ago.
+    /// Checks that no other writer has committed to the shard, because a closed timestamp vouches for the shard's whole archived history.
+    /// The store is queried at most once per `every`.
     ///
-    /// Another one's manifest is an error as if it had won against one of this archiver; [`ShardArchiver::reload`] says whose it is.
+    /// Another writer's manifest gives the same error as losing a commit race. [`ShardArchiver::reload`] determines who wrote it.
     pub async fn check_alone(&mut self, every: Duration) -> Result<()> {
         let shard = self.shard;
         let archive = |source| Error::Archive { shard, source };
@@ -238,7 +240,7 @@ impl ShardArchiver {
             return Ok(());
         }
         let next = self.log.next_number();
-        // What an earlier look found is still to be answered for if nothing was begun anew since.
+        // Compare the ends too: manifests that an earlier check found remain an error until the archiver is reloaded.
         let found = self.log.refresh_own().await.map_err(archive)?;
         if found == 0 && self.log.tip().end == self.end() {
             self.alone = Some(now);
@@ -287,14 +289,15 @@ impl ShardArchiver {
         Ok(())
     }
 
-    /// Commits the next manifest, if the store still holds what it goes on from.
+    /// Commits the next manifest, after checking that the store still holds the history that it continues.
     async fn commit_next(&self, edit: Edit) -> duramen_archive::Result<()> {
         self.check_store().await?;
         self.log.commit(self.settings.committer, edit).await.map(drop)
     }
 
-    /// Makes sure that the store still holds what this archiver goes on from: in one that was emptied, or that another was put
-    /// in place of, a manifest would prove nothing, and what it names would count as archived.
+    /// Checks that the store still holds the history that this archiver continues.
+    ///
+    /// If the store was emptied or replaced, a new manifest there would be useless, yet its entries would count as archived.
     async fn check_store(&self) -> duramen_archive::Result<()> {
         if self.manifest().is_some() {
             return self.log.check_end().await;
@@ -312,7 +315,7 @@ impl ShardArchiver {
         Err(duramen_archive::Error::Gap { branch: branch.clone(), shard: self.shard, reason })
     }
 
-    /// Writes a snapshot of the state at the archived end and commits it; `None` if the last one is as good.
+    /// Writes and commits a snapshot of the state at the archived end. Returns `None` if the history is empty or already has that snapshot.
     pub async fn snapshot(&mut self) -> Result<Option<Snapshotted>> {
         let shard = self.shard;
         let archive = |source| Error::Archive { shard, source };
@@ -335,7 +338,7 @@ impl ShardArchiver {
         };
         let (mut row, object, snapshot) = blocking.run(encode).await.map_err(cancelled)?;
         match self.log.store().create(&key, object).await {
-            // One whose manifest was never written. Another release may have compressed the same state otherwise.
+            // An earlier attempt wrote the snapshot but not its manifest. Another release may have compressed the same state differently.
             Err(exists @ duramen_archive::Error::Exists(_)) => {
                 let there = self.log.store().get(&key, MAX_PUT_BYTES).await.map_err(archive)?;
                 let compare = move || {
@@ -356,8 +359,9 @@ impl ShardArchiver {
         Ok(self.last_snapshot)
     }
 
-    /// Begins again from what the store says: after another writer's manifest won, or a commit whose outcome is
-    /// unknown. [`Error::Rival`] where what the store says is not `wal`'s history; this archiver stays as it was then.
+    /// Reloads the archiver from the store. Call it after another writer's manifest has won, or after a commit with an unknown outcome.
+    ///
+    /// Fails with [`Error::Rival`] if the archived history is not `wal`'s history. The archiver's boundary is then unchanged.
     pub async fn reload(&mut self, wal: &Wal, view: &BranchView, history: &History) -> Result<()> {
         let shard = self.shard;
         let archive = |source| Error::Archive { shard, source };
@@ -371,15 +375,15 @@ impl ShardArchiver {
     }
 }
 
-/// Reads the latest manifest back: everything before the returned index may be purged locally.
+/// Reads the latest manifest back. Every entry before the returned index may then be purged locally.
 ///
-/// Needs no archiver: one that is at work has its history as far as it is committed in the same `log`.
+/// This needs no archiver, because a running archiver shares its committed history through the same `log`.
 pub async fn confirm(log: &ManifestLog) -> Result<Index> {
     let Some(number) = log.next_number().previous() else { return Ok(log.start().end) };
     log.confirm(number).await.map_err(|source| Error::Archive { shard: log.shard(), source })
 }
 
-/// Puts a segment into the store and reads its end back; then a manifest may name it.
+/// Uploads a segment and reads its last bytes back. Only then may a manifest refer to it.
 async fn upload(log: &ManifestLog, object: SegmentObject) -> Result<SegmentRow> {
     let shard = log.shard();
     let row = object.facts.row();

@@ -1,4 +1,4 @@
-//! Whole entries in index order.
+//! Reads whole entries in index order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -12,7 +12,7 @@ use super::pipeline::{Pipeline, compute};
 use super::{History, Result};
 use crate::{Block, EntryRow, SegmentReader, ShardView};
 
-/// Every entry of a range as it was in the log; see [`History::entries`].
+/// A reader of the entries in a range, as they were in the Raft log; see [`History::entries`].
 #[derive(Debug)]
 pub struct Entries {
     history: History,
@@ -29,14 +29,14 @@ struct HeldBlocks {
     weight: usize,
 }
 
-/// How many entries are looked at to find which blocks are needed next.
+/// How many upcoming entries are inspected to decide which blocks to fetch.
 const BLOCKS_FOR: usize = 512;
 
 impl History {
-    /// The entries of `range` in index order, with their batches.
+    /// Returns the entries of `range` in index order, with their batches.
     ///
-    /// Batches lie in the order of streams, so a segment's blocks are held while its entries are gone through, up to
-    /// [`HistoryOptions::entries_bytes`](super::HistoryOptions::entries_bytes); beyond that they are read again.
+    /// A segment stores its batches in stream order, so the reader keeps the segment's blocks in memory while it iterates over the entries.
+    /// Beyond [`HistoryOptions::entries_bytes`](super::HistoryOptions::entries_bytes), blocks are dropped and read again.
     pub fn entries(&self, view: &ShardView, range: Range<Index>) -> Entries {
         let pages = self.pages(view, range);
         Entries { history: self.clone(), pages, current: None, blocks: HeldBlocks::default() }
@@ -74,7 +74,7 @@ impl HeldBlocks {
         self.segment == Some(segment) && wanted.all(|location| self.blocks.contains_key(&location.block))
     }
 
-    /// Holds what the first of `rows` needs, and as much as fits of what the others do.
+    /// Loads the blocks that the first of `rows` needs, and those of the following rows as far as the memory limit allows.
     async fn load<'a>(
         &mut self,
         history: &History,

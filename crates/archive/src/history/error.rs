@@ -1,4 +1,4 @@
-//! Why history could not be read.
+//! Errors of history reads.
 
 use duramen_state::ApplyError;
 use duramen_types::{DecodeError, EntryId, Index, Offset, ShardId, StreamId};
@@ -6,7 +6,7 @@ use duramen_types::{DecodeError, EntryId, Index, Offset, ShardId, StreamId};
 use crate::segment::local_advice;
 use crate::{ObjectKey, SegmentError};
 
-/// History that can't be read, or contradicts itself.
+/// The history is unreadable or inconsistent.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
     #[error(transparent)]
@@ -24,12 +24,12 @@ pub enum HistoryError {
         "{object} holds entries that are not the continuation of the log before it: {cause}; verify the archive"
     )]
     Replay { object: String, cause: ApplyError },
-    /// The archive's record of what became of a batch is not what replaying gives.
+    /// The batch outcomes recorded in the archive differ from those that replay produces.
     #[error("{object}: replaying entry {entry} gives its batches other outcomes than the archive has")]
     Diverged { object: String, entry: EntryId },
     #[error("shard {shard} is archived up to index {end}, {asked} is beyond it")]
     BeyondEnd { shard: ShardId, asked: Index, end: Index },
-    /// Records that should be there are not: expired, or lost.
+    /// Expected records are missing, because they have expired or are lost.
     #[error("stream {stream} has no offset {expected} in the archive, the next one is {found}")]
     Gap { stream: StreamId, expected: Offset, found: Offset },
     #[error("a batch of stream {stream} at offset {offset} can't be decoded: {reason}")]
@@ -39,7 +39,7 @@ pub enum HistoryError {
 }
 
 impl HistoryError {
-    /// The object that is not there, if that is what is wrong.
+    /// Returns the key of the missing object, if that is the cause of the error.
     pub fn missing(&self) -> Option<ObjectKey> {
         match self {
             Self::Archive(crate::Error::Missing(at))
@@ -64,7 +64,7 @@ impl HistoryError {
         }
     }
 
-    /// Whether the history is damaged, and not only out of reach.
+    /// Returns whether the history is corrupt, as opposed to unreachable.
     pub const fn is_damage(&self) -> bool {
         match self {
             Self::Archive(error) => error.is_damage(),

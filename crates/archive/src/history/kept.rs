@@ -1,4 +1,4 @@
-//! Where a stream's retention begins: the first batch that is late enough, or among the newest so many bytes.
+//! Finds the first batch that a stream's retention policy keeps, by age or by size.
 
 use std::ops::Range;
 
@@ -8,14 +8,14 @@ use super::stream::batches_of;
 use super::{History, Result};
 use crate::{Fate, ShardView, ViewRow};
 
-/// A place between two batches of a stream, and the bytes that the stream was given before it.
+/// A batch boundary in a stream, with the total bytes appended to the stream before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BytesBefore {
     pub offset: Offset,
     pub bytes: u64,
 }
 
-/// A batch as its entry's head states it.
+/// The offsets and size of a batch, taken from its entry's head.
 #[derive(Debug, Clone, Copy)]
 struct Size {
     base: Offset,
@@ -24,9 +24,9 @@ struct Size {
 }
 
 impl History {
-    /// The base of the stream's first batch in `range` that was appended later than `time`, or `None`.
+    /// Returns the base offset of the stream's first batch in `range` that was appended after `time`, or `None`.
     ///
-    /// Segments that end before are told by their manifests; of the others it takes one page and one block.
+    /// The manifests suffice to skip segments that end before `time`. Of the remaining segments, one page and one block are read.
     pub async fn first_later(
         &self,
         view: &ShardView,
@@ -36,7 +36,7 @@ impl History {
     ) -> Result<Option<Offset>> {
         let Some(first) = view.first_after(time).await? else { return Ok(None) };
         match self.later_from(view, stream, &range, time, first.visible.start).await {
-            // What the stream had there is trimmed.
+            // The stream's records in an expired segment are already trimmed, so resume the search at `range.start`.
             Err(error) if self.has_expired(&error).await? => {
                 let start = self.position_of(view, stream, range.start).await?;
                 self.later_from(view, stream, &range, time, start).await
@@ -75,8 +75,10 @@ impl History {
         Ok(None)
     }
 
-    /// The stream's first batch at or after `from` before which it was given at least `bytes` bytes; `end` where that is
-    /// none before `end`. Reads the entry tables between, and no batch. `from` must not be trimmed.
+    /// Returns the first batch boundary at or after `from` that has at least `bytes` bytes before it, or the boundary at `end` if there is
+    /// no earlier one.
+    ///
+    /// Reads the entry tables in between, but no batches. `from` must not be trimmed.
     pub async fn forward_to_bytes(
         &self,
         view: &ShardView,
@@ -104,7 +106,8 @@ impl History {
         Ok(at)
     }
 
-    /// The same, going backward from `from` and not beyond `begin`: for a place whose bytes are known only behind it.
+    /// Like [`History::forward_to_bytes`], but searches backward from `from`, and no further than `begin`. Use it when the byte count is
+    /// known only for a later boundary.
     pub async fn back_to_bytes(
         &self,
         view: &ShardView,
@@ -138,7 +141,7 @@ impl History {
         Ok(at)
     }
 
-    /// The stream's batches in one segment, in order.
+    /// Returns the extents of the stream's batches in one segment, in order.
     async fn sizes(&self, view: &ShardView, row: &ViewRow, stream: StreamId) -> Result<Vec<Size>> {
         let mut pages = self.pages(view, row.visible.clone());
         let mut sizes = Vec::new();

@@ -1,4 +1,4 @@
-//! Which segments a cut needs: what a restore fetches, and what expiry keeps.
+//! Determines which segments a restore position needs. A restore fetches these segments, and expiry keeps them.
 
 use duramen_types::{Index, Offset, RetentionPolicy};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -9,21 +9,23 @@ use crate::{ShardView, StreamQuery, ViewRow};
 
 const SEARCHES_AT_ONCE: usize = 8;
 
-/// What a cut of a shard needs. No later cut needs more of what lies before this one. The default is everything.
+/// The segments that a restore position needs on one shard. The default value needs all segments.
+///
+/// A later position never needs a segment from before this position that this position does not need.
 #[derive(Debug, Default)]
 pub struct Needs {
-    /// The state comes from a snapshot at this index, and from all segments behind it.
+    /// The index of the snapshot from which the state is rebuilt. All segments after it are needed.
     pub replayed: Index,
-    /// What could not be read to find out. Then more counts as needed than is.
+    /// An error that prevented an exact result. If it is set, the needed segments are overestimated.
     pub doubt: Option<HistoryError>,
-    /// In the order of `from`.
+    /// Sorted by `from`.
     streams: Vec<Need>,
 }
 
 /// A stream with records before the snapshot.
 #[derive(Debug)]
 pub struct Need {
-    /// With its tenant.
+    /// The stream's name, as `tenant/stream`.
     pub name: String,
     pub has_retention: bool,
     from: Index,
@@ -31,7 +33,7 @@ pub struct Need {
 }
 
 impl Needs {
-    /// No segment that ends here or before is needed.
+    /// Returns an index such that no segment that ends at or before it is needed.
     pub fn start(&self) -> Index {
         self.streams.first().map_or(self.replayed, |need| need.from.min(self.replayed))
     }
@@ -40,7 +42,7 @@ impl Needs {
         row.visible.end > self.replayed || self.stream_in(row).is_some()
     }
 
-    /// Of the streams whose readers open this segment, the one that reaches back furthest.
+    /// Returns the stream that reaches back furthest among those whose readers would open this segment.
     pub fn stream_in(&self, row: &ViewRow) -> Option<&Need> {
         let mut early = self.streams.iter().take_while(|need| need.from < row.visible.end);
         early.find(|need| row.row.streams.may_contain(need.query))
@@ -48,7 +50,9 @@ impl Needs {
 }
 
 impl History {
-    /// Costs the state at `cut`, and one search for each stream that is trimmed; nothing where there is no snapshot.
+    /// Computes the segments that a restore to `cut` needs.
+    ///
+    /// This rebuilds the state at `cut` and runs one search for each trimmed stream. Without a snapshot, both steps are skipped.
     pub async fn needs(&self, view: &ShardView, cut: Index) -> Result<Needs> {
         match self.find_needs(view, cut).await {
             Err(error) if error.is_damage() => Ok(Needs { doubt: Some(error), ..Needs::default() }),
@@ -64,7 +68,7 @@ impl History {
         }
         self.advance(view, &mut state, cut).await?;
         let (errors, mut unread) = (&Unread::default(), None);
-        // One that never had a record counts: a read from offset 0 begins at its creation.
+        // A stream that never had a record is included, because a read from offset 0 starts at the stream's creation.
         let streams: Vec<_> = state
             .streams()
             .filter(|(_, stream)| stream.trimmed < stream.next || stream.trimmed == Offset::ZERO)

@@ -1,4 +1,4 @@
-//! The entry tables of a shard's segments, page after page, read ahead.
+//! Reads the entry tables of a shard's segments page by page, with read-ahead.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -9,17 +9,17 @@ use super::History;
 use super::pipeline::{Pipeline, compute};
 use crate::{EntryRow, SegmentReader, ShardView, ViewRow};
 
-/// Some pages of one segment's entry table.
+/// Consecutive pages of one segment's entry table.
 #[derive(Debug)]
 pub(super) struct Pages {
     pub row: ViewRow,
     pub reader: SegmentReader,
-    /// The rows of the pages that belong to the view and to the range asked for, in index order.
+    /// The rows of these pages that lie in both the view and the requested range, in index order.
     pub entries: VecDeque<EntryRow>,
 }
 
 impl History {
-    /// The entries `range` of `view` as their tables have them.
+    /// Returns the entry-table rows for `range` of `view`.
     pub(super) fn pages(&self, view: &ShardView, range: Range<Index>) -> Pipeline<Pages> {
         let mut cursor = view.cursor(range.start, None);
         let history = self.clone();

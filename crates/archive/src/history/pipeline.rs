@@ -1,4 +1,4 @@
-//! Work that runs ahead of its consumer: a producer starts tasks in order, results come out in that order.
+//! An ordered read-ahead pipeline. A producer starts tasks, and the consumer receives their results in the same order.
 
 use std::future::Future;
 
@@ -8,22 +8,22 @@ use tokio::task::JoinHandle;
 use super::{HistoryError, Result};
 use crate::Blocking;
 
-/// The consumer's end. Dropping it stops the producer and whatever it has started.
+/// The consumer's end of a pipeline. Dropping it aborts the producer and all tasks that the producer started.
 #[derive(Debug)]
 pub(super) struct Pipeline<T> {
     started: mpsc::Receiver<Started<T>>,
-    /// The task whose result is being waited for, so that [`Pipeline::next`] can be cancelled.
+    /// The task currently being awaited. Keeping it here makes [`Pipeline::next`] cancel-safe.
     current: Option<Started<T>>,
     producer: JoinHandle<()>,
 }
 
-/// The producer's end.
+/// The producer's end of a pipeline.
 #[derive(Debug)]
 pub(super) struct Feeder<T> {
     started: mpsc::Sender<Started<T>>,
 }
 
-/// A running task that ends with its handle.
+/// A running task that is aborted when this handle is dropped.
 #[derive(Debug)]
 struct Started<T>(JoinHandle<Result<T>>);
 
@@ -34,9 +34,9 @@ impl<T> Drop for Started<T> {
 }
 
 impl<T: Send + 'static> Pipeline<T> {
-    /// Runs `produce`, which submits work; at most about `ahead` results wait to be taken.
+    /// Spawns `produce`, which submits work. At most about `ahead` results are queued for the consumer.
     ///
-    /// An error of `produce` comes out after the results of what it had submitted.
+    /// If `produce` fails, its error is delivered after the results of the work that it had already submitted.
     pub(super) fn spawn<F, P>(ahead: usize, produce: P) -> Self
     where
         P: FnOnce(Feeder<T>) -> F,
@@ -72,7 +72,7 @@ impl<T> Drop for Pipeline<T> {
 }
 
 impl<T: Send + 'static> Feeder<T> {
-    /// Starts `work` once there is room ahead of the consumer; `false` if there is no consumer any more.
+    /// Starts `work` once the queue has a free slot. Returns `false` if the consumer has been dropped.
     pub(super) async fn submit(&self, work: impl Future<Output = Result<T>> + Send + 'static) -> bool {
         let Ok(room) = self.started.reserve().await else { return false };
         room.send(Started(tokio::spawn(work)));
@@ -80,7 +80,7 @@ impl<T: Send + 'static> Feeder<T> {
     }
 }
 
-/// Does what takes a processor for a while.
+/// Runs CPU-heavy work where `blocking` says, and propagates its panic.
 pub(super) async fn compute<T: Send + 'static>(
     blocking: Blocking,
     work: impl FnOnce() -> Result<T> + Send + 'static,

@@ -1,4 +1,4 @@
-//! The state of a shard at a cut, and the cut at an instant.
+//! Rebuilds a shard's state at an index, and finds the index for a point in time.
 
 use duramen_state::ShardState;
 use duramen_types::{DecodeError, Hash, HybridTime, Index};
@@ -8,10 +8,10 @@ use super::{History, HistoryError, Result, source};
 use crate::{Fate, RangeSource, ShardView, Snapshot, ViewSnapshot};
 
 impl History {
-    /// The state after every entry before `cut`: the nearest snapshot, and what the entry tables say after it.
+    /// Returns the state after every entry before `cut`, by replaying the entry tables on top of the nearest snapshot.
     ///
-    /// No batch is read. The history chain is compared with the manifests at every boundary of segments, and each
-    /// batch's recorded outcome with what replaying gives. Memory: the state, and the pages read ahead.
+    /// No batch is read. The history chain is compared with the manifests at every segment boundary, and each batch's recorded outcome is
+    /// compared with the replayed outcome. Memory holds only the state and the read-ahead pages.
     pub async fn state_at(&self, view: &ShardView, cut: Index) -> Result<ShardState> {
         let end = view.tip().end;
         if cut > end {
@@ -22,11 +22,11 @@ impl History {
         Ok(state)
     }
 
-    /// The state of the nearest snapshot at or before `cut`, from which [`History::advance`] goes on; without one, the state before
-    /// the first entry.
+    /// Returns the state of the nearest snapshot at or before `cut`, or the initial state if there is no snapshot. [`History::advance`]
+    /// continues from this state.
     ///
-    /// A damaged snapshot is passed over with a warning: the entries after an older one give the same state. One that can't be
-    /// asked for is an error.
+    /// A corrupt snapshot is skipped with a warning, because replaying from an older snapshot gives the same state. Any other failure to
+    /// read a snapshot is an error.
     pub async fn nearest_state(&self, view: &ShardView, cut: Index) -> Result<ShardState> {
         let mut nearest = view.snapshot_at(cut).await?;
         while let Some(snapshot) = nearest {
@@ -41,9 +41,9 @@ impl History {
         Ok(ShardState::new(view.shard()))
     }
 
-    /// Replays what follows `state` in `view` until `cut`; for going through a history in steps.
+    /// Replays the entries of `view` from `state` up to `cut`. Call it repeatedly to step through a history.
     ///
-    /// After an error the state is somewhere between where it was and `cut`.
+    /// After an error, `state` is somewhere between its starting position and `cut`.
     pub async fn advance(&self, view: &ShardView, state: &mut ShardState, cut: Index) -> Result<()> {
         if cut <= state.end() {
             return Ok(());
@@ -58,7 +58,7 @@ impl History {
         Ok(())
     }
 
-    /// The state that a snapshot holds, after comparing its bytes, identity and position with the manifest's.
+    /// Reads the state in a snapshot, and checks the snapshot's hash, identity and position against the manifest.
     pub async fn snapshot(&self, snapshot: &ViewSnapshot) -> Result<ShardState> {
         let key = snapshot.key();
         let (object, bytes) = match source::mirrored(&self.inner, &key)? {
@@ -78,13 +78,13 @@ impl History {
         Ok(read.state)
     }
 
-    /// The cut that has every entry with an effective time ≤ `time`: the first index whose time is later.
+    /// Returns the first index whose effective time is later than `time`, so that exactly the entries with a time ≤ `time` precede it.
     ///
-    /// Whether the archive is closed through `time` is not looked at here.
+    /// This does not check that the archive's closed timestamp has reached `time`.
     pub async fn cut_at_time(&self, view: &ShardView, time: HybridTime) -> Result<Index> {
         let Some(row) = view.first_after(time).await? else { return Ok(view.tip().end) };
         let mut cursor = view.cursor(row.visible.start, None);
-        // One segment, but where the view ends within it before `time`: then the next ones.
+        // One segment usually suffices. The loop continues only if the visible part of that segment has no entry later than `time`.
         while let Some(row) = cursor.next().await? {
             if row.row.last_time <= time {
                 continue;
@@ -103,7 +103,7 @@ impl History {
     }
 }
 
-/// Applies some pages' entries, and compares the chain with the manifest where the segment begins and ends.
+/// Applies the entries of `pages`, and compares the chain with the manifest at the segment's start and end.
 fn replay(state: &mut ShardState, pages: Pages) -> Result<()> {
     let object = || pages.reader.index().name().to_owned();
     let row = &pages.row.row;

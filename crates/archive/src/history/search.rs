@@ -1,4 +1,4 @@
-//! Finding offsets: which segment holds one, and which one is the first of a timestamp.
+//! Finds the segment that holds an offset, and the first offset at or after a timestamp.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,20 +11,21 @@ use super::stream::{batches_of, created};
 use super::{History, HistoryError, Result};
 use crate::{BlockBatch, ShardView, ViewRow};
 
-/// Where a search for an offset has ended.
+/// The result of a search for an offset.
 #[derive(Debug)]
 pub(super) struct Found {
     /// No earlier segment holds the offset.
     pub position: Index,
-    /// A later segment that may hold it, and can't be read.
+    /// A later segment that may hold the offset but is unreadable.
     pub unread: Option<ViewRow>,
 }
 
-/// The segments that searches could not read; each is asked for once.
+/// The errors of segments that searches could not read. Each such segment is requested only once.
 pub(super) type Unread = Mutex<BTreeMap<SegmentId, HistoryError>>;
 
 impl History {
-    /// A log index at or before the segment that holds `offset` of `stream`, and not before the one that precedes it.
+    /// Returns a log index from which to read `offset` of `stream`. The index is at or before the segment that holds the offset, and not
+    /// before the stream's previous segment.
     pub(super) async fn position_of(
         &self,
         view: &ShardView,
@@ -40,10 +41,10 @@ impl History {
         }
     }
 
-    /// A binary search over the segments before `to` that may hold the stream: about one request for each halving, none for
-    /// segments whose directories are cached.
+    /// Runs a binary search over the segments before `to` that may hold the stream. Each step costs about one request, or none if the
+    /// segment's directories are cached.
     ///
-    /// It goes on behind a segment that can't be read: whatever is kept of a stream lies behind its expired segments.
+    /// The search continues after an unreadable segment, because a stream's retained records always come after its expired segments.
     pub(super) async fn search(
         &self,
         view: &ShardView,
@@ -69,7 +70,8 @@ impl History {
         Ok(found)
     }
 
-    /// The first segment of `range` that holds records of the stream, with the first of their offsets; or that can't be read.
+    /// Returns the first segment in `range` that holds records of the stream, with their first offset. An unreadable segment is returned
+    /// with `None` as its offset.
     async fn first_with(
         &self,
         view: &ShardView,

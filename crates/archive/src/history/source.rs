@@ -1,4 +1,4 @@
-//! Where a segment's bytes come from: the local mirror if it has them, else the object store.
+//! Chooses the source of a segment's bytes: the local mirror if it has the object, otherwise the object store.
 
 use std::io;
 use std::ops::Range;
@@ -33,7 +33,7 @@ impl RangeSource for StoreSource {
     }
 }
 
-/// The local copy of an object, if the mirror holds one; one that can't be read is an error.
+/// Opens the mirror's copy of an object; `None` if there is no copy. An unreadable copy is an error.
 pub(super) fn mirrored(inner: &Inner, key: &ObjectKey) -> Result<Option<FileSource>, SegmentError> {
     let Some(mirror) = &inner.options.mirror else { return Ok(None) };
     let path = mirror.join(key.to_string());
@@ -47,7 +47,7 @@ pub(super) fn mirrored(inner: &Inner, key: &ObjectKey) -> Result<Option<FileSour
     }
 }
 
-/// The object's source; a mirror that holds the object but can't be read is an error, not a reason to go elsewhere.
+/// Opens the source of an object. An unreadable mirror copy is an error, and does not fall back to the store.
 pub(super) fn open(inner: &Inner, key: &ObjectKey) -> Result<Arc<dyn RangeSource>, SegmentError> {
     if let Some(file) = mirrored(inner, key)? {
         return Ok(Arc::new(file));

@@ -1,4 +1,4 @@
-//! The records of one stream, from an offset on.
+//! Reads the records of one stream, starting at an offset.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -20,22 +20,22 @@ pub struct StreamReader {
     now: Step,
 }
 
-/// The batches of some blocks, and the room for the blocks.
+/// The batches of a few blocks, with the read-ahead permit for those blocks.
 #[derive(Debug, Default)]
 struct Step {
     batches: VecDeque<BlockBatch>,
     _room: Option<OwnedSemaphorePermit>,
 }
 
-/// The most blocks that one step of a read looks at.
+/// The maximum number of blocks in one step of a read.
 const MAX_STEP: usize = 8;
 
 impl History {
-    /// The batches that hold the offsets `range` of `stream`: whole batches, so that the first may begin before it
-    /// and the last end after it.
+    /// Returns a reader of the batches that hold the offsets `range` of `stream`. Batches are returned whole, so the first may start before
+    /// the range and the last may end after it.
     ///
-    /// Reads ahead: little at first, more the longer the read goes on, and as far as other readers leave room for it. Begins at
-    /// once; dropping it stops it.
+    /// Read-ahead starts immediately and stops when the reader is dropped. It starts small and grows as the read continues, within the
+    /// budget that all readers share.
     pub fn stream(&self, view: &ShardView, stream: StreamId, range: Range<Offset>) -> StreamReader {
         let (history, view, wanted) = (self.clone(), view.clone(), range.clone());
         let ahead = self.inner.options.read_ahead;
@@ -72,8 +72,10 @@ impl History {
         StreamReader { stream, range, steps, now: Step::default() }
     }
 
-    /// Room for up to `wanted` blocks, of which it leaves most to others; if need be the reader's own for one, once it has done
-    /// with the one before.
+    /// Acquires a permit for up to `wanted` blocks, leaving most of the shared budget to other readers.
+    ///
+    /// If the budget is exhausted, waits for the reader's own one-block permit, which is free once the reader has consumed its previous
+    /// block.
     async fn room(&self, wanted: usize, own: &Arc<Semaphore>) -> OwnedSemaphorePermit {
         let shared = Arc::clone(&self.inner.ahead);
         let blocks = wanted.min(shared.available_permits() / 4).max(1);
@@ -83,7 +85,7 @@ impl History {
         }
     }
 
-    /// The stream's rows in one segment that end after `from`, through the cache.
+    /// Returns the stream's rows in one segment that end after `from`, using the cache.
     pub(super) async fn stream_rows(
         &self,
         row: &ViewRow,
@@ -110,7 +112,7 @@ impl History {
         Ok(found)
     }
 
-    /// The batches of neighbouring rows that belong to the view and reach into `wanted`.
+    /// Reads the batches of adjacent rows, and keeps those that are in the view and overlap `wanted`.
     async fn read_rows(
         self,
         row: ViewRow,
@@ -131,7 +133,7 @@ impl History {
         Ok(found)
     }
 
-    /// Blocks in ascending order, from the cache, or neighbours in one request.
+    /// Returns the blocks `numbers`, which must be ascending. Adjacent blocks that are not cached are fetched in one request.
     pub(super) async fn blocks(
         &self,
         row: &ViewRow,
@@ -157,7 +159,7 @@ impl History {
     }
 }
 
-/// The batches that a stream's row speaks of.
+/// Returns the batches in `block` that `row` describes, after checking that they match the row.
 pub(super) fn batches_of<'a>(
     reader: &SegmentReader,
     row: &StreamRow,
@@ -176,17 +178,17 @@ pub(super) fn batches_of<'a>(
 }
 
 impl StreamReader {
-    /// The next batch, with its entry's index and hybrid time; `None` at the end of the range or of the archive, which
-    /// [`StreamReader::position`] tells apart. Cancel-safe.
+    /// Returns the next batch, with its entry's index and hybrid time. Cancel-safe.
     ///
-    /// Batches follow each other without a gap; one is [`HistoryError::Gap`].
+    /// Returns `None` at the end of the range or of the archive; [`StreamReader::position`] tells which. A gap between two batches is
+    /// reported as [`HistoryError::Gap`].
     pub async fn next(&mut self) -> Result<Option<BlockBatch>> {
         loop {
             if self.range.is_empty() {
                 return Ok(None);
             }
             let Some(batch) = self.now.batches.pop_front() else {
-                // Before the next one is waited for, which may need the room.
+                // Release this step's permit first, because the next step may be waiting for it.
                 self.now = Step::default();
                 match self.steps.next().await? {
                     Some(step) => self.now = step,
@@ -205,13 +207,13 @@ impl StreamReader {
         }
     }
 
-    /// The offset after the last batch that was given.
+    /// Returns the offset after the last returned batch.
     pub const fn position(&self) -> Offset {
         self.range.start
     }
 }
 
-/// Where in the log a search may begin: no entry before a stream's creation holds records of it.
+/// Returns the log index at which the stream was created. No earlier entry holds its records, so a search can start there.
 pub(super) const fn created(stream: StreamId) -> Index {
     Index::new(stream.get())
 }

@@ -34,7 +34,7 @@ async fn archive(store: &Store) -> BranchView {
     BranchView::open(store, &name("main")).await.unwrap()
 }
 
-/// Archives `log` in segments of `sizes` entries in turn, with a snapshot after every third of them.
+/// Archives `log` in segments whose entry counts cycle through `sizes`, with a snapshot after every third segment.
 async fn write(view: &BranchView, before: &ShardState, log: &[Logged], sizes: &[usize]) {
     let store = view.store();
     let branch = view.branch().name.clone();
@@ -81,12 +81,12 @@ async fn write(view: &BranchView, before: &ShardState, log: &[Logged], sizes: &[
 }
 
 fn history(view: &BranchView) -> History {
-    // Small requests and a small cache, so that both are divided and run over.
+    // Small limits, so that requests are split and the cache overflows.
     let options = HistoryOptions { request_bytes: 2000, entries_bytes: 20_000, ..HistoryOptions::default() };
     History::new(view.store().clone(), view.identity().archive, SegmentCache::new(200_000), options)
 }
 
-/// What straight replay of a log gives.
+/// The expected results, computed by replaying the log directly.
 struct Model {
     /// The state before each entry, and after the last.
     states: Vec<ShardState>,

@@ -1,4 +1,4 @@
-//! Writing and loading checkpoints and their pages.
+//! Writes and loads manifest checkpoints and their pages.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use super::state::{HistoryPoint, State};
 use crate::paths::ShardFolder;
 use crate::{Branch, Error, ObjectKey, Result, Store};
 
-/// A page is about 1 MiB; readers go through them in order, so a few suffice.
+/// A page is about 1 MiB. Readers visit pages in order, so a small cache is enough.
 const CACHED_PAGES: usize = 4;
 
-/// The pages that were used last.
+/// The most recently used pages.
 #[derive(Debug, Default)]
 pub(super) struct PageCache(VecDeque<(SegmentId, Arc<Page>)>);
 
@@ -40,7 +40,7 @@ impl PageCache {
 }
 
 impl ManifestLog {
-    /// The state of the newest checkpoint after `after` that is not damaged, and the number of the newest of all.
+    /// Returns the state of the newest intact checkpoint after `after`, and the number of the newest checkpoint, intact or not.
     pub(super) async fn checkpointed(
         &self,
         after: Option<ManifestNumber>,
@@ -73,8 +73,8 @@ impl ManifestLog {
         Ok(numbers)
     }
 
-    /// Reads one checkpoint, which must begin where `branch` does, and gives the pages that it refers to; for finding the damage that
-    /// readers pass over.
+    /// Reads one checkpoint, checks that it begins where `branch` does, and returns the ids of its pages. Verification uses this to find
+    /// corruption that ordinary readers skip.
     pub async fn checkpoint_pages(
         store: &Store,
         branch: &Branch,
@@ -100,8 +100,8 @@ impl ManifestLog {
         State::from_checkpoint(self.shared.start, checkpoint).map_err(damaged)
     }
 
-    /// Writes a checkpoint when enough manifests have gathered. A failure is reported and costs nothing but a longer
-    /// opening: the next commit tries again.
+    /// Writes a checkpoint if enough manifests have accumulated. A failure is only logged, because it merely slows down opening the
+    /// manifest log, and the next commit tries again.
     pub(super) async fn checkpoint_if_due(&self) {
         let state = self.state();
         if state.next.since(state.uncovered) < self.shared.options.checkpoint_every {
@@ -136,14 +136,14 @@ impl ManifestLog {
                 state.uncovered = number.next();
                 Ok(state)
             }
-            // Another node led meanwhile: what it wrote covers the same manifests, with pages of its own.
+            // Another node was the leader in the meantime. Its checkpoint covers the same manifests, with its own pages.
             Err(Error::Exists(_)) => self.load_checkpoint(number).await,
             Err(error) => Err(error),
         }
     }
 
-    /// The checkpoint of all that the log says now, whether the archive has it or not, with its key and those of the pages that it refers
-    /// to; `None` where there is no manifest.
+    /// Encodes a checkpoint of the current state, whether or not the archive has one. Returns its key, its bytes and the keys of its pages;
+    /// `None` if there is no manifest.
     pub(crate) fn summary(&self) -> Option<(ObjectKey, Bytes, Vec<ObjectKey>)> {
         let state = self.state();
         let number = state.next.previous()?;
@@ -162,7 +162,7 @@ impl ManifestLog {
         Ok(Arc::new(found))
     }
 
-    /// The page that `found` refers to, from the cache or from the store; a damaged one is made anew of the manifests.
+    /// Loads the page that `found` refers to from the cache or the store. A corrupt page is rebuilt from the manifests.
     pub(super) async fn load_page(&self, found: &PageRef) -> Result<Arc<Page>> {
         if let Some(page) = self.shared.pages.lock().get(found.id) {
             return Ok(page);
@@ -193,9 +193,9 @@ impl ManifestLog {
         Ok(page)
     }
 
-    /// The rows of a page from the manifests that committed them; without its snapshots, whose place earlier ones take.
+    /// Rebuilds a page's rows from the manifests that committed them. Its snapshots are omitted, so readers use earlier snapshots.
     async fn rebuild_page(&self, found: &PageRef) -> Result<Page> {
-        // The last manifest that follows an index at or before the page's first.
+        // Binary search for the last manifest whose `previous_end` is at or before the page's first index.
         let (mut number, mut after) = (ManifestNumber::ZERO, self.next_number());
         while after.since(number) > 1 {
             let middle = number.plus(after.since(number) / 2);
@@ -203,7 +203,7 @@ impl ManifestLog {
             *(if follows <= found.first { &mut number } else { &mut after }) = middle;
         }
         let mut rows: Vec<Arc<SegmentRow>> = Vec::new();
-        // Up to a few thousand, and some beyond the last that count for nothing.
+        // A page spans up to a few thousand manifests. Results that were read ahead past the last one are discarded.
         let manifests = stream::iter(0..).map(|ahead| self.committed(number.plus(ahead))).buffered(32);
         let mut manifests = std::pin::pin!(manifests);
         while rows.last().is_none_or(|row| row.end < found.end) {

@@ -1,4 +1,4 @@
-//! Which streams a segment has records of: exactly while that is short, else as a Bloom filter.
+//! The set of streams that have records in a segment: an exact list if it is short, otherwise a Bloom filter.
 //!
 //! ```text
 //! exact = LEB128 of the smallest stream id, then of each difference to the next larger one
@@ -16,14 +16,14 @@
 use duramen_types::{DecodeError, StreamId};
 use serde::{Serialize, Serializer};
 
-/// Exact lists are at most this long; longer ones become a Bloom filter.
+/// The size limit of an exact list. A longer list is replaced by a Bloom filter.
 const MAX_EXACT_BYTES: usize = 512;
-/// Bloom filters are at most this long, however many streams there are.
+/// The size limit of a Bloom filter, regardless of the number of streams.
 const MAX_BLOOM_BYTES: usize = 2048;
 const BITS_PER_STREAM: usize = 10;
 const MAX_PROBES: u8 = 16;
 
-/// A set of stream ids that may answer "perhaps", never a false "no".
+/// A set of stream ids whose lookups can give false positives but never false negatives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StreamFilter {
     /// The set itself, encoded.
@@ -32,11 +32,11 @@ pub enum StreamFilter {
         probes: u8,
         bits: Box<[u8]>,
     },
-    /// Every stream: a summary that could not be made.
+    /// Matches every stream. It is used if no tighter summary can be built.
     Any,
 }
 
-/// A stream to look for in many filters: hashed once.
+/// A stream id with its hash precomputed, for lookups in many filters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamQuery {
     id: u64,
@@ -69,7 +69,7 @@ impl StreamQuery {
 }
 
 impl StreamFilter {
-    /// The filter of these streams, in any order, repeated or not.
+    /// Builds the filter of `streams`, which may be unordered and contain duplicates.
     pub fn of(streams: impl IntoIterator<Item = StreamId>) -> Self {
         let mut ids: Vec<u64> = streams.into_iter().map(StreamId::get).collect();
         ids.sort_unstable();
@@ -114,7 +114,7 @@ impl StreamFilter {
         }
     }
 
-    /// The filter of everything that is in one of these; [`StreamFilter::Any`] where one of them is not exact.
+    /// Returns the union of `filters`. The result is [`StreamFilter::Any`] if any filter is not exact, or if there are too many streams.
     pub fn union<'a>(filters: impl IntoIterator<Item = &'a Self>) -> Self {
         let mut ids = Vec::new();
         for filter in filters {
@@ -133,7 +133,7 @@ impl StreamFilter {
         Self::of(ids.into_iter().map(StreamId::new))
     }
 
-    /// The ids of an exact filter, ascending; none of the others.
+    /// Returns the ids of an exact filter in ascending order, and nothing for other filters.
     fn exact_ids(&self) -> impl Iterator<Item = u64> {
         let mut rest: &[u8] = match self {
             Self::Exact(bytes) => bytes,
@@ -144,7 +144,7 @@ impl StreamFilter {
             if rest.is_empty() {
                 return None;
             }
-            // Checked when decoded; a damaged list would simply end.
+            // The list was validated when it was decoded. A corrupt list would only end the iteration early.
             let difference = prost::encoding::decode_varint(&mut rest).ok()?;
             previous = previous.checked_add(difference)?;
             Some(previous)
@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn hashing_is_fixed_for_ever() {
-        // These values are in archives: a change would make streams invisible.
+        // Existing archives contain these bits. Changing the hash would hide streams from readers.
         let query = StreamQuery::from(StreamId::new(42));
         let bits: Vec<_> = query.bits(1000 * 8, 3).collect();
         let hash = blake3::hash(&42_u64.to_le_bytes());

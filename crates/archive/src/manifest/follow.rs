@@ -1,4 +1,4 @@
-//! Reading manifests in the order of their numbers, and telling one that is missing from the end.
+//! Reads manifests in order, and distinguishes a missing manifest from the end of the manifest log.
 
 use std::pin::pin;
 
@@ -17,8 +17,8 @@ const AT_ONCE: usize = 8;
 impl ManifestLog {
     /// Reads the newest checkpoint and every manifest after it. `start` is where the branch begins.
     ///
-    /// A damaged checkpoint is passed over with a warning: an older one, and more manifests, say the same. A manifest that is
-    /// missing while a later one or a checkpoint of it is there is [`Error::MissingManifest`].
+    /// A corrupt checkpoint is skipped with a warning, because an older checkpoint and more manifests give the same state. Fails with
+    /// [`Error::MissingManifest`] if a manifest is missing although a later manifest, or a checkpoint that covers it, exists.
     pub async fn open(
         store: &Store,
         branch: &BranchName,
@@ -31,7 +31,8 @@ impl ManifestLog {
         Ok(log)
     }
 
-    /// Like [`ManifestLog::open`], as far as the log can be read: [`ManifestLog::check_whole`] tells whether that is to its end.
+    /// Like [`ManifestLog::open`], but stops at the first unreadable manifest. [`ManifestLog::check_whole`] reports whether the end was
+    /// reached.
     pub async fn open_readable(
         store: &Store,
         branch: &BranchName,
@@ -43,7 +44,7 @@ impl ManifestLog {
         let (checkpointed, newest) = log.checkpointed(None).await?;
         let mut state = checkpointed.unwrap_or_else(|| State::new(start));
         log.catch_up(&mut state).await?;
-        // Whatever became of the checkpoint: the log was at least as long as its key says.
+        // Even a corrupt checkpoint proves, by its key, that the manifest log was at least that long.
         if let Some(newest) = newest.filter(|newest| state.next <= *newest && state.obstacle.is_none()) {
             state.obstacle = Some(log.missing(state.next, &log.checkpoint_key(newest)));
         }
@@ -51,18 +52,20 @@ impl ManifestLog {
         Ok(log)
     }
 
-    /// Whether everything that was committed could be read; else why not.
+    /// Fails with the cause if any committed manifest could not be read.
     pub fn check_whole(&self) -> Result<()> {
         self.state().check_whole()
     }
 
-    /// Picks up what others committed since; returns how many manifests that were. [`Error::Gap`] where some are gone,
-    /// [`Error::MissingManifest`] where one is and later ones are there.
+    /// Applies the manifests that other writers have committed since the last read, and returns their number.
+    ///
+    /// Fails with [`Error::Gap`] if manifests that were read before have disappeared, and with [`Error::MissingManifest`] if a manifest is
+    /// missing although later ones exist.
     pub async fn refresh(&self) -> Result<u64> {
         let _advancing = self.shared.advancing.lock().await;
         let mut state = (*self.state()).clone();
         let before = state.next;
-        // A reader that follows for long takes over the pages of the writer's checkpoints, to stay small.
+        // A long-lived reader adopts the pages of the writer's checkpoints to bound its memory.
         if state.tail.len() > self.shared.options.rows_per_page.saturating_mul(2)
             && let (Some(newer), _) = self.checkpointed(state.uncovered.previous()).await?
         {
@@ -78,9 +81,9 @@ impl ManifestLog {
         Ok(found)
     }
 
-    /// Like [`ManifestLog::refresh`], but takes the first number without a manifest for the end: one request where nothing is new.
+    /// Like [`ManifestLog::refresh`], but treats the first absent manifest as the end, so it costs one request if nothing is new.
     ///
-    /// For the log's writer, who has read all of it and asks often whether somebody else writes it.
+    /// This is meant for the writer, which has already read the whole manifest log and checks often for a competing writer.
     pub async fn refresh_own(&self) -> Result<u64> {
         let _advancing = self.shared.advancing.lock().await;
         let mut state = (*self.state()).clone();
@@ -91,7 +94,7 @@ impl ManifestLog {
         Ok(found)
     }
 
-    /// One manifest, or `None` if there is none of this number.
+    /// Reads one manifest; `None` if it does not exist.
     pub async fn read(&self, number: ManifestNumber) -> Result<Option<Manifest>> {
         let key = self.manifest_key(number);
         match self.shared.store.get_if_present(&key, MAX_MANIFEST_BYTES).await? {
@@ -102,7 +105,7 @@ impl ManifestLog {
         }
     }
 
-    /// Applies every manifest that follows, and notes what keeps later ones from being read.
+    /// Applies all following manifests. If one is unreadable, records the error in `state.obstacle`.
     async fn catch_up(&self, state: &mut State) -> Result<()> {
         state.obstacle = None;
         match self.apply_listed(state).await {
@@ -114,14 +117,16 @@ impl ManifestLog {
         }
     }
 
-    /// Manifests are created in the order of their numbers, so one that is listed was written after all before it: one of those
-    /// that isn't there then is missing, and not about to come.
+    /// Applies the manifests that a listing shows.
+    ///
+    /// Manifests are created in order, so a listed manifest was written after all its predecessors. A predecessor that is absent at that
+    /// point is lost, and not merely late.
     async fn apply_listed(&self, state: &mut State) -> Result<()> {
         let read = async |number| Ok((number, self.read(number).await?));
         let mut reads = pin!(self.listed(state.next).map_ok(read).try_buffered(AT_ONCE));
         while let Some((number, manifest)) = reads.try_next().await? {
             if number > state.next {
-                // A listing may be behind.
+                // The listing may be stale.
                 self.apply_present(state).await?;
             }
             let Some(manifest) = manifest.filter(|_| number >= state.next) else { continue };
@@ -146,7 +151,7 @@ impl ManifestLog {
     }
 
     fn apply(&self, state: &mut State, manifest: &Manifest) -> Result<()> {
-        // What the manifest calls itself may be what is wrong with it.
+        // Derive the key from the state, because the manifest's own number may be the corrupt field.
         let key = self.manifest_key(state.next);
         let damaged = |reason| self.shared.store.unreadable(&key, DecodeError::invalid("manifest", reason));
         state.apply(manifest).map_err(damaged)

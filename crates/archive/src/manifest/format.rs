@@ -34,60 +34,60 @@ const MANIFEST: Frame = Frame { what: "manifest", magic: b"DURMANIF", version: 1
 const PAGE: Frame = Frame { what: "row page", magic: b"DURMPAGE", version: 1 };
 const CHECKPOINT: Frame = Frame { what: "manifest checkpoint", magic: b"DURCHECK", version: 1 };
 
-/// The largest objects that are read.
+/// Size limits for reading each kind of object.
 pub(super) const MAX_MANIFEST_BYTES: u64 = 4 << 20;
 pub(super) const MAX_PAGE_BYTES: u64 = 16 << 20;
 pub(super) const MAX_CHECKPOINT_BYTES: u64 = 64 << 20;
 
-/// The most rows, and the most snapshots, that one manifest adds.
+/// The maximum number of segment rows, and separately of snapshot rows, in one manifest.
 pub const MAX_ROWS_PER_MANIFEST: usize = 1024;
-/// The most rows of one page.
+/// The maximum number of rows in a page.
 pub(super) const MAX_ROWS_PER_PAGE: usize = 4096;
-/// The most snapshots of one page, and of a checkpoint's tail.
+/// The maximum number of snapshots in a page or in a checkpoint's tail.
 pub(super) const MAX_SNAPSHOTS: usize = 65_536;
 const MAX_TAIL_ROWS: usize = 32_768;
 const MAX_PAGES: usize = 65_536;
 
-/// Who wrote a manifest.
+/// The node that wrote a manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Committer {
     pub cluster: ClusterId,
     pub node: NodeId,
 }
 
-/// One numbered step of a shard's history: what it adds to its predecessor.
+/// One numbered commit of a shard's history: the segments and snapshots that it adds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Manifest {
     pub number: ManifestNumber,
-    /// Random: tells this manifest from another writer's with the same content.
+    /// A random value that distinguishes this manifest from another writer's manifest with the same content.
     pub nonce: uuid::Uuid,
     pub committer: Committer,
     /// The committer's wall clock.
     pub created: HybridTime,
-    /// Where the history ended before, and its chain value there.
+    /// The end of the history before this manifest. `previous_chain` is the chain value at that index.
     pub previous_end: Index,
     pub previous_chain: ChainValue,
     pub rows: Vec<Arc<SegmentRow>>,
     pub snapshots: Vec<SnapshotRow>,
-    /// The newest checkpoint that the committer knew: so the loss of one leaves a trace.
+    /// The newest checkpoint that the committer knew of. This link makes a lost checkpoint detectable.
     pub checkpoint: Option<ManifestNumber>,
 }
 
 impl Manifest {
-    /// Where the history ends after it, and the chain value there.
+    /// Returns the end of the history after this manifest, and the chain value at that index.
     pub fn end(&self) -> (Index, ChainValue) {
         self.rows.last().map_or((self.previous_end, self.previous_chain), |row| (row.end, row.chain_after))
     }
 }
 
-/// Some thousands of rows in order; immutable.
+/// An immutable run of up to a few thousand rows, in index order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Page {
     pub rows: Vec<Arc<SegmentRow>>,
     pub snapshots: Vec<SnapshotRow>,
 }
 
-/// What a checkpoint says of a page, so that most pages are never loaded.
+/// A checkpoint's summary of a page. It lets most lookups skip loading the page.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct PageRef {
     pub id: SegmentId,
@@ -136,12 +136,12 @@ struct WireManifest {
     previous_chain: Bytes,
     #[prost(message, repeated, tag = "8")]
     rows: Vec<WireRow>,
-    /// Segments that merging or expiry took out.
+    /// Segments that merging or expiry removed.
     #[prost(bytes = "bytes", repeated, tag = "9")]
     removed: Vec<Bytes>,
     #[prost(message, repeated, tag = "10")]
     snapshots: Vec<WireSnapshot>,
-    /// Snapshots that expiry took out, by their index.
+    /// The indexes of snapshots that expiry removed.
     #[prost(uint64, repeated, tag = "11")]
     removed_snapshots: Vec<u64>,
     #[prost(uint64, optional, tag = "12")]
@@ -238,7 +238,7 @@ impl Manifest {
         })
     }
 
-    /// Reads a manifest; any damage is an error, and so is a feature that this release lacks.
+    /// Decodes a manifest. Fails on any corruption, and on features that this release does not implement.
     pub fn decode(bytes: &Bytes) -> Result<Self, FormatError> {
         let what = MANIFEST.what;
         let limits = [8, 9, 10, 11].map(|tag| (tag, MAX_ROWS_PER_MANIFEST));

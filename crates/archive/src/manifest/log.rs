@@ -15,7 +15,7 @@ use super::rows::Rows;
 use super::state::{HistoryPoint, State};
 use crate::{Error, ObjectKey, Result, Store};
 
-/// How a manifest log is kept; the defaults are the format's.
+/// Checkpoint settings of a manifest log. The defaults are the values that the format specifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogOptions {
     /// A checkpoint is written after this many manifests. Default: 256.
@@ -33,19 +33,18 @@ impl Default for LogOptions {
     }
 }
 
-/// What one manifest adds; not nothing.
+/// The contents of one new manifest. It must not be empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Edit {
-    /// Segments that are in the store already, in order, the first at the history's end.
+    /// Segments that are already uploaded, in index order. The first must start at the end of the history.
     pub rows: Vec<SegmentRow>,
-    /// Snapshots that are in the store already.
+    /// Snapshots that are already uploaded.
     pub snapshots: Vec<SnapshotRow>,
 }
 
 /// The manifest log of one shard of one branch. Cheap to clone; all clones see the same state.
 ///
-/// Dropping any of its futures leaves it usable; a commit that was dropped may have had its effect, which
-/// [`ManifestLog::refresh`] shows.
+/// Dropping any of its futures leaves it usable. A dropped commit may still have taken effect; call [`ManifestLog::refresh`] to find out.
 #[derive(Clone)]
 pub struct ManifestLog {
     pub(super) shared: Arc<Shared>,
@@ -64,7 +63,7 @@ pub(super) struct Shared {
 }
 
 impl ManifestLog {
-    /// A log of which nothing is known but where it begins.
+    /// Creates a manifest log at its start point, without reading the store.
     pub(super) fn unread(
         store: &Store,
         branch: &BranchName,
@@ -104,7 +103,7 @@ impl ManifestLog {
         self.shared.start
     }
 
-    /// What the log says now; later commits do not change it.
+    /// Returns an immutable view of the current rows. Later commits do not affect it.
     pub fn rows(&self) -> Rows {
         Rows::new(self.clone(), self.state())
     }
@@ -119,11 +118,13 @@ impl ManifestLog {
         self.state().next
     }
 
-    /// Commits `edit` as the next manifest; on `Ok` it is durable and part of the history for ever.
+    /// Commits `edit` as the next manifest. On `Ok`, the edit is durable and permanently part of the history.
     ///
-    /// [`Error::Discontinuous`]: it does not join what is there, nothing was written. [`Error::Lost`]: another
-    /// manifest has the number; refresh, and begin again from the new end. After a retryable error the outcome is
-    /// unknown: refresh tells. A log that can't be read to its end takes nothing.
+    /// - [`Error::Discontinuous`]: the edit does not continue the history. Nothing was written.
+    /// - [`Error::Lost`]: another writer took this number. Refresh, and start again from the new end.
+    /// - After a retryable error, the outcome is unknown until the next refresh.
+    ///
+    /// A manifest log that cannot be read to its end rejects all commits.
     pub async fn commit(&self, committer: Committer, edit: Edit) -> Result<ManifestNumber> {
         let _advancing = self.shared.advancing.lock().await;
         let mut state = (*self.state()).clone();
@@ -155,8 +156,8 @@ impl ManifestLog {
         Ok(number)
     }
 
-    /// Reads a committed manifest back from the store and compares it with this log: the history before the returned
-    /// index is then safe to be purged elsewhere, as far as this manifest's rows go.
+    /// Reads a committed manifest back from the store, compares it with the in-memory state, and returns its end index. The entries in this
+    /// manifest's rows may then be purged from other storage.
     pub async fn confirm(&self, number: ManifestNumber) -> Result<Index> {
         let key = self.manifest_key(number);
         let state = self.state();
@@ -172,14 +173,14 @@ impl ManifestLog {
             }
         }
         if number.next() == state.next {
-            // One without rows says where the history ended before.
+            // This also checks a manifest without rows, which records only the previous end.
             self.check_last(&state, &manifest)?;
         }
         Ok(manifest.end().0)
     }
 
-    /// Makes sure that the store still ends this log where it ended when it was read last: [`Error::Gap`] where its newest
-    /// manifest is gone or is another's. Without a manifest there is nothing to look at.
+    /// Checks that the last manifest that was read is still in the store. Fails with [`Error::Gap`] if it is gone or belongs to another
+    /// history. An empty manifest log always passes.
     pub async fn check_end(&self) -> Result<()> {
         let state = self.state();
         let Some(last) = state.next.previous() else { return Ok(()) };

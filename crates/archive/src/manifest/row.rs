@@ -1,4 +1,4 @@
-//! What a manifest says of one archived segment, and of one snapshot.
+//! The manifest rows that describe archived segments and snapshots.
 
 #![cfg_attr(
     not(test),
@@ -13,7 +13,7 @@ use super::filter::StreamFilter;
 use crate::ObjectKey;
 use crate::frame::{FormatError, array};
 
-/// One archived segment: everything that decides whether it must be opened.
+/// The description of one archived segment, with everything that a reader needs to decide whether to open it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SegmentRow {
     pub id: SegmentId,
@@ -30,7 +30,7 @@ pub struct SegmentRow {
     pub records: u64,
     /// The smallest and largest timestamp of a record, milliseconds since 1970; `None` without records.
     pub record_times: Option<(i64, i64)>,
-    /// Whether it holds more than blank, membership, tick and archived entries.
+    /// Whether the segment holds anything other than blank, membership, tick and archived entries.
     pub has_user_entries: bool,
     /// The chain values before the first and after the last entry.
     pub chain_before: ChainValue,
@@ -38,7 +38,7 @@ pub struct SegmentRow {
     pub streams: StreamFilter,
     /// The BLAKE3 hash of the whole object.
     pub hash: Hash,
-    /// How often it was merged.
+    /// How many times the segment has been merged.
     pub level: u32,
 }
 
@@ -52,11 +52,11 @@ impl SegmentRow {
 /// One archived snapshot of a shard's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SnapshotRow {
-    /// The state after every entry before this index.
+    /// The snapshot holds the state after every entry before this index.
     pub index: Index,
-    /// The effective time of the last of these entries.
+    /// The effective time of the last entry before `index`.
     pub time: HybridTime,
-    /// The chain value after them.
+    /// The chain value at `index`.
     pub chain: ChainValue,
     /// The size of the object.
     pub bytes: u64,
@@ -71,7 +71,7 @@ impl SnapshotRow {
     }
 }
 
-/// `message SegmentRow`; the numbers are the format.
+/// The protobuf `message SegmentRow`. The tag numbers are part of the archive format.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct WireRow {
     #[prost(bytes = "bytes", tag = "1")]

@@ -1,4 +1,4 @@
-//! Looking rows up: by index, by time, by stream, in order; pages are loaded as they are needed.
+//! Looks up rows by index, time or stream, and iterates over them in order. Pages are loaded on demand.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::row::{SegmentRow, SnapshotRow};
 use super::state::{HistoryPoint, State, rows_from};
 use crate::{Error, Result};
 
-/// What a manifest log said at one moment. Cheap to clone; it never changes.
+/// An immutable view of a manifest log at one moment. Cheap to clone.
 #[derive(Clone)]
 pub struct Rows {
     log: ManifestLog,
@@ -24,7 +24,7 @@ impl Rows {
         Self { log, state }
     }
 
-    /// The branch whose own part of the history this is.
+    /// Returns the branch that wrote these rows.
     pub fn branch(&self) -> &BranchName {
         self.log.branch()
     }
@@ -39,7 +39,7 @@ impl Rows {
         self.state.tip
     }
 
-    /// What keeps the history behind [`Rows::tip`] from being read; `None` where there is none.
+    /// Returns the error that makes the history after [`Rows::tip`] unreadable; `None` if the whole history is readable.
     pub fn obstacle(&self) -> Option<&Error> {
         self.state.obstacle.as_ref()
     }
@@ -62,7 +62,7 @@ impl Rows {
         Ok(row.filter(|row| row.first <= index))
     }
 
-    /// The first row that may hold an entry with a time later than `time`; all rows before it end at or before it.
+    /// Returns the first row that may hold an entry later than `time`. All earlier rows end at or before `time`.
     pub async fn first_after(&self, time: HybridTime) -> Result<Option<Arc<SegmentRow>>> {
         let later = self.state.pages.partition_point(|page| page.last_time <= time);
         if let Some(page) = self.state.pages.get(later) {
@@ -72,7 +72,7 @@ impl Rows {
         Ok(self.state.tail.get(self.state.tail.partition_point(|row| row.last_time <= time)).cloned())
     }
 
-    /// The rows from the one that holds `from`, in order; with `stream`, only those that may have records of it.
+    /// Returns a cursor that starts at the row containing `from`. With `stream`, it yields only rows that may hold that stream's records.
     pub fn cursor(&self, from: Index, stream: Option<StreamId>) -> RowCursor {
         RowCursor { rows: self.clone(), position: from, query: stream.map(StreamQuery::from) }
     }
@@ -104,7 +104,7 @@ impl Rows {
         Ok(found)
     }
 
-    /// Where the snapshots are, in order; reads only the pages that have several.
+    /// Returns the indexes of all snapshots, in order. Reads only the pages that have more than one snapshot.
     pub async fn snapshot_indexes(&self) -> Result<Vec<Index>> {
         let mut found: Vec<_> = self.state.snapshots.iter().map(|row| row.index).collect();
         for page in self.state.pages.iter() {
@@ -136,7 +136,7 @@ pub struct RowCursor {
 }
 
 impl RowCursor {
-    /// Every entry before this index is in a row that was given, or skipped for want of the stream.
+    /// Returns the cursor's position. Every earlier entry is in a row that was returned, or that was skipped because it lacks the stream.
     pub const fn position(&self) -> Index {
         self.position
     }

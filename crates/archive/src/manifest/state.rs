@@ -1,4 +1,4 @@
-//! The state that manifests add up to, and the rules by which they do.
+//! The in-memory state of a manifest log, and the rules for applying a manifest to it.
 
 use std::sync::Arc;
 
@@ -10,14 +10,14 @@ use super::format::{Checkpoint, Manifest, Page, PageRef};
 use super::row::{SegmentRow, SnapshotRow};
 use crate::Error;
 
-/// A point of a shard's history: what lies before the index `end`.
+/// A point in a shard's history, just before the index `end`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HistoryPoint {
     pub end: Index,
     /// The chain value after the last entry before `end`.
     pub chain: ChainValue,
-    /// The term and the effective time of that entry; zero where there is none.
+    /// The term of that entry. This and its effective `time` are zero if there is no such entry.
     pub term: Term,
     pub time: HybridTime,
 }
@@ -33,7 +33,7 @@ impl HistoryPoint {
         Self { end: row.end, chain: row.chain_after, term: row.last_term, time: row.last_time }
     }
 
-    /// The point after `row`, if it may follow this one; else why it may not.
+    /// Returns the point after `row`, or the reason why `row` cannot follow this point.
     pub(super) fn join(self, row: &SegmentRow) -> Result<Self, String> {
         if row.first != self.end {
             return Err(format!("segment {}..{} does not begin at the end {}", row.first, row.end, self.end));
@@ -52,7 +52,7 @@ impl HistoryPoint {
     }
 }
 
-/// Everything a manifest log says after some manifest; readers share it, so it never changes.
+/// The state of a manifest log after some manifest. Once published, it is shared with readers and never modified.
 #[derive(Debug, Clone)]
 pub(super) struct State {
     pub next: ManifestNumber,
@@ -60,10 +60,10 @@ pub(super) struct State {
     pub uncovered: ManifestNumber,
     pub pages: Vec<Arc<PageRef>>,
     pub tail: Vec<Arc<SegmentRow>>,
-    /// Those that are in no page.
+    /// The snapshots that are not in any page.
     pub snapshots: Vec<SnapshotRow>,
     pub tip: HistoryPoint,
-    /// What keeps manifests that follow from being read; `None` where this is all there is.
+    /// The error that makes the following manifests unreadable; `None` if all manifests were read.
     pub obstacle: Option<Error>,
 }
 
@@ -78,7 +78,7 @@ impl State {
         self.obstacle.clone().map_or(Ok(()), Err)
     }
 
-    /// Adds the next manifest; on an error, which says why it may not follow, the state is unchanged.
+    /// Applies the next manifest. If the manifest cannot follow, returns the reason and leaves the state unchanged.
     pub(super) fn apply(&mut self, manifest: &Manifest) -> Result<(), String> {
         if manifest.number != self.next {
             return Err(format!("it says that it is manifest {}, not {}", manifest.number, self.next));
@@ -110,7 +110,7 @@ impl State {
         Ok(())
     }
 
-    /// The state that a checkpoint says, from the branch's start; an error says why it cannot be one.
+    /// Builds the state from a checkpoint of a branch that begins at `start`. The error says why the checkpoint is invalid.
     pub(super) fn from_checkpoint(start: HistoryPoint, checkpoint: Checkpoint) -> Result<Self, String> {
         let mut tip = start;
         for page in &checkpoint.pages {
@@ -137,13 +137,13 @@ impl State {
         self.pages.get(self.pages.partition_point(|page| page.end <= index))
     }
 
-    /// The rows of the tail from the one that holds `index`.
+    /// Returns the tail's rows, starting with the row that contains `index`.
     pub(super) fn tail_from(&self, index: Index) -> &[Arc<SegmentRow>] {
         rows_from(&self.tail, index)
     }
 }
 
-/// The rows from the one that holds `index`.
+/// Returns the suffix of `rows` that starts with the row containing `index`.
 pub(super) fn rows_from(rows: &[Arc<SegmentRow>], index: Index) -> &[Arc<SegmentRow>] {
     rows.get(rows.partition_point(|row| row.end <= index)..).unwrap_or_default()
 }
@@ -153,9 +153,9 @@ impl PageRef {
         HistoryPoint { end: self.end, chain: self.chain_after, term: self.last_term, time: self.last_time }
     }
 
-    /// Whether a page is the one that this is of, with rows that join; an error says why not.
+    /// Checks that `page` matches this reference and that its rows are contiguous. The error describes the mismatch.
     pub(super) fn check(&self, page: &Page) -> Result<(), String> {
-        // How a page's filter is summed up from its rows' is the writer's affair.
+        // The stream filter is not compared, because the writer is free to choose how it combines the rows' filters.
         let found =
             Self::of(page, self.hash, self.bytes).map(|of| Self { streams: self.streams.clone(), ..of });
         if found.as_ref() != Some(self) {
@@ -165,7 +165,7 @@ impl PageRef {
         pairs.try_for_each(|(row, next)| HistoryPoint::after(row).join(next).map(|_| ()))
     }
 
-    /// The summary of a page that has rows, from its encoding's hash and size.
+    /// Summarises `page`, given the hash and size of its encoding. Returns `None` if the page has no rows.
     pub(crate) fn of(page: &Page, hash: duramen_types::Hash, bytes: u64) -> Option<Self> {
         let (first, last) = (page.rows.first()?, page.rows.last()?);
         let mut id = [0; 16];

@@ -1,4 +1,4 @@
-//! The manifest log against a model, against rivals, and against a process that dies anywhere.
+//! Tests of the manifest log against a model, with competing writers, and with a crash at every step.
 
 mod damage;
 
@@ -27,7 +27,7 @@ pub(crate) fn committer() -> Committer {
     Committer { cluster: ClusterId::from_random([1; 16]), node: NodeId::new(1) }
 }
 
-/// A row of `entries` entries after `point`, with these streams, its last entry at `time`.
+/// Builds a row of `entries` entries that follows `point`, covers `streams`, and has its last entry at `time`.
 pub(crate) fn row_after(point: HistoryPoint, entries: u64, streams: &[u64], time: u64) -> SegmentRow {
     let end = point.end.plus(entries);
     let mut id = [0; 16];
@@ -74,7 +74,7 @@ pub(crate) async fn extend(log: &ManifestLog) -> crate::Result<ManifestNumber> {
     log.commit(committer(), rows(vec![row])).await
 }
 
-/// What the log must say.
+/// The expected contents of the manifest log.
 #[derive(Default)]
 struct Model {
     rows: Vec<SegmentRow>,
@@ -216,7 +216,7 @@ async fn a_loser_is_told_and_changes_nothing() {
     extend(&second).await.unwrap();
 }
 
-/// A store whose process dies after `budget` PUTs, over objects that survive it.
+/// Returns a store that simulates a process crash after `budget` PUTs. `objects` survives the crash.
 fn mortal(objects: &Arc<InMemory>, budget: usize) -> (Store, Arc<Faulty>) {
     let faulty = Arc::new(Faulty::new(Arc::clone(objects) as Arc<dyn ObjectStore>));
     faulty.budget.store(budget, Ordering::SeqCst);

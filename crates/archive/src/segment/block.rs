@@ -1,4 +1,4 @@
-//! Data blocks: batches behind a table that says whose they are.
+//! Data blocks: a table of batch rows, followed by the bytes of the batches.
 
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
@@ -19,7 +19,7 @@ pub struct BlockBatch {
     pub index: Index,
     /// That entry's effective time.
     pub time: HybridTime,
-    /// The offset of the batch's first record; for a batch that got none, see the format.
+    /// The offset of the batch's first record. A duplicate has the offset of the original batch, and a rejected batch has 0.
     pub base: Offset,
     pub records: u32,
     /// The normalised batch, as it was in the log.
@@ -87,7 +87,7 @@ impl Block {
         &self.batches
     }
 
-    /// About how many bytes of memory the block takes.
+    /// Returns the block's approximate size in memory, in bytes.
     pub fn weight(&self) -> usize {
         self.size.saturating_add(self.batches.len().saturating_mul(size_of::<BlockBatch>()))
     }

@@ -1,4 +1,4 @@
-//! The three directories: where blocks, entry pages and stream pages lie.
+//! The three directories that locate a segment's blocks, entry pages and stream pages.
 
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
@@ -6,12 +6,12 @@ use duramen_types::{ChainValue, DecodeError, Hash, HybridTime, Index, Offset, Re
 
 use super::part::Part;
 
-/// What a block holds.
+/// The kind of batches that a block holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BlockKind {
-    /// Appended batches by stream and offset.
+    /// Appended batches, sorted by stream and offset.
     Streams,
-    /// Duplicates and rejected batches by index.
+    /// Duplicate and rejected batches, sorted by index.
     Aside,
 }
 
@@ -152,7 +152,7 @@ pub(crate) fn encode_directory<R: DirectoryRow>(rows: &[R]) -> Vec<u8> {
     out.into_bytes()
 }
 
-/// Reads a directory whose parts must follow each other without a gap from `at` on; gives where they end.
+/// Decodes a directory whose parts must be contiguous from position `at`, and advances `at` to their end.
 pub(crate) fn decode_directory<R: DirectoryRow>(bytes: &[u8], at: &mut u64) -> Result<Vec<R>, DecodeError> {
     let mut reader = Reader::new(R::WHAT, bytes);
     let count = reader.count(R::ENCODED)?;

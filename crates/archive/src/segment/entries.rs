@@ -1,4 +1,4 @@
-//! Entry pages: every entry's head, and for each of its batches what became of it and where it is.
+//! Entry pages: each entry's head, with the outcome and location of each of its batches.
 
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
@@ -11,20 +11,20 @@ use duramen_types::{
 const WHAT: &str = "entry page";
 const DROPPED: u8 = 0x80;
 
-/// An entry as the entry table holds it: all but the bytes of its batches.
+/// A row of the entry table: an entry without the bytes of its batches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EntryRow {
     pub id: EntryId,
     /// The effective time.
     pub time: HybridTime,
     pub head: EntryHead,
-    /// The head as the log had it: what the chain covers.
+    /// The head's exact bytes from the Raft log, which the history chain covers.
     pub head_bytes: Bytes,
     /// One for each of the head's batches.
     pub batches: Vec<TableBatch>,
 }
 
-/// What the entry table says of a batch beside its header.
+/// The outcome and location of a batch, as recorded in the entry table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TableBatch {
     pub fate: Fate,
@@ -32,29 +32,29 @@ pub struct TableBatch {
     pub location: Option<Location>,
 }
 
-/// What became of a batch when its entry was applied.
+/// The outcome of a batch when its entry was applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
     Appended {
         base: Offset,
     },
-    /// An earlier batch was the same; that one got the offsets from `base`.
+    /// The batch duplicates an earlier batch, whose offsets start at `base`.
     Duplicate {
         base: Offset,
     },
     Rejected(RejectionCode),
-    /// It was appended to another stream than its header names.
+    /// The batch was appended to a different stream from the one in its header.
     Rescued {
         stream: StreamId,
         base: Offset,
     },
 }
 
-/// Why a batch was rejected: the archive's number for each [`Rejection`].
+/// The archive's numeric code for a [`Rejection`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RejectionCode(u8);
 
-/// Where in its segment a batch is.
+/// The location of a batch in its segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
     /// The number of the block.
@@ -103,8 +103,7 @@ impl From<&BatchOutcome> for Fate {
 }
 
 impl Fate {
-    /// The stream that has the batch and the offset of its first record there; `header` is the stream that the batch's
-    /// header names.
+    /// Returns the stream and base offset at which the batch was appended, if it was. `header` is the stream in the batch's header.
     pub const fn place(&self, header: StreamId) -> Option<(StreamId, Offset)> {
         match self {
             Self::Appended { base } => Some((header, *base)),
@@ -113,7 +112,7 @@ impl Fate {
         }
     }
 
-    /// The stream and the base offset that a block's row has for the batch.
+    /// Returns the stream and base offset that the batch's row in a block records.
     pub(super) fn block_place(&self, header: StreamId) -> (StreamId, Offset) {
         match self {
             Self::Appended { base } | Self::Duplicate { base } => (header, *base),
@@ -123,10 +122,10 @@ impl Fate {
     }
 }
 
-/// The most bytes that a fate takes.
+/// The maximum encoded size of a batch outcome, in bytes.
 pub(super) const LARGEST_FATE: usize = 25;
 
-/// The encoded size of an entry whose batches all have a place.
+/// Returns the encoded size of an entry whose batches all have a location.
 pub(super) fn encoded_len(head: usize, fates: &[Fate]) -> usize {
     let fate = |fate: &Fate| match fate {
         Fate::Appended { .. } | Fate::Duplicate { .. } => 17,

@@ -1,26 +1,26 @@
-//! What can be wrong with an archived segment.
+//! Errors of segment reads.
 
 use std::ops::Range;
 use std::path::Path;
 
 use duramen_types::{DecodeError, Index};
 
-/// A segment that can't be read, or is not what it should be.
+/// A segment is unreadable or is not the expected segment.
 #[derive(Debug, thiserror::Error)]
 pub enum SegmentError {
-    /// Its bytes are not a segment's, or fail a checksum.
+    /// The bytes are malformed or fail a checksum.
     #[error(
         "{object}, {part}: {cause}; {}",
         local_advice(.object).unwrap_or("restore the object from a copy, or verify the archive")
     )]
     Damaged { object: String, part: String, cause: DecodeError },
-    /// It is a segment whose parts contradict each other, the history chain, or the manifest.
+    /// The segment's parts contradict each other, the history chain or the manifest.
     #[error(
         "{object}, {part}: {reason}; {}",
         local_advice(.object).unwrap_or("it was altered after it was written, or written by a faulty program")
     )]
     Altered { object: String, part: String, reason: String },
-    /// It is another segment than its key says.
+    /// The object is a different segment from the one that its key names.
     #[error(
         "{object} is another segment: its {field} is {found}, {expected} was expected{}",
         local_advice(.object).map(|advice| format!("; {advice}")).unwrap_or_default()
@@ -28,14 +28,14 @@ pub enum SegmentError {
     Swapped { object: String, field: &'static str, expected: String, found: String },
     #[error("{object} is encrypted, which this release can't read: use a newer one")]
     Encrypted { object: String },
-    /// An entry whose batches expiry dropped.
+    /// Expiry dropped the entry's batches.
     #[error("entry {index} of {object} can't be rebuilt: expiry dropped its batches")]
     Dropped { object: String, index: Index },
     #[error("{object} holds no entry {index}")]
     NotHeld { object: String, index: Index },
     #[error(transparent)]
     Store(#[from] crate::Error),
-    /// A file or buffer on this machine.
+    /// A local file or buffer could not be read.
     #[error(
         "{object} can't be read at {}..{}: {reason}{}", range.start, range.end,
         local_advice(.object).map(|advice| format!("; {advice}")).unwrap_or_default()
@@ -46,7 +46,7 @@ pub enum SegmentError {
     Interrupted { object: String },
 }
 
-/// What to do about a file on this machine, which has a path from the root, where an object of the archive has a key.
+/// Returns the repair hint if `object` is a local file. Local files are named by absolute paths, and archive objects by relative keys.
 pub(crate) fn local_advice(object: &str) -> Option<&'static str> {
     Path::new(object).is_absolute().then_some(
         "it is a copy of what the archive has, which takes its place after `duramen-restore repair --data DIR` on the stopped node",
@@ -69,7 +69,7 @@ impl SegmentError {
         }
     }
 
-    /// Whether the segment is damaged, and not only out of reach.
+    /// Returns whether the segment is corrupt, as opposed to unreachable.
     pub const fn is_damage(&self) -> bool {
         match self {
             Self::Store(error) => error.is_damage(),

@@ -39,12 +39,12 @@
 //!         | crc32 u32 of the trailer before it | magic "DURASEGZ"
 //! ```
 //!
-//! Little-endian; CRC-32 is that of zlib. `first time` and `last time` are effective hybrid times. `encryption` and
-//! the key envelope are for encrypted segments, which this version refuses; then each block would be encrypted, and
-//! its stored length and checksum be those of what is stored.
+//! Integers are little-endian, and the CRC-32 is zlib's. `first time` and `last time` are effective hybrid times. `encryption` and the key
+//! envelope are reserved for encrypted segments, which this version rejects. In such a segment, each block would be encrypted, and its
+//! stored length and checksum would refer to the encrypted bytes.
 //!
-//! A raw block or page is at most [`MAX_PART`] long; a block is closed at about [`TARGET_BLOCK`], a page at
-//! [`TARGET_ENTRY_PAGE`] or [`TARGET_STREAM_PAGE`], and holds at least one item.
+//! A raw block or page holds at least one item and is at most [`MAX_PART`] long. The writer ends a block at about [`TARGET_BLOCK`], and a
+//! page at [`TARGET_ENTRY_PAGE`] or [`TARGET_STREAM_PAGE`].
 
 use duramen_types::{ArchiveId, BranchName, SegmentId, ShardId};
 
@@ -53,13 +53,13 @@ pub(super) const VERSION: u32 = 1;
 pub(super) const TRAILER_MAGIC: &[u8; 8] = b"DURASEGT";
 pub(super) const END_MAGIC: &[u8; 8] = b"DURASEGZ";
 
-/// The largest raw block or page: bounds what one part can make a reader allocate.
+/// The maximum raw size of a block or page. It bounds the memory that a reader allocates for one part.
 pub(super) const MAX_PART: u32 = 96 << 20;
 pub(super) const TARGET_BLOCK: usize = 1 << 20;
 pub(super) const TARGET_ENTRY_PAGE: usize = 128 << 10;
 pub(super) const TARGET_STREAM_PAGE: usize = 32 << 10;
 
-/// Whose segment an object is; part of its trailer, so that an object under another's key is noticed.
+/// The identity of a segment. It is stored in the trailer, so that an object under the wrong key is detected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentIdentity {
     pub archive: ArchiveId,

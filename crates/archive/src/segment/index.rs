@@ -1,4 +1,4 @@
-//! Where everything in a segment is: its trailer and directories.
+//! A segment's index: the trailer and directories that locate its parts.
 
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
@@ -19,10 +19,10 @@ use super::source::RangeSource;
 use super::streams::StreamRow;
 use super::trailer::{Extent, Trailer};
 
-/// What is read first of an object: the trailer, most often all directories, and the last pages.
+/// The size of the first read, from the object's end. It covers the trailer, usually all directories, and the last pages.
 const TAIL: u64 = 64 << 10;
 
-/// The trailer and the directories of a segment, checked: where everything in it is.
+/// The validated trailer and directories of a segment, which locate all of its parts.
 #[derive(Debug)]
 pub struct SegmentIndex {
     name: String,
@@ -30,14 +30,14 @@ pub struct SegmentIndex {
     blocks: Vec<BlockEntry>,
     entry_pages: Vec<EntryPageEntry>,
     stream_pages: Vec<StreamPageEntry>,
-    /// The end of the object as it was read, with the parts that happen to be there; each was checked.
+    /// The bytes of the first read. Every part that lies wholly within them has passed its checksum.
     tail: Bytes,
 }
 
 impl SegmentIndex {
-    /// Reads them from an object of `length` bytes that must be the segment `identity`.
+    /// Loads the index from an object of `length` bytes, which must be the segment `identity`.
     ///
-    /// One read of 64 KiB for a segment whose directories fit there, as they do below about 500 blocks.
+    /// Costs one read of 64 KiB if the directories fit in it, which they do below about 500 blocks.
     pub async fn load(
         source: &dyn RangeSource,
         length: u64,
@@ -57,8 +57,8 @@ impl SegmentIndex {
         };
         let lists = Lists::decode(&trailer, directories, &bytes)
             .map_err(|cause| damaged(object, "directory", cause))?;
-        // What is kept here is kept for long. Damage on its way from the store must not be: without it the next reader asks
-        // the store again.
+        // The index is cached for a long time, so it must not retain bytes that were corrupted in transit. If the tail is dropped, the next
+        // reader fetches those parts from the store again.
         let checked = lists.parts().all(|part| match slice(&tail, tail_start, &part.range()) {
             Some(bytes) => part.is(&bytes),
             None => true,
@@ -82,7 +82,7 @@ impl SegmentIndex {
         &self.name
     }
 
-    /// About how many bytes of memory this takes.
+    /// Returns the index's approximate size in memory, in bytes.
     pub fn weight(&self) -> usize {
         let lists = size_of_val(self.blocks.as_slice())
             .saturating_add(size_of_val(self.entry_pages.as_slice()))
@@ -102,12 +102,12 @@ impl SegmentIndex {
         self.blocks.len()
     }
 
-    /// The entry page that holds `index`, which is in the segment.
+    /// Returns the number of the entry page that holds `index`, which must be in the segment.
     pub fn entry_page_of(&self, index: Index) -> usize {
         self.entry_pages.partition_point(|page| page.first <= index).saturating_sub(1)
     }
 
-    /// The entry page in which the first entry later than `time` is, or the last one.
+    /// Returns the number of the last entry page that starts at or before `time`, or 0 if there is none.
     pub fn entry_page_at(&self, time: HybridTime) -> usize {
         self.entry_pages.partition_point(|page| page.first_time <= time).saturating_sub(1)
     }
@@ -119,7 +119,7 @@ impl SegmentIndex {
             .saturating_sub(1)
     }
 
-    /// Where blocks lie: the bytes of the object that hold all of `numbers`.
+    /// Returns the byte range of the object that holds the blocks `numbers`.
     pub fn block_range(&self, numbers: Range<u32>) -> Range<u64> {
         let part = |number: u32| self.blocks.get(usize::try_from(number).ok()?).map(|block| block.part);
         match (part(numbers.start), numbers.end.checked_sub(1).and_then(part)) {
@@ -144,12 +144,12 @@ impl SegmentIndex {
         Ok(block)
     }
 
-    /// The size of a decoded block, without its rows.
+    /// Returns the raw size of a block, excluding the memory of its decoded rows.
     pub(crate) fn block_size(&self, number: u32) -> usize {
         self.blocks.get(length(number)).map_or(0, |block| length(block.part.raw))
     }
 
-    /// Neighbouring blocks of `numbers`, together as far as `limit` stored bytes go.
+    /// Groups `numbers` into runs of adjacent blocks. A run of several blocks has at most `limit` stored bytes.
     pub(crate) fn block_runs(&self, numbers: impl IntoIterator<Item = u32>, limit: u64) -> Vec<Range<u32>> {
         let mut runs: Vec<Range<u32>> = Vec::new();
         for number in numbers {
@@ -164,7 +164,7 @@ impl SegmentIndex {
         runs
     }
 
-    /// Decodes neighbouring blocks, which were read together.
+    /// Decodes adjacent blocks that were read in one request.
     pub(crate) fn decode_blocks(
         &self,
         numbers: Range<u32>,
@@ -180,7 +180,7 @@ impl SegmentIndex {
             .collect()
     }
 
-    /// Entry pages of `numbers`, together as far as `limit` stored bytes go.
+    /// Groups the entry pages `numbers` into runs. A run of several pages has at most `limit` stored bytes.
     pub(crate) fn entry_page_runs(&self, numbers: Range<usize>, limit: u64) -> Vec<Range<usize>> {
         let mut runs: Vec<Range<usize>> = Vec::new();
         for number in numbers {
@@ -201,7 +201,7 @@ impl SegmentIndex {
         }
     }
 
-    /// Decodes neighbouring entry pages, which were read together.
+    /// Decodes adjacent entry pages that were read in one request.
     pub(crate) fn decode_entry_pages(
         &self,
         numbers: Range<usize>,
@@ -292,7 +292,7 @@ impl Lists {
         blocks.chain(entries).chain(self.streams.iter().map(|page| &page.part))
     }
 
-    /// `bytes` are those of `range`: everything between the last part and the trailer.
+    /// Decodes the directories. `bytes` holds the object's `range`, which is everything between the last part and the trailer.
     fn decode(trailer: &Trailer, range: Range<u64>, bytes: &Bytes) -> Result<Self, DecodeError> {
         const WHAT: &str = "segment trailer";
         let directory = |what, extent: &Extent, begin: u64| {
@@ -343,7 +343,7 @@ fn trailer_len() -> u64 {
     u64::try_from(Trailer::LEN).unwrap_or(u64::MAX)
 }
 
-/// The bytes of `range` out of `bytes`, which begin at `start`.
+/// Returns the object's `range` from `bytes`, which starts at the object position `start`.
 fn slice(bytes: &Bytes, start: u64, range: &Range<u64>) -> Option<Bytes> {
     let from = usize::try_from(range.start.checked_sub(start)?).ok()?;
     let to = usize::try_from(range.end.checked_sub(start)?).ok()?;

@@ -10,7 +10,7 @@ use duramen_types::{DecodeError, Reader, Writer};
 
 use super::format::MAX_PART;
 
-/// Where a block or page lies in its object, and how it is stored.
+/// The position and encoding of a block or page in its object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Part {
     pub position: u64,
@@ -28,10 +28,10 @@ pub(crate) enum PartCodec {
     Zstd,
 }
 
-/// Compresses one part after the other.
+/// A reusable compressor for a sequence of parts.
 pub(crate) struct Compressor {
     zstd: zstd::bulk::Compressor<'static>,
-    /// As large as the largest part may become. What is kept of a part is only what it came to.
+    /// A scratch buffer that fits the worst case of the largest part. Only the actual compressed bytes are copied out.
     buffer: Vec<u8>,
 }
 
@@ -40,7 +40,7 @@ impl Compressor {
         Ok(Self { zstd: zstd::bulk::Compressor::new(level)?, buffer: Vec::new() })
     }
 
-    /// `None` where it would save less than a thirty-second, or fails, which costs space and no data.
+    /// Returns `None` if compression saves less than 1/32 or fails. The part is then stored raw, which only costs space.
     fn compress(&mut self, raw: &[u8]) -> Option<Bytes> {
         self.buffer.clear();
         self.buffer.reserve(zstd::zstd_safe::compress_bound(raw.len()));
@@ -53,7 +53,7 @@ impl Compressor {
 impl Part {
     pub(crate) const ENCODED: usize = 21;
 
-    /// Compresses `raw` where `compressor` is given and that saves at least a thirty-second of it.
+    /// Builds a part from `raw`, compressing it if `compressor` is given and compression saves at least 1/32.
     ///
     /// The position is 0 until the object is laid out. Fails if `raw` is larger than a part may be.
     pub(crate) fn seal(
@@ -79,12 +79,12 @@ impl Part {
         Ok((part, stored))
     }
 
-    /// Whether these are the stored bytes, by length and checksum.
+    /// Returns whether `stored` has this part's length and checksum.
     pub(crate) fn is(&self, stored: &[u8]) -> bool {
         stored.len() == length(self.stored) && crc32fast::hash(stored) == self.crc
     }
 
-    /// The raw bytes, after checking length and checksum; memory is bounded by the raw length stated.
+    /// Checks the length and checksum of `stored`, and returns the raw bytes. Memory use is bounded by the declared raw length.
     pub(crate) fn open(&self, what: &'static str, stored: Bytes) -> Result<Bytes, DecodeError> {
         let found = u64::try_from(stored.len()).unwrap_or(u64::MAX);
         if found != u64::from(self.stored) {
@@ -110,7 +110,7 @@ impl Part {
         Ok(raw)
     }
 
-    /// The bytes of the object that hold the part.
+    /// Returns the part's byte range in the object.
     pub(crate) fn range(&self) -> Range<u64> {
         self.position..self.end()
     }
@@ -146,7 +146,7 @@ impl Part {
     }
 }
 
-/// A stated length for use with memory; on a 16-bit machine none would fit.
+/// Converts an encoded length to `usize`. It saturates only on a 16-bit platform.
 pub(crate) fn length(stated: u32) -> usize {
     usize::try_from(stated).unwrap_or(usize::MAX)
 }

@@ -34,7 +34,7 @@ impl SegmentReader {
         Ok(Self { source, index })
     }
 
-    /// A reader whose index is at hand.
+    /// Creates a reader from an index that is already loaded.
     pub const fn new(source: Arc<dyn RangeSource>, index: Arc<SegmentIndex>) -> Self {
         Self { source, index }
     }
@@ -53,7 +53,7 @@ impl SegmentReader {
         self.index.decode_entry_page(number, stored)
     }
 
-    /// The stored bytes of neighbouring entry pages.
+    /// Reads the stored bytes of adjacent entry pages.
     pub(crate) async fn read_entry_pages(&self, numbers: Range<usize>) -> Result<Bytes, SegmentError> {
         self.stored(self.index.entry_page_range(numbers)).await
     }
@@ -102,7 +102,7 @@ impl SegmentReader {
         })
     }
 
-    /// Puts an entry together from its row and the batches that `batch` finds.
+    /// Reassembles an entry from its row and the batches that the `batch` callback returns.
     pub(crate) fn rebuild(
         &self,
         row: &EntryRow,

@@ -1,4 +1,4 @@
-//! Where an object's bytes come from.
+//! Sources of an object's bytes.
 
 use std::fs::File;
 use std::ops::Range;
@@ -17,7 +17,7 @@ pub trait RangeSource: Send + Sync + std::fmt::Debug {
     /// The object's key or path, for messages.
     fn name(&self) -> &str;
 
-    /// Exactly the bytes of `range`, or an error; reads nothing for an empty range.
+    /// Reads exactly the bytes of `range`, or fails. An empty range reads nothing.
     fn read(&self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes, SegmentError>>;
 }
 
@@ -61,9 +61,9 @@ pub struct FileSource {
 }
 
 impl FileSource {
-    /// Opens the file; an `io::Error` of kind `NotFound` says that it is absent.
+    /// Opens the file. Fails with an `io::Error` of kind `NotFound` if it does not exist.
     pub fn open(path: &Path, blocking: Blocking) -> std::io::Result<Self> {
-        // From the root, so that whoever reads the name knows that it is on this machine.
+        // The absolute path tells readers of an error message, and `local_advice`, that the file is local.
         let name = std::path::absolute(path)?.display().to_string();
         Ok(Self { name, file: Arc::new(File::open(path)?), blocking })
     }
@@ -80,7 +80,7 @@ impl RangeSource for FileSource {
             let at = range.clone();
             let read = move || {
                 let len = usize::try_from(at.end.saturating_sub(at.start)).map_err(std::io::Error::other)?;
-                // The length was stated by the object: check it against the file before it sizes anything.
+                // The length comes from the object's own contents, so check it against the file before allocating.
                 if file.metadata()?.len() < at.end {
                     return Err(std::io::ErrorKind::UnexpectedEof.into());
                 }

@@ -1,4 +1,4 @@
-//! Stream pages: for each stream, which blocks hold which of its offsets.
+//! Stream pages, which map each stream's offsets to blocks.
 
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
@@ -19,7 +19,7 @@ pub struct StreamRow {
     pub end: Offset,
     /// The block's number in the segment.
     pub block: u32,
-    /// The first of the stream's batches in the block, and how many follow each other.
+    /// The slot of the stream's first batch in the block. `batches` is the number of its consecutive batches.
     pub slot: u32,
     pub batches: u32,
     /// Record timestamps, ms since 1970, both inclusive.
@@ -31,7 +31,7 @@ pub struct StreamRow {
 }
 
 impl StreamRow {
-    /// The row of one batch; `timestamps` are those of its header.
+    /// Creates the row for one batch. `timestamps` holds the minimum and maximum from the batch's header.
     pub(super) fn new(batch: &BlockBatch, block: u32, slot: u32, timestamps: (i64, i64)) -> Self {
         Self {
             stream: batch.stream,

@@ -1,4 +1,4 @@
-//! The trailer: the fixed-size end of a segment, from which everything else is found.
+//! The trailer: the fixed-size end of a segment, which locates everything else.
 
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
@@ -12,11 +12,11 @@ use super::format::{END_MAGIC, SegmentIdentity, TRAILER_MAGIC, VERSION};
 const WHAT: &str = "segment trailer";
 const BRANCH: usize = 63;
 
-/// What a segment says of itself.
+/// The metadata at the end of a segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trailer {
     pub identity: SegmentIdentity,
-    /// How often its entries were merged into larger segments.
+    /// How many times the segment's entries have been merged into larger segments.
     pub level: u8,
     pub first: Index,
     pub end: Index,
@@ -25,7 +25,7 @@ pub struct Trailer {
     pub last_time: HybridTime,
     pub chain_before: ChainValue,
     pub chain_after: ChainValue,
-    /// Batches of all fates, and the records in those that were appended.
+    /// The number of batches, whatever their outcome. `records` counts only the records of appended batches.
     pub batches: u64,
     pub records: u64,
     /// The smallest and the largest record timestamp, ms since 1970, of the appended batches; `None` without any.
@@ -34,11 +34,11 @@ pub struct Trailer {
     pub(crate) blocks: Extent,
     pub(crate) entries: Extent,
     pub(crate) streams: Extent,
-    /// 0: none; anything else is of a later version.
+    /// 0 means unencrypted. Other values are reserved for later versions.
     pub(crate) encryption: u8,
 }
 
-/// Where a directory lies.
+/// The position, length and checksum of a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Extent {
     pub position: u64,
@@ -70,7 +70,7 @@ impl Extent {
 }
 
 impl Trailer {
-    /// The trailer's size in bytes: what to read back of a segment that was just uploaded.
+    /// The trailer's size in bytes. This much of a newly uploaded segment is read back.
     pub const LEN: usize = 324;
 
     pub(crate) fn encode(&self) -> Vec<u8> {

@@ -1,4 +1,4 @@
-//! Proves a segment: its structure and chain from the entry table, then every byte of its batches.
+//! Verifies a segment: first its structure and history chain from the entry table, then every byte of its batches.
 
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
@@ -15,7 +15,7 @@ use super::format::LEAD;
 use super::reader::SegmentReader;
 use super::streams::StreamRow;
 
-/// How many batches are compared in one pass over the entry table: bounds the memory to 56 bytes for each.
+/// How many batches are compared in one pass over the entry table. Each takes 56 bytes of memory.
 const BATCHES_A_PASS: u64 = 1 << 18;
 
 /// Sums over the entry table, to be compared with the trailer's.
@@ -27,10 +27,10 @@ struct Totals {
 }
 
 impl SegmentReader {
-    /// Proves everything but the blocks: each entry's place, time and leaf, the chain from the trailer's
-    /// `chain_before` to its `chain_after`, the totals, and that the stream index is in order.
+    /// Verifies everything except the data blocks: each entry's index, time and leaf hash, the chain from the trailer's `chain_before` to
+    /// its `chain_after`, the totals, and the order of the stream index.
     ///
-    /// Memory: one page. The trailer's chain values are the caller's to compare with the manifest.
+    /// Holds one page in memory. The caller must compare the trailer's chain values with the manifest.
     pub async fn verify_structure(&self) -> Result<(), SegmentError> {
         let index = self.index();
         let lead = self.source().read(0..u64::try_from(LEAD.len()).unwrap_or(u64::MAX)).await?;
@@ -113,11 +113,11 @@ impl SegmentReader {
         Ok(())
     }
 
-    /// Proves the whole object: its structure, then that each block holds exactly the batches that the entry table
-    /// places there, byte for byte by their hashes, and that the stream index says where they are.
+    /// Verifies the whole object. After [`SegmentReader::verify_structure`], it checks by hash that each block holds exactly the batches
+    /// that the entry table lists for it, and that the stream index locates them.
     ///
-    /// Memory: a page, a block, and 56 bytes for each batch of up to 262,144; segments with more batches are gone
-    /// through in several passes over their entry table.
+    /// Holds one page, one block, and 56 bytes for each of up to 262,144 batches in memory. A segment with more batches takes several
+    /// passes over its entry table.
     pub async fn verify_full(&self) -> Result<(), SegmentError> {
         self.verify_structure().await?;
         let mut stream_rows = StreamRows { page: 0, rows: Vec::new().into_iter() };
@@ -141,7 +141,7 @@ impl SegmentReader {
         }
     }
 
-    /// The end of a run of blocks with a bounded number of batches, at least one block.
+    /// Returns the end of the run of blocks that one pass covers, starting at `start`. The run has at least one block.
     fn pass_from(&self, start: usize) -> usize {
         let mut batches = 0_u64;
         let rest = self.index().block_entries().iter().skip(start);
@@ -152,9 +152,9 @@ impl SegmentReader {
         start.saturating_add(fitting.count().max(1))
     }
 
-    /// For each block, what the entry table places in it.
+    /// Returns, for each of `blocks`, the batches that the entry table lists for it.
     ///
-    /// Nothing here is as large as the directory says, but only as the entry table is.
+    /// Allocations grow with the actual entry table, and never with the batch counts that the directory claims.
     async fn expected(
         &self,
         blocks: Range<usize>,
@@ -215,7 +215,7 @@ impl SegmentReader {
         Ok(())
     }
 
-    /// The stream index must have, for this block, exactly one row for each run of a stream's batches.
+    /// Checks that the stream index has exactly one row for each run of a stream's batches in this block.
     async fn verify_stream_rows(
         &self,
         number: u32,
@@ -245,10 +245,10 @@ impl SegmentReader {
     }
 }
 
-/// What must be in a block's row: a fingerprint, and the timestamps of the batch's header.
+/// The expected contents of a block's row: a fingerprint, and the timestamps from the batch's header.
 type Stated = (Hash, (i64, i64));
 
-/// A row of a block, and what the entry table says of it.
+/// A slot in a block, with the contents that the entry table expects there.
 type Placed = (u32, Stated);
 
 /// The rows of the stream index, one page at a time.

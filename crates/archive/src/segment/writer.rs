@@ -1,4 +1,4 @@
-//! Makes an archived segment from entries in index order.
+//! Builds an archived segment from entries in index order.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -22,15 +22,15 @@ use crate::{SegmentRow, StreamFilter};
 
 mod layout;
 
-/// What a segment is made for, and how.
+/// The identity, starting point and limits of a new segment.
 #[derive(Debug, Clone)]
 pub struct SegmentOptions {
     pub identity: SegmentIdentity,
-    /// The index of the first entry that will come.
+    /// The index of the first entry to be pushed.
     pub first: Index,
-    /// The chain value before it.
+    /// The chain value before that entry.
     pub chain_before: ChainValue,
-    /// The largest object to make, in bytes; one entry is taken whatever its size.
+    /// The maximum object size in bytes. The first entry is always accepted, whatever its size.
     pub max_bytes: u64,
     /// The zstd level of blocks and pages.
     pub compression_level: i32,
@@ -38,7 +38,7 @@ pub struct SegmentOptions {
     pub threads: NonZeroUsize,
 }
 
-/// Entries that can't become a segment.
+/// The reason why entries could not be written to a segment.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
     #[error("entry {found} was given where {expected} comes next")]
@@ -49,7 +49,7 @@ pub enum WriteError {
     Full { id: EntryId, limit: u64 },
     #[error("a segment needs at least one entry")]
     Empty,
-    /// The log gave bytes that are not the batch that was acknowledged.
+    /// The bytes read from the WAL differ from the batch that was acknowledged.
     #[error(
         "batch {batch} of entry {index} does not have the hash that its header states: the log is damaged there"
     )]
@@ -58,15 +58,15 @@ pub enum WriteError {
     Encode(#[from] DecodeError),
 }
 
-/// A finished segment: its bytes, and what its manifest row says of it.
+/// A finished segment: its bytes, and the metadata for its manifest row.
 #[derive(Debug, Clone)]
 pub struct SegmentObject {
-    /// The object's bytes, to be stored one after the other.
+    /// The object's bytes, as chunks to be concatenated.
     pub chunks: Vec<Bytes>,
     pub facts: SegmentFacts,
 }
 
-/// What a segment's manifest row says of it.
+/// The metadata of a segment, from which its manifest row is built.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentFacts {
     pub identity: SegmentIdentity,
@@ -77,11 +77,11 @@ pub struct SegmentFacts {
     pub last_time: HybridTime,
     /// The term of the last entry.
     pub last_term: Term,
-    /// Whether users caused one of the entries.
+    /// Whether any entry is a user entry.
     pub has_user_entries: bool,
     /// The object's size.
     pub bytes: u64,
-    /// Batches of all fates, and the records in those that were appended.
+    /// The number of batches, whatever their outcome. `records` counts only the records of appended batches.
     pub batches: u64,
     pub records: u64,
     /// The smallest and the largest record timestamp, ms since 1970, of the appended batches; `None` without any.
@@ -90,7 +90,7 @@ pub struct SegmentFacts {
     pub chain_after: ChainValue,
     /// BLAKE3 of the object.
     pub hash: Hash,
-    /// The streams that the segment has appended batches of, in order.
+    /// The streams that have appended batches in the segment, in ascending order.
     pub streams: Vec<StreamId>,
 }
 
@@ -101,7 +101,7 @@ impl From<SegmentObject> for PutPayload {
 }
 
 impl SegmentFacts {
-    /// The manifest's row of the segment.
+    /// Returns the segment's manifest row.
     pub fn row(&self) -> SegmentRow {
         SegmentRow {
             id: self.identity.segment,
@@ -125,17 +125,17 @@ impl SegmentFacts {
 
 /// Collects entries, then lays them out as a segment.
 ///
-/// Memory: the batches, which are shared with the caller and not copied, a copy of the entries' heads, and about 200 bytes
-/// for each entry and batch. In [`SegmentWriter::finish`] each block of the object takes the place of its batches; where entries
-/// hold batches of many streams, their memory is free only once the last of these is laid out.
+/// The writer shares the batches with the caller instead of copying them. It also keeps a copy of the entries' heads, and about 200 bytes
+/// for each entry and batch. In [`SegmentWriter::finish`], each encoded block replaces its batches in memory. If an entry holds batches of
+/// many streams, its memory is freed only once the last of them is encoded.
 #[derive(Debug)]
 pub struct SegmentWriter {
     options: SegmentOptions,
     entries: Vec<PendingEntry>,
-    /// The heads of the entries, copied one after the other: a slice of an entry's payload would keep its batches in memory.
+    /// The concatenated heads of the entries. They are copied because a slice of an entry's payload would keep its batches in memory.
     heads: Vec<u8>,
     batches: Vec<PendingBatch>,
-    /// Where each entry page begins, and its directory row but for the part.
+    /// The start of each entry page, with the data for its directory row.
     pages: Vec<PendingPage>,
     streams: BTreeSet<StreamId>,
     chain: ChainValue,
@@ -156,7 +156,7 @@ struct PendingEntry {
 #[derive(Debug)]
 struct PendingBatch {
     entry: usize,
-    /// As its block has it.
+    /// The stream that the batch's row in its block records.
     stream: StreamId,
     records: u32,
     timestamps: (i64, i64),
@@ -188,9 +188,9 @@ impl SegmentWriter {
         }
     }
 
-    /// Takes the next entry with its effective time and one outcome for each of its batches.
+    /// Adds the next entry, with its effective time and one outcome for each of its batches.
     ///
-    /// After an error the writer is as it was before; [`WriteError::Full`] says to finish and begin another.
+    /// An error leaves the writer unchanged. On [`WriteError::Full`], finish this segment and start another.
     pub fn push(
         &mut self,
         id: EntryId,
@@ -259,12 +259,12 @@ impl SegmentWriter {
         self.entries.is_empty()
     }
 
-    /// No object made from the entries so far and `entry` is larger than this.
+    /// Returns an upper bound on the object's size if `entry` were added.
     pub fn size_bound_with(&self, entry: &Entry) -> u64 {
         let streams = (self.streams.len() + entry.body().batches().len()) as u64;
         let raw = self.raw_bytes + raw_size(entry);
-        // A part is closed before it exceeds its target, so two neighbours exceed it together; a stream with
-        // another compression closes one early.
+        // A part ends only when the next item would exceed the target, so any two adjacent parts together exceed the target. A stream with
+        // a different compression setting can also end a block early.
         let blocks = 2 * raw / TARGET_BLOCK as u64 + 2 * streams + 2;
         let pages = 2 * raw / TARGET_ENTRY_PAGE as u64 + 1;
         let rows = streams + blocks;
@@ -274,9 +274,9 @@ impl SegmentWriter {
             + (LEAD.len() + Trailer::LEN + 12 + Part::ENCODED + 20) as u64
     }
 
-    /// Lays the object out; `compression` says how a stream's blocks are stored.
+    /// Builds the object. `compression` returns the compression setting of each stream.
     ///
-    /// Blocks this thread and `threads - 1` others while it hashes and compresses, so not for an async thread.
+    /// Hashing and compression block this thread and `threads - 1` others, so don't call this on an async thread.
     pub fn finish(
         self,
         compression: &(dyn Fn(StreamId) -> Compression + Sync),
@@ -299,7 +299,7 @@ impl SegmentWriter {
     }
 }
 
-/// What an entry takes in pages and blocks before compression.
+/// Returns an upper bound on the bytes that an entry occupies in pages and blocks before compression.
 fn raw_size(entry: &Entry) -> u64 {
     let batches = entry.body().batches().len();
     (entry.payload().len() + 28 + batches * (entries::LARGEST_FATE + block::ROW)) as u64

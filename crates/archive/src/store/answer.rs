@@ -1,33 +1,33 @@
-//! What a store's answer says, out of the library's long account of it.
+//! Extracts a store's error response from the long error messages of `object_store`.
 
 use std::borrow::Cow;
 
-/// The most that is shown of an answer that has neither a code nor a message.
+/// How many characters of the body are shown if a response has neither a code nor a message.
 const SHOWN: usize = 200;
 
-/// An error answer: the library keeps its parts in private types, but writes them into the message.
+/// A store's error response. `object_store` keeps the fields in private types, so they are parsed from its message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Answer {
     pub status: Option<u16>,
-    /// What S3 and Azure name the error; it says more than the status.
+    /// The error code from S3 or Azure, which is more specific than the status.
     pub code: Option<String>,
-    /// The whole of it in a line for people.
+    /// A one-line, human-readable summary.
     pub said: String,
 }
 
-/// What the code of an answer means, whatever its status.
+/// The class of an error code, regardless of the HTTP status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Meaning {
-    /// The request broke on its way, or another one was in its way: the next may succeed.
+    /// The request failed in transit or on the server, or conflicted with another request. A retry may succeed.
     Passes,
     Throttled,
-    /// Not these credentials.
+    /// The store does not accept the request's credentials or signature.
     Denied,
     Refused,
 }
 
 impl Answer {
-    /// Reads the library's message with all its causes.
+    /// Parses the text of an `object_store` error, including all its causes.
     pub(super) fn of(text: &str) -> Self {
         let (status, body) = match text.split_once("status code: ") {
             Some((_, rest)) => {
@@ -58,7 +58,7 @@ impl Answer {
         Self { status: number, code: code.map(Cow::into_owned), said }
     }
 
-    /// What the code says, where it says more than the status.
+    /// Returns the class of the error code, or `None` if the code adds nothing to the status.
     pub(super) fn meaning(&self) -> Option<Meaning> {
         Some(match self.code.as_deref()? {
             "RequestTimeout"
@@ -89,7 +89,7 @@ impl Answer {
     }
 }
 
-/// The text of the first element of this name; the answers of S3 and Azure are small, and have each once.
+/// Returns the text of the first XML element called `name`. S3 and Azure responses are small and contain each element once.
 fn element<'a>(body: &'a str, name: &str) -> Option<Cow<'a, str>> {
     let (_, rest) = body.split_once(&format!("<{name}>"))?;
     let (text, _) = rest.split_once(&format!("</{name}>"))?;
@@ -103,7 +103,7 @@ fn element<'a>(body: &'a str, name: &str) -> Option<Cow<'a, str>> {
     Some(Cow::Owned(pairs.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to))))
 }
 
-/// The message of an answer of Google's JSON interface.
+/// Returns the error message from a response of Google's JSON API.
 fn json_message(body: &str) -> Option<Cow<'_, str>> {
     let answer: serde_json::Value = serde_json::from_str(body).ok()?;
     let message = answer.pointer("/error/message").or_else(|| answer.get("error_description"))?;

@@ -1,4 +1,4 @@
-//! Proof that a store does what an archive depends on, before the first byte depends on it.
+//! Checks that a store supports everything that an archive depends on, before any data is written to it.
 
 use std::time::Duration;
 
@@ -11,17 +11,17 @@ use uuid::Uuid;
 use super::Store;
 use crate::{Error, ObjectKey, Result, paths};
 
-/// What a check of a store found, probe by probe, in order.
+/// The results of a store check, with one entry per probe in execution order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CheckReport {
     pub url: String,
     pub probes: Vec<Probe>,
 }
 
-/// One thing that was tried.
+/// One step of a store check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Probe {
-    /// What was tried, as a short sentence.
+    /// A short description of the step.
     pub name: &'static str,
     pub outcome: ProbeOutcome,
     #[serde(rename = "duration_seconds", serialize_with = "seconds")]
@@ -32,20 +32,20 @@ fn seconds<S: serde::Serializer>(duration: &Duration, serializer: S) -> Result<S
     serializer.serialize_f64(duration.as_secs_f64())
 }
 
-/// How a probe ended.
+/// The result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProbeOutcome {
     Passed,
-    /// Not needed, and worth knowing: such as whether these credentials may delete.
+    /// An informational result that cannot fail the check, such as whether the credentials may delete.
     Noted(String),
     Failed(String),
-    /// An earlier probe failed, so that this one could prove nothing.
+    /// The probe did not run, because an earlier probe failed.
     Skipped,
 }
 
 impl CheckReport {
-    /// Whether an archive can be kept here.
+    /// Returns whether the store is suitable for an archive.
     pub fn passed(&self) -> bool {
         self.probes.iter().all(|probe| matches!(probe.outcome, ProbeOutcome::Passed | ProbeOutcome::Noted(_)))
     }
@@ -103,7 +103,7 @@ impl Run<'_> {
         self.probes.push(Probe { name, outcome: ProbeOutcome::Skipped, duration: Duration::ZERO });
     }
 
-    /// Removes the object that was written; not being allowed to is as it should be for a node.
+    /// Tries to delete the test object. A denial is not a failure, because a node should not have delete permission.
     async fn may_delete(&mut self, key: &ObjectKey) {
         let start = self.store.inner.clock.monotonic();
         let outcome = match self.store.delete(key).await {

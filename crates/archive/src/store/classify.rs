@@ -1,4 +1,4 @@
-//! What an object-store error means to the caller.
+//! Classifies `object_store` errors into this crate's error variants.
 
 use std::error::Error as StdError;
 use std::io::ErrorKind;
@@ -10,12 +10,12 @@ use super::answer::{Answer, Meaning};
 use super::credentials::{NoCredentials, causes};
 use crate::{At, Error, Operation};
 
-/// Turns a library error into ours; `attempts` becomes known when the last one has failed.
+/// Converts an `object_store` error. `attempts` is set to 1 here, and corrected after the last attempt has failed.
 pub(super) fn classify(at: At, error: &StoreError) -> Error {
     let whole = causes(error);
     let answer = Answer::of(&whole);
     tracing::debug!(%at, error = %whole, "a request to the object store failed");
-    // A conflict on a creation says that the object is there, or may be: its creator looks.
+    // A conflict on a create means that the object may exist. The caller reads it back to find out.
     let is_conflict = at.operation == Operation::Create
         && matches!(error, StoreError::AlreadyExists { .. } | StoreError::Precondition { .. });
     if let Some(meaning) = answer.meaning().filter(|_| !is_conflict) {
@@ -43,7 +43,7 @@ pub(super) fn classify(at: At, error: &StoreError) -> Error {
         | StoreError::Precondition { .. }
         | StoreError::NotModified { .. } => match at.operation {
             Operation::Create => Error::Exists(at),
-            // Another request was in the way of this one.
+            // The request conflicted with another request.
             _ => Error::Unavailable { at, attempts: 1, reason: reason() },
         },
         StoreError::PermissionDenied { .. } | StoreError::Unauthenticated { .. } => {
@@ -56,7 +56,7 @@ pub(super) fn classify(at: At, error: &StoreError) -> Error {
             Error::Refused { at, reason: reason() }
         }
         StoreError::JoinError { .. } => Error::Unavailable { at, attempts: 1, reason: reason() },
-        // The enum grows with the library: what it does not name is judged by its causes.
+        // The enum is non-exhaustive. Errors without a specific variant are classified by their causes.
         _ => classify_by_causes(at, error, answer),
     }
 }
@@ -92,7 +92,7 @@ fn classify_by_causes(at: At, error: &StoreError, answer: Answer) -> Error {
         cause = found.source();
     }
     match status {
-        // Listings come without a variant of their own.
+        // `object_store` reports listing errors without a specific variant.
         Some(401 | 403) => Error::Denied { at, reason },
         Some(404) if at.operation == Operation::List => Error::NoBucket(at),
         Some(429 | 503) => Error::Throttled { at, attempts: 1, reason },

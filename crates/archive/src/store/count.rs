@@ -4,21 +4,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::{Error, Operation};
 
-/// How requests of one kind ended.
+/// The outcomes of the requests for one operation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RequestCount {
-    /// Answered, "already exists" and "not there" included.
+    /// Requests that received a definite response, including "already exists" and "not found".
     pub answered: u64,
-    /// Not answered in time, refused or throttled.
+    /// Requests that timed out, or were rejected or throttled.
     pub failed: u64,
-    /// How often what was asked for was begun again after a failed attempt, following a pause.
+    /// The number of retries after a failed attempt.
     pub retried: u64,
 }
 
 const OPERATIONS: [Operation; 5] =
     [Operation::Create, Operation::Read, Operation::Stat, Operation::List, Operation::Delete];
 
-/// All counts of a store.
+/// The request counters of a store, one set per operation.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     kinds: [Count; OPERATIONS.len()],

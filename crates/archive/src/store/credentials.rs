@@ -17,24 +17,24 @@ use tokio::sync::Mutex;
 
 pub(crate) use self::failure::{NoCredentials, causes};
 
-/// Fetched anew this long before they expire, so that no request is signed with ones about to lapse.
+/// How long before their expiry credentials are refreshed, so that no request is signed with nearly expired credentials.
 const REFRESH_BEFORE: Duration = Duration::from_secs(300);
-/// How long those that are still valid are used after new ones were not to be had.
+/// How long to keep using valid credentials after a failed refresh, before trying again.
 const ASK_AGAIN: Duration = Duration::from_secs(30);
-/// How long the answer stands when others were looked for, because the store refused those in use.
+/// The minimum interval between reloads of the chain after the store rejects the credentials. Until then, the last result is reused.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
-/// Directives for a program's `tracing` filter: what this crate's errors say anyway, a library would also print, with the
-/// whole answer of a server.
+/// Directives for a binary's `tracing` filter. They silence `aws-config` warnings, which repeat this crate's errors and include the
+/// server's whole response.
 pub const LOG_DIRECTIVES: &str = "aws_config::meta=error,aws_config::profile=error,aws_config::sso=error,aws_config::web_identity_token=error";
 
-/// Sets the chain up anew: the library reads a profile's files only once for each.
+/// Builds a new provider chain. This is needed because `aws-config` reads the profile files only once per chain.
 pub(crate) type SetUp = Box<dyn Fn() -> BoxFuture<'static, Option<SharedCredentialsProvider>> + Send + Sync>;
 
 pub(crate) struct Chain {
     set_up: SetUp,
     clock: Arc<dyn Clock>,
-    /// Only one request at a time asks the chain; the others wait for its answer.
+    /// Only one request at a time queries the chain. The others wait for its result.
     state: Mutex<State>,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Chain {
 struct State {
     provider: SharedCredentialsProvider,
     cached: Option<Cached>,
-    /// When others were looked for (monotonic), and whether there were any.
+    /// The monotonic time of the last reload, and whether it found new credentials.
     looked: Option<(Duration, bool)>,
 }
 
@@ -54,17 +54,17 @@ struct Cached {
 }
 
 impl Chain {
-    /// Begins with `provider`, which `set_up` would give as well.
+    /// Creates a chain that starts with `provider`. `set_up` must build an equivalent provider.
     pub(crate) fn new(provider: SharedCredentialsProvider, set_up: SetUp, clock: Arc<dyn Clock>) -> Self {
         Self { set_up, clock, state: Mutex::new(State { provider, cached: None, looked: None }) }
     }
 
-    /// Looks for other credentials where these came from, because the store does not take them: somebody may have put new ones there.
-    /// Whether there are any, which the next request has.
+    /// Reloads the credentials after the store has rejected them, since an operator may have replaced them. Returns whether new credentials
+    /// were found. The next request then uses them.
     pub(crate) async fn renew(&self) -> bool {
         let mut state = self.state.lock().await;
         let now = self.clock.monotonic();
-        // Many requests are refused at once: the first of them looks.
+        // Many requests are rejected at the same time, and only the first one reloads.
         if let Some((looked, found)) = state.looked
             && now.saturating_sub(looked) < LOOK_AGAIN
         {
@@ -136,7 +136,8 @@ impl CredentialProvider for Chain {
         let error = match asked {
             Ok(fresh) => {
                 let mut fresh = Cached::of(&fresh);
-                // Instance metadata that can't be reached gives those of before again: not each request is to wait for that.
+                // If instance metadata is unreachable, its provider returns the old credentials. Back off, so that not every request waits
+                // for it.
                 if now < fresh.expires_at && cached.as_ref().is_some_and(|before| before.is_same(&fresh)) {
                     fresh.refresh_at = fresh.refresh_at.max(now.after(ASK_AGAIN).min(fresh.expires_at));
                 }
@@ -145,7 +146,7 @@ impl CredentialProvider for Chain {
             Err(error) => NoCredentials::because_of(&error),
         };
         match cached.as_mut() {
-            // What gives credentials may be away for a moment, and these last until then.
+            // The provider may be down only briefly, and the cached credentials are still valid.
             Some(found) if now < found.expires_at => {
                 tracing::warn!(%error, "can't renew the credentials; using the old ones until they expire");
                 found.refresh_at = now.after(ASK_AGAIN).min(found.expires_at);
@@ -179,7 +180,7 @@ mod tests {
         }
     }
 
-    /// Gives credentials that last an hour, named by how many were given.
+    /// A provider of credentials that are valid for an hour. Their key id is a sequence number.
     #[derive(Debug, Default)]
     struct Hourly {
         time: Time,
@@ -258,7 +259,7 @@ mod tests {
         let error = super::super::classify::classify(at, &name_at(3600).await.unwrap_err());
         assert!(matches!(error, crate::Error::NoCredentialsNow { .. }), "{error}");
         assert!(error.is_retryable() && !error.may_have_had_effect(), "{error}");
-        // Back again, the next request has new ones; and not each request asks while it is away.
+        // Once the provider is back, the next request gets new credentials. While it is down, refreshes are rate-limited.
         is_away.store(false, Ordering::SeqCst);
         assert_eq!(name_at(3601).await.unwrap(), "1");
         is_away.store(true, Ordering::SeqCst);

@@ -1,6 +1,6 @@
-//! A directory as an object store: fsynced, created by the first write, listed in the order of keys.
+//! A local directory as an object store. Writes are fsynced, the first write creates the directory, and listings are in key order.
 //!
-//! What file systems, file managers and network drives put into any folder is left alone: no listing has it.
+//! Listings skip the files that file systems, file managers and network drives add to folders.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -31,7 +31,7 @@ impl Directory {
         Self { root, files: OnceLock::new() }
     }
 
-    /// The file system below the root; `None` while there is no root.
+    /// Returns the file system under the root; `None` if the root does not exist yet.
     fn existing(&self) -> Result<Option<&LocalFileSystem>> {
         if let Some(files) = self.files.get() {
             return Ok(Some(files));
@@ -43,7 +43,7 @@ impl Directory {
         Ok(Some(self.files.get_or_init(|| files)))
     }
 
-    /// The objects in the order of their keys; the library would give them in none, and look into every folder.
+    /// Lists objects in key order. `LocalFileSystem` would return them unordered, and would descend into every folder.
     fn listing(
         &self,
         prefix: Option<&Path>,
@@ -66,10 +66,10 @@ impl Directory {
         })
     }
 
-    /// The file system below the root, which is made where it never was there.
+    /// Returns the file system under the root, and creates the root if it has not been seen before.
     ///
-    /// A root that was there and is gone is an error: its disk isn't mounted, or somebody moved it. Made anew it would take
-    /// an archive's objects away from the archive.
+    /// A root that has disappeared is an error, because its disk was unmounted or it was moved. Recreating it would write new objects
+    /// outside the real archive.
     fn created(&self) -> Result<&LocalFileSystem> {
         if !self.root.exists() {
             if self.files.get().is_some() {
@@ -85,7 +85,7 @@ impl Directory {
     }
 }
 
-/// Creates a directory and those above it; on return they survive a power cut.
+/// Creates a directory and its missing ancestors. They survive a power cut once this returns.
 fn create_durably(path: &FilePath) -> std::io::Result<()> {
     let Some(parent) = path.parent() else { return Ok(()) };
     if !parent.exists() {
@@ -165,15 +165,15 @@ impl ObjectStore for Directory {
     }
 }
 
-/// Whether a file or folder of this name belongs to the file system, a file manager or a network drive: `lost+found`, `.DS_Store`,
-/// `._x`, `.snapshot`, `@eaDir`, `#recycle`, `$RECYCLE.BIN`. An archive has no name like these.
+/// Returns whether a file system, file manager or network drive created a file or folder with this name, such as `lost+found`, `.DS_Store`,
+/// `._x`, `.snapshot`, `@eaDir`, `#recycle` or `$RECYCLE.BIN`. No archive object has such a name.
 fn is_litter(name: &str) -> bool {
     const NAMES: [&str; 5] =
         ["lost+found", "Thumbs.db", "ehthumbs.db", "desktop.ini", "System Volume Information"];
     name.starts_with(['.', '@', '#', '$']) || NAMES.iter().any(|litter| litter.eq_ignore_ascii_case(name))
 }
 
-/// Whether the library is writing the file, or was when it was stopped: it has the object's name, `#` and a number.
+/// Returns whether this is a temporary file of a current or interrupted write. `object_store` names those `{object}#{number}`.
 fn is_unfinished(name: &str) -> bool {
     let number = name.split_once('#').map(|(_, number)| number);
     number.is_some_and(|number| !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()))
@@ -189,18 +189,18 @@ fn list_below(root: &FilePath, prefix: Option<&Path>, offset: Option<&Path>) -> 
     let is_before = |location: &Path| offset.is_some_and(|offset| location <= offset);
     let walk = WalkDir::new(folder).min_depth(1).follow_links(true).into_iter();
     let mut found = Vec::new();
-    // What is filtered out is not looked into either: root alone may read a disk's `lost+found`.
+    // `filter_entry` also avoids descending into these folders. That matters because only root may read `lost+found`.
     for entry in walk.filter_entry(|entry| !entry.file_name().to_str().is_some_and(is_litter)) {
         let entry = match entry {
             Ok(entry) => entry,
-            // Removed meanwhile, or a link that leads nowhere.
+            // The file was removed during the walk, or is a dangling symlink.
             Err(error) if error.io_error().is_some_and(|error| error.kind() == ErrorKind::NotFound) => {
                 continue;
             }
             Err(error) => return Err(failed(error)),
         };
         let location = location(entry.path());
-        // Asking for a file's size costs a request on a network drive.
+        // Filter before reading the metadata, which costs a request on a network drive.
         if entry.file_type().is_dir()
             || is_before(&location)
             || entry.file_name().to_str().is_some_and(is_unfinished)
@@ -257,7 +257,7 @@ mod tests {
                 std::fs::create_dir(folder.join(inner)).unwrap();
                 std::fs::write(folder.join(inner).join("archive.json"), "x").unwrap();
             }
-            // To whom it may concern: a link that leads nowhere.
+            // A dangling symlink.
             std::os::unix::fs::symlink("nowhere", folder.join("gone")).unwrap();
         }
         assert_eq!(listed(root, None, None), ours);

@@ -1,4 +1,4 @@
-//! From a checked URL to an object store of its kind.
+//! Builds the object store for a validated URL.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,15 +24,15 @@ use super::options::{Checksum, Location, Scheme, StoreOptions, is_this_machine, 
 use super::tls;
 use crate::{Error, Result};
 
-/// A store, and the archive's prefix in it.
+/// An opened object store, and the archive's prefix in it.
 pub(super) struct Reached {
     pub objects: Arc<dyn ObjectStore>,
     pub prefix: Path,
-    /// What signs the requests, if it may have other credentials later.
+    /// The credential chain that signs requests, if the credentials can be reloaded.
     pub credentials: Option<Arc<Chain>>,
 }
 
-/// The store that a location names.
+/// Opens the store that `location` names.
 pub(super) fn open<'a>(location: &'a Location, clock: &'a Arc<dyn Clock>) -> BoxFuture<'a, Result<Reached>> {
     Box::pin(async move {
         let prefix = match location.scheme {
@@ -85,7 +85,7 @@ fn refused(location: &Location, error: &dyn std::error::Error) -> Error {
     Error::Config { url: Arc::clone(&location.shown), problems: vec![problem] }
 }
 
-/// What the libraries leave out.
+/// Returns a hint for configuration errors whose library message does not say how to fix them.
 fn advice(scheme: Scheme, problem: &str) -> Option<&'static str> {
     match scheme {
         Scheme::Azure if problem.contains("Account must be specified") => Some(
@@ -99,11 +99,11 @@ fn advice(scheme: Scheme, problem: &str) -> Option<&'static str> {
     }
 }
 
-/// What the environment and the profile's files hold now: region, endpoint, and where credentials come from.
+/// Loads the region, endpoint and credential provider from the current environment and profile files.
 async fn environment(options: &StoreOptions) -> SdkConfig {
     let mut loader = tls::for_aws(aws_config::defaults(BehaviorVersion::v2026_01_12()));
-    // The environment comes first in both chains. Where it answers, their other links are not built, which have HTTPS
-    // clients of their own: two megabytes of an idle node.
+    // The environment comes first in both the region chain and the credential chain. If it has a value, skip building the other providers,
+    // whose HTTPS clients would add two megabytes to an idle node.
     let region = match &options.region {
         Some(region) => Some(Region::new(region.clone())),
         None => EnvironmentVariableRegionProvider::new().region().await,
@@ -131,7 +131,7 @@ async fn s3(
         endpoint.as_deref().and_then(|url| Url::parse(url).ok()).is_some_and(|url| is_this_machine(&url));
     let region = environment.region().map_or("us-east-1", Region::as_ref);
     let path_style = options.path_style.unwrap_or(endpoint.is_some());
-    // The library knows one domain for all regions, and those in China have another.
+    // `object_store` assumes one domain for all regions, but the Chinese regions use a different domain.
     let endpoint = endpoint
         .or_else(|| region.starts_with("cn-").then(|| format!("https://s3.{region}.amazonaws.com.cn")));
     let mut builder = AmazonS3Builder::new()
@@ -139,12 +139,12 @@ async fn s3(
         .with_region(region)
         .with_virtual_hosted_style_request(!path_style)
         .with_skip_signature(options.anonymous)
-        // One request an object says for each whether it may be deleted; a bulk request hides that in its answer.
+        // One request per object reports a denied delete directly. A bulk request would hide it in the response body.
         .with_disable_bulk_delete(true)
         .with_client_options(client(location).with_allow_http(options.allow_http || local))
         .with_retry(no_retries());
     if let Some(endpoint) = endpoint {
-        // The library takes it as it is, and expects the bucket in it.
+        // With virtual-hosted-style requests, `object_store` uses the endpoint as is and expects it to contain the bucket.
         let endpoint = match path_style {
             true => endpoint,
             false => with_bucket(&endpoint, &location.bucket).map_err(|problem| Error::Config {
@@ -173,7 +173,7 @@ async fn s3(
     Ok((Arc::new(builder.build().map_err(|error| refused(location, &error))?), chain))
 }
 
-/// What the environment or the profile names for S3, else for all services.
+/// Returns the endpoint that the environment or profile sets for S3, or else the one that it sets for all services.
 fn configured_endpoint(environment: &SdkConfig) -> Option<String> {
     let of_s3 = ServiceConfigKey::builder().service_id("S3").env("AWS_ENDPOINT_URL").profile("endpoint_url");
     let of_s3 = of_s3.build().ok().zip(environment.service_config());
@@ -181,13 +181,13 @@ fn configured_endpoint(environment: &SdkConfig) -> Option<String> {
     of_s3.or_else(|| environment.endpoint_url().map(str::to_owned))
 }
 
-/// [`super::Store`] has the deadline of each request: it knows how much the request moves.
+/// Disables the client's request timeout. [`super::Store`] sets each deadline, because it knows the size of the request.
 fn client(location: &Location) -> ClientOptions {
     let connect = location.options.request_timeout.min(Duration::from_secs(5));
     ClientOptions::new().with_timeout_disabled().with_connect_timeout(connect)
 }
 
-/// [`super::Store`] tries again, for every kind of store alike; two loops would multiply.
+/// Disables the library's retries. [`super::Store`] retries for every kind of store, and two nested loops would multiply the attempts.
 fn no_retries() -> RetryConfig {
     RetryConfig { backoff: BackoffConfig::default(), max_retries: 0, retry_timeout: Duration::ZERO }
 }

@@ -1,4 +1,4 @@
-//! How to reach an archive: its URL, and the options that a URL's query or a configuration gives.
+//! Archive URLs, and the store options that a URL's query or a configuration file sets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use url::Url;
 
 use crate::{Error, Result};
 
-/// How an object store is spoken to. Every field can also be a query parameter of the archive's URL, which wins:
-/// `s3://bucket/prefix?endpoint=http://127.0.0.1:9000&path_style=true`.
+/// Options for connecting to an object store. Every field can also be set by a query parameter of the archive's URL, which takes
+/// precedence: `s3://bucket/prefix?endpoint=http://127.0.0.1:9000&path_style=true`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct StoreOptions {
@@ -21,22 +21,22 @@ pub struct StoreOptions {
     pub path_style: Option<bool>,
     /// The region of an S3 bucket. Default: `AWS_REGION` or the profile's, else `us-east-1`.
     pub region: Option<String>,
-    /// Whether an endpoint that is not this machine may be spoken to without TLS. Default: `false`.
+    /// Whether a non-loopback endpoint may be used without TLS. Default: `false`.
     pub allow_http: bool,
     /// Whether S3 requests go unsigned, for a public bucket. Default: `false`.
     pub anonymous: bool,
     /// The checksum that S3 verifies on arrival and keeps. Default: `sha256`, which the signature needs anyway.
     pub checksum: Checksum,
-    /// How long one request may take, plus one second for each MiB that it moves. Default: `30s`.
+    /// The timeout of one request. One second is added for each MiB transferred. Default: `30s`.
     #[serde(with = "duration")]
     pub request_timeout: Duration,
-    /// How often a request is tried before its error is given to the caller, at least 1. Default: 6.
+    /// How many times a request is attempted before its error is returned, at least 1. Default: 6.
     pub attempts: u32,
     /// The longest pause between two attempts; pauses start at 100 ms and double. Default: `10s`.
     #[serde(with = "duration")]
     pub max_backoff: Duration,
-    /// How long a request is tried at least, however many attempts that takes: for long jobs, which would have to begin again.
-    /// Default: `0s`, `attempts` decides alone.
+    /// The minimum time for which a request is retried, even if that exceeds `attempts`. It lets long jobs survive an outage instead of
+    /// starting over. Default: `0s`, so that only `attempts` applies.
     #[serde(with = "duration")]
     pub patience: Duration,
 }
@@ -47,11 +47,11 @@ pub struct StoreOptions {
 pub enum Checksum {
     Sha256,
     Crc64nvme,
-    /// For a store that refuses checksum headers: the signature still covers each upload.
+    /// For stores that reject checksum headers. The request signature still covers each upload.
     None,
 }
 
-/// What a URL's query may set.
+/// The query parameters that an archive URL accepts.
 const PARAMETERS: [&str; 10] = [
     "endpoint",
     "path_style",
@@ -108,11 +108,11 @@ pub(crate) enum Scheme {
     Azure,
 }
 
-/// An archive's URL, taken apart and checked.
+/// A parsed and validated archive URL.
 #[derive(Debug, Clone)]
 pub(crate) struct Location {
     pub scheme: Scheme,
-    /// Without query and user: fit to be shown.
+    /// The URL without its query and user info, which is safe to display.
     pub shown: Arc<str>,
     /// The bucket or container; empty for memory and directories.
     pub bucket: String,
@@ -121,7 +121,7 @@ pub(crate) struct Location {
 }
 
 impl StoreOptions {
-    /// Every mistake in these options for the archive at `url`, all at once; nothing is contacted.
+    /// Validates these options for the archive at `url`, and reports all problems at once. Nothing is contacted.
     pub fn validate(&self, url: &str) -> Result<()> {
         Location::parse(url, self).map(|_| ())
     }
@@ -195,7 +195,7 @@ impl StoreOptions {
     }
 }
 
-/// Whether a URL's host is this machine, where TLS protects nothing.
+/// Returns whether a URL's host is a loopback host, for which TLS is not required.
 pub(crate) fn is_this_machine(url: &Url) -> bool {
     match url.host() {
         Some(url::Host::Domain(name)) => name == "localhost",
@@ -205,7 +205,7 @@ pub(crate) fn is_this_machine(url: &Url) -> bool {
     }
 }
 
-/// The endpoint with the bucket before its host, unless it names the bucket already; or why it can't have it there.
+/// Prefixes the endpoint's host with the bucket, unless the endpoint already contains the bucket. Fails if the host cannot take a prefix.
 pub(crate) fn with_bucket(endpoint: &str, bucket: &str) -> std::result::Result<String, String> {
     let mut url = Url::parse(endpoint).map_err(|error| format!("the endpoint is no URL: {error}"))?;
     let host = url.host_str().unwrap_or_default().to_owned();
@@ -232,7 +232,7 @@ impl Location {
                 return refuse(place, vec![format!("it is no URL ({error}): {hint}")]);
             }
         };
-        // A key with a slash passes for a port and a path.
+        // A secret key that contains a slash is parsed as a port and a path.
         let has_key = place.contains("://***@") && url.path().contains('@');
         let shown = if has_key { place.to_owned() } else { shown(&url) };
         let scheme = match url.scheme() {
@@ -249,12 +249,12 @@ impl Location {
         let mut problems = Vec::new();
         let mut options = options.clone();
         if url.query_pairs().any(|(name, _)| name == "attempts") {
-            // Who counts them wants no more.
+            // An explicit attempt count is a hard limit.
             options.patience = Duration::ZERO;
         }
         for (name, value) in url.query_pairs() {
             match options.set(&name, &value) {
-                // It may be a part of the password.
+                // Don't echo the parameter, because it may be part of a password.
                 Err(_) if hidden.ends_with("?***") => problems.push(
                     "a parameter is unknown or wrong: take the login out of the endpoint, or write its & as %26".to_owned(),
                 ),
@@ -295,7 +295,7 @@ impl Location {
     }
 }
 
-/// An archive's URL with the parameters that it takes to find it, and without what only its owner may know.
+/// Returns an archive's URL with its known parameters, but without user info or unknown parameters, which may be secret.
 pub fn without_secrets(url: &str) -> String {
     let Ok(url) = Url::parse(url) else { return String::new() };
     let plain = shown(&url);
@@ -312,7 +312,7 @@ fn shown(url: &Url) -> String {
     let mut shown = url.clone();
     shown.set_query(None);
     shown.set_fragment(None);
-    // These fail only for URLs without a host, which hold no user either.
+    // These fail only for URLs without a host, which have no user info either.
     let _ = shown.set_username("");
     let _ = shown.set_password(None);
     shown.to_string()

@@ -1,4 +1,4 @@
-//! The requests behind [`Store`]: one attempt each, and the loop that tries them again.
+//! The requests behind [`Store`], and their retry loop.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -20,16 +20,16 @@ use super::classify::classify;
 use super::{Limits, Listed, MAX_PUT_BYTES, Store};
 use crate::{At, Error, ObjectKey, Operation, Result};
 
-/// How often somebody is told that the store is waited for.
+/// The interval between warnings while requests wait for an unavailable store.
 const TELL_EVERY: Duration = Duration::from_secs(60);
 
-/// The attempts at one thing that is asked for.
+/// The retry state of one request.
 struct Tries {
     pauses: ExponentialBackoff,
     count: u32,
-    /// When the first one began; monotonic.
+    /// The monotonic time of the first attempt.
     began: Duration,
-    /// Whether other credentials were looked for.
+    /// Whether the credentials have already been reloaded for this request.
     renewed: bool,
 }
 
@@ -60,7 +60,7 @@ impl Store {
         Tries { pauses, count: 1, began: self.inner.clock.monotonic(), renewed: false }
     }
 
-    /// Waits until a request that failed may be tried again; gives the error back where it is to be the last one.
+    /// Waits until a failed request may be retried. Returns the error instead if there will be no further attempt.
     async fn again(&self, tries: &mut Tries, error: Error) -> Result<()> {
         let Limits { attempts, patience, .. } = self.inner.limits;
         if error.is_about_credentials() && !tries.renewed {
@@ -89,7 +89,7 @@ impl Store {
         Ok(())
     }
 
-    /// Says that a job stands still, and why: once for all requests that do, and again every minute.
+    /// Warns that requests are stalled, and why. Logs at most once a minute across all requests.
     fn tell_waiting(&self, error: &Error, left: Duration) {
         let now = self.inner.clock.monotonic();
         let mut told = self.inner.waiting.told.lock();
@@ -100,7 +100,7 @@ impl Store {
         }
     }
 
-    /// Runs one attempt after the other until one succeeds, or fails for good, or their number and time are used up.
+    /// Repeats `attempt` until it succeeds, fails permanently, or exhausts its attempts and its retry time.
     async fn retry<'a, T>(
         &self,
         operation: Operation,
@@ -113,14 +113,14 @@ impl Store {
                     self.inner.waiting.in_vain.store(false, Ordering::Relaxed);
                     return Ok(value);
                 }
-                // Boxed, because it is deep inside the future of whatever asks for an object, and seldom needed.
+                // Boxed, because this rarely used future would otherwise enlarge the future of every caller.
                 Err(error) => self.again(&mut tries, error).boxed().await?,
             }
             self.inner.requests.tried_again(operation);
         }
     }
 
-    /// One attempt with its deadline, its error classified; it is counted.
+    /// Runs one attempt with its deadline, classifies its error, and counts it.
     async fn once<T>(
         &self,
         at: &At,
@@ -151,7 +151,7 @@ impl Store {
 }
 
 impl Error {
-    /// The same error, saying how often it was tried.
+    /// Returns the error with its attempt count set to `count`.
     fn after(mut self, count: u32) -> Self {
         if let Self::Throttled { attempts, .. }
         | Self::Unavailable { attempts, .. }
@@ -171,18 +171,18 @@ fn size_of(object: &PutPayload) -> u64 {
     object.content_length() as u64
 }
 
-/// Whose object lies under a key that a writer wanted to create.
+/// The writer of the object found under a key that this writer tried to create.
 enum Occupant {
     Mine,
     Another,
     Nobody,
-    /// The answer ended early, and was ours as far as it went.
+    /// The response ended early, but matched this writer's bytes up to that point.
     BrokeOff,
 }
 
-/// How often an object is created that the store acknowledges and does not have.
+/// How many times an object is written if the store acknowledges it but does not have it.
 const CREATIONS: usize = 3;
-/// How much of an object's end is read back; most objects are no longer.
+/// How many bytes from an object's end are read back. Most objects fit entirely.
 const READ_BACK: u64 = 4096;
 
 pub(super) fn create<'a>(
@@ -199,7 +199,7 @@ pub(super) fn create<'a>(
         }
         for attempt in 0..CREATIONS {
             match store.retry(at.operation, || create_once(store, &at, &path, object).boxed()).await {
-                // It is what the store made of ours, which it had just acknowledged.
+                // The store acknowledged our previous write, so these different bytes are its corrupted version of that write.
                 Err(Error::Exists(at)) if attempt > 0 => return Err(Error::AlteredInStore(at)),
                 created => created?,
             }
@@ -207,7 +207,7 @@ pub(super) fn create<'a>(
                 duramen_failpoint::reached(Point::UploadCreated);
             }
             let kept = is_kept(store, key, object).await.map_err(|error| {
-                // Of a read, it would say that nothing was changed.
+                // Report this as a failed create. A read error would claim that the call had no effect.
                 let reason = format!("it was written, and can't be read back: {error}");
                 if error.is_retryable() {
                     Error::Unavailable { at: at.clone(), attempts: 1, reason }
@@ -223,7 +223,7 @@ pub(super) fn create<'a>(
     })
 }
 
-/// Reads the object's size and its end back: an answer alone proves nothing.
+/// Reads back the object's size and last bytes, because an acknowledgement alone does not prove that it was stored.
 async fn is_kept(store: &Store, key: &ObjectKey, object: &PutPayload) -> Result<bool> {
     let expected = size_of(object);
     let from = expected.saturating_sub(READ_BACK);
@@ -258,13 +258,13 @@ async fn create_once(store: &Store, at: &At, path: &Path, object: &PutPayload) -
             }
             error => error,
         }),
-        // Not known yet: the next attempt meets "already exists" if this one had succeeded.
+        // The outcome is still unknown. If this attempt succeeded, the next one gets "already exists".
         Err(unknown) if matches!(error, Error::Exists(_)) => Err(unknown),
         Err(_) => Err(error),
     }
 }
 
-/// Compares the object under `path` with `object`, piece by piece.
+/// Compares the object at `path` with `object`, chunk by chunk.
 async fn occupant(store: &Store, at: &At, path: &Path, object: &PutPayload) -> Result<Occupant> {
     let compare = async {
         let found = match store.objects().get_opts(path, GetOptions::default()).await {
@@ -289,7 +289,7 @@ async fn occupant(store: &Store, at: &At, path: &Path, object: &PutPayload) -> R
     store.once(at, size_of(object), compare).await
 }
 
-/// Whether `object` holds exactly `bytes` from `position` on.
+/// Returns whether `object` contains exactly `bytes` at `position`.
 fn holds(object: &PutPayload, position: u64, mut bytes: &[u8]) -> bool {
     let mut skipped = usize::try_from(position).unwrap_or(usize::MAX);
     for chunk in object {
@@ -339,27 +339,27 @@ pub(super) fn get_range<'a>(
     Box::pin(async move { ranged(store, key, range).await.map(|(pieces, _)| pieces) })
 }
 
-/// The error of an answer that is shorter than the object, by the answer's own word: what is wrong is the way here.
+/// Builds the error for a response that is shorter than its own declared size. The transfer failed, and the object may be intact.
 fn broke_off(at: &At, found: u64, expected: u64) -> Error {
     let reason = format!("its answer broke off after {found} of {expected} bytes");
     Error::Unavailable { at: at.clone(), attempts: 1, reason }
 }
 
-/// The bytes of an answer as they came, not joined.
+/// Returns the chunks of a response as they arrived, without joining them.
 async fn pieces(found: GetResult) -> object_store::Result<Vec<Bytes>> {
     match found.payload {
         GetResultPayload::Stream(pieces) => pieces.try_collect().await,
-        // As a stream a file would come in pieces of 8 KiB, each read on a thread for itself.
+        // Streaming a file would yield 8 KiB chunks, each read by a separate blocking task.
         GetResultPayload::File(..) => found.bytes().await.map(|bytes| vec![bytes]),
     }
 }
 
-/// The bytes of a range, and the size of the whole object.
+/// Reads a range, and returns its chunks and the size of the whole object.
 async fn ranged(store: &Store, key: &ObjectKey, range: Range<u64>) -> Result<(Vec<Bytes>, u64)> {
     let at = store.at(Operation::Read, &key.to_string());
     let path = store.path(&at, &at.key)?;
     if range.is_empty() {
-        // No store knows empty ranges; the object must be there all the same.
+        // No store supports empty ranges, but the object must still exist.
         return store.size(key).await.map(|size| (Vec::new(), size));
     }
     let expected = range.end.saturating_sub(range.start);
@@ -382,7 +382,7 @@ async fn ranged(store: &Store, key: &ObjectKey, range: Range<u64>) -> Result<(Ve
         }
     };
     match store.retry(at.operation, || read().boxed()).await {
-        // The stores word "beyond the end" differently: the size tells.
+        // Each store reports a range past the end differently, so check the object's size.
         Err(error @ Error::Refused { .. }) => match store.size(key).await {
             Ok(found) if found < range.end => Err(Error::WrongSize { at, expected: range.end, found }),
             _ => Err(error),

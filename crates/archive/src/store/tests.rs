@@ -1,4 +1,4 @@
-//! One suite for every kind of store, and what only some of them can be made to do.
+//! A conformance suite for every kind of store, and fault-injection tests for some of them.
 
 pub(crate) mod faults;
 mod minio;
@@ -20,7 +20,7 @@ use super::{Limits, ProbeOutcome, Store, StoreOptions};
 use crate::{Error, ObjectKey, Operation, Random};
 use faults::{Fault, Faulty};
 
-/// Quick pauses: the tests' time-outs are answered, not waited for.
+/// Limits with short backoffs. The tests inject timeouts as errors instead of waiting for them.
 pub(crate) fn limits() -> Limits {
     Limits {
         request_timeout: Duration::from_secs(60),

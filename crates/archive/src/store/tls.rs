@@ -1,4 +1,4 @@
-//! TLS to object stores, and to whoever gives credentials for them: rustls with ring.
+//! TLS setup for object stores and credential providers: rustls with ring.
 
 use aws_config::ConfigLoader;
 use aws_smithy_http_client::proxy::ProxyConfig;
@@ -6,12 +6,12 @@ use aws_smithy_http_client::tls::Provider;
 use aws_smithy_http_client::tls::rustls_provider::CryptoMode;
 use aws_smithy_http_client::{Builder, ConnectorBuilder};
 
-/// The process-wide default, which a client of an object store takes. One that is there already stays.
+/// Installs the process-wide crypto provider that object-store clients use, unless one is already installed.
 pub(super) fn provide() {
     let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
-/// The HTTPS client for services of AWS: the library's own default, except that there it needs another TLS implementation.
+/// Sets the HTTPS client for AWS services. It matches the SDK's default client, which would need a different TLS implementation.
 pub(super) fn for_aws(loader: ConfigLoader) -> ConfigLoader {
     loader.http_client(Builder::new().build_with_connector_fn(|settings, components| {
         let mut connector = ConnectorBuilder::default().tls_provider(Provider::Rustls(CryptoMode::Ring));

@@ -1,22 +1,22 @@
-//! What a view was opened from, in few objects.
+//! A minimal set of objects from which a view can be reopened.
 
 use bytes::Bytes;
 
 use super::BranchView;
 use crate::{ObjectKey, Result};
 
-/// Objects from which [`BranchView::open`] gives the same view again, in a store that has nothing else of the archive.
+/// The objects from which [`BranchView::open`] gives the same view in a store that has nothing else of the archive.
 ///
-/// It is for reading only: where the archive's manifests go on, only the archive knows.
+/// The reopened view is only for reading, because it cannot see manifests that are committed to the archive later.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outline {
     pub objects: Vec<(ObjectKey, Bytes)>,
-    /// Objects of the archive that are needed as they are.
+    /// The keys of archive objects that must be copied unchanged.
     pub copies: Vec<ObjectKey>,
 }
 
 impl BranchView {
-    /// What the view is made of now, but for segments and snapshots. Opens the manifest logs that it needs.
+    /// Returns the view's current metadata objects, without segments and snapshots. Opens manifest logs as needed.
     pub async fn outline(&self) -> Result<Outline> {
         let branches = self.line().map(|branch| (ObjectKey::Branch(branch.name.clone()), branch.encode()));
         let mut outline = Outline { objects: branches.collect(), copies: Vec::new() };

@@ -7,11 +7,11 @@ use duramen_types::{BranchName, HybridTime, Index, ShardId, StreamId};
 
 use crate::{Error, HistoryPoint, ObjectKey, Result, RowCursor, Rows, SegmentRow, SnapshotRow};
 
-/// One shard's whole history on a branch, as it was known at one moment. Cheap to clone; it never changes.
+/// An immutable view of one shard's whole history on a branch at one moment. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ShardView {
     shard: ShardId,
-    /// Oldest first, contiguous, none of them empty but perhaps the last.
+    /// Contiguous parts, oldest first. Only the last part can be empty.
     parts: Arc<[Part]>,
     obstacle: Option<Error>,
 }
@@ -20,7 +20,7 @@ pub struct ShardView {
 struct Part {
     rows: Rows,
     branch: BranchName,
-    /// What the view has of these rows.
+    /// The index range of these rows that belongs to the view.
     range: Range<Index>,
 }
 
@@ -31,7 +31,7 @@ pub struct ViewRow {
     /// The branch that wrote the segment.
     pub branch: BranchName,
     pub row: Arc<SegmentRow>,
-    /// The entries of the segment that belong to the view: all of them, or those before a cut within the segment.
+    /// The entries of the segment that belong to the view: all of them, or those before a restore position within the segment.
     pub visible: Range<Index>,
 }
 
@@ -41,7 +41,7 @@ impl ViewRow {
         self.row.key(&self.branch, self.shard)
     }
 
-    /// Whether a cut lies within the segment.
+    /// Returns whether the view ends this segment early, at a restore position within it.
     pub fn is_clipped(&self) -> bool {
         self.visible.end < self.row.end
     }
@@ -63,14 +63,16 @@ impl ViewSnapshot {
 }
 
 impl ShardView {
-    /// Joins parts, each with its beginning and end; an ancestor that does not reach its end is a gap, unless it can't be read that
-    /// far: then the history ends there.
+    /// Joins `parts`, each given with its start and end.
+    ///
+    /// An ancestor whose history stops before its part ends is a gap. If it stops because of an unreadable manifest, the view ends there
+    /// instead.
     pub(super) fn new(shard: ShardId, parts: Vec<(Rows, Index, Option<Index>)>) -> Result<Self> {
         let (mut joined, mut obstacle) = (Vec::with_capacity(parts.len()), None);
         for (rows, from, end) in parts {
             let tip = rows.tip().end;
             let branch = rows.branch().clone();
-            // What an ancestor has behind its part is no matter here.
+            // An error after the end of an ancestor's part does not affect this view.
             obstacle = rows.obstacle().filter(|_| end.is_none_or(|end| tip < end)).cloned();
             let (start, end) = (rows.start().end, end.unwrap_or(tip));
             if start > from || (tip < end && obstacle.is_none()) {
@@ -85,7 +87,7 @@ impl ShardView {
         Ok(Self { shard, parts: joined.into(), obstacle })
     }
 
-    /// What keeps the history behind [`ShardView::tip`] from being read; `None` where there is none.
+    /// Returns the error that makes the history after [`ShardView::tip`] unreadable; `None` if the whole history is readable.
     pub const fn obstacle(&self) -> Option<&Error> {
         self.obstacle.as_ref()
     }
@@ -99,7 +101,7 @@ impl ShardView {
         self.parts.last().map_or_else(|| HistoryPoint::genesis(self.shard), |part| part.rows.tip())
     }
 
-    /// The branches that the history is in, oldest first, each with its part.
+    /// Returns the branches that hold this history, oldest first, each with its index range.
     pub fn parts(&self) -> impl ExactSizeIterator<Item = (&BranchName, &Range<Index>)> {
         self.parts.iter().map(|part| (&part.branch, &part.range))
     }
@@ -110,22 +112,23 @@ impl ShardView {
         Ok(row.filter(|row| row.visible.contains(&index)))
     }
 
-    /// The first segment that may hold an entry with a time later than `time`; all before it end at or before it.
+    /// Returns the first segment that may hold an entry later than `time`. All earlier segments end at or before `time`.
     pub async fn first_after(&self, time: HybridTime) -> Result<Option<ViewRow>> {
-        // An ancestor's segment may go on beyond `time`, though what the view has of it does not.
+        // An ancestor's segment may extend past `time` even though its visible part does not.
         let from = self.parts.iter().rposition(|part| part.rows.start().time <= time).unwrap_or_default();
         for part in self.parts.iter().skip(from) {
             if let Some(row) = part.rows.first_after(time).await?
                 && row.first < part.range.end
             {
-                // The rows of an ancestor before its part belong to its own ancestors: there are none by layout.
+                // No lower bound is needed, because a branch's manifest log has no rows from before its own start.
                 return Ok(Some(part.view(self.shard, row)));
             }
         }
         Ok(None)
     }
 
-    /// The segments from the one that holds `from`, in order; with `stream`, only those that may have records of it.
+    /// Returns a cursor that starts at the segment containing `from`. With `stream`, it yields only segments that may hold that stream's
+    /// records.
     pub fn cursor(&self, from: Index, stream: Option<StreamId>) -> ViewCursor {
         ViewCursor { view: self.clone(), part: 0, within: None, position: from, stream }
     }
@@ -141,7 +144,7 @@ impl ShardView {
         Ok(None)
     }
 
-    /// The latest snapshot at an earlier index than that of `snapshot`: what takes its place where it is damaged.
+    /// Returns the latest snapshot before `snapshot`, which is the fallback if `snapshot` is corrupt.
     pub async fn snapshot_before(&self, snapshot: &ViewSnapshot) -> Result<Option<ViewSnapshot>> {
         match snapshot.row.index.previous() {
             Some(index) => self.snapshot_at(index).await,
@@ -149,7 +152,7 @@ impl ShardView {
         }
     }
 
-    /// Every snapshot that the view has, by index.
+    /// Returns every snapshot in the view, in index order.
     pub async fn snapshots(&self) -> Result<Vec<ViewSnapshot>> {
         let mut found = Vec::new();
         for part in self.parts.iter() {
@@ -160,7 +163,7 @@ impl ShardView {
         Ok(found)
     }
 
-    /// Where they are, which often takes no reading.
+    /// Returns the indexes of the view's snapshots. This often needs no request.
     pub async fn snapshot_indexes(&self) -> Result<Vec<Index>> {
         let mut found = Vec::new();
         for part in self.parts.iter() {
@@ -189,7 +192,8 @@ pub struct ViewCursor {
 }
 
 impl ViewCursor {
-    /// Every entry before this index is in a segment that was given, or skipped for want of the stream.
+    /// Returns the cursor's position. Every earlier entry is in a segment that was returned, or that was skipped because it lacks the
+    /// stream.
     pub const fn position(&self) -> Index {
         self.position
     }

@@ -1,4 +1,4 @@
-//! Branches of branches, read as one history; closed times over them.
+//! Tests of nested branches read as one history, and of their closed timestamps.
 
 use duramen_types::{ClusterId, NodeId, StreamId, Term};
 
@@ -24,7 +24,7 @@ async fn archive() -> (Store, BranchView) {
     (store, view)
 }
 
-/// Cuts shard 1 at `point`, the others at their ends.
+/// Creates a child branch that begins at `point` on shard 1, and at the current end of the other shards.
 async fn branch_off(view: &BranchView, child: &str, point: HistoryPoint) -> BranchView {
     let mut shards = Vec::new();
     for shard in view.shard_ids() {
@@ -36,7 +36,7 @@ async fn branch_off(view: &BranchView, child: &str, point: HistoryPoint) -> Bran
     BranchView::open(view.store(), &name(child)).await.unwrap()
 }
 
-/// The segments of shard 1: whose they are, and what is visible of them.
+/// Returns the segments of shard 1, each with its branch and visible range.
 async fn segments(view: &BranchView) -> Vec<(String, u64, u64)> {
     let mut cursor = view.shard(ONE).await.unwrap().cursor(Index::ZERO, None);
     let mut found = Vec::new();
@@ -218,7 +218,7 @@ async fn shards_are_closed_as_far_as_their_archived_ends_prove() {
 async fn a_shard_that_is_closed_no_further_for_long_costs_readers_nothing() {
     let (store, main) = archive().await;
     let answered = || store.requests().map(|(_, count)| count.answered).sum::<u64>();
-    // The shards' ends, which stay.
+    // The first call opens the manifest logs, which stay cached.
     ClosedTimes::of(&main).await.unwrap();
     let mut costs = Vec::new();
     for round in [600, 700, 800] {
@@ -241,7 +241,7 @@ async fn a_damaged_closed_object_closes_nothing_and_hides_no_older_one() {
     store.delete(&key).await.unwrap();
     store.create(&key, bytes).await.unwrap();
     assert_eq!(ClosedTimes::of(&main).await.unwrap().latest(), at(500));
-    // What a node closed it never opens again.
+    // The corrupt object's key still counts, because a node's closed timestamp must never move backwards.
     assert_eq!(Closed::last_of(&main, NodeId::new(1)).await.unwrap(), Some(at(602)));
 }
 

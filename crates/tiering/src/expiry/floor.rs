@@ -1,4 +1,4 @@
-//! Where the next floor goes.
+//! Computes the next retention horizon.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::inventory::{Inventory, Line};
 use super::{DAY, Error, Options, Result};
 
-/// No more time is believed to pass between two runs.
+/// The maximum time that counts as elapsed between two runs. It limits the effect of a clock that jumps forward.
 const STEP: Duration = DAY.saturating_mul(2);
 
 pub(super) async fn next(
@@ -27,7 +27,8 @@ pub(super) async fn next(
     let written = inventory.written()?;
     let (runs, writers) =
         (heard(last.map(|last| last.runs), now), heard(last.map(|last| last.writers), written));
-    // The writers take over where the runs' clock was ahead once. They may have been idle at the first floor, by up to a step.
+    // If a run's clock was once ahead, the runs' count stalls and the writers' count takes over. Subtract one step, because the writers may
+    // have been idle for that long at the first horizon.
     let age_seconds = runs.seconds.max(writers.seconds.saturating_sub(STEP.as_secs()));
     let passed =
         Duration::from_secs(last.map_or(0, |last| age_seconds.saturating_sub(last.age_seconds))).min(STEP);
@@ -36,7 +37,7 @@ pub(super) async fn next(
     let time = match (options.floor, last) {
         (Some(typed), _) => checked(typed, last, now.before(window))?,
         (None, None) => behind(now).min(witnessed),
-        // It goes as fast as time, and catches up at twice that if the writers agree that it is behind.
+        // The horizon advances with elapsed time. It catches up at twice that speed if the writers' timestamps confirm that it lags.
         (None, Some(last)) => {
             let reached = witnessed.clamp(last.time.after(passed), last.time.after(STEP.min(passed * 2)));
             reached.min(behind(now)).max(last.time)
@@ -57,7 +58,7 @@ pub(super) async fn next(
     };
     let holds = inventory.holds.iter().filter(|hold| counts(hold, &floor));
     floor.holds = holds.map(|hold| (hold.id, last.map_or(0, |last| last.of_hold(hold.id)))).collect();
-    // A floor that was typed under a wrong clock stays where it is, but passes nothing more within the window.
+    // A horizon that was set explicitly under a wrong clock stays in place, but expires nothing further within the retention window.
     let from = time.min(now.before(window));
     for (name, line) in &inventory.lines {
         floor.branches.insert(name.clone(), kept(inventory, line, last, from).await?);
@@ -73,7 +74,7 @@ fn heard(last: Option<Witness>, shows: HybridTime) -> Witness {
     }
 }
 
-/// Whether a hold still counts. The floor has to confirm its lapse, as this machine's clock may be ahead.
+/// Returns whether a hold is still in effect. The horizon must confirm that it has lapsed, because this machine's clock may be ahead.
 pub(super) fn counts(hold: &Hold, floor: &Floor) -> bool {
     !hold.has_lapsed(floor.written.min(floor.time.after(floor.window())))
 }
@@ -92,7 +93,9 @@ fn checked(typed: HybridTime, last: Option<&Floor>, window_begins: HybridTime) -
     }))
 }
 
-/// A branch is kept from `time`, or from its latest instant if that is earlier; never from before the last floor's.
+/// Returns the earliest retained position of a branch; `None` for a copy that has lapsed.
+///
+/// The position is at `time`, or at the branch's recovery point if that is earlier. It never precedes the position in the last horizon.
 async fn kept(
     inventory: &Inventory,
     line: &Line,
@@ -103,7 +106,7 @@ async fn kept(
     if branch.lapses() && line.written.max(branch.created) < time {
         return Ok(None);
     }
-    // A copy that had lapsed has been written to again.
+    // The fallback covers a lapsed copy that has been written to again.
     let before =
         last.map_or_else(Kept::default, |last| last.kept(branch).unwrap_or_else(|| Kept::from_start(branch)));
     let mut kept = Kept { time: time.min(line.latest), ends: Vec::new() };

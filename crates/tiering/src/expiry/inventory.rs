@@ -1,4 +1,4 @@
-//! The holds and branches of an archive, and the proof that none of them is lost.
+//! Lists an archive's holds and branches, and checks that none of them is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,18 +20,20 @@ pub(super) struct Inventory {
     pub lines: BTreeMap<BranchName, Line>,
 }
 
-/// A branch with its ancestors.
+/// A branch with its ancestors, and its timestamps.
 pub(super) struct Line {
     pub view: BranchView,
-    /// What `--latest` restores.
+    /// The branch's recovery point, which `--latest` restores.
     pub latest: HybridTime,
-    /// When any of its shards was last written; its cut or its beginning before that.
+    /// The time of the last write to any shard. Before the first write, it is the time of the branch's restore position, or a root's
+    /// creation time.
     pub written: HybridTime,
 }
 
 impl Inventory {
     pub(super) async fn take(store: &Store, floor: Option<&Floor>, lost: Lost) -> Result<Self> {
-        // What speaks of branches is read before them: a restore writes its branch, and then drops its hold.
+        // Read the objects that refer to branches before listing the branches, because a restore writes its branch and then releases its
+        // hold.
         let mut spoken_of = seen_by_verdicts(store, &lost).await?;
         let holds = Hold::list(store).await?;
         spoken_of.extend(holds.iter().map(|hold| hold.branch.clone()));
@@ -43,7 +45,7 @@ impl Inventory {
         let names = Branch::list(store).await?;
         for name in spoken_of.iter().chain(&folders).filter(|name| !names.contains(name)) {
             let key = ObjectKey::Branch(name.clone());
-            // A node may be writing there, whatever was accepted.
+            // A node may still be writing to the folder, so even an accepted loss does not apply.
             if folders.contains(name) {
                 return Err(Error::NotWhole(format!("{key} is missing, and the folder {name}/ is there")));
             } else if !lost.has(&key) {
@@ -59,19 +61,19 @@ impl Inventory {
         Ok(Self { identity, history, holds, lost, lines })
     }
 
-    /// When a node last wrote. Copies don't count: a drill may run on expiry's own machine, with the same wrong clock.
+    /// Returns when a node last wrote. Copies are ignored, because a drill may run on expiry's own machine and share its wrong clock.
     pub(super) fn written(&self) -> Result<HybridTime> {
         let lines = self.lines.values().filter(|line| !line.view.branch().lapses());
         lines.map(|line| line.written).max().ok_or_else(|| Error::NotWhole("it has no branch".to_owned()))
     }
 
-    /// Whether what can't be read has expired, or is accepted as lost.
+    /// Returns whether the unreadable object in `error` has expired or is an accepted loss.
     pub(super) async fn excuses(&self, error: &HistoryError) -> Result<bool> {
         Ok(error.is_damage() && self.lost.is_in(&error.to_string())
             || self.history.has_expired(error).await?)
     }
 
-    /// Whether there are holds or branches now that this lacks.
+    /// Returns whether the archive now has holds or branches that this inventory lacks.
     pub(super) async fn has_grown(&self, store: &Store) -> Result<bool> {
         Ok(Hold::list(store).await?.iter().any(|hold| !self.holds.contains(hold))
             || Branch::list(store).await?.iter().any(|name| !self.lines.contains_key(name)))
@@ -94,7 +96,7 @@ impl Line {
     }
 }
 
-/// The branches that any verification has seen. The manifests that the last one of each branch saw must be there.
+/// Returns the branches that any verification report mentions. Fails if the newest manifest that the reports list for any shard is missing.
 async fn seen_by_verdicts(store: &Store, lost: &Lost) -> Result<BTreeSet<BranchName>> {
     let (mut branches, mut manifests) = (BTreeSet::new(), BTreeMap::new());
     for (_, verdict) in Verdict::each(store).await? {

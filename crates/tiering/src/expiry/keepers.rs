@@ -1,4 +1,4 @@
-//! Who keeps segments of a shard: each branch from its floor on, and each hold from an older floor.
+//! The retention roots that keep a shard's segments alive: each branch from its horizon, and each hold from an older horizon.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,16 +9,16 @@ use duramen_types::{BranchName, Index, ShardId};
 use super::inventory::Inventory;
 use super::{Error, Reason, Result, floor};
 
-/// A history that is kept from a cut on.
+/// A history that is retained from some position onwards.
 pub(super) struct Keeper {
     rows: ShardView,
     needs: Needs,
-    /// Why its cut lies before the floor, if it does.
+    /// The reason why the position lies before the horizon, if it does.
     reason: Option<Reason>,
 }
 
 impl Keeper {
-    /// Those first who would keep a segment whatever becomes of the others.
+    /// Returns all retention roots of a shard. Roots that would keep a segment regardless of the others come first.
     pub(super) async fn all(inventory: &Inventory, floor: &Floor, shard: ShardId) -> Result<Vec<Self>> {
         let mut wanted = Vec::new();
         for (name, line) in &inventory.lines {
@@ -66,7 +66,7 @@ impl Keeper {
             )));
         }
         match proven_needs(&inventory.history, &rows, cut).await {
-            // What it needs can't be told. It keeps all that is left, and stops no other branch's expiry.
+            // The branch's needs are unknown. It keeps all its remaining segments, but does not block the expiry of other branches.
             Err(error) if inventory.excuses(&error).await? => Ok(Self {
                 rows,
                 needs: Needs::default(),
@@ -76,12 +76,12 @@ impl Keeper {
         }
     }
 
-    /// Where this history's part of what `branch` wrote ends.
+    /// Returns where this history's part from `branch` ends.
     fn end_in(&self, branch: &BranchName) -> Option<Index> {
         self.rows.parts().find(|(name, _)| *name == branch).map(|(_, part)| part.end)
     }
 
-    /// Why it keeps a segment, if it does.
+    /// Returns the reason why this root keeps a segment, if it does.
     pub(super) fn keeps(&self, whole: &ViewRow) -> Option<Reason> {
         let visible = whole.row.first..self.end_in(&whole.branch)?.min(whole.row.end);
         let row = ViewRow {
@@ -106,8 +106,10 @@ impl Keeper {
     }
 }
 
-/// What the cut needs, from the older of its two last snapshots on. They are all that will stand for the entries before them, so the
-/// older is replayed to the newer first.
+/// Returns the segments that `cut` needs, starting from the older of its last two snapshots.
+///
+/// These two snapshots will be the only record of the state before them. They are therefore verified first, by replaying from the older to
+/// the newer.
 async fn proven_needs(
     history: &History,
     rows: &ShardView,

@@ -1,4 +1,4 @@
-//! Losses that an operator has accepted, so that they stop expiry no longer.
+//! Losses that an operator has accepted, so that they no longer block expiry.
 
 use std::collections::BTreeSet;
 
@@ -6,12 +6,12 @@ use duramen_archive::{Branch, Floor, ObjectKey, Store};
 
 use super::{Error, Result};
 
-/// Keys, which floors remember; and folders of segments, for one run.
+/// The accepted losses: object keys, which are stored in the horizon, and segment folders, which apply to one run only.
 #[derive(Clone)]
 pub(super) struct Lost(BTreeSet<String>);
 
 impl Lost {
-    /// Forgets branches that are back, as their next loss has not been accepted.
+    /// Combines the losses in the last horizon with `typed`. Drops branches that exist again, because a second loss has not been accepted.
     pub(super) async fn new(store: &Store, last: Option<&Floor>, typed: &[String]) -> Result<Self> {
         let is_known = |text: &String| {
             let key = ObjectKey::parse(text);
@@ -52,7 +52,7 @@ impl Lost {
         self.0.iter().filter(|lost| !lost.ends_with('/')).cloned().collect()
     }
 
-    /// Whether a message names one of them.
+    /// Returns whether `message` names an accepted loss.
     pub(super) fn is_in(&self, message: &str) -> bool {
         message.split([' ', '"']).any(|word| self.has(&word))
     }

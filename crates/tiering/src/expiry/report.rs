@@ -1,4 +1,4 @@
-//! What a run says, to programs and to people.
+//! The report of an expiry run, as JSON and as text.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use uuid::Uuid;
 use super::survey::Survey;
 use super::{DAY, Options};
 
-/// How many reasons people are shown.
+/// The maximum number of reasons in the text report.
 const SHOWN: usize = 10;
 
 /// What a run did, or would do. Times are microseconds since 1970.
@@ -24,36 +24,36 @@ pub struct Report {
     pub dry_run: bool,
     pub window_seconds: u64,
     pub floor: HybridTime,
-    /// `None` in the first run, which only writes its floor.
+    /// The previous retention horizon; `None` in the first run, which only writes its horizon.
     pub last_floor: Option<HybridTime>,
-    /// By how much the floor is earlier than the window allows.
+    /// How far the horizon lags behind the latest point that the retention window allows.
     pub behind_seconds: u64,
     /// The time of an earlier run, if this machine's clock is more than an hour before it.
     pub later_clock: Option<HybridTime>,
     /// When a node last wrote, if that is more than two days before this machine's time.
     pub idle_since: Option<HybridTime>,
-    /// From when each branch is kept; `None` for a copy that has lapsed.
+    /// The time from which each branch is retained; `None` for a copy that has lapsed.
     pub branches: BTreeMap<BranchName, Option<HybridTime>>,
-    /// The copies that lapse with this floor.
+    /// The copies that lapse with this horizon.
     pub lapsing: Vec<BranchName>,
     pub deleted: Amount,
-    /// Dispensable, and to be deleted from `waiting_until` on, if runs are daily.
+    /// Unneeded segments that are not due yet. With daily runs, their deletion starts at `waiting_until`.
     pub waiting: Amount,
     pub waiting_until: Option<HybridTime>,
-    /// What is younger than the floor.
+    /// Segments that are newer than the horizon.
     pub within: Amount,
-    /// What is older and kept, the largest first. A segment counts for one of its reasons.
+    /// Older segments that are retained, grouped by reason, largest first. Each segment counts for only one of its reasons.
     pub stays: Vec<Stays>,
 }
 
-/// Some segments.
+/// The number and total size of a set of segments.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Amount {
     pub segments: u64,
     pub bytes: u64,
 }
 
-/// The segments that stay for one reason.
+/// The segments that are retained for one reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Stays {
     #[serde(flatten)]
@@ -62,23 +62,23 @@ pub struct Stays {
     pub amount: Amount,
 }
 
-/// Why a segment stays.
+/// The reason why a segment older than the horizon is retained.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(tag = "reason", rename_all = "snake_case")]
 pub enum Reason {
-    /// The stream had not trimmed its records there at the floor.
+    /// At the horizon, the stream had not trimmed its records in this segment.
     Stream {
         stream: String,
         has_retention: bool,
     },
-    /// It is a shard's first, or follows one of the last two snapshots before the floor.
+    /// The segment is a shard's first, or follows one of the last two snapshots before the horizon.
     Replay,
-    /// The branch has no instant as late as the floor.
+    /// The branch's recovery point is earlier than the horizon.
     Branch {
         branch: BranchName,
         from: HybridTime,
     },
-    /// The branch lacks something that has expired or is lost, so it keeps all that is left.
+    /// The branch needs an object that has expired or is lost, so it keeps all its remaining segments.
     BrokenBranch {
         branch: BranchName,
     },
@@ -103,7 +103,7 @@ impl Report {
         stays.sort_by_key(|stays| Reverse(stays.amount.bytes));
         let mut noted = floor.written;
         if last.is_none() {
-            // The next run notes and deletes.
+            // The first run notes and deletes nothing. That is left to the next run.
             (noted, survey.going) = (noted.after(DAY), Amount::default());
         }
         let had_lapsed = |name| last.is_some_and(|last| last.branches.get(name).is_some_and(Option::is_none));

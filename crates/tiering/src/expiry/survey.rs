@@ -1,4 +1,4 @@
-//! Goes through every segment of an archive: is it there, and who keeps it? Writes nothing.
+//! Checks, for every segment of an archive, whether it exists and what retains it. Writes nothing.
 
 use std::collections::BTreeMap;
 
@@ -11,22 +11,22 @@ use super::inventory::Inventory;
 use super::keepers::Keeper;
 use super::{Amount, Error, Lost, Reason, Result, WAIT};
 
-/// How many missing objects are named.
+/// The maximum number of missing objects that an error lists.
 const NAMED: usize = 10;
-/// When a noted segment is due that somebody needs again: never. Its week begins anew once it is dispensable.
+/// The due age of a noted segment that is needed again. Its week of delay restarts once it is unneeded again.
 const SAVED: u64 = u64::MAX;
 
 #[derive(Default)]
 pub(super) struct Survey {
-    /// The notes that have news.
+    /// The expiry notes that have changed and must be written.
     pub notes: Vec<Expired>,
-    /// Noted a week ago, dispensable still, and there.
+    /// The segments to delete: noted at least a week ago, still unneeded, and still present.
     pub due: Vec<ObjectKey>,
     pub going: Amount,
-    /// Dispensable, and not due; the floor's age at which the first of it is.
+    /// Unneeded segments that are not due yet. `first_due` is the horizon age at which the first of them becomes due.
     pub waiting: Amount,
     pub first_due: Option<u64>,
-    /// What is older than the floor and kept, and what is younger.
+    /// Retained segments that are older than the horizon, by reason. `within` counts those that are newer.
     pub stays: BTreeMap<Reason, Amount>,
     pub within: Amount,
     lacking: Vec<String>,
@@ -46,7 +46,7 @@ impl Survey {
         if survey.lacking.is_empty() { Ok(survey) } else { Err(Error::NotWhole(survey.lacking.join(", "))) }
     }
 
-    /// Those that one branch wrote to one shard.
+    /// Surveys the segments that one branch wrote to one shard.
     async fn segments(
         &mut self,
         log: &ManifestLog,
@@ -70,7 +70,7 @@ impl Survey {
             if must_be_there && !lost.has(&seen.key()) {
                 self.expect(&seen.key(), row.bytes, size);
             }
-            // Plans read when a history begins from its first segments.
+            // Restore plans read a history's first segments to find out when it begins.
             let is_first = row.first == Index::ZERO || row.first_time == HybridTime::ZERO;
             let keeper = || {
                 keepers.iter().find_map(|keeper| keeper.keeps(&seen)).or(is_first.then_some(Reason::Replay))

@@ -1,4 +1,4 @@
-//! How far a cut may get ahead of its manifests, and what becomes of a log that has a damaged entry.
+//! Tests of the limit on uncommitted uploads, of corrupt WAL entries, and of leftover snapshots.
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ const ENTRIES: u64 = 12;
 const UPLOADS: usize = 3;
 const SHARD: ShardId = ShardId::new(1);
 
-/// A log whose entries are read from its file, but for the newest.
+/// Builds a WAL with a minimal cache, so that all entries except the newest are read from its file.
 fn log(disk: &SimDisk) -> Wal {
     let options = WalOptions { cache_bytes: 1, ..WalOptions::new(NodeId::new(1)) };
     let ids = Box::new(|| SegmentId::from_random([7; 16]));
@@ -42,7 +42,7 @@ fn log(disk: &SimDisk) -> Wal {
     wal
 }
 
-/// An archiver of an empty archive.
+/// Creates an archiver for an empty archive.
 async fn archiver(store: &Store, segment_bytes: u64) -> ShardArchiver {
     let (branch, cluster) = (BranchName::default(), ClusterId::from_bytes([1; 16]));
     let archive = Identity::open_or_create(store, 1).await.unwrap().archive;
@@ -68,7 +68,7 @@ async fn store() -> Store {
     Store::open("memory:", &StoreOptions::default(), clock, Random::from_seed(7)).await.unwrap()
 }
 
-/// The segments that the store has, with a manifest or without.
+/// Counts the segments in the store, whether or not a manifest lists them.
 fn uploaded(store: &Store) -> u64 {
     let folder = format!("{}/shard-0001/segments/", BranchName::default());
     store.list(&folder, None).count().now_or_never().expect("a list in memory is there at once") as u64
@@ -77,7 +77,7 @@ fn uploaded(store: &Store) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_more_segments_are_without_a_manifest_than_may_be_on_their_way() {
     let store = store().await;
-    // As good as nothing: a segment for each entry.
+    // A limit of one byte gives one segment per entry.
     let mut archiver = archiver(&store, 1).await;
     let ahead = |state: &Arc<ShardState>| uploaded(&store) - state.end().get();
     let most = std::sync::atomic::AtomicU64::new(0);
@@ -105,7 +105,7 @@ async fn everything_before_a_damaged_entry_is_archived_once_and_the_damage_is_to
     let (path, at) = holding.expect("the entry is on the disk");
     disk.flip_bit(&path, at as u64, 0).unwrap();
 
-    // A segment for each entry, some segments, and one that would take the whole log.
+    // The sizes give one segment per entry, a few segments, and one segment for the whole WAL.
     for segment_bytes in [1, 1200, 1 << 20] {
         let store = store().await;
         let mut archiver = archiver(&store, segment_bytes).await;
@@ -120,7 +120,7 @@ async fn everything_before_a_damaged_entry_is_archived_once_and_the_damage_is_to
     }
 }
 
-/// The snapshot's object as a release with another compressor would write it: the state in a frame of one raw block.
+/// Encodes the snapshot as a release with a different compressor might: with the state in a zstd frame of one raw block.
 fn compressed_otherwise(snapshot: &Snapshot) -> Vec<u8> {
     let (state, encoded) = (snapshot.state.encode(), snapshot.encode());
     let len = u32::try_from(state.len()).unwrap();
@@ -146,7 +146,7 @@ async fn a_snapshot_without_a_manifest_is_committed_however_it_was_compressed() 
     let there = compressed_otherwise(&snapshot);
     assert_eq!(Snapshot::decode(&there).unwrap(), snapshot);
     assert_ne!(there, snapshot.encode());
-    // What is not this state stays in the way, and is no snapshot of it.
+    // An object with different contents blocks the key, and is not accepted as the snapshot.
     store.create(&snapshot.key(), there[1..].to_vec()).await.unwrap();
     assert!(archiver.snapshot().await.is_err());
     store.delete(&snapshot.key()).await.unwrap();

@@ -1,8 +1,8 @@
-//! Branches cut in the middle of a segment.
+//! Tests of branches that begin in the middle of a segment.
 
 use super::*;
 
-/// A branch of `main` after `cut` entries, whose own log begins there.
+/// Creates a branch of `main` whose own log begins after `cut` entries.
 async fn branch(main: &BranchView, child: &str, model: &Model, cut: usize) -> BranchView {
     let state = &model.states[cut];
     let point = HistoryPoint {
@@ -44,7 +44,7 @@ async fn a_branch_cut_within_a_segment_reads_its_own_history_only() {
         model.check_timestamps(&history, &shard).await;
         model.check_entries(&history, &shard).await;
 
-        // A branch of the branch, cut in the parent's part, and one cut in the branch's own.
+        // Two branches of the child: one begins in the inherited history, and one in the child's own entries.
         for (name, cut) in [("early", first_cut - 5), ("late", first_cut + 25)] {
             let view = branch(&child, name, &model, cut).await;
             let begin = &model.states[cut];
@@ -57,7 +57,7 @@ async fn a_branch_cut_within_a_segment_reads_its_own_history_only() {
             model.check_streams(&history, &shard).await;
             model.check_entries(&history, &shard).await;
         }
-        // The parent is as it was.
+        // The parent is unchanged.
         let shard = main.shard(SHARD).await.unwrap();
         parent.check_states(&history, &shard, 9).await;
     }

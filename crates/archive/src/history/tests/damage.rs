@@ -1,4 +1,4 @@
-//! What is wrong in the archive is named, never skipped.
+//! Tests that corruption in the archive is reported and never silently skipped.
 
 use super::*;
 use duramen_state::BatchOutcome;
@@ -38,7 +38,7 @@ async fn a_missing_segment_is_named_and_earlier_cuts_still_work() {
     history.state_at(&archived.shard, Index::new(20)).await.unwrap();
     let error = history.state_at(&archived.shard, Index::new(30)).await.unwrap_err();
     assert!(error.to_string().contains(&archived.keys[1].to_string()), "{error}");
-    // The snapshot after the third segment needs nothing before it.
+    // Restoring from the snapshot after the third segment needs no earlier segment.
     history.state_at(&archived.shard, Index::new(70)).await.unwrap();
 }
 
@@ -86,7 +86,7 @@ async fn outcomes_that_replay_does_not_give_are_named() {
     let shard = view.shard(SHARD).await.unwrap();
     let error = history(&view).state_at(&shard, Index::new(40)).await.unwrap_err();
     assert!(matches!(error, HistoryError::Diverged { entry, .. } if entry == log[at].id), "{error}");
-    // The stream then lacks its first offset, which is said and not skipped.
+    // The stream now lacks its first offset, and the reader reports the gap.
     let stream = log[at].entry.body().batches()[0].stream;
     let error = history(&view).stream(&shard, stream, base..base.plus(9)).next().await.unwrap_err();
     assert!(matches!(error, HistoryError::Gap { .. }), "{error}");

@@ -1,4 +1,4 @@
-//! Where retention begins, compared with a replay.
+//! Compares the retention searches with a direct replay.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What the mirror has is read from there.
+//! Tests of reading from the local mirror.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! How many requests a read takes.
+//! Tests of how many store requests a read makes.
 
 use std::sync::atomic::Ordering;
 
@@ -35,7 +35,7 @@ async fn a_warm_stream_read_takes_one_request_for_neighbouring_blocks_and_none_o
         assert!(batches > 0 && reader.position() >= range.end);
         gets() - before
     };
-    // The directories of every segment, and stream pages at their ends, come with this one.
+    // Warm the cache with every segment's directories, and with the stream pages at the segments' ends.
     history.offset_at_timestamp(&shard, *stream, Offset::ZERO..tail, i64::MAX).await.unwrap();
     for segment in 0..3 {
         let row = shard.containing(Index::new(segment * 1000)).await.unwrap().unwrap();
@@ -66,7 +66,7 @@ async fn readers_that_stop_hold_little_ahead_and_keep_nobody_from_reading() {
     for blocks_ahead in [1000, 8] {
         let options =
             HistoryOptions { blocks_ahead, blocking: Blocking::Inline, ..HistoryOptions::default() };
-        // Nothing is held for others.
+        // An empty cache, so that readers cannot share blocks.
         let history = History::new(store.clone(), view.identity().archive, SegmentCache::new(0), options);
         let gets = || counting.gets.load(Ordering::Relaxed);
         let before = gets();

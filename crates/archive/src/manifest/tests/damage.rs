@@ -1,4 +1,4 @@
-//! Every truncation and every flipped bit of a manifest log's objects; swapped objects; hostile ones.
+//! Tests of corrupt, swapped and malicious manifest-log objects.
 
 use bytes::Bytes;
 use duramen_types::DecodeError;
@@ -140,7 +140,7 @@ async fn a_log_is_read_without_its_damaged_checkpoints_and_never_shorter() {
         assert_eq!(all(reopened.rows().cursor(Index::ZERO, None)).await, rows, "without checkpoint {number}");
     }
     extend(&reopen().await.unwrap()).await.unwrap();
-    // The name of a checkpoint says that there was a manifest, whatever became of what it holds.
+    // A checkpoint's key proves that the manifest existed, even if the checkpoint's contents are corrupt.
     store.delete(&checkpoint(14)).await.unwrap();
     for number in 9..15 {
         let number = ManifestNumber::new(number);
@@ -164,7 +164,7 @@ async fn a_follower_never_goes_back() {
     for number in [12, 13].map(ManifestNumber::new) {
         store.delete(&ObjectKey::Manifest { branch: main_branch(), shard: SHARD, number }).await.unwrap();
     }
-    // It holds so many rows that it begins anew with a checkpoint.
+    // The follower holds enough rows that the refresh restarts from a checkpoint.
     let error = follower.refresh().await.unwrap_err();
     assert!(
         matches!(&error, Error::Gap { reason, .. } if reason.contains("manifest 12 was there")),

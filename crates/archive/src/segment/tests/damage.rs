@@ -6,7 +6,7 @@ use super::part::Part;
 use super::trailer::Extent;
 use super::*;
 
-/// Reads everything there is to read.
+/// Verifies the segment and reads all of its entries.
 fn read_all(bytes: Bytes) -> Result<(Vec<Entry>, Trailer), SegmentError> {
     let reader = open(bytes)?;
     block_on(reader.verify_full())?;
@@ -37,7 +37,7 @@ fn every_bit_flip_of_a_segment_is_an_error() {
     }
 }
 
-/// Alters one byte of what the first read gives.
+/// A source that corrupts the byte at `at` the first time that it is read.
 #[derive(Debug)]
 struct DamagedOnce {
     object: BytesSource,
@@ -73,7 +73,7 @@ fn damage_on_the_way_from_the_store_is_not_kept() {
         let object = BytesSource::new("main/shard-0003/x", good.clone());
         let source = Arc::new(DamagedOnce { object, at, done: false.into() });
         let opened = || block_on(SegmentReader::open(source.clone(), good.len() as u64, &identity(1)));
-        // Damage to the trailer and the directories is an error at once, and nothing is kept of it.
+        // Corruption in the trailer or the directories fails the first open, and nothing from that attempt is cached.
         let reader = opened().or_else(|_| opened()).unwrap();
         block_on(reader.verify_full()).unwrap_or_else(|error| panic!("byte {at}: {error}"));
     }
@@ -110,7 +110,7 @@ fn another_segment_under_the_key_is_named() {
     }
 }
 
-/// A copy of the object with some of its parts changed and every checksum made to fit again.
+/// Builds a copy of a segment with modified parts and recomputed checksums.
 struct Forger {
     bytes: Vec<u8>,
     trailer: Trailer,
@@ -133,7 +133,7 @@ impl Forger {
         part.open("part", stored.into()).unwrap().to_vec()
     }
 
-    /// Puts `raw` in place of a part of a segment that was written without compression.
+    /// Replaces a part with `raw`. The segment must have been written without compression.
     fn replace(&mut self, part: &mut Part, raw: &[u8]) {
         assert_eq!(part.stored as usize, raw.len());
         self.bytes[part.position as usize..part.end() as usize].copy_from_slice(raw);
@@ -154,7 +154,7 @@ impl Forger {
     }
 }
 
-/// A segment with one incompressible batch in each of many streams, so that its parts are stored as they are.
+/// Builds a segment whose blocks are stored uncompressed.
 fn stored() -> Bytes {
     let log = RandomLog::new(5).take(80);
     let mut writer = SegmentWriter::new(options(Index::ZERO, genesis(ShardId::new(3))));

@@ -1,8 +1,7 @@
 //! The golden files of a segment and of a snapshot (`tests/golden`), made from the golden log of `duramen-types`.
 //!
-//! Another version of zstd may compress otherwise. So there are two files of each: one as it is written, of which what
-//! is decoded is compared, and one with everything stored uncompressed, which is compared byte for byte and can be read
-//! without zstd.
+//! A different zstd version may compress differently, so each object has two golden files. One is the object as written, and only its
+//! decoded contents are compared. The other stores everything uncompressed, is compared byte for byte, and can be read without zstd.
 
 use std::path::Path;
 
@@ -25,7 +24,7 @@ fn identity() -> SegmentIdentity {
     SegmentIdentity { shard: SHARD, ..super::identity(1) }
 }
 
-/// The golden log, applied, and the state after its first 14 entries, when the stream was still there.
+/// Returns the applied golden log, and the state after its first 14 entries, when the stream still exists.
 fn golden_log() -> (Vec<Logged>, ShardState) {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../types/tests/golden");
     let mut files: Vec<_> = std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()).collect();
@@ -60,7 +59,7 @@ fn open(bytes: &Bytes) -> Result<SegmentReader, SegmentError> {
     block_on(SegmentReader::open(source, bytes.len() as u64, &identity()))
 }
 
-/// The same segment with every part stored as it is.
+/// Rewrites a segment with every part stored uncompressed.
 fn stored(bytes: &Bytes) -> Bytes {
     fn rows<R: DirectoryRow>(bytes: &Bytes, extent: &Extent, at: &mut u64, out: &mut Vec<u8>) -> Vec<R> {
         let directory = bytes.slice(extent.position as usize..extent.end() as usize);
@@ -96,7 +95,7 @@ fn stored(bytes: &Bytes) -> Bytes {
 
 type Content = (Vec<EntryRow>, Vec<StreamRow>, Vec<Entry>);
 
-/// Everything that is in a segment, after proving all of it.
+/// Fully verifies a segment and returns all of its contents.
 fn read(bytes: &Bytes) -> Result<Content, SegmentError> {
     let reader = open(bytes)?;
     block_on(async {
@@ -142,14 +141,14 @@ fn a_segment_is_the_golden_one() {
     }
 }
 
-/// A zstd frame of one block that is stored as it is (RFC 8878).
+/// Builds a zstd frame with a single raw block (RFC 8878).
 fn raw_frame(raw: &[u8]) -> Vec<u8> {
     let size = u32::try_from(raw.len()).unwrap();
     let block = 1 | size << 3;
     [&[0x28, 0xb5, 0x2f, 0xfd, 0xa0][..], &size.to_le_bytes(), &block.to_le_bytes()[..3], raw].concat()
 }
 
-/// The snapshot with its state in a frame that is not compressed.
+/// Encodes the snapshot with its state in an uncompressed zstd frame.
 fn uncompressed(snapshot: &Snapshot) -> Vec<u8> {
     let frame = raw_frame(&snapshot.state.encode());
     // Magic, version, encryption, shard, archive, the branch's name, end, chain, raw length.

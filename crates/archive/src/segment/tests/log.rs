@@ -1,4 +1,4 @@
-//! A random, valid log of one shard, for the tests of segments and of what reads them.
+//! Generates a random, valid log of one shard, for tests of segments and their readers.
 
 use duramen_state::{BatchOutcome, ShardState};
 use duramen_types::batch::{Batch, BatchBuilder, Limits, Options};
@@ -10,7 +10,7 @@ use duramen_types::{
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-/// An entry of a log and what applying it gave.
+/// A log entry with the outcomes of applying it.
 #[derive(Debug, Clone)]
 pub(crate) struct Logged {
     pub id: EntryId,
@@ -19,7 +19,7 @@ pub(crate) struct Logged {
     pub outcomes: Vec<BatchOutcome>,
 }
 
-/// Makes entries and applies them.
+/// Generates random entries and applies them to a state.
 #[derive(Debug)]
 pub(crate) struct RandomLog {
     rng: SmallRng,
@@ -42,7 +42,7 @@ impl RandomLog {
         }
     }
 
-    /// Goes on from `state`, as a branch does, with other entries.
+    /// Continues from `state` with different entries, as a branch does.
     pub(crate) fn branch(seed: u64, state: ShardState) -> Self {
         let term = state.applied().map_or(1, |id| id.term.get() + 1);
         Self { time: state.time().as_micros(), state, term, ..Self::new(seed) }
@@ -137,7 +137,7 @@ impl RandomLog {
         Entry::append(HybridTime::from_micros(self.time), items)
     }
 
-    /// Sends something again: a duplicate if it has a producer.
+    /// Resends an earlier batch, which is a duplicate if it has a producer.
     fn repeat(&mut self) -> Entry {
         if self.sent.is_empty() {
             return self.append();

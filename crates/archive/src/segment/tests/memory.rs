@@ -1,4 +1,4 @@
-//! What a segment in the making takes of memory.
+//! Tests of the segment writer's memory use.
 
 use duramen_golden::peak_of;
 use duramen_state::ShardState;
@@ -15,7 +15,7 @@ use super::*;
 const BATCHES: usize = 256;
 const BATCH_BYTES: usize = 32 << 10;
 
-/// Fills a segment from one buffer after the other, as they come from the log.
+/// Builds a segment from separately allocated batches, as they arrive from the WAL.
 fn segment(mut byte: impl FnMut() -> u8) -> SegmentObject {
     let mut state = ShardState::new(ShardId::new(3));
     let mut writer = SegmentWriter::new(SegmentOptions {
@@ -54,7 +54,7 @@ fn a_segment_is_in_memory_once() {
     let (object, peak) = peak_of(|| segment(|| random.random()));
     assert!(object.facts.bytes > BYTES as u64, "random bytes do not compress");
     assert!(peak < BYTES + BYTES / 2, "{BYTES} bytes took {peak} of memory");
-    // While the next one is made, a segment that waits for the store takes what it was compressed to.
+    // A segment that waits for upload while the next is built occupies only its compressed size.
     let ((object, _), peak) = peak_of(|| (segment(|| b'x'), segment(|| b'x')));
     assert!(object.facts.bytes < BYTES as u64 / 10, "text compresses");
     assert!(peak < BYTES + BYTES / 2, "two of {BYTES} bytes took {peak} of memory");

@@ -4,7 +4,7 @@ use duramen_types::{ChainValue, HybridTime, Offset};
 
 use super::*;
 
-/// Everything that `log` says of the object, read back through the reader.
+/// Reads `object` back and asserts that it matches `log`.
 fn check(log: &[Logged], object: &SegmentObject, chain_before: ChainValue, chain_after: ChainValue) {
     let bytes = Bytes::from(object.chunks.concat());
     assert_eq!(object.facts.bytes, bytes.len() as u64);
@@ -73,7 +73,7 @@ fn a_segment_of_many_blocks_and_pages_reads_back_as_it_was() {
     drop(reader);
     let chain = random.state.chain();
     let some: Vec<Logged> = log.clone();
-    // Entry by entry would decode each block thousands of times: a sample, and all streams.
+    // Reading every entry would decode each block thousands of times, so verify the whole segment and read only a sample.
     let reader = open(object.chunks.concat().into()).unwrap();
     block_on(reader.verify_full()).unwrap();
     assert_eq!(object.facts.chain_after, chain);
@@ -99,7 +99,7 @@ fn the_bound_on_the_objects_size_holds_and_the_limit_is_kept() {
                 Err(error) => panic!("{error}"),
             }
         }
-        // Stored blocks, so that the bound is met without compression's help.
+        // Store the blocks uncompressed, so that compression does not help to meet the bound.
         let object = writer.finish(&|_| Compression::None).unwrap();
         assert_eq!(object.facts.chain_before, chain);
         chain = object.facts.chain_after;

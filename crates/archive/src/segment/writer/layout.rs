@@ -1,4 +1,4 @@
-//! Lays collected entries out: sorts batches into blocks, compresses, and assembles the object.
+//! Builds a segment from the collected entries: sorts batches into blocks, compresses them, and assembles the object.
 
 use std::ops::Range;
 use std::sync::Mutex;
@@ -17,7 +17,7 @@ use super::super::streams::{self, StreamRow};
 use super::super::trailer::{Extent, Trailer};
 use super::{PendingBatch, PendingEntry, SegmentFacts, SegmentObject, SegmentWriter, WriteError};
 
-/// Blocks in the order of the object, each a range of `order`, which numbers the batches.
+/// The assignment of batches to blocks. `order` holds the sorted batch numbers, and each block is a range of `order`.
 struct Plan {
     order: Vec<usize>,
     blocks: Vec<(BlockKind, Compression, Range<usize>)>,
@@ -35,7 +35,7 @@ pub(super) fn lay_out(
         }
     }
     let stream_rows = writer.stream_rows(&plan);
-    // Each block's batches are given up as soon as it has them: a segment is not in memory twice.
+    // Move the batches out, so that each block frees them once it is encoded and the segment is never in memory twice.
     let mut take = |number: &usize| std::mem::take(&mut writer.batches[*number].batch);
     let of_blocks = plan.blocks.iter().map(|(_, _, range)| &plan.order[range.clone()]);
     let batches: Vec<Mutex<Vec<Bytes>>> =
@@ -83,7 +83,7 @@ pub(super) fn lay_out(
     Ok(writer.close(object, blocks, entries, streams))
 }
 
-/// Sorts the batches and cuts the sequence where a block is full, or the kind or the compression changes.
+/// Sorts the batches, and starts a new block whenever the block is full or the kind or compression changes.
 fn plan_blocks(batches: &[PendingBatch], compression: &(dyn Fn(StreamId) -> Compression + Sync)) -> Plan {
     let key = |number: &usize| {
         let batch = &batches[*number];
@@ -121,7 +121,7 @@ fn plan_blocks(batches: &[PendingBatch], compression: &(dyn Fn(StreamId) -> Comp
 }
 
 impl SegmentWriter {
-    /// A batch for its block, after comparing its bytes with the hash that the chain covers.
+    /// Returns a batch's block row, after checking its bytes against the hash that the history chain covers.
     fn checked_batch(&self, number: usize, batch: Bytes) -> Result<BlockBatch, WriteError> {
         let pending = &self.batches[number];
         let index = self.entries[pending.entry].id.index;
@@ -176,7 +176,7 @@ impl SegmentWriter {
         out.into_bytes()
     }
 
-    /// Runs `make` for every number below `count` on the threads that the options allow; results in order.
+    /// Runs `make` for every number below `count`, on up to `options.threads` threads. Returns the results in order.
     fn in_parallel<T: Send>(
         &self,
         count: usize,
@@ -263,7 +263,7 @@ impl SegmentWriter {
     }
 }
 
-/// The object as it grows.
+/// The bytes of the object that have been assembled so far.
 struct ObjectBytes {
     chunks: Vec<Bytes>,
     length: u64,
@@ -275,7 +275,7 @@ impl ObjectBytes {
         self.chunks.push(bytes);
     }
 
-    /// Appends the parts and tells each row where its part is.
+    /// Appends the parts, and records each part's position in its directory row.
     fn parts<R: DirectoryRow>(&mut self, parts: Vec<(R, Bytes)>) -> Vec<R> {
         let place = |(mut row, bytes): (R, Bytes)| {
             row.part_mut().position = self.length;

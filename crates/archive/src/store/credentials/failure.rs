@@ -1,20 +1,20 @@
-//! Why the chain gave no credentials: what was asked, what it said, and whether asking again may help.
+//! Explains a failure of the credential chain: which sources were queried, what they reported, and whether a retry may help.
 
 use std::path::Path;
 
 use aws_credential_types::provider::error::CredentialsError;
 
-/// What the chain said instead of giving credentials; found again by the classification of errors.
+/// A failure of the credential chain. Error classification finds it again by downcasting.
 #[derive(Debug, thiserror::Error)]
 #[error("{reason}")]
 pub(crate) struct NoCredentials {
     pub reason: String,
-    /// Whether what gives them only failed for now, and refused nothing.
+    /// Whether the provider failed only temporarily, as opposed to rejecting the request.
     pub passes: bool,
 }
 
-/// What stands in the details of an error of a service that could not answer. The libraries keep the status and the kind in
-/// private types, but write them there.
+/// Substrings of an error's `Debug` output that indicate a transient failure. The AWS libraries keep the status and error kind in private
+/// types, and expose them only there.
 const PASSING: [&str; 5] =
     ["StatusCode(5", "StatusCode(429", "DispatchFailure(", "TimeoutError(", "IoError("];
 
@@ -22,7 +22,7 @@ impl NoCredentials {
     pub(super) fn because_of(error: &CredentialsError) -> Self {
         let said = in_one_line(&causes(error));
         match error {
-            // It says itself what was looked for.
+            // This message already lists the sources that were tried.
             CredentialsError::CredentialsNotLoaded(_) => {
                 let passes = is_silent_metadata(&said, || is_ec2(|file| std::fs::read_to_string(file).ok()));
                 Self { reason: said, passes }
@@ -35,13 +35,14 @@ impl NoCredentials {
     }
 }
 
-/// Whether nothing gave credentials only because instance metadata did not answer, on a machine that has it: shortly after it was
-/// started, for example. Elsewhere nobody will ever answer there.
+/// Returns whether the chain failed only because the instance metadata service did not respond on an EC2 instance.
+///
+/// That is transient, for example shortly after boot. On other machines the service will never respond.
 fn is_silent_metadata(said: &str, is_ec2: impl FnOnce() -> bool) -> bool {
     said.contains("could not communicate with IMDS") && is_ec2()
 }
 
-/// Whether this machine is an instance of EC2, by what its firmware calls itself.
+/// Returns whether this machine is an EC2 instance, according to its firmware's DMI strings.
 fn is_ec2(read: impl Fn(&str) -> Option<String>) -> bool {
     ["sys_vendor", "bios_vendor", "bios_version"]
         .iter()
@@ -60,7 +61,7 @@ fn passes(error: &CredentialsError) -> bool {
     }
 }
 
-/// Where the chain looks in this environment, in its order. The first place that has something decides.
+/// Describes the sources that the chain queries in this environment, in order. The first source that has credentials wins.
 fn places(variable: impl Fn(&str) -> Option<String>) -> Vec<String> {
     let set = |name: &str| variable(name).filter(|value| !value.is_empty());
     let mut places = Vec::new();
@@ -100,7 +101,7 @@ fn places(variable: impl Fn(&str) -> Option<String>) -> Vec<String> {
     places
 }
 
-/// The chain's message without its line breaks, what it repeats, and the whole answer of a server.
+/// Condenses the chain's message to one line, and removes repeated phrases and the server's full response.
 fn in_one_line(text: &str) -> String {
     let text = text.split(". Response {").next().unwrap_or(text);
     let text = text.replace("the credential provider was not enabled: ", "");
@@ -110,7 +111,7 @@ fn in_one_line(text: &str) -> String {
     if rest.is_empty() { first } else { format!("{first} {}", rest.join("; ")) }
 }
 
-/// An error with everything that caused it, in one line.
+/// Formats an error and all its causes as one line, with secrets redacted.
 pub(crate) fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
@@ -123,7 +124,7 @@ pub(crate) fn causes(error: &dyn std::error::Error) -> String {
         }
         next = cause.source();
     }
-    // Libraries repeat the endpoint, password and all.
+    // Library messages can include the endpoint URL with its password.
     duramen_types::access::redacted(&text)
 }
 

@@ -1,4 +1,4 @@
-//! An object store that fails on demand: the unreliable network and the lying server of the tests.
+//! An object store with injectable faults, which simulates an unreliable network and a misbehaving server.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -16,32 +16,32 @@ use object_store::{
 };
 use parking_lot::Mutex;
 
-/// What happens to one PUT.
+/// The fault to inject into one PUT.
 #[derive(Debug, Clone)]
 pub(crate) enum Fault {
     None,
-    /// It is carried out, and the answer is lost.
+    /// The PUT succeeds, but the response is lost.
     TimesOutAfterSuccess,
     TimesOutBefore,
-    /// It is carried out, and no answer ever comes.
+    /// The PUT succeeds, but no response ever arrives.
     HangsAfterSuccess,
-    /// It is carried out, and a retry inside the library is told that the object exists.
+    /// The PUT succeeds, but a retry inside the library gets "already exists".
     AlreadyExistsAfterSuccess,
     AlreadyExistsWithoutReason,
-    /// Another writer comes first, and the answer is lost.
+    /// Another writer creates the object first, and the response is lost.
     AnotherWins(Bytes),
-    /// "OK", and nothing is written.
+    /// The PUT is acknowledged, but nothing is written.
     Lies,
-    /// "OK", and other bytes of the same length are written.
+    /// The PUT is acknowledged, but different bytes of the same length are written.
     Alters,
 }
 
 #[derive(Debug)]
 pub(crate) struct Faulty {
     inner: Arc<dyn ObjectStore>,
-    /// For the next PUTs, in order; none when it is empty.
+    /// The faults for the next PUTs, in order. Once it is empty, PUTs succeed.
     pub script: Mutex<VecDeque<Fault>>,
-    /// How many PUTs are carried out; the process dies at the next one, and every request fails from then on.
+    /// How many more PUTs are allowed. The next PUT after that simulates a crash, and all later PUTs and GETs fail.
     pub budget: AtomicUsize,
     dead: AtomicBool,
     pub puts: AtomicUsize,

@@ -1,5 +1,7 @@
-//! A real MinIO: the one at `DURAMEN_TEST_S3_ENDPOINT`, else one started from the `minio` on `PATH`, else from the one that
-//! `tests/minio/build` keeps, else none.
+//! A real MinIO server for the conformance suite.
+//!
+//! The suite uses the server at `DURAMEN_TEST_S3_ENDPOINT` if that is set. Otherwise it starts the `minio` on `PATH`, or the binary that
+//! `tests/minio/build` caches, if either is available.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -55,7 +57,7 @@ impl Minio {
     }
 }
 
-/// The server, built once where it is not on `PATH`.
+/// Returns the path of the MinIO binary. If it is not on `PATH`, it is built once.
 fn program() -> Option<std::path::PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let installed =
@@ -69,7 +71,7 @@ fn program() -> Option<std::path::PathBuf> {
 }
 
 fn start() -> Option<(String, Process)> {
-    // A free port; MinIO cannot be asked which one it took.
+    // Pick a free port first, because MinIO cannot report which port it bound.
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let address = format!("127.0.0.1:{port}");
     let data = tempfile::tempdir().unwrap();
@@ -85,7 +87,7 @@ fn start() -> Option<(String, Process)> {
     Some((format!("http://{address}"), Process { child, _data: data }))
 }
 
-/// Creates the bucket, waiting for the server to come up; one that exists is fine.
+/// Creates the bucket, and waits for the server to start. An existing bucket is accepted.
 async fn create_bucket(objects: &AmazonS3) {
     let client = reqwest::Client::new();
     let mut last = String::new();

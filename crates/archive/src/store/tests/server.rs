@@ -1,4 +1,4 @@
-//! An S3 server in this process: `s3s` speaks the protocol, the objects are in memory.
+//! An in-process S3 server. `s3s` implements the protocol, and the objects are kept in memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,11 +16,12 @@ use s3s::dto::{
 use s3s::service::S3ServiceBuilder;
 use s3s::{Body, S3, S3Request, S3Response, S3Result, s3_error};
 
-/// The bucket that works; `denied` refuses, `busy` throttles, and all but [`HASTY`] are missing.
+/// The working bucket. `denied`, `wrong-key` and `wrong-secret` reject requests, `busy` throttles them, and no other bucket exists except
+/// [`HASTY`].
 pub(super) const BUCKET: &str = "bucket";
-/// Takes an object and answers that it is too busy; whoever comes again is answered 409, where [`BUCKET`] answers 412.
+/// A bucket that stores an object but responds with `SlowDown`. A retry then gets 409, where [`BUCKET`] would return 412.
 pub(super) const HASTY: &str = "hasty";
-/// Few keys a page, so that listings have many pages.
+/// The number of keys per listing page. It is small, so that listings span many pages.
 const PAGE: usize = 7;
 
 #[derive(Default)]
@@ -29,7 +30,7 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Serves on a free port of this machine until the runtime ends; gives the endpoint.
+    /// Serves on a free loopback port until the runtime shuts down, and returns the endpoint.
     pub(super) async fn start() -> String {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -82,7 +83,7 @@ impl S3 for Server {
         while let Some(piece) = body.try_next().await.map_err(|_| s3_error!(IncompleteBody))? {
             content.extend_from_slice(&piece);
         }
-        // Check and insert under one lock: two writers never both win.
+        // Check and insert under one lock, so that two writers can never both win.
         let mut objects = self.objects.lock();
         if input.if_none_match.is_some_and(|condition| condition.is_any()) && objects.contains_key(&input.key)
         {
