@@ -78,7 +78,7 @@ pub struct Expire {
     #[arg(long, value_name = "DURATION", value_parser = window)]
     pub window: Option<Duration>,
     /// Move the floor to this instant at once, instead of by at most two days: RFC 3339, or relative as -31d
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = instant)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = parse_timestamp)]
     pub floor: Option<HybridTime>,
     /// Go on without this segment, snapshot or branch file, which is gone for good; the archive remembers it
     #[arg(long, value_name = "KEY")]
@@ -97,7 +97,7 @@ fn window(text: &str) -> Result<Duration, String> {
     window.ok_or_else(|| "give a duration with its unit, from 1min to 36500d, such as 30d".to_owned())
 }
 
-fn instant(text: &str) -> Result<HybridTime, when::Error> {
+fn parse_timestamp(text: &str) -> Result<HybridTime, when::Error> {
     when::parse(text, SystemClock::new().now())
 }
 
@@ -107,7 +107,7 @@ mod tests {
     use clap::CommandFactory as _;
 
     #[test]
-    fn the_command_line_is_well_formed() {
+    fn cli_definition_is_valid() {
         Cli::command().debug_assert();
     }
 }

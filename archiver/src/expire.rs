@@ -20,7 +20,7 @@ pub async fn run(store: &Store, arguments: &Expire, json: bool) -> anyhow::Resul
     }
     let report = expire(store, &options).await?;
     let end = if report.dry_run { "\nnothing was changed: --delete does it" } else { "" };
-    crate::say(&if json { serde_json::to_string(&report)? } else { format!("{report}{end}") })
+    crate::print_line(&if json { serde_json::to_string(&report)? } else { format!("{report}{end}") })
 }
 
 async fn confirm(store: &Store, options: &Options<'_>) -> anyhow::Result<()> {
@@ -44,7 +44,7 @@ async fn confirm(store: &Store, options: &Options<'_>) -> anyhow::Result<()> {
             &format!(". The archive's last write was at {}: check this machine's clock", when::format(time));
     }
     if last.is_none() {
-        warning += &copies(store).await.map_err(Error::from)?;
+        warning += &lapsing_copies_warning(store).await.map_err(Error::from)?;
     }
     let warning =
         format!("instants of {} before {} will expire. {warning}", store.url(), when::format(report.floor));
@@ -63,7 +63,7 @@ async fn confirm(store: &Store, options: &Options<'_>) -> anyhow::Result<()> {
 /// Returns a warning that names the copy branches that will lapse, or an empty string if there are none.
 ///
 /// Release 0.1.0 gave the `copy-` prefix no special meaning, so a user may not expect these branches to expire.
-async fn copies(store: &Store) -> duramen_archive::Result<String> {
+async fn lapsing_copies_warning(store: &Store) -> duramen_archive::Result<String> {
     let mut names = Vec::new();
     for name in Branch::list(store).await?.into_iter().filter(Branch::is_copy) {
         if Branch::open(store, &name).await?.lapses() {

@@ -36,7 +36,7 @@ fn main() -> ExitCode {
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "duramen-archiver", &mut script);
-            say(String::from_utf8_lossy(&script).trim_end())
+            print_line(String::from_utf8_lossy(&script).trim_end())
         }
         _ if cli.archive.is_empty() => {
             eprintln!("error: which archive? give --archive URL, or set DURAMEN_ARCHIVE");
@@ -45,7 +45,7 @@ fn main() -> ExitCode {
         command => {
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
             let runtime = runtime.context("the async runtime");
-            runtime.and_then(|runtime| runtime.block_on(work(command, &cli.archive, cli.json)))
+            runtime.and_then(|runtime| runtime.block_on(dispatch(command, &cli.archive, cli.json)))
         }
     };
     match done {
@@ -63,7 +63,7 @@ fn main() -> ExitCode {
     }
 }
 
-async fn work(command: Command, archive: &str, json: bool) -> anyhow::Result<()> {
+async fn dispatch(command: Command, archive: &str, json: bool) -> anyhow::Result<()> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let random = Random::from_system();
     let store = Store::open(archive, &StoreOptions::default(), Arc::clone(&clock), random.clone()).await?;
@@ -84,13 +84,13 @@ async fn orphans(store: &Store, branch: &BranchName, delete: bool, json: bool) -
             let report = serde_json::json!({
                 "shard": shard, "deleted": delete, "bytes": found.bytes, "keys": found.keys,
             });
-            say(&report.to_string())?;
+            print_line(&report.to_string())?;
         } else {
             let verb = if delete { "deleted" } else { "found" };
             let orphans = counted(found.keys.len(), "orphan");
-            say(&format!("shard {shard}: {verb} {orphans} of {}", counted(found.bytes, "byte")))?;
+            print_line(&format!("shard {shard}: {verb} {orphans} of {}", counted(found.bytes, "byte")))?;
             for key in found.keys {
-                say(&format!("  {key}"))?;
+                print_line(&format!("  {key}"))?;
             }
         }
     }
@@ -98,7 +98,7 @@ async fn orphans(store: &Store, branch: &BranchName, delete: bool, json: bool) -
 }
 
 /// Prints a line to stdout. A broken pipe is not an error, because it means that the reader needs no more output.
-fn say(line: &str) -> anyhow::Result<()> {
+fn print_line(line: &str) -> anyhow::Result<()> {
     use std::io::Write as _;
     match writeln!(std::io::stdout().lock(), "{line}") {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {

@@ -18,12 +18,12 @@ use duramen_wal::datadir::DataDir;
 use duramen_wal::{RealDisk, Wal, WalOptions};
 use tokio::sync::Semaphore;
 
-use crate::say;
+use crate::print_line;
 
 /// The size in bytes of the cache that holds index pages while shard states are rebuilt.
-const CACHE: usize = 32 << 20;
+const CACHE_BYTES: usize = 32 << 20;
 const SEGMENT_BYTES: u64 = 64 << 20;
-const UPLOADS: usize = 4;
+const MAX_CONCURRENT_UPLOADS: usize = 4;
 /// How many bytes of WAL entries are read at a time.
 const READ_BYTES: u64 = 4 << 20;
 
@@ -74,7 +74,7 @@ pub async fn run(
         move || SegmentId::from_random(random.bytes16())
     });
     let (wal, _) = Wal::open(disk, &directory.wal(), WalOptions::new(node.node), clock, ids)?;
-    let cache = SegmentCache::new(CACHE);
+    let cache = SegmentCache::new(CACHE_BYTES);
     let history = History::new(store.clone(), view.identity().archive, cache, HistoryOptions::default());
     let settings = Settings {
         archive: view.identity().archive,
@@ -84,7 +84,7 @@ pub async fn run(
         level: 1,
         threads: NonZeroUsize::MIN,
         blocking: Blocking::Threads,
-        uploads: Arc::new(Semaphore::new(UPLOADS)),
+        uploads: Arc::new(Semaphore::new(MAX_CONCURRENT_UPLOADS)),
     };
     let mut closed = Vec::new();
     let mut last = HybridTime::ZERO;
@@ -122,9 +122,9 @@ pub async fn run(
                 "shard": shard, "archived": archiver.end(), "segments": cut.segments, "bytes": cut.bytes,
                 "entries": cut.entries, "records": cut.records, "snapshot": taken.map(|snapshot| snapshot.index),
             });
-            say(&report.to_string())?;
+            print_line(&report.to_string())?;
         } else {
-            say(&format!(
+            print_line(&format!(
                 "shard {shard}: {} with {} in {} of {}; archived to index {}",
                 counted(cut.entries, "entry"),
                 counted(cut.records, "record"),
@@ -136,15 +136,17 @@ pub async fn run(
     }
     wal.shutdown()?;
     ensure!(failed.is_empty(), "not everything could be archived: {}", failed.join("; "));
-    let through = close(store, &branch, node.node, closed, last).await?;
+    let through = write_closed_timestamp(store, &branch, node.node, closed, last).await?;
     let shown = i64::try_from(through.as_micros())
         .ok()
         .and_then(|micros| jiff::Timestamp::from_microsecond(micros).ok())
         .map_or_else(|| through.to_string(), |instant| instant.to_string());
     if json {
-        say(&serde_json::json!({ "closed_through": through, "time": shown }).to_string())
+        print_line(&serde_json::json!({ "closed_through": through, "time": shown }).to_string())
     } else {
-        say(&format!("complete on every shard through {shown}: `duramen-restore … --latest` goes as far"))
+        print_line(&format!(
+            "complete on every shard through {shown}: `duramen-restore … --latest` goes as far"
+        ))
     }
 }
 
@@ -155,8 +157,8 @@ fn has_user_entries(wal: &Wal, shard: ShardId, range: Range<Index>) -> bool {
         let entries = wal.entries(shard, next..range.end, READ_BYTES).unwrap_or_default();
         let Some((last, _)) = entries.last() else { return true };
         next = last.index.next();
-        let is_own = |payload| Entry::decode(payload).is_ok_and(|entry| !entry.body().is_user());
-        if !entries.into_iter().all(|(_, payload)| is_own(payload)) {
+        let is_internal = |payload| Entry::decode(payload).is_ok_and(|entry| !entry.body().is_user());
+        if !entries.into_iter().all(|(_, payload)| is_internal(payload)) {
             return true;
         }
     }
@@ -167,7 +169,7 @@ fn has_user_entries(wal: &Wal, shard: ShardId, range: Range<Index>) -> bool {
 ///
 /// This is safe without a tick on each shard. The node is stopped and its whole WAL is archived. The branch's next writer recovers that
 /// WAL, or its archived part, before it timestamps any entry, and so uses later times.
-async fn close(
+async fn write_closed_timestamp(
     store: &Store,
     branch: &BranchName,
     node: NodeId,

@@ -42,11 +42,11 @@ impl Blocking {
         match self {
             // Use a dedicated thread, because a pool thread could not raise its priority again afterwards.
             Self::Threads => {
-                let patiently = || {
-                    give_way();
+                let at_low_priority = || {
+                    lower_thread_priority();
                     work()
                 };
-                let run = move || std::thread::scope(|scope| scope.spawn(patiently).join());
+                let run = move || std::thread::scope(|scope| scope.spawn(at_low_priority).join());
                 self.run(run).await.map(|done| done.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
             }
             Self::Inline => self.run(work).await,
@@ -55,7 +55,7 @@ impl Blocking {
 }
 
 /// Lowers the scheduler weight of this thread, and of the threads that it starts, to a tenth of the normal weight.
-fn give_way() {
+fn lower_thread_priority() {
     // Only Linux has per-thread priorities. A failure is ignored, because it only slows other threads down.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::nice(10);

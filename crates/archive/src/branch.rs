@@ -8,7 +8,7 @@ use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::document::{Document, MAX_DOCUMENT};
+use crate::document::{Document, MAX_DOCUMENT_BYTES};
 use crate::{Error, FormatError, HistoryPoint, Identity, ObjectKey, Result, Store, paths};
 
 const DOCUMENT: Document = Document { format: "duramen-branch", oldest: 1, version: 1 };
@@ -144,7 +144,7 @@ impl Branch {
     /// Like [`Branch::open`], with `None` for a branch that does not exist.
     pub async fn open_if_present(store: &Store, name: &BranchName) -> Result<Option<Self>> {
         let key = ObjectKey::Branch(name.clone());
-        let Some(bytes) = store.get_if_present(&key, MAX_DOCUMENT).await? else { return Ok(None) };
+        let Some(bytes) = store.get_if_present(&key, MAX_DOCUMENT_BYTES).await? else { return Ok(None) };
         let branch = Self::decode(&bytes).map_err(|error| store.unreadable(&key, error))?;
         if branch.name != *name {
             let reason = format!("it says that it is branch {}", branch.name);
@@ -194,7 +194,7 @@ impl Branch {
         for folder in store.folders("").await? {
             let name = BranchName::parse(&folder).ok().filter(|name| !known.contains(name));
             if let Some(name) = name
-                && store.get_if_present(&ObjectKey::Owner(name.clone()), MAX_DOCUMENT).await?.is_some()
+                && store.get_if_present(&ObjectKey::Owner(name.clone()), MAX_DOCUMENT_BYTES).await?.is_some()
                 // The branch may have been created after the caller listed `known`.
                 && Self::open_if_present(store, &name).await?.is_none()
             {

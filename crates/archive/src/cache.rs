@@ -14,7 +14,7 @@ use crate::{Block, SegmentIndex, StreamRow};
 /// capacity.
 #[derive(Clone)]
 pub struct SegmentCache {
-    parts: Cache<Key, CachedPart>,
+    parts: Cache<CacheKey, CachedPart>,
     lookups: Arc<Lookups>,
 }
 
@@ -25,7 +25,7 @@ struct Lookups {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Key {
+struct CacheKey {
     segment: SegmentId,
     part: PartKey,
 }
@@ -45,16 +45,16 @@ enum CachedPart {
 }
 
 /// The smallest capacity at which the cache is sharded. In a smaller cache, a single block could fill a cache shard.
-const DIVIDED_FROM: usize = 64 << 20;
+const MIN_SHARDED_CAPACITY: usize = 64 << 20;
 
 impl SegmentCache {
     /// A cache of about `capacity` bytes.
     pub fn new(capacity: usize) -> Self {
-        let divisions = if capacity < DIVIDED_FROM { 1 } else { 8 };
+        let cache_shards = if capacity < MIN_SHARDED_CAPACITY { 1 } else { 8 };
         let parts = CacheBuilder::new(capacity)
             .with_name("archive blocks")
-            .with_shards(divisions)
-            .with_weighter(|_: &Key, part: &CachedPart| part.weight())
+            .with_shards(cache_shards)
+            .with_weighter(|_: &CacheKey, part: &CachedPart| part.weight())
             .build();
         Self { parts, lookups: Arc::default() }
     }
@@ -108,14 +108,14 @@ impl SegmentCache {
     }
 
     fn get(&self, segment: SegmentId, part: PartKey) -> Option<CachedPart> {
-        let found = self.parts.get(&Key { segment, part }).map(|entry| entry.value().clone());
+        let found = self.parts.get(&CacheKey { segment, part }).map(|entry| entry.value().clone());
         let counter = if found.is_some() { &self.lookups.hits } else { &self.lookups.misses };
         counter.fetch_add(1, Ordering::Relaxed);
         found
     }
 
     fn put(&self, segment: SegmentId, part: PartKey, cached: CachedPart) {
-        self.parts.insert(Key { segment, part }, cached);
+        self.parts.insert(CacheKey { segment, part }, cached);
     }
 }
 

@@ -97,7 +97,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::golden::resists_damage;
+    use crate::golden::assert_rejects_corruption;
     use crate::manifest::tests::{committer, row_after, rows};
     use crate::store::tests::memory;
     use crate::{BranchView, ClosedShard, Cut, Depth, HistoryPoint, LogOptions, Store};
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_object_is_shown_and_resists_damage() {
+    async fn describes_every_object_and_rejects_corruption() {
         let store = archive().await;
         let listed: Vec<_> = store.list("", None).try_collect().await.unwrap();
         let mut kinds = BTreeSet::new();
@@ -147,7 +147,7 @@ mod tests {
             kinds.insert(object.path.split('/').nth_back(1).unwrap_or("").to_owned());
             let bytes = store.get(&key, 1 << 20).await.unwrap();
             assert!(describe(&key, &bytes).unwrap().is_object(), "{key}");
-            resists_damage(&bytes, |bytes| describe(&key, bytes));
+            assert_rejects_corruption(&bytes, |bytes| describe(&key, bytes));
         }
         let expected =
             ["", "branches", "checkpoint", "closed", "holds", "main", "manifest", "pages", "verdicts"];
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_manifest_is_shown_with_its_rows() {
+    async fn manifest_description_includes_rows() {
         let store = archive().await;
         let key = ObjectKey::parse("main/shard-0000/manifest/00000000000000000000").unwrap();
         let value = describe(&key, &store.get(&key, 1 << 20).await.unwrap()).unwrap();

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 /// The size limit in bytes for reading a JSON object.
-pub(crate) const MAX_DOCUMENT: u64 = 4 << 20;
+pub(crate) const MAX_DOCUMENT_BYTES: u64 = 4 << 20;
 
 /// A kind of JSON object.
 #[derive(Debug, Clone, Copy)]
@@ -34,7 +34,7 @@ pub(crate) struct Document {
 
 /// The fields that every envelope version has.
 #[derive(Deserialize)]
-struct Kind {
+struct EnvelopeHeader {
     format: String,
     version: u32,
 }
@@ -50,7 +50,7 @@ struct Envelope {
 
 impl Envelope {
     /// Returns the canonical encoding: compact JSON followed by a line feed.
-    fn written(&self) -> Vec<u8> {
+    fn canonical_bytes(&self) -> Vec<u8> {
         let mut bytes = serde_json::to_vec(self).expect("an envelope holds texts, a number and valid JSON");
         bytes.push(b'\n');
         bytes
@@ -61,19 +61,21 @@ impl Document {
     pub(crate) fn encode(self, body: &impl Serialize) -> Bytes {
         let body = serde_json::value::to_raw_value(body).expect("archive documents have only text keys");
         let crc32 = format!("{:08x}", crc32fast::hash(body.get().as_bytes()));
-        Envelope { format: self.format.to_owned(), version: self.version, crc32, body }.written().into()
+        Envelope { format: self.format.to_owned(), version: self.version, crc32, body }
+            .canonical_bytes()
+            .into()
     }
 
     pub(crate) fn decode<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, DecodeError> {
         let what = self.format;
         let invalid = |error: serde_json::Error| DecodeError::invalid(what, error.to_string());
         // Check the version first, because a newer envelope may have fields that this release does not know.
-        let kind: Kind = serde_json::from_slice(bytes).map_err(invalid)?;
-        if kind.format != self.format {
-            return Err(DecodeError::invalid(what, format!("its format is {:?}", kind.format)));
+        let header: EnvelopeHeader = serde_json::from_slice(bytes).map_err(invalid)?;
+        if header.format != self.format {
+            return Err(DecodeError::invalid(what, format!("its format is {:?}", header.format)));
         }
-        if !(self.oldest..=self.version).contains(&kind.version) {
-            return Err(DecodeError::Version { what, found: kind.version, supported: self.version });
+        if !(self.oldest..=self.version).contains(&header.version) {
+            return Err(DecodeError::Version { what, found: header.version, supported: self.version });
         }
         let envelope: Envelope = serde_json::from_slice(bytes).map_err(invalid)?;
         let computed = crc32fast::hash(envelope.body.get().as_bytes());
@@ -82,7 +84,7 @@ impl Document {
         if stored != computed {
             return Err(DecodeError::Checksum { what, stored, computed });
         }
-        if envelope.crc32 != format!("{computed:08x}") || envelope.written() != bytes {
+        if envelope.crc32 != format!("{computed:08x}") || envelope.canonical_bytes() != bytes {
             return Err(DecodeError::invalid(
                 what,
                 "it is not as it was written: compact, with one line feed at its end",
@@ -97,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_is_not_as_it_was_written_is_an_error() {
+    fn decode_rejects_corrupt_or_reformatted_documents() {
         let document = Document { format: "duramen-test", oldest: 1, version: 1 };
         // Pick a body whose checksum starts with a zero and contains a letter, since a single bit flip changes a letter's case.
         let body = (0_u32..).find(|number| {

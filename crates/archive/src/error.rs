@@ -54,7 +54,7 @@ pub enum Error {
     Missing(At),
     #[error("{0}: an object that someone else wrote is already there")]
     Exists(At),
-    #[error("{at}: permission denied: {} ({reason})", permit(.at.operation, .reason))]
+    #[error("{at}: permission denied: {} ({reason})", denied_hint(.at.operation, .reason))]
     Denied { at: At, reason: String },
     #[error("{0}: the bucket or container does not exist: create it, or correct the archive's URL")]
     NoBucket(At),
@@ -80,7 +80,7 @@ pub enum Error {
         counted(.attempts, "attempt")
     )]
     Unavailable { at: At, attempts: u32, reason: String },
-    #[error("{at}: the store refused the request: {reason}{}", remedy(.reason))]
+    #[error("{at}: the store refused the request: {reason}{}", rejected_hint(.reason))]
     Refused { at: At, reason: String },
     #[error(
         "{at}: the store cannot do this: {reason}; an archive needs create-only PUT (`If-None-Match: *`), as S3, MinIO, \
@@ -106,7 +106,7 @@ pub enum Error {
     NotSupported { key: Box<str>, url: Arc<str>, feature: &'static str },
     #[error("the archive {url} cannot be configured like this: {}", .problems.join("; "))]
     Config { url: Arc<str>, problems: Vec<String> },
-    #[error("there is no archive at {url}: it has no archive.json; check the URL and its prefix{}", unmounted(.url))]
+    #[error("there is no archive at {url}: it has no archive.json; check the URL and its prefix{}", mount_hint(.url))]
     NoArchive { url: Arc<str> },
     #[error("archive.json of {url} is missing, and {found} is there: put it back from a copy")]
     MissingIdentity { url: Arc<str>, found: Box<str> },
@@ -121,7 +121,7 @@ pub enum Error {
     ShardCount { url: Arc<str>, expected: u16, found: u16 },
     #[error(
         "the archive {url} has no branch {branch}; it has {}. If it had one, branches/{branch}.json is gone: put it back from a copy",
-        names(.known)
+        join_names(.known)
     )]
     UnknownBranch { url: Arc<str>, branch: BranchName, known: Vec<BranchName> },
     #[error("branch {branch} exists already in {url}: choose another name")]
@@ -152,7 +152,7 @@ pub enum Error {
 }
 
 /// Returns an extra hint for a `file:` archive, whose directory may be empty because its file system is not mounted.
-fn unmounted(url: &str) -> &'static str {
+fn mount_hint(url: &str) -> &'static str {
     if url.starts_with("file:") { ", and whether what it is on is mounted" } else { "" }
 }
 
@@ -211,7 +211,7 @@ impl Error {
 
     /// Returns whether the store rejected the credentials themselves, so that different credentials might work.
     pub(crate) fn is_about_credentials(&self) -> bool {
-        matches!(self, Self::Denied { reason, .. } if says(reason, is_about_credentials))
+        matches!(self, Self::Denied { reason, .. } if any_word(reason, is_about_credentials))
     }
 
     /// Returns whether the call may have changed the archive despite failing.
@@ -250,38 +250,38 @@ pub(crate) fn is_about_credentials(code: &str) -> bool {
 }
 
 /// Returns whether any word of `reason` satisfies the predicate. The store's error code is one of those words.
-fn says(reason: &str, is_it: impl Fn(&str) -> bool) -> bool {
-    reason.split(|c: char| !c.is_ascii_alphanumeric()).any(is_it)
+fn any_word(reason: &str, predicate: impl Fn(&str) -> bool) -> bool {
+    reason.split(|c: char| !c.is_ascii_alphanumeric()).any(predicate)
 }
 
 /// Returns the hint for a permission error with this reason.
-fn permit(operation: Operation, reason: &str) -> &'static str {
-    if says(reason, |word| word.starts_with("ExpiredToken")) {
+fn denied_hint(operation: Operation, reason: &str) -> &'static str {
+    if any_word(reason, |word| word.starts_with("ExpiredToken")) {
         "the session token has expired: get new credentials, and put them where these come from (AWS_ACCESS_KEY_ID, \
          AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or the profile's file)"
-    } else if says(reason, is_about_credentials) {
+    } else if any_word(reason, is_about_credentials) {
         "the store does not accept the credentials: check the access key, its secret and the session token \
          (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN), or where else they come from"
-    } else if says(reason, |word| word == "RequestTimeTooSkewed") {
+    } else if any_word(reason, |word| word == "RequestTimeTooSkewed") {
         "the store's clock and this machine's differ too much: correct this machine's clock"
     } else {
-        grant(operation)
+        permission_hint(operation)
     }
 }
 
 /// Returns the hint to append to the message of a rejected request, or an empty string.
-fn remedy(reason: &str) -> &'static str {
-    if says(reason, |word| word == "InvalidObjectState") {
+fn rejected_hint(reason: &str) -> &'static str {
+    if any_word(reason, |word| word == "InvalidObjectState") {
         "; the object was moved to a storage class that can't be read at once: restore it from there, and remove the \
          lifecycle rule that moves this prefix"
-    } else if reason.contains("redirect") || says(reason, |word| word == "PermanentRedirect") {
+    } else if reason.contains("redirect") || any_word(reason, |word| word == "PermanentRedirect") {
         "; set the bucket's region"
     } else {
         ""
     }
 }
 
-const fn grant(operation: Operation) -> &'static str {
+const fn permission_hint(operation: Operation) -> &'static str {
     match operation {
         Operation::Create => "grant s3:PutObject on the prefix (or write permission on the directory)",
         Operation::Read | Operation::Stat => {
@@ -293,7 +293,7 @@ const fn grant(operation: Operation) -> &'static str {
     }
 }
 
-fn names(branches: &[BranchName]) -> String {
+fn join_names(branches: &[BranchName]) -> String {
     if branches.is_empty() {
         return "none".to_owned();
     }

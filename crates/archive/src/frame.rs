@@ -64,7 +64,7 @@ impl Frame {
         };
         let mut reader = Reader::new(self.what, framed);
         if reader.array()? != *self.magic {
-            return reader.invalid(format!("it does not begin with {}", Shown(self.magic)));
+            return reader.invalid(format!("it does not begin with {}", LossyUtf8(self.magic)));
         }
         let stored = Reader::new(self.what, crc).u32()?;
         let computed = crc32fast::hash(framed);
@@ -77,11 +77,11 @@ impl Frame {
         }
         let body = reader.long_bytes()?;
         reader.finish()?;
-        self.count(body, limits)?;
+        self.check_field_counts(body, limits)?;
         M::decode(bytes.slice_ref(body)).map_err(|error| DecodeError::invalid(self.what, error.to_string()))
     }
 
-    fn count(self, mut body: &[u8], limits: &[(u32, usize)]) -> Result<(), DecodeError> {
+    fn check_field_counts(self, mut body: &[u8], limits: &[(u32, usize)]) -> Result<(), DecodeError> {
         let invalid = |error: prost::DecodeError| DecodeError::invalid(self.what, error.to_string());
         let mut left: Vec<_> = limits.to_vec();
         while body.has_remaining() {
@@ -101,9 +101,9 @@ impl Frame {
     }
 }
 
-struct Shown<'a>(&'a [u8]);
+struct LossyUtf8<'a>(&'a [u8]);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for LossyUtf8<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&String::from_utf8_lossy(self.0))
     }

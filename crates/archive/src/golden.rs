@@ -26,7 +26,7 @@ pub(crate) const GOLDEN: Golden = duramen_golden::golden!();
 const CREATED: HybridTime = HybridTime::from_micros(1_700_000_000_000_000);
 
 /// Asserts that every truncation and single-bit flip of `bytes` decodes to an error or to the same value, in bounded memory.
-pub(crate) fn resists_damage<T: PartialEq + std::fmt::Debug, E: std::fmt::Debug>(
+pub(crate) fn assert_rejects_corruption<T: PartialEq + std::fmt::Debug, E: std::fmt::Debug>(
     bytes: &[u8],
     decode: impl Fn(&Bytes) -> Result<T, E>,
 ) -> T {
@@ -35,27 +35,27 @@ pub(crate) fn resists_damage<T: PartialEq + std::fmt::Debug, E: std::fmt::Debug>
 
 /// Asserts that `encoded` matches the golden file, that it decodes to `value`, and that corruption is detected. The decoder must also
 /// survive corrupt input whose checksum has been recomputed.
-fn frozen<T: PartialEq + std::fmt::Debug>(
+fn assert_golden_round_trip<T: PartialEq + std::fmt::Debug>(
     name: &str,
     value: &T,
     encoded: &Bytes,
-    mend: impl Fn(&mut Vec<u8>),
+    fix_checksum: impl Fn(&mut Vec<u8>),
     decode: impl Fn(&Bytes) -> Result<T, FormatError>,
 ) {
     let bytes = GOLDEN.assert_golden(name, encoded);
-    assert_eq!(&resists_damage(&bytes, &decode), value, "{name}");
-    assert_total_behind_checksums(&bytes, mend, |bytes| decode(&Bytes::copy_from_slice(bytes)));
+    assert_eq!(&assert_rejects_corruption(&bytes, &decode), value, "{name}");
+    assert_total_behind_checksums(&bytes, fix_checksum, |bytes| decode(&Bytes::copy_from_slice(bytes)));
 }
 
 /// Recomputes the checksum at the end of a framed object.
-fn mend_frame(bytes: &mut Vec<u8>) {
+fn fix_frame_checksum(bytes: &mut Vec<u8>) {
     bytes.truncate(bytes.len().saturating_sub(4));
     let crc = crc32fast::hash(bytes);
     bytes.extend_from_slice(&crc.to_le_bytes());
 }
 
 /// Recomputes the checksum in a JSON object's envelope, if the envelope still has one.
-fn mend_document(bytes: &mut [u8]) {
+fn fix_document_checksum(bytes: &mut [u8]) {
     let find = |what: &[u8]| bytes.windows(what.len()).position(|found| found == what);
     let (Some(crc), Some(body)) = (find(b"\"crc32\":\""), find(b"\"body\":")) else { return };
     let body = body + b"\"body\":".len()..bytes.len().saturating_sub(2);
@@ -76,21 +76,27 @@ fn hash(byte: u8) -> Hash {
 }
 
 #[test]
-fn archive_and_owner_are_the_golden_ones() {
+fn identity_and_owner_match_golden_files() {
     let identity = Identity { archive: ArchiveId::from_bytes([7; 16]), shards: 8, created: CREATED };
-    frozen(
+    assert_golden_round_trip(
         "archive.json",
         &identity,
         &identity.encode(),
-        |bytes| mend_document(bytes),
+        |bytes| fix_document_checksum(bytes),
         |bytes| Identity::decode(bytes),
     );
     let owner = Owner { cluster: ClusterId::from_bytes([1; 16]), claimed: CREATED };
-    frozen("owner.json", &owner, &owner.encode(), |bytes| mend_document(bytes), |bytes| Owner::decode(bytes));
+    assert_golden_round_trip(
+        "owner.json",
+        &owner,
+        &owner.encode(),
+        |bytes| fix_document_checksum(bytes),
+        |bytes| Owner::decode(bytes),
+    );
 }
 
 #[test]
-fn branches_are_the_golden_ones() {
+fn branches_match_golden_files() {
     let root = Branch {
         name: name("main"),
         ancestry: vec![],
@@ -99,11 +105,11 @@ fn branches_are_the_golden_ones() {
         created: CREATED,
         nonce: Uuid::from_u128(9),
     };
-    frozen(
+    assert_golden_round_trip(
         "branch-root.json",
         &root,
         &root.encode(),
-        |bytes| mend_document(bytes),
+        |bytes| fix_document_checksum(bytes),
         |bytes| Branch::decode(bytes),
     );
     let point = |end, chain| HistoryPoint { end: Index::new(end), chain, term: Term::new(3), time: CREATED };
@@ -127,17 +133,17 @@ fn branches_are_the_golden_ones() {
         }),
         ..root
     };
-    frozen(
+    assert_golden_round_trip(
         "branch-child.json",
         &child,
         &child.encode(),
-        |bytes| mend_document(bytes),
+        |bytes| fix_document_checksum(bytes),
         |bytes| Branch::decode(bytes),
     );
 }
 
 #[test]
-fn a_hold_is_the_golden_one() {
+fn hold_matches_golden_file() {
     let hold = Hold {
         id: Uuid::from_u128(10),
         branch: name("main"),
@@ -145,11 +151,17 @@ fn a_hold_is_the_golden_one() {
         written: CREATED,
         deadline: CREATED.next(),
     };
-    frozen("hold.json", &hold, &hold.encode(), |bytes| mend_document(bytes), |bytes| Hold::decode(bytes));
+    assert_golden_round_trip(
+        "hold.json",
+        &hold,
+        &hold.encode(),
+        |bytes| fix_document_checksum(bytes),
+        |bytes| Hold::decode(bytes),
+    );
 }
 
 #[test]
-fn a_floor_and_a_note_of_expiry_are_the_golden_ones() {
+fn retention_horizon_and_expiry_note_match_golden_files() {
     let kept = crate::Kept { time: CREATED, ends: vec![Index::new(3), Index::new(18)] };
     let floor = Floor {
         number: 9,
@@ -164,20 +176,26 @@ fn a_floor_and_a_note_of_expiry_are_the_golden_ones() {
         branches: [(name("main"), Some(kept)), (name("copy-main"), None)].into(),
         holds: [(Uuid::from_u128(10), 7)].into(),
     };
-    frozen("floor.json", &floor, &floor.encode(), |bytes| mend_document(bytes), |bytes| Floor::decode(bytes));
+    assert_golden_round_trip(
+        "floor.json",
+        &floor,
+        &floor.encode(),
+        |bytes| fix_document_checksum(bytes),
+        |bytes| Floor::decode(bytes),
+    );
     let ranges = vec![crate::Noted { first: Index::new(4), end: Index::new(9), due: 604_800 }];
     let note = Expired { branch: name("main"), shard: ShardId::new(1), number: 2, ranges };
-    frozen(
+    assert_golden_round_trip(
         "expired.json",
         &note,
         &note.encode(),
-        |bytes| mend_document(bytes),
+        |bytes| fix_document_checksum(bytes),
         |bytes| Expired::decode(bytes),
     );
 }
 
 #[test]
-fn a_verdict_is_the_golden_one() {
+fn verification_report_matches_golden_files() {
     let shard =
         VerifiedShard { shard: ShardId::new(1), first: Index::ZERO, end: Index::new(18), chain: hash(0xcd) };
     let finding = Finding { key: "main/shard-0001/x".to_owned(), problem: "it is missing".to_owned() };
@@ -193,23 +211,23 @@ fn a_verdict_is_the_golden_one() {
         findings: vec![finding],
         newest: vec!["main/shard-0001/manifest/00000000000000000003".to_owned()],
     };
-    frozen(
+    assert_golden_round_trip(
         "verdict.json",
         &verdict,
         &verdict.encode(),
-        |bytes| mend_document(bytes),
+        |bytes| fix_document_checksum(bytes),
         |bytes| Verdict::decode(bytes),
     );
     let older = Verdict { newest: vec![], ..verdict };
     // No release writes version 1 any more, so this file is never regenerated.
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/verdict-v1.json");
     let first = std::fs::read(file).unwrap();
-    let read = resists_damage(&first, |bytes| Verdict::decode(bytes));
+    let read = assert_rejects_corruption(&first, |bytes| Verdict::decode(bytes));
     assert_eq!(read, older, "version 1 is read");
 }
 
 #[test]
-fn closed_times_are_the_golden_ones() {
+fn closed_timestamps_match_golden_file() {
     let shard = |shard, end, closed| ClosedShard {
         shard: ShardId::new(shard),
         end: Index::new(end),
@@ -217,7 +235,7 @@ fn closed_times_are_the_golden_ones() {
     };
     let shards = vec![shard(0, 3, 1_700_000_000_000_100), shard(8, 0, 7)];
     let closed = Closed::new(NodeId::new(1), shards, Some(CREATED));
-    frozen("closed.bin", &closed, &closed.encode(), mend_frame, Closed::decode);
+    assert_golden_round_trip("closed.bin", &closed, &closed.encode(), fix_frame_checksum, Closed::decode);
 }
 
 /// A row with an exact filter, and one with a Bloom filter and without records.
@@ -265,7 +283,7 @@ fn snapshots() -> Vec<SnapshotRow> {
 }
 
 #[test]
-fn a_manifest_is_the_golden_one() {
+fn manifest_matches_golden_file() {
     let manifest = Manifest {
         number: ManifestNumber::new(7),
         nonce: Uuid::from_u128(12),
@@ -277,14 +295,20 @@ fn a_manifest_is_the_golden_one() {
         snapshots: snapshots(),
         checkpoint: Some(ManifestNumber::new(5)),
     };
-    frozen("manifest.bin", &manifest, &manifest.encode(), mend_frame, Manifest::decode);
+    assert_golden_round_trip(
+        "manifest.bin",
+        &manifest,
+        &manifest.encode(),
+        fix_frame_checksum,
+        Manifest::decode,
+    );
 }
 
 #[test]
-fn a_page_and_the_checkpoint_that_names_it_are_the_golden_ones() {
+fn page_and_checkpoint_match_golden_files() {
     let page = Page { rows: rows(), snapshots: snapshots() };
     let bytes = page.encode();
-    frozen("page.bin", &page, &bytes, mend_frame, Page::decode);
+    assert_golden_round_trip("page.bin", &page, &bytes, fix_frame_checksum, Page::decode);
     let digest = Hash::from_bytes(blake3::hash(&bytes).into());
     let reference = PageRef::of(&page, digest, u64::try_from(bytes.len()).unwrap()).unwrap();
     let first = rows().swap_remove(0);
@@ -295,17 +319,23 @@ fn a_page_and_the_checkpoint_that_names_it_are_the_golden_ones() {
         tail: vec![Arc::new(tail)],
         snapshots: snapshots(),
     };
-    frozen("checkpoint.bin", &checkpoint, &checkpoint.encode(), mend_frame, Checkpoint::decode);
+    assert_golden_round_trip(
+        "checkpoint.bin",
+        &checkpoint,
+        &checkpoint.encode(),
+        fix_frame_checksum,
+        Checkpoint::decode,
+    );
 }
 
 #[test]
-fn the_checksum_in_an_envelope_is_mended() {
+fn fixed_checksum_makes_an_edited_document_decodable() {
     let identity = Identity { archive: ArchiveId::from_bytes([7; 16]), shards: 8, created: CREATED };
     let mut bytes = identity.encode().to_vec();
     let at = bytes.windows(10).position(|found| found == b"\"shards\":8").unwrap();
     bytes[at + 9] = b'9';
     assert!(Identity::decode(&bytes).is_err());
-    mend_document(&mut bytes);
+    fix_document_checksum(&mut bytes);
     let value: Value = serde_json::from_slice(&bytes).unwrap();
     assert_eq!(value["body"]["shards"], 9);
     assert_eq!(Identity::decode(&bytes).unwrap().shards, 9);

@@ -5,11 +5,11 @@
 
 mod entries;
 mod error;
-mod kept;
-mod needs;
 mod pages;
 mod pipeline;
 mod replay;
+mod required_segments;
+mod retention;
 mod search;
 mod source;
 mod stream;
@@ -24,8 +24,8 @@ use crate::{Blocking, Expired, SegmentCache, SegmentIdentity, SegmentIndex, Segm
 
 pub use entries::Entries;
 pub use error::HistoryError;
-pub use kept::BytesBefore;
-pub use needs::{Need, Needs};
+pub use required_segments::{Need, Needs};
+pub use retention::BytesBefore;
 pub use stream::StreamReader;
 
 /// The result of reading history.

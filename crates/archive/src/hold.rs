@@ -12,7 +12,7 @@ use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::document::{Document, MAX_DOCUMENT};
+use crate::document::{Document, MAX_DOCUMENT_BYTES};
 use crate::{Error, FormatError, ObjectKey, Result, Store, paths};
 
 const DOCUMENT: Document = Document { format: "duramen-hold", oldest: 1, version: 1 };
@@ -84,7 +84,7 @@ impl Hold {
     }
 
     async fn read(store: &Store, key: &ObjectKey) -> Result<Option<Self>> {
-        let Some(bytes) = store.get_if_present(key, MAX_DOCUMENT).await? else { return Ok(None) };
+        let Some(bytes) = store.get_if_present(key, MAX_DOCUMENT_BYTES).await? else { return Ok(None) };
         let hold = Self::decode(&bytes).map_err(|error| store.unreadable(key, error))?;
         if (ObjectKey::Hold { id: hold.id, deadline: hold.deadline }) != *key {
             let reason = "it says another id or deadline than its key";
@@ -142,7 +142,7 @@ mod tests {
     use crate::store::tests::memory;
 
     #[tokio::test]
-    async fn a_hold_is_renewed_by_another_object_and_released_as_a_whole() {
+    async fn renew_adds_an_object_and_release_deletes_all() {
         let store = memory();
         let branch = BranchName::parse("main").unwrap();
         let hold = Hold::place(&store, &branch, "a restore", Duration::from_secs(60)).await.unwrap();

@@ -7,7 +7,7 @@ use duramen_types::{ArchiveId, DecodeError, HybridTime, ShardId};
 use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
-use crate::document::{Document, MAX_DOCUMENT};
+use crate::document::{Document, MAX_DOCUMENT_BYTES};
 use crate::{Error, FormatError, ObjectKey, Result, Store, paths};
 
 const DOCUMENT: Document = Document { format: "duramen-archive", oldest: 1, version: 1 };
@@ -91,7 +91,7 @@ impl Identity {
     }
 
     async fn read(store: &Store) -> Result<Option<Self>> {
-        match store.get_if_present(&ObjectKey::Archive, MAX_DOCUMENT).await? {
+        match store.get_if_present(&ObjectKey::Archive, MAX_DOCUMENT_BYTES).await? {
             Some(bytes) => {
                 Self::decode(&bytes).map(Some).map_err(|error| store.unreadable(&ObjectKey::Archive, error))
             }

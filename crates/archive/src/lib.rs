@@ -6,31 +6,30 @@
 // Object access, object keys and metadata objects.
 mod blocking;
 mod branch;
-mod closed;
+mod closed_timestamp;
 mod describe;
 mod document;
 mod error;
-mod expired;
-mod floor;
+mod expiry_note;
 mod frame;
 mod hold;
 mod identity;
 mod manifest;
 mod owner;
 pub mod paths;
-mod present;
 mod random;
+mod retention_horizon;
+mod segment_presence;
 mod store;
-mod verdict;
+mod verification_report;
 mod view;
 
 pub use blocking::{Blocking, Work};
 pub use branch::{Ancestor, Branch, Cut};
-pub use closed::{Closed, ClosedShard, ClosedTimes};
+pub use closed_timestamp::{Closed, ClosedShard, ClosedTimes};
 pub use describe::describe;
 pub use error::{At, Error, Operation, Result};
-pub use expired::{Expired, Noted};
-pub use floor::{Floor, Kept, Witness};
+pub use expiry_note::{Expired, Noted};
 pub use frame::FormatError;
 pub use hold::Hold;
 pub use identity::{Identity, MAX_SHARDS};
@@ -40,13 +39,14 @@ pub use manifest::{
 };
 pub use owner::Owner;
 pub use paths::ObjectKey;
-pub use present::{Present, uncommitted};
 pub use random::Random;
+pub use retention_horizon::{Floor, Kept, Witness};
+pub use segment_presence::{Present, uncommitted};
 pub use store::{
     CheckReport, Checksum, LOG_DIRECTIVES, Limits, Listed, MAX_PUT_BYTES, Probe, ProbeOutcome, RequestCount,
     Store, StoreOptions, without_secrets,
 };
-pub use verdict::{Depth, Finding, Standing, Verdict, VerifiedShard};
+pub use verification_report::{Depth, Finding, Standing, Verdict, VerifiedShard};
 pub use view::{BranchView, Outline, ShardView, ViewCursor, ViewRow, ViewSnapshot};
 
 // The segment and snapshot formats, and their readers.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duramen_types::{BranchName, ClusterId, HybridTime};
 use serde::{Deserialize, Serialize};
 
-use crate::document::{Document, MAX_DOCUMENT};
+use crate::document::{Document, MAX_DOCUMENT_BYTES};
 use crate::{Branch, Error, FormatError, ObjectKey, Result, Store};
 
 const DOCUMENT: Document = Document { format: "duramen-owner", oldest: 1, version: 1 };
@@ -46,7 +46,7 @@ impl Owner {
     /// Reads the branch's owner; `None` if the branch is unclaimed.
     pub async fn read(store: &Store, branch: &BranchName) -> Result<Option<Self>> {
         let key = ObjectKey::Owner(branch.clone());
-        match store.get_if_present(&key, MAX_DOCUMENT).await? {
+        match store.get_if_present(&key, MAX_DOCUMENT_BYTES).await? {
             Some(bytes) => Self::decode(&bytes).map(Some).map_err(|error| store.unreadable(&key, error)),
             None => Ok(None),
         }

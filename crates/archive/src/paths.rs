@@ -253,14 +253,14 @@ mod tests {
         }
 
         #[test]
-        fn what_parses_is_spelled_the_one_way(text in "[a-z0-9/.-]{0,80}") {
+        fn parsed_keys_are_canonical(text in "[a-z0-9/.-]{0,80}") {
             if let Some(key) = ObjectKey::parse(&text) {
                 prop_assert_eq!(key.to_string(), text);
             }
         }
 
         #[test]
-        fn the_order_of_keys_is_the_order_of_numbers(a: u64, b: u64) {
+        fn keys_sort_in_numeric_order(a: u64, b: u64) {
             let key = |number| ObjectKey::Manifest {
                 branch: BranchName::parse("main").unwrap(),
                 shard: ShardId::new(3),
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn other_spellings_and_other_objects_are_refused() {
+    fn parse_rejects_non_canonical_and_unknown_keys() {
         for key in [
             "",
             "archive.json ",

@@ -19,12 +19,12 @@ use duramen_types::{ArchiveId, BranchName, ChainValue, DecodeError, Hash, Index,
 
 use crate::{ObjectKey, SnapshotRow};
 
-const WHAT: &str = "snapshot";
+const FORMAT_NAME: &str = "snapshot";
 const MAGIC: &[u8; 8] = b"DURASNAP";
 const VERSION: u32 = 1;
-const HASH: usize = 32;
+const HASH_LEN: usize = 32;
 /// The maximum size of an encoded state. It bounds the memory that a malicious object can make a reader use.
-const MAX_RAW: u64 = 2 << 30;
+const MAX_RAW_BYTES: u64 = 2 << 30;
 
 /// A shard's state, with the archive and branch that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,9 +58,9 @@ impl Snapshot {
     ///
     /// Memory use grows with the data that is actually decompressed, up to 2 GiB, and never with the size that the object claims.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let body_len = bytes.len().saturating_sub(HASH);
+        let body_len = bytes.len().saturating_sub(HASH_LEN);
         let (body, hash) = bytes.split_at_checked(body_len).unwrap_or_default();
-        let mut reader = Reader::new(WHAT, body);
+        let mut reader = Reader::new(FORMAT_NAME, body);
         if reader.array()? != *MAGIC {
             return reader.invalid("it does not begin with DURASNAP");
         }
@@ -69,7 +69,7 @@ impl Snapshot {
         }
         let version = reader.u32()?;
         if version != VERSION {
-            return Err(DecodeError::Version { what: WHAT, found: version, supported: VERSION });
+            return Err(DecodeError::Version { what: FORMAT_NAME, found: version, supported: VERSION });
         }
         if reader.u8()? != 0 {
             return reader.invalid("it is encrypted, which this release can't read: use a newer one");
@@ -88,7 +88,7 @@ impl Snapshot {
         reader.finish()?;
         let state = ShardState::decode(&raw)?;
         if (state.shard(), state.end(), state.chain()) != (shard, end, chain) {
-            return Err(DecodeError::invalid(WHAT, "its header is not that of the state in it"));
+            return Err(DecodeError::invalid(FORMAT_NAME, "its header is not that of the state in it"));
         }
         Ok(Self { archive, branch, state })
     }
@@ -131,22 +131,22 @@ impl Snapshot {
             self.branch,
             self.state.shard()
         );
-        Err(DecodeError::invalid(WHAT, reason))
+        Err(DecodeError::invalid(FORMAT_NAME, reason))
     }
 }
 
 fn decompress(stored: &[u8], raw: u64) -> Result<Vec<u8>, DecodeError> {
-    if raw > MAX_RAW {
-        return Err(DecodeError::TooLarge { what: WHAT, size: raw, limit: MAX_RAW });
+    if raw > MAX_RAW_BYTES {
+        return Err(DecodeError::TooLarge { what: FORMAT_NAME, size: raw, limit: MAX_RAW_BYTES });
     }
     let invalid =
-        |error: std::io::Error| DecodeError::invalid(WHAT, format!("it does not decompress: {error}"));
+        |error: std::io::Error| DecodeError::invalid(FORMAT_NAME, format!("it does not decompress: {error}"));
     let mut out = Vec::new();
     let decoder = zstd::stream::read::Decoder::with_buffer(stored).map_err(invalid)?;
     decoder.take(raw.saturating_add(1)).read_to_end(&mut out).map_err(invalid)?;
     if u64::try_from(out.len()).ok() != Some(raw) {
         let reason = format!("{raw} bytes are stated, it decompresses to {} or more", out.len());
-        return Err(DecodeError::invalid(WHAT, reason));
+        return Err(DecodeError::invalid(FORMAT_NAME, reason));
     }
     Ok(out)
 }
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_reads_back_as_it_was() {
+    fn snapshot_round_trips() {
         for entries in [0, 1, 500] {
             let snapshot = snapshot(entries);
             assert_eq!(Snapshot::decode(&snapshot.encode()).unwrap(), snapshot);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bomb_is_refused_at_the_size_it_states() {
+    fn decompression_stops_at_the_declared_size() {
         let bomb = zstd::bulk::compress(&vec![0; 64 << 20], 1).unwrap();
         assert!(decompress(&bomb, 1000).is_err());
         assert!(decompress(&bomb, (64 << 20) + 1).is_err());
@@ -195,14 +195,14 @@ mod tests {
     }
 
     #[test]
-    fn another_snapshot_under_the_key_is_named() {
+    fn check_rejects_a_snapshot_under_the_wrong_key() {
         let snapshot = snapshot(60);
         let row = snapshot.row(&snapshot.encode());
         let (archive, shard) = (snapshot.archive, snapshot.state.shard());
         snapshot.check(archive, &snapshot.branch, shard, &row).unwrap();
         let other = BranchName::parse("other").unwrap();
         let error = snapshot.check(archive, &other, shard, &row).unwrap_err();
-        assert!(error.to_string().contains("expected were"), "{error}");
+        assert!(["main", "other"].iter().all(|branch| error.to_string().contains(branch)), "{error}");
         let row = SnapshotRow { index: row.index.next(), ..row };
         assert!(snapshot.check(archive, &snapshot.branch, shard, &row).is_err());
     }

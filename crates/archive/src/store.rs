@@ -6,15 +6,15 @@
 //! the write succeeded, because every object that writers can race for contains its writer's nonce. Different bytes belong to another
 //! writer. If the object is absent, the write is retried.
 
-mod answer;
 mod check;
 mod classify;
-mod count;
+mod counters;
 mod credentials;
 mod directory;
 mod open;
 mod options;
 mod requests;
+mod response;
 mod tls;
 
 use std::fmt;
@@ -32,7 +32,7 @@ use object_store::{ObjectStore, PutPayload};
 use parking_lot::Mutex;
 
 pub use check::{CheckReport, Probe, ProbeOutcome};
-pub use count::RequestCount;
+pub use counters::RequestCount;
 pub use credentials::LOG_DIRECTIVES;
 pub use options::{Checksum, StoreOptions, without_secrets};
 
@@ -55,20 +55,20 @@ struct Inner {
     clock: Arc<dyn Clock>,
     random: Random,
     limits: Limits,
-    requests: Arc<count::Requests>,
-    credentials: Option<Arc<credentials::Chain>>,
-    waiting: Arc<Waiting>,
+    requests: Arc<counters::RequestCounters>,
+    credentials: Option<Arc<credentials::CredentialChain>>,
+    outage: Arc<Outage>,
     ignores_floor: bool,
 }
 
 /// Outage state that all requests to a store share.
 #[derive(Debug, Default)]
-struct Waiting {
+struct Outage {
     /// The monotonic time of the last warning about the outage.
-    told: Mutex<Option<Duration>>,
+    last_warning: Mutex<Option<Duration>>,
     /// Set when a request exhausts its retries, and cleared by the next success or non-retryable error. While it is set, other requests
     /// don't extend their retries by `patience`.
-    in_vain: AtomicBool,
+    retries_exhausted: AtomicBool,
 }
 
 /// Timeouts and retry limits for store requests.
@@ -124,10 +124,10 @@ impl Store {
         clock: Arc<dyn Clock>,
         random: Random,
     ) -> Result<Self> {
-        let location = options::Location::parse(url, options)?;
-        let open::Reached { objects, prefix, credentials } = open::open(&location, &clock).await?;
+        let location = options::StoreUrl::parse(url, options)?;
+        let open::OpenedStore { objects, prefix, credentials } = open::open(&location, &clock).await?;
         let new = Self::new(objects, prefix, clock, random);
-        let (url, limits) = (Arc::clone(&location.shown), Limits::from(&location.options));
+        let (url, limits) = (Arc::clone(&location.display_url), Limits::from(&location.options));
         Ok(Self { inner: Arc::new(Inner { url, limits, credentials, ..Inner::clone(&new.inner) }) })
     }
 
@@ -149,7 +149,7 @@ impl Store {
             limits: Limits::default(),
             requests: Arc::default(),
             credentials: None,
-            waiting: Arc::default(),
+            outage: Arc::default(),
             ignores_floor: false,
         };
         Self { inner: Arc::new(inner) }

@@ -15,7 +15,7 @@ const READ_BYTES: u64 = 4 << 20;
 
 /// The parameters for building one segment.
 #[derive(Debug, Clone)]
-pub(crate) struct Recipe {
+pub(crate) struct SegmentSpec {
     pub identity: SegmentIdentity,
     pub max_bytes: u64,
     pub compression: Compression,
@@ -25,7 +25,7 @@ pub(crate) struct Recipe {
 
 /// A segment, and the state after it.
 #[derive(Debug)]
-pub(crate) struct Built {
+pub(crate) struct BuiltSegment {
     pub object: SegmentObject,
     pub state: Arc<ShardState>,
 }
@@ -35,27 +35,32 @@ pub(crate) struct Built {
 ///
 /// The WAL's entries must continue `state`, or a different history would be archived. If an entry cannot be archived, the segment ends
 /// before it. That is an error only if it is the first entry.
-pub(crate) fn build(wal: &Wal, mut state: ShardState, through: Index, recipe: &Recipe) -> Result<Built> {
+pub(crate) fn build(
+    wal: &Wal,
+    mut state: ShardState,
+    through: Index,
+    spec: &SegmentSpec,
+) -> Result<BuiltSegment> {
     let shard = state.shard();
     let mut writer = SegmentWriter::new(SegmentOptions {
-        identity: recipe.identity.clone(),
+        identity: spec.identity.clone(),
         first: state.end(),
         chain_before: state.chain(),
-        max_bytes: recipe.max_bytes,
-        compression_level: recipe.level,
-        threads: recipe.threads,
+        max_bytes: spec.max_bytes,
+        compression_level: spec.level,
+        threads: spec.threads,
     });
-    let filled = fill(&mut writer, &mut state, wal, through, recipe.max_bytes);
+    let filled = fill(&mut writer, &mut state, wal, through, spec.max_bytes);
     // If the state is ahead of the segment, the next segment cannot continue from it, so the error must be returned.
     if writer.is_empty() || writer.end() != state.end() {
         filled?;
     }
     let compression = |stream: StreamId| {
-        state.stream(stream).and_then(|stream| stream.config.compression).unwrap_or(recipe.compression)
+        state.stream(stream).and_then(|stream| stream.config.compression).unwrap_or(spec.compression)
     };
     let object = writer.finish(&compression).map_err(|source| Error::Segment { shard, source })?;
     let state = Arc::new(state);
-    Ok(Built { object, state })
+    Ok(BuiltSegment { object, state })
 }
 
 fn fill(
@@ -66,14 +71,14 @@ fn fill(
     max_bytes: u64,
 ) -> Result<()> {
     let shard = state.shard();
-    let mut at_once = READ_BYTES;
+    let mut read_bytes = READ_BYTES;
     while state.end() < through {
         let from = state.end();
-        let entries = match wal.entries(shard, from..through, at_once) {
+        let entries = match wal.entries(shard, from..through, read_bytes) {
             Ok(entries) => entries,
             // Retry one entry at a time, because the entries before a corrupt entry are still readable.
-            Err(_) if at_once > 1 => {
-                at_once = 1;
+            Err(_) if read_bytes > 1 => {
+                read_bytes = 1;
                 continue;
             }
             Err(source) => return Err(Error::Log { shard, source }),

@@ -4,11 +4,11 @@
 //! segments in expiry notes, and delete the segments that were noted a week ago. A run can be killed at any point, because each step
 //! depends only on durable state.
 
-mod floor;
+mod horizon;
 mod inventory;
-mod keepers;
-mod lost;
+mod losses;
 mod report;
+mod roots;
 mod survey;
 
 use std::time::Duration;
@@ -18,14 +18,14 @@ use duramen_types::{BranchName, HybridTime, Index, SegmentId, ShardId};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use self::inventory::Inventory;
-use self::lost::Lost;
+use self::losses::AcceptedLosses;
 pub use self::report::{Amount, Reason, Report, Stays};
 use self::survey::Survey;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The delay between noting a segment as unneeded and deleting it.
-const WAIT: Duration = DAY.saturating_mul(7);
-const DELETES_AT_ONCE: usize = 16;
+const DELETION_DELAY: Duration = DAY.saturating_mul(7);
+const MAX_CONCURRENT_DELETES: usize = 16;
 
 /// The options of an expiry run.
 #[derive(Debug, Clone, Copy, Default)]
@@ -81,13 +81,13 @@ impl From<duramen_archive::Error> for Error {
 pub async fn expire(store: &Store, options: &Options<'_>) -> Result<Report> {
     Identity::open(store).await?;
     let last = Floor::newest(store).await?;
-    let lost = Lost::new(store, last.as_ref(), options.lost).await?;
+    let lost = AcceptedLosses::new(store, last.as_ref(), options.lost).await?;
     let inventory = Inventory::take(store, last.as_ref(), lost).await?;
-    let floor = floor::next(store, last.as_ref(), &inventory, options).await?;
+    let floor = horizon::next(store, last.as_ref(), &inventory, options).await?;
     let mut survey = Survey::of(&inventory, &floor).await?;
     if options.delete {
         if !survey.due.is_empty() {
-            store.delete(&no_segment()).await?;
+            store.delete(&delete_probe_key()).await?;
         }
         floor.write(store).await?;
     }
@@ -100,13 +100,13 @@ pub async fn expire(store: &Store, options: &Options<'_>) -> Result<Report> {
         }
         let delete = |key| async move { store.delete(&key).await };
         let due = std::mem::take(&mut survey.due);
-        stream::iter(due).map(Ok).try_for_each_concurrent(DELETES_AT_ONCE, delete).await?;
+        stream::iter(due).map(Ok).try_for_each_concurrent(MAX_CONCURRENT_DELETES, delete).await?;
     }
     Ok(Report::of(survey, floor, last.as_ref(), options))
 }
 
 /// Returns a key that no segment has. Deleting it tests whether the credentials may delete segments.
-fn no_segment() -> ObjectKey {
+fn delete_probe_key() -> ObjectKey {
     let (branch, id) = (BranchName::default(), SegmentId::from_bytes([0; 16]));
     ObjectKey::Segment { branch, shard: ShardId::META, first: Index::ZERO, end: Index::ZERO, id }
 }

@@ -4,13 +4,13 @@
 //! `duramen-archiver` binary runs them for a stopped node's data directory.
 
 mod build;
+mod competing_writer;
 mod error;
 pub mod expiry;
 mod orphans;
-mod rival;
 mod shard;
 
+pub use competing_writer::check_own;
 pub use error::{Error, Result};
 pub use orphans::{Orphans, collect_orphans};
-pub use rival::check_own;
 pub use shard::{Cut, Settings, ShardArchiver, Snapshotted, confirm};

@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinError, JoinHandle};
 use tracing::Instrument as _;
 
-use crate::build::{Built, Recipe, build};
+use crate::build::{BuiltSegment, SegmentSpec, build};
 use crate::{Error, Result, check_own};
 
 /// Creates a span that is used only for distributed traces, which a node exports if a collector is configured.
@@ -30,7 +30,7 @@ const SEGMENTS_PER_SNAPSHOT: u64 = 256;
 /// The snapshot interval if the last snapshot was small, or if there is none yet.
 const SEGMENTS_PER_SMALL_SNAPSHOT: u64 = 64;
 /// The largest size in bytes of a small snapshot, which is enough for a few thousand streams.
-const SMALL_SNAPSHOT: u64 = 256 << 10;
+const SMALL_SNAPSHOT_BYTES: u64 = 256 << 10;
 
 /// The settings for archiving a shard.
 #[derive(Debug, Clone)]
@@ -82,7 +82,7 @@ pub struct ShardArchiver {
     since_snapshot: u64,
     last_snapshot: Option<Snapshotted>,
     /// The monotonic time at which [`ShardArchiver::check_alone`] last found no other writer.
-    alone: Option<Duration>,
+    last_writer_check: Option<Duration>,
 }
 
 /// A segment upload in flight.
@@ -91,7 +91,7 @@ struct Upload {
     state: Arc<ShardState>,
     /// Held until the segment is committed, because a segment without a manifest is lost work after a kill and keeps its entries on the
     /// local disk. The upload task shares the permit, because it may outlive this value.
-    _place: Arc<OwnedSemaphorePermit>,
+    _permit: Arc<OwnedSemaphorePermit>,
 }
 
 impl ShardArchiver {
@@ -113,7 +113,7 @@ impl ShardArchiver {
             log.rows().snapshot_at(tip.end).await.map_err(|source| Error::Archive { shard, source })?;
         let last_snapshot = last.map(|row| Snapshotted { index: row.index, bytes: row.bytes });
         let boundary = Arc::new(boundary);
-        Ok(Self { shard, log, boundary, settings, since_snapshot: 0, last_snapshot, alone: None })
+        Ok(Self { shard, log, boundary, settings, since_snapshot: 0, last_snapshot, last_writer_check: None })
     }
 
     pub const fn shard(&self) -> ShardId {
@@ -162,10 +162,10 @@ impl ShardArchiver {
         let mut uploads: VecDeque<Upload> = VecDeque::new();
         let mut ahead = Arc::clone(&self.boundary);
         // A build error, which is deferred until the segments before it are committed.
-        let mut obstacle = None;
+        let mut build_error = None;
         loop {
             // Build the next segment while earlier ones upload. If no permit is free, commit the oldest upload.
-            let permit = if obstacle.is_none() && ahead.end() < through {
+            let permit = if build_error.is_none() && ahead.end() < through {
                 match Arc::clone(&self.settings.uploads).try_acquire_owned() {
                     Ok(permit) => Some(permit),
                     // No permit is free. Wait for one only if this shard has no upload in flight.
@@ -185,7 +185,7 @@ impl ShardArchiver {
                         ahead = Arc::clone(&built.state);
                         uploads.push_back(self.upload(built, permit));
                     }
-                    Err(error) => obstacle = Some(error),
+                    Err(error) => build_error = Some(error),
                 }
             } else if let Some(first) = uploads.pop_front() {
                 self.commit(first, &mut cut).await?;
@@ -194,10 +194,10 @@ impl ShardArchiver {
                 break;
             }
         }
-        if let Some(error) = obstacle {
+        if let Some(error) = build_error {
             return Err(error);
         }
-        let is_small = self.last_snapshot.is_none_or(|last| last.bytes <= SMALL_SNAPSHOT);
+        let is_small = self.last_snapshot.is_none_or(|last| last.bytes <= SMALL_SNAPSHOT_BYTES);
         let due = if is_small { SEGMENTS_PER_SMALL_SNAPSHOT } else { SEGMENTS_PER_SNAPSHOT };
         if self.since_snapshot >= due {
             self.snapshot().await?;
@@ -206,26 +206,26 @@ impl ShardArchiver {
     }
 
     /// Builds the segment that follows `state`.
-    async fn build(&self, wal: &Wal, state: &Arc<ShardState>, through: Index) -> Result<Built> {
-        let (recipe, wal, state) = (self.recipe(), wal.clone(), Arc::clone(state));
-        let work = move || build(&wal, ShardState::clone(&state), through, &recipe);
+    async fn build(&self, wal: &Wal, state: &Arc<ShardState>, through: Index) -> Result<BuiltSegment> {
+        let (spec, wal, state) = (self.spec(), wal.clone(), Arc::clone(state));
+        let work = move || build(&wal, ShardState::clone(&state), through, &spec);
         let built = self.settings.blocking.run_in_background(work).instrument(traced!("build")).await;
         built.map_err(|error| Error::Cancelled { shard: self.shard, reason: error.to_string() })?
     }
 
     /// Starts uploading a segment in the background.
-    fn upload(&self, built: Built, permit: OwnedSemaphorePermit) -> Upload {
-        let Built { object, state } = built;
+    fn upload(&self, built: BuiltSegment, permit: OwnedSemaphorePermit) -> Upload {
+        let BuiltSegment { object, state } = built;
         let bytes = i64::try_from(object.facts.bytes).unwrap_or(i64::MAX);
         let span = traced!("upload", segment = %object.facts.identity.segment, bytes);
-        let (log, place) = (self.log.clone(), Arc::new(permit));
-        let kept = Arc::clone(&place);
+        let (log, shared_permit) = (self.log.clone(), Arc::new(permit));
+        let task_permit = Arc::clone(&shared_permit);
         let work = async move {
             let row = upload(&log, object).await;
-            drop(kept);
+            drop(task_permit);
             row
         };
-        Upload { task: tokio::spawn(work.instrument(span)), state, _place: place }
+        Upload { task: tokio::spawn(work.instrument(span)), state, _permit: shared_permit }
     }
 
     /// Checks that no other writer has committed to the shard, because a closed timestamp vouches for the shard's whole archived history.
@@ -236,14 +236,17 @@ impl ShardArchiver {
         let shard = self.shard;
         let archive = |source| Error::Archive { shard, source };
         let now = self.log.store().clock().monotonic();
-        if self.alone.is_some_and(|alone| now.saturating_sub(alone) < every) {
+        if self
+            .last_writer_check
+            .is_some_and(|last_writer_check| now.saturating_sub(last_writer_check) < every)
+        {
             return Ok(());
         }
         let next = self.log.next_number();
         // Compare the ends too: manifests that an earlier check found remain an error until the archiver is reloaded.
         let found = self.log.refresh_own().await.map_err(archive)?;
         if found == 0 && self.log.tip().end == self.end() {
-            self.alone = Some(now);
+            self.last_writer_check = Some(now);
             return Ok(());
         }
         let store = self.log.store();
@@ -254,9 +257,9 @@ impl ShardArchiver {
         }))
     }
 
-    fn recipe(&self) -> Recipe {
+    fn spec(&self) -> SegmentSpec {
         let settings = &self.settings;
-        Recipe {
+        SegmentSpec {
             identity: SegmentIdentity {
                 archive: settings.archive,
                 branch: self.log.branch().clone(),

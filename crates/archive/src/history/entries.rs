@@ -18,19 +18,19 @@ pub struct Entries {
     history: History,
     pages: Pipeline<Pages>,
     current: Option<Pages>,
-    blocks: HeldBlocks,
+    blocks: LoadedBlocks,
 }
 
 /// The decoded blocks of the segment that is being read.
 #[derive(Debug, Default)]
-struct HeldBlocks {
+struct LoadedBlocks {
     segment: Option<SegmentId>,
     blocks: BTreeMap<u32, Arc<Block>>,
     weight: usize,
 }
 
 /// How many upcoming entries are inspected to decide which blocks to fetch.
-const BLOCKS_FOR: usize = 512;
+const LOOKAHEAD_ENTRIES: usize = 512;
 
 impl History {
     /// Returns the entries of `range` in index order, with their batches.
@@ -39,7 +39,7 @@ impl History {
     /// Beyond [`HistoryOptions::entries_bytes`](super::HistoryOptions::entries_bytes), blocks are dropped and read again.
     pub fn entries(&self, view: &ShardView, range: Range<Index>) -> Entries {
         let pages = self.pages(view, range);
-        Entries { history: self.clone(), pages, current: None, blocks: HeldBlocks::default() }
+        Entries { history: self.clone(), pages, current: None, blocks: LoadedBlocks::default() }
     }
 }
 
@@ -54,7 +54,7 @@ impl Entries {
             let Some(row) = pages.entries.front() else { continue };
             let segment = pages.row.row.id;
             if !self.blocks.has_all(segment, row) {
-                let ahead = pages.entries.iter().take(BLOCKS_FOR);
+                let ahead = pages.entries.iter().take(LOOKAHEAD_ENTRIES);
                 self.blocks.load(&self.history, &pages.reader, segment, ahead).await?;
             }
             let entry = pages.reader.rebuild(row, |location| {
@@ -68,7 +68,7 @@ impl Entries {
     }
 }
 
-impl HeldBlocks {
+impl LoadedBlocks {
     fn has_all(&self, segment: SegmentId, row: &EntryRow) -> bool {
         let mut wanted = row.batches.iter().filter_map(|batch| batch.location);
         self.segment == Some(segment) && wanted.all(|location| self.blocks.contains_key(&location.block))
@@ -87,14 +87,14 @@ impl HeldBlocks {
             *self = Self { segment: Some(segment), ..Self::default() };
         }
         let mut wanted = BTreeSet::new();
-        let mut room = options.entries_bytes.saturating_sub(self.weight);
+        let mut free_bytes = options.entries_bytes.saturating_sub(self.weight);
         for (at, row) in rows.enumerate() {
             for location in row.batches.iter().filter_map(|batch| batch.location) {
                 if !self.blocks.contains_key(&location.block) && wanted.insert(location.block) {
-                    room = room.saturating_sub(reader.index().block_size(location.block));
+                    free_bytes = free_bytes.saturating_sub(reader.index().block_size(location.block));
                 }
             }
-            if at > 0 && room == 0 {
+            if at > 0 && free_bytes == 0 {
                 break;
             }
         }

@@ -11,23 +11,23 @@ use crate::Blocking;
 /// The consumer's end of a pipeline. Dropping it aborts the producer and all tasks that the producer started.
 #[derive(Debug)]
 pub(super) struct Pipeline<T> {
-    started: mpsc::Receiver<Started<T>>,
+    tasks: mpsc::Receiver<AbortOnDrop<T>>,
     /// The task currently being awaited. Keeping it here makes [`Pipeline::next`] cancel-safe.
-    current: Option<Started<T>>,
+    current: Option<AbortOnDrop<T>>,
     producer: JoinHandle<()>,
 }
 
 /// The producer's end of a pipeline.
 #[derive(Debug)]
 pub(super) struct Feeder<T> {
-    started: mpsc::Sender<Started<T>>,
+    tasks: mpsc::Sender<AbortOnDrop<T>>,
 }
 
 /// A running task that is aborted when this handle is dropped.
 #[derive(Debug)]
-struct Started<T>(JoinHandle<Result<T>>);
+struct AbortOnDrop<T>(JoinHandle<Result<T>>);
 
-impl<T> Drop for Started<T> {
+impl<T> Drop for AbortOnDrop<T> {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -42,21 +42,21 @@ impl<T: Send + 'static> Pipeline<T> {
         P: FnOnce(Feeder<T>) -> F,
         F: Future<Output = Result<()>> + Send + 'static,
     {
-        let (sender, started) = mpsc::channel(ahead.max(1));
-        let feeder = Feeder { started: sender };
-        let producing = produce(Feeder { started: feeder.started.clone() });
+        let (sender, tasks) = mpsc::channel(ahead.max(1));
+        let feeder = Feeder { tasks: sender };
+        let producing = produce(Feeder { tasks: feeder.tasks.clone() });
         let producer = tokio::spawn(async move {
             if let Err(error) = producing.await {
                 feeder.submit(async { Err(error) }).await;
             }
         });
-        Self { started, current: None, producer }
+        Self { tasks, current: None, producer }
     }
 
     /// The next result; `None` at the end. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Option<T>> {
         if self.current.is_none() {
-            self.current = self.started.recv().await;
+            self.current = self.tasks.recv().await;
         }
         let Some(current) = &mut self.current else { return Ok(None) };
         let result = (&mut current.0).await;
@@ -74,8 +74,8 @@ impl<T> Drop for Pipeline<T> {
 impl<T: Send + 'static> Feeder<T> {
     /// Starts `work` once the queue has a free slot. Returns `false` if the consumer has been dropped.
     pub(super) async fn submit(&self, work: impl Future<Output = Result<T>> + Send + 'static) -> bool {
-        let Ok(room) = self.started.reserve().await else { return false };
-        room.send(Started(tokio::spawn(work)));
+        let Ok(slot) = self.tasks.reserve().await else { return false };
+        slot.send(AbortOnDrop(tokio::spawn(work)));
         true
     }
 }

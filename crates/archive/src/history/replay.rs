@@ -61,7 +61,7 @@ impl History {
     /// Reads the state in a snapshot, and checks the snapshot's hash, identity and position against the manifest.
     pub async fn snapshot(&self, snapshot: &ViewSnapshot) -> Result<ShardState> {
         let key = snapshot.key();
-        let (object, bytes) = match source::mirrored(&self.inner, &key)? {
+        let (object, bytes) = match source::open_mirror_copy(&self.inner, &key)? {
             Some(file) => (file.name().to_owned(), file.read(0..snapshot.row.bytes).await?),
             None => (key.to_string(), self.inner.store.get(&key, snapshot.row.bytes).await?),
         };

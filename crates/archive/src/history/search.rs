@@ -7,21 +7,21 @@ use duramen_types::batch::Batch;
 use duramen_types::{Index, Offset, SegmentId, StreamId};
 use parking_lot::Mutex;
 
-use super::stream::{batches_of, created};
+use super::stream::{batches_of, creation_index};
 use super::{History, HistoryError, Result};
 use crate::{BlockBatch, ShardView, ViewRow};
 
 /// The result of a search for an offset.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct SearchResult {
     /// No earlier segment holds the offset.
     pub position: Index,
     /// A later segment that may hold the offset but is unreadable.
-    pub unread: Option<ViewRow>,
+    pub unreadable: Option<ViewRow>,
 }
 
 /// The errors of segments that searches could not read. Each such segment is requested only once.
-pub(super) type Unread = Mutex<BTreeMap<SegmentId, HistoryError>>;
+pub(super) type SegmentErrors = Mutex<BTreeMap<SegmentId, HistoryError>>;
 
 impl History {
     /// Returns a log index from which to read `offset` of `stream`. The index is at or before the segment that holds the offset, and not
@@ -32,9 +32,10 @@ impl History {
         stream: StreamId,
         offset: Offset,
     ) -> Result<Index> {
-        let errors = Unread::default();
-        let Found { position, unread } = self.search(view, stream, offset, view.tip().end, &errors).await?;
-        match unread.and_then(|row| Some((errors.into_inner().remove(&row.row.id)?, row))) {
+        let errors = SegmentErrors::default();
+        let SearchResult { position, unreadable } =
+            self.search(view, stream, offset, view.tip().end, &errors).await?;
+        match unreadable.and_then(|row| Some((errors.into_inner().remove(&row.row.id)?, row))) {
             Some((error, row)) if self.has_expired(&error).await? => Ok(row.visible.end),
             Some((error, _)) => Err(error),
             None => Ok(position),
@@ -51,16 +52,16 @@ impl History {
         stream: StreamId,
         offset: Offset,
         mut to: Index,
-        errors: &Unread,
-    ) -> Result<Found> {
-        let mut from = created(stream);
-        let mut found = Found { position: from, unread: None };
+        errors: &SegmentErrors,
+    ) -> Result<SearchResult> {
+        let mut from = creation_index(stream);
+        let mut found = SearchResult { position: from, unreadable: None };
         while offset > Offset::ZERO && from < to {
             let middle = from.plus(to.since(from) / 2);
-            match self.first_with(view, stream, middle..to, errors).await? {
-                Some((row, None)) => (from, found.unread) = (row.visible.end, Some(row)),
+            match self.first_segment_with(view, stream, middle..to, errors).await? {
+                Some((row, None)) => (from, found.unreadable) = (row.visible.end, Some(row)),
                 Some((row, Some(first))) if first <= offset => {
-                    found = Found { position: row.visible.start, unread: None };
+                    found = SearchResult { position: row.visible.start, unreadable: None };
                     from = row.visible.end;
                 }
                 Some((row, _)) => to = middle.min(row.visible.start),
@@ -72,12 +73,12 @@ impl History {
 
     /// Returns the first segment in `range` that holds records of the stream, with their first offset. An unreadable segment is returned
     /// with `None` as its offset.
-    async fn first_with(
+    async fn first_segment_with(
         &self,
         view: &ShardView,
         stream: StreamId,
         range: Range<Index>,
-        errors: &Unread,
+        errors: &SegmentErrors,
     ) -> Result<Option<(ViewRow, Option<Offset>)>> {
         let mut cursor = view.cursor(range.start, Some(stream));
         while let Some(row) = cursor.next().await?.filter(|row| row.visible.start < range.end) {
@@ -128,7 +129,7 @@ impl History {
                     let batches = batches_of(&reader, stream_row, block)?;
                     let in_view = batches.iter().filter(|batch| row.visible.contains(&batch.index));
                     for batch in in_view {
-                        if let Some(offset) = first_at(batch, timestamp, &range)? {
+                        if let Some(offset) = first_record_at(batch, timestamp, &range)? {
                             return Ok(Some(offset));
                         }
                     }
@@ -139,7 +140,7 @@ impl History {
     }
 }
 
-fn first_at(found: &BlockBatch, timestamp: i64, range: &Range<Offset>) -> Result<Option<Offset>> {
+fn first_record_at(found: &BlockBatch, timestamp: i64, range: &Range<Offset>) -> Result<Option<Offset>> {
     let broken = |error: duramen_types::batch::Error| HistoryError::Batch {
         stream: found.stream,
         offset: found.base,

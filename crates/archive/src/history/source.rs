@@ -34,7 +34,7 @@ impl RangeSource for StoreSource {
 }
 
 /// Opens the mirror's copy of an object; `None` if there is no copy. An unreadable copy is an error.
-pub(super) fn mirrored(inner: &Inner, key: &ObjectKey) -> Result<Option<FileSource>, SegmentError> {
+pub(super) fn open_mirror_copy(inner: &Inner, key: &ObjectKey) -> Result<Option<FileSource>, SegmentError> {
     let Some(mirror) = &inner.options.mirror else { return Ok(None) };
     let path = mirror.join(key.to_string());
     match FileSource::open(&path, inner.options.blocking) {
@@ -49,7 +49,7 @@ pub(super) fn mirrored(inner: &Inner, key: &ObjectKey) -> Result<Option<FileSour
 
 /// Opens the source of an object. An unreadable mirror copy is an error, and does not fall back to the store.
 pub(super) fn open(inner: &Inner, key: &ObjectKey) -> Result<Arc<dyn RangeSource>, SegmentError> {
-    if let Some(file) = mirrored(inner, key)? {
+    if let Some(file) = open_mirror_copy(inner, key)? {
         return Ok(Arc::new(file));
     }
     let name = key.to_string();

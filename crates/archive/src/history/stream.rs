@@ -17,18 +17,18 @@ pub struct StreamReader {
     stream: StreamId,
     range: Range<Offset>,
     steps: Pipeline<Step>,
-    now: Step,
+    current: Step,
 }
 
 /// The batches of a few blocks, with the read-ahead permit for those blocks.
 #[derive(Debug, Default)]
 struct Step {
     batches: VecDeque<BlockBatch>,
-    _room: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The maximum number of blocks in one step of a read.
-const MAX_STEP: usize = 8;
+const MAX_BLOCKS_PER_STEP: usize = 8;
 
 impl History {
     /// Returns a reader of the batches that hold the offsets `range` of `stream`. Batches are returned whole, so the first may start before
@@ -52,16 +52,20 @@ impl History {
                 let beyond = rows.last().is_some_and(|row| row.end >= wanted.end) && !row.is_clipped();
                 let mut rows = rows.as_slice();
                 while !rows.is_empty() {
-                    let room = history.room(step.min(rows.len()), &own).await;
-                    let (now, later) = rows.split_at(room.num_permits());
-                    let work =
-                        history.clone().read_rows(row.clone(), reader.clone(), now.to_vec(), wanted.clone());
-                    let work = async move { Ok(Step { batches: work.await?, _room: Some(room) }) };
+                    let permit = history.permit(step.min(rows.len()), &own).await;
+                    let (current, later) = rows.split_at(permit.num_permits());
+                    let work = history.clone().read_rows(
+                        row.clone(),
+                        reader.clone(),
+                        current.to_vec(),
+                        wanted.clone(),
+                    );
+                    let work = async move { Ok(Step { batches: work.await?, _permit: Some(permit) }) };
                     if !feeder.submit(work).await {
                         return Ok(());
                     }
                     rows = later;
-                    step = (step * 2).min(MAX_STEP);
+                    step = (step * 2).min(MAX_BLOCKS_PER_STEP);
                 }
                 if beyond {
                     break;
@@ -69,18 +73,18 @@ impl History {
             }
             Ok(())
         });
-        StreamReader { stream, range, steps, now: Step::default() }
+        StreamReader { stream, range, steps, current: Step::default() }
     }
 
     /// Acquires a permit for up to `wanted` blocks, leaving most of the shared budget to other readers.
     ///
     /// If the budget is exhausted, waits for the reader's own one-block permit, which is free once the reader has consumed its previous
     /// block.
-    async fn room(&self, wanted: usize, own: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+    async fn permit(&self, wanted: usize, own: &Arc<Semaphore>) -> OwnedSemaphorePermit {
         let shared = Arc::clone(&self.inner.ahead);
         let blocks = wanted.min(shared.available_permits() / 4).max(1);
         match shared.try_acquire_many_owned(u32::try_from(blocks).unwrap_or(u32::MAX)) {
-            Ok(room) => room,
+            Ok(permit) => permit,
             Err(_) => Arc::clone(own).acquire_owned().await.expect("the semaphore is never closed"),
         }
     }
@@ -187,11 +191,11 @@ impl StreamReader {
             if self.range.is_empty() {
                 return Ok(None);
             }
-            let Some(batch) = self.now.batches.pop_front() else {
+            let Some(batch) = self.current.batches.pop_front() else {
                 // Release this step's permit first, because the next step may be waiting for it.
-                self.now = Step::default();
+                self.current = Step::default();
                 match self.steps.next().await? {
-                    Some(step) => self.now = step,
+                    Some(step) => self.current = step,
                     None => return Ok(None),
                 }
                 continue;
@@ -214,6 +218,6 @@ impl StreamReader {
 }
 
 /// Returns the log index at which the stream was created. No earlier entry holds its records, so a search can start there.
-pub(super) const fn created(stream: StreamId) -> Index {
+pub(super) const fn creation_index(stream: StreamId) -> Index {
     Index::new(stream.get())
 }

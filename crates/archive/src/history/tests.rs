@@ -9,7 +9,7 @@ use duramen_types::{BranchName, Compression, HybridTime, Index, Offset, SegmentI
 
 use super::*;
 use crate::manifest::tests::committer;
-use crate::segment::tests::log::{Logged, RandomLog};
+use crate::segment::tests::log::{AppliedEntry, RandomLog};
 use crate::store::tests::memory;
 use crate::{
     Branch, BranchView, Cut, Edit, HistoryPoint, Identity, ObjectKey, SegmentOptions, SegmentWriter,
@@ -17,10 +17,10 @@ use crate::{
 };
 
 mod branches;
-mod damage;
-mod kept;
+mod corruption;
 mod mirror;
 mod requests;
+mod retention;
 
 const SHARD: ShardId = ShardId::new(3);
 
@@ -35,7 +35,7 @@ async fn archive(store: &Store) -> BranchView {
 }
 
 /// Archives `log` in segments whose entry counts cycle through `sizes`, with a snapshot after every third segment.
-async fn write(view: &BranchView, before: &ShardState, log: &[Logged], sizes: &[usize]) {
+async fn write(view: &BranchView, before: &ShardState, log: &[AppliedEntry], sizes: &[usize]) {
     let store = view.store();
     let branch = view.branch().name.clone();
     let archive = view.identity().archive;
@@ -90,11 +90,11 @@ fn history(view: &BranchView) -> History {
 struct Model {
     /// The state before each entry, and after the last.
     states: Vec<ShardState>,
-    log: Vec<Logged>,
+    log: Vec<AppliedEntry>,
 }
 
 impl Model {
-    fn of(log: Vec<Logged>) -> Self {
+    fn of(log: Vec<AppliedEntry>) -> Self {
         let mut states = vec![ShardState::new(SHARD)];
         for logged in &log {
             let mut state = states.last().unwrap().clone();
@@ -215,7 +215,7 @@ fn count(batch: &Bytes) -> u64 {
 }
 
 #[tokio::test]
-async fn history_reads_back_as_it_was_over_several_segments() {
+async fn history_round_trips_across_segments() {
     for seed in 0..3 {
         let store = memory();
         let view = archive(&store).await;
@@ -232,7 +232,7 @@ async fn history_reads_back_as_it_was_over_several_segments() {
 }
 
 #[tokio::test]
-async fn an_empty_history_has_the_state_before_the_first_entry() {
+async fn empty_history_has_the_initial_state() {
     let store = memory();
     let view = archive(&store).await;
     let (history, shard) = (history(&view), view.shard(SHARD).await.unwrap());

@@ -11,7 +11,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use super::format::{Checkpoint, MAX_CHECKPOINT_BYTES, MAX_PAGE_BYTES, Manifest, Page, PageRef};
 use super::log::{LogOptions, ManifestLog};
 use super::row::SegmentRow;
-use super::state::{HistoryPoint, State};
+use super::state::{HistoryPoint, LogState};
 use crate::paths::ShardFolder;
 use crate::{Branch, Error, ObjectKey, Result, Store};
 
@@ -41,10 +41,10 @@ impl PageCache {
 
 impl ManifestLog {
     /// Returns the state of the newest intact checkpoint after `after`, and the number of the newest checkpoint, intact or not.
-    pub(super) async fn checkpointed(
+    pub(super) async fn newest_checkpoint(
         &self,
         after: Option<ManifestNumber>,
-    ) -> Result<(Option<State>, Option<ManifestNumber>)> {
+    ) -> Result<(Option<LogState>, Option<ManifestNumber>)> {
         let numbers = self.checkpoints(after).await?;
         for number in numbers.iter().rev() {
             match self.load_checkpoint(*number).await {
@@ -82,12 +82,12 @@ impl ManifestLog {
         number: ManifestNumber,
     ) -> Result<Vec<SegmentId>> {
         let start = branch.start(shard).unwrap_or_else(|| HistoryPoint::genesis(shard));
-        let log = Self::unread(store, &branch.name, shard, start, LogOptions::default());
+        let log = Self::at_start(store, &branch.name, shard, start, LogOptions::default());
         let state = log.load_checkpoint(number).await?;
         Ok(state.pages.iter().map(|page| page.id).collect())
     }
 
-    async fn load_checkpoint(&self, number: ManifestNumber) -> Result<State> {
+    async fn load_checkpoint(&self, number: ManifestNumber) -> Result<LogState> {
         let key = self.checkpoint_key(number);
         let store = &self.shared.store;
         let bytes = store.get(&key, MAX_CHECKPOINT_BYTES).await?;
@@ -97,7 +97,7 @@ impl ManifestLog {
         if checkpoint.number != number {
             return Err(damaged(format!("it says that it is checkpoint {}", checkpoint.number)));
         }
-        State::from_checkpoint(self.shared.start, checkpoint).map_err(damaged)
+        LogState::from_checkpoint(self.shared.start, checkpoint).map_err(damaged)
     }
 
     /// Writes a checkpoint if enough manifests have accumulated. A failure is only logged, because it merely slows down opening the
@@ -117,7 +117,7 @@ impl ManifestLog {
     }
 
     /// Moves full pages out of the tail, and writes the checkpoint of all manifests so far.
-    async fn write_checkpoint(&self, mut state: State) -> Result<State> {
+    async fn write_checkpoint(&self, mut state: LogState) -> Result<LogState> {
         let Some(number) = state.next.previous() else { return Ok(state) };
         let rows_per_page = self.shared.options.rows_per_page;
         while state.tail.len() >= rows_per_page {
@@ -199,12 +199,12 @@ impl ManifestLog {
         let (mut number, mut after) = (ManifestNumber::ZERO, self.next_number());
         while after.since(number) > 1 {
             let middle = number.plus(after.since(number) / 2);
-            let follows = self.committed(middle).await?.previous_end;
+            let follows = self.read_committed(middle).await?.previous_end;
             *(if follows <= found.first { &mut number } else { &mut after }) = middle;
         }
         let mut rows: Vec<Arc<SegmentRow>> = Vec::new();
         // A page spans up to a few thousand manifests. Results that were read ahead past the last one are discarded.
-        let manifests = stream::iter(0..).map(|ahead| self.committed(number.plus(ahead))).buffered(32);
+        let manifests = stream::iter(0..).map(|ahead| self.read_committed(number.plus(ahead))).buffered(32);
         let mut manifests = std::pin::pin!(manifests);
         while rows.last().is_none_or(|row| row.end < found.end) {
             let Some(manifest) = manifests.try_next().await? else { break };
@@ -220,7 +220,7 @@ impl ManifestLog {
         Ok(page)
     }
 
-    async fn committed(&self, number: ManifestNumber) -> Result<Manifest> {
+    async fn read_committed(&self, number: ManifestNumber) -> Result<Manifest> {
         let manifest = self.read(number).await?;
         manifest.ok_or_else(|| self.gap(format!("manifest {number} is missing, and later ones are there")))
     }

@@ -224,7 +224,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_put_in_is_found(ids in prop::collection::vec(any::<u64>(), 0..2000)) {
+        fn filter_has_no_false_negatives(ids in prop::collection::vec(any::<u64>(), 0..2000)) {
             let filter = StreamFilter::of(streams(&ids));
             for id in streams(&ids) {
                 prop_assert!(filter.may_contain(id.into()));
@@ -232,7 +232,7 @@ mod tests {
         }
 
         #[test]
-        fn an_exact_filter_has_nothing_else(ids in prop::collection::btree_set(0..200_u64, 0..40)) {
+        fn exact_filter_has_no_false_positives(ids in prop::collection::btree_set(0..200_u64, 0..40)) {
             let ids: Vec<_> = ids.into_iter().collect();
             let filter = StreamFilter::of(streams(&ids));
             prop_assert!(matches!(filter, StreamFilter::Exact(_)));
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bloom_filter_is_bounded_and_mostly_right() {
+    fn bloom_filter_is_bounded_with_few_false_positives() {
         let many: Vec<u64> = (0..1500).map(|n| n * 1_000_003).collect();
         let filter = StreamFilter::of(streams(&many));
         let StreamFilter::Bloom { bits, .. } = &filter else {
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn hashing_is_fixed_for_ever() {
+    fn bloom_hash_is_stable() {
         // Existing archives contain these bits. Changing the hash would hide streams from readers.
         let query = StreamQuery::from(StreamId::new(42));
         let bits: Vec<_> = query.bits(1000 * 8, 3).collect();

@@ -7,12 +7,12 @@ use futures::{Stream, TryStreamExt as _};
 
 use super::format::{MAX_MANIFEST_BYTES, Manifest};
 use super::log::{LogOptions, ManifestLog};
-use super::state::{HistoryPoint, State};
+use super::state::{HistoryPoint, LogState};
 use crate::paths::ShardFolder;
 use crate::{Error, ObjectKey, Result, Store};
 
 /// How many manifests are fetched at once.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_READS: usize = 8;
 
 impl ManifestLog {
     /// Reads the newest checkpoint and every manifest after it. `start` is where the branch begins.
@@ -40,9 +40,9 @@ impl ManifestLog {
         start: HistoryPoint,
         options: LogOptions,
     ) -> Result<Self> {
-        let log = Self::unread(store, branch, shard, start, options);
-        let (checkpointed, newest) = log.checkpointed(None).await?;
-        let mut state = checkpointed.unwrap_or_else(|| State::new(start));
+        let log = Self::at_start(store, branch, shard, start, options);
+        let (newest_checkpoint, newest) = log.newest_checkpoint(None).await?;
+        let mut state = newest_checkpoint.unwrap_or_else(|| LogState::new(start));
         log.catch_up(&mut state).await?;
         // Even a corrupt checkpoint proves, by its key, that the manifest log was at least that long.
         if let Some(newest) = newest.filter(|newest| state.next <= *newest && state.obstacle.is_none()) {
@@ -67,7 +67,7 @@ impl ManifestLog {
         let before = state.next;
         // A long-lived reader adopts the pages of the writer's checkpoints to bound its memory.
         if state.tail.len() > self.shared.options.rows_per_page.saturating_mul(2)
-            && let (Some(newer), _) = self.checkpointed(state.uncovered.previous()).await?
+            && let (Some(newer), _) = self.newest_checkpoint(state.uncovered.previous()).await?
         {
             state = newer;
         }
@@ -106,7 +106,7 @@ impl ManifestLog {
     }
 
     /// Applies all following manifests. If one is unreadable, records the error in `state.obstacle`.
-    async fn catch_up(&self, state: &mut State) -> Result<()> {
+    async fn catch_up(&self, state: &mut LogState) -> Result<()> {
         state.obstacle = None;
         match self.apply_listed(state).await {
             Err(error) if error.is_unreadable() => {
@@ -121,9 +121,9 @@ impl ManifestLog {
     ///
     /// Manifests are created in order, so a listed manifest was written after all its predecessors. A predecessor that is absent at that
     /// point is lost, and not merely late.
-    async fn apply_listed(&self, state: &mut State) -> Result<()> {
+    async fn apply_listed(&self, state: &mut LogState) -> Result<()> {
         let read = async |number| Ok((number, self.read(number).await?));
-        let mut reads = pin!(self.listed(state.next).map_ok(read).try_buffered(AT_ONCE));
+        let mut reads = pin!(self.listed(state.next).map_ok(read).try_buffered(MAX_CONCURRENT_READS));
         while let Some((number, manifest)) = reads.try_next().await? {
             if number > state.next {
                 // The listing may be stale.
@@ -143,14 +143,14 @@ impl ManifestLog {
     }
 
     /// Applies manifests until one is absent.
-    async fn apply_present(&self, state: &mut State) -> Result<()> {
+    async fn apply_present(&self, state: &mut LogState) -> Result<()> {
         while let Some(manifest) = self.read(state.next).await? {
             self.apply(state, &manifest)?;
         }
         Ok(())
     }
 
-    fn apply(&self, state: &mut State, manifest: &Manifest) -> Result<()> {
+    fn apply(&self, state: &mut LogState, manifest: &Manifest) -> Result<()> {
         // Derive the key from the state, because the manifest's own number may be the corrupt field.
         let key = self.manifest_key(state.next);
         let damaged = |reason| self.shared.store.unreadable(&key, DecodeError::invalid("manifest", reason));

@@ -12,7 +12,7 @@ use super::checkpoint::PageCache;
 use super::format::{Committer, MAX_ROWS_PER_MANIFEST, MAX_ROWS_PER_PAGE, Manifest};
 use super::row::{SegmentRow, SnapshotRow};
 use super::rows::Rows;
-use super::state::{HistoryPoint, State};
+use super::state::{HistoryPoint, LogState};
 use crate::{Error, ObjectKey, Result, Store};
 
 /// Checkpoint settings of a manifest log. The defaults are the values that the format specifies.
@@ -47,24 +47,24 @@ pub struct Edit {
 /// Dropping any of its futures leaves it usable. A dropped commit may still have taken effect; call [`ManifestLog::refresh`] to find out.
 #[derive(Clone)]
 pub struct ManifestLog {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<LogInner>,
 }
 
-pub(super) struct Shared {
+pub(super) struct LogInner {
     pub store: Store,
     pub branch: BranchName,
     pub shard: ShardId,
     pub start: HistoryPoint,
     pub options: LogOptions,
     pub pages: Mutex<PageCache>,
-    state: RwLock<Arc<State>>,
+    state: RwLock<Arc<LogState>>,
     /// Held while the state is being advanced, by a commit or a refresh.
     pub advancing: AsyncMutex<()>,
 }
 
 impl ManifestLog {
     /// Creates a manifest log at its start point, without reading the store.
-    pub(super) fn unread(
+    pub(super) fn at_start(
         store: &Store,
         branch: &BranchName,
         shard: ShardId,
@@ -73,14 +73,14 @@ impl ManifestLog {
     ) -> Self {
         let rows_per_page = options.rows_per_page.clamp(1, MAX_ROWS_PER_PAGE);
         let options = LogOptions { checkpoint_every: options.checkpoint_every.max(1), rows_per_page };
-        let shared = Shared {
+        let shared = LogInner {
             store: store.clone(),
             branch: branch.clone(),
             shard,
             start,
             options,
             pages: Mutex::default(),
-            state: RwLock::new(Arc::new(State::new(start))),
+            state: RwLock::new(Arc::new(LogState::new(start))),
             advancing: AsyncMutex::new(()),
         };
         Self { shared: Arc::new(shared) }
@@ -192,7 +192,7 @@ impl ManifestLog {
         }
     }
 
-    fn check_last(&self, state: &State, manifest: &Manifest) -> Result<()> {
+    fn check_last(&self, state: &LogState, manifest: &Manifest) -> Result<()> {
         if manifest.end() == (state.tip.end, state.tip.chain) {
             return Ok(());
         }
@@ -228,18 +228,18 @@ impl ManifestLog {
         ObjectKey::Manifest { branch: self.shared.branch.clone(), shard: self.shared.shard, number }
     }
 
-    pub(super) fn state(&self) -> Arc<State> {
+    pub(super) fn state(&self) -> Arc<LogState> {
         Arc::clone(&self.shared.state.read())
     }
 
-    pub(super) fn publish(&self, state: State) {
+    pub(super) fn publish(&self, state: LogState) {
         *self.shared.state.write() = Arc::new(state);
     }
 }
 
 impl fmt::Debug for ManifestLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Shared { branch, shard, .. } = &*self.shared;
+        let LogInner { branch, shard, .. } = &*self.shared;
         f.debug_struct("ManifestLog")
             .field("branch", branch)
             .field("shard", shard)

@@ -9,18 +9,18 @@ use super::filter::{StreamFilter, StreamQuery};
 use super::format::PageRef;
 use super::log::ManifestLog;
 use super::row::{SegmentRow, SnapshotRow};
-use super::state::{HistoryPoint, State, rows_from};
+use super::state::{HistoryPoint, LogState, rows_from};
 use crate::{Error, Result};
 
 /// An immutable view of a manifest log at one moment. Cheap to clone.
 #[derive(Clone)]
 pub struct Rows {
     log: ManifestLog,
-    state: Arc<State>,
+    state: Arc<LogState>,
 }
 
 impl Rows {
-    pub(super) const fn new(log: ManifestLog, state: Arc<State>) -> Self {
+    pub(super) const fn new(log: ManifestLog, state: Arc<LogState>) -> Self {
         Self { log, state }
     }
 

@@ -54,7 +54,7 @@ impl HistoryPoint {
 
 /// The state of a manifest log after some manifest. Once published, it is shared with readers and never modified.
 #[derive(Debug, Clone)]
-pub(super) struct State {
+pub(super) struct LogState {
     pub next: ManifestNumber,
     /// The first manifest that no checkpoint covers.
     pub uncovered: ManifestNumber,
@@ -67,7 +67,7 @@ pub(super) struct State {
     pub obstacle: Option<Error>,
 }
 
-impl State {
+impl LogState {
     pub(super) fn new(start: HistoryPoint) -> Self {
         let zero = ManifestNumber::ZERO;
         let (pages, tail, snapshots) = (vec![], vec![], vec![]);

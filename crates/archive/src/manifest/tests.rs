@@ -1,6 +1,6 @@
 //! Tests of the manifest log against a model, with competing writers, and with a crash at every step.
 
-mod damage;
+mod corruption;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,7 @@ use object_store::memory::InMemory;
 use proptest::prelude::*;
 
 use super::*;
-use crate::store::tests::faults::{Fault, Faulty};
+use crate::store::tests::faults::{Fault, FaultyStore};
 use crate::store::tests::{memory, over};
 use crate::{Error, ObjectKey, Store};
 
@@ -61,7 +61,7 @@ pub(crate) fn rows(rows: Vec<SegmentRow>) -> Edit {
     Edit { rows, snapshots: vec![] }
 }
 
-const SMALL: LogOptions = LogOptions { checkpoint_every: 3, rows_per_page: 4 };
+const SMALL_PAGES: LogOptions = LogOptions { checkpoint_every: 3, rows_per_page: 4 };
 
 async fn open(store: &Store, options: LogOptions) -> ManifestLog {
     ManifestLog::open(store, &main_branch(), SHARD, HistoryPoint::genesis(SHARD), options).await.unwrap()
@@ -102,7 +102,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn the_log_says_what_was_committed(steps in steps(), checkpoint_every in 1..5_u64, rows_per_page in 1..6_usize) {
+    fn log_matches_model(steps in steps(), checkpoint_every in 1..5_u64, rows_per_page in 1..6_usize) {
         block_on(async {
             let options = LogOptions { checkpoint_every, rows_per_page };
             let store = memory();
@@ -130,19 +130,19 @@ proptest! {
                 follower.refresh().await.unwrap();
             }
             for log in [&log, &follower, &open(&store, options).await] {
-                agrees(log, &model).await;
+                assert_matches_model(log, &model).await;
             }
         });
     }
 }
 
-async fn agrees(log: &ManifestLog, model: &Model) {
+async fn assert_matches_model(log: &ManifestLog, model: &Model) {
     let view = log.rows();
     let end = model.rows.last().map_or(Index::ZERO, |row| row.end);
     assert_eq!(view.tip().end, end);
     assert_eq!(view.count(), u64::try_from(model.rows.len()).unwrap());
     assert_eq!(view.bytes(), model.rows.iter().map(|row| row.bytes).sum::<u64>());
-    assert_eq!(all(view.cursor(Index::ZERO, None)).await, model.rows);
+    assert_eq!(collect_rows(view.cursor(Index::ZERO, None)).await, model.rows);
     for index in (0..end.get() + 3).map(Index::new) {
         let expected = model.rows.iter().find(|row| row.first <= index && index < row.end);
         assert_eq!(view.containing(index).await.unwrap().as_deref(), expected, "index {index}");
@@ -157,7 +157,7 @@ async fn agrees(log: &ManifestLog, model: &Model) {
         let from = Index::new(end.get() / 3);
         let wanted = |row: &&SegmentRow| row.end > from && row.streams.may_contain(stream.into());
         let expected: Vec<_> = model.rows.iter().filter(wanted).cloned().collect();
-        assert_eq!(all(view.cursor(from, Some(stream))).await, expected, "stream {stream}");
+        assert_eq!(collect_rows(view.cursor(from, Some(stream))).await, expected, "stream {stream}");
     }
     let mut snapshots = model.snapshots.clone();
     snapshots.sort_by_key(|row| row.index);
@@ -166,7 +166,7 @@ async fn agrees(log: &ManifestLog, model: &Model) {
     assert_eq!(view.snapshot_indexes().await.unwrap(), indexes);
 }
 
-async fn all(mut cursor: RowCursor) -> Vec<SegmentRow> {
+async fn collect_rows(mut cursor: RowCursor) -> Vec<SegmentRow> {
     let mut found = Vec::new();
     while let Some(row) = cursor.next().await.unwrap() {
         found.push((*row).clone());
@@ -175,10 +175,10 @@ async fn all(mut cursor: RowCursor) -> Vec<SegmentRow> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_writers_one_wins_each_number_and_the_other_begins_again() {
+async fn competing_writers_never_share_a_manifest_number() {
     let store = memory();
     let write = |store: Store| async move {
-        let log = open(&store, SMALL).await;
+        let log = open(&store, SMALL_PAGES).await;
         let (mut won, mut lost) = (0_u64, 0_u64);
         while won < 30 {
             match extend(&log).await {
@@ -195,16 +195,16 @@ async fn of_two_writers_one_wins_each_number_and_the_other_begins_again() {
     };
     let (a, b) = tokio::join!(tokio::spawn(write(store.clone())), tokio::spawn(write(store.clone())));
     let lost = a.unwrap() + b.unwrap();
-    let log = open(&store, SMALL).await;
+    let log = open(&store, SMALL_PAGES).await;
     assert_eq!(log.next_number(), ManifestNumber::new(60), "{lost} were lost");
     assert_eq!(log.tip().end, Index::new(120));
-    assert_eq!(all(log.rows().cursor(Index::ZERO, None)).await.len(), 60);
+    assert_eq!(collect_rows(log.rows().cursor(Index::ZERO, None)).await.len(), 60);
 }
 
 #[tokio::test]
-async fn a_loser_is_told_and_changes_nothing() {
+async fn losing_commit_fails_without_effect() {
     let store = memory();
-    let (first, second) = (open(&store, SMALL).await, open(&store, SMALL).await);
+    let (first, second) = (open(&store, SMALL_PAGES).await, open(&store, SMALL_PAGES).await);
     extend(&first).await.unwrap();
     let error = extend(&second).await.unwrap_err();
     assert!(
@@ -217,17 +217,17 @@ async fn a_loser_is_told_and_changes_nothing() {
 }
 
 /// Returns a store that simulates a process crash after `budget` PUTs. `objects` survives the crash.
-fn mortal(objects: &Arc<InMemory>, budget: usize) -> (Store, Arc<Faulty>) {
-    let faulty = Arc::new(Faulty::new(Arc::clone(objects) as Arc<dyn ObjectStore>));
+fn crashing_store(objects: &Arc<InMemory>, budget: usize) -> (Store, Arc<FaultyStore>) {
+    let faulty = Arc::new(FaultyStore::new(Arc::clone(objects) as Arc<dyn ObjectStore>));
     faulty.budget.store(budget, Ordering::SeqCst);
     (over(Arc::clone(&faulty) as Arc<dyn ObjectStore>), faulty)
 }
 
 #[tokio::test]
-async fn a_writer_may_die_between_any_two_puts() {
+async fn log_survives_a_crash_between_any_two_puts() {
     let objects = Arc::new(InMemory::new());
-    let (store, faulty) = mortal(&objects, usize::MAX);
-    let log = open(&store, SMALL).await;
+    let (store, faulty) = crashing_store(&objects, usize::MAX);
+    let log = open(&store, SMALL_PAGES).await;
     for _ in 0..14 {
         extend(&log).await.unwrap();
     }
@@ -235,29 +235,29 @@ async fn a_writer_may_die_between_any_two_puts() {
     assert!(puts >= 14 + 4 + 3, "manifests, checkpoints and pages: {puts}");
     for budget in 0..puts {
         let objects = Arc::new(InMemory::new());
-        let (store, _) = mortal(&objects, budget);
-        let log = open(&store, SMALL).await;
+        let (store, _) = crashing_store(&objects, budget);
+        let log = open(&store, SMALL_PAGES).await;
         let mut acknowledged = 0;
         while extend(&log).await.is_ok() {
             acknowledged += 1;
         }
-        let (store, _) = mortal(&objects, usize::MAX);
-        let log = open(&store, SMALL).await;
+        let (store, _) = crashing_store(&objects, usize::MAX);
+        let log = open(&store, SMALL_PAGES).await;
         assert_eq!(log.next_number(), ManifestNumber::new(acknowledged), "died after {budget} PUTs");
         for _ in acknowledged..14 {
             extend(&log).await.unwrap();
         }
-        let again = open(&store, SMALL).await;
-        assert_eq!(all(again.rows().cursor(Index::ZERO, None)).await.len(), 14);
+        let again = open(&store, SMALL_PAGES).await;
+        assert_eq!(collect_rows(again.rows().cursor(Index::ZERO, None)).await.len(), 14);
         assert_eq!(again.tip(), log.tip());
     }
 }
 
 #[tokio::test]
-async fn an_unknown_outcome_is_settled_by_refreshing() {
+async fn refresh_resolves_an_unknown_commit_outcome() {
     let objects = Arc::new(InMemory::new());
-    let (store, faulty) = mortal(&objects, usize::MAX);
-    let log = open(&store, SMALL).await;
+    let (store, faulty) = crashing_store(&objects, usize::MAX);
+    let log = open(&store, SMALL_PAGES).await;
     faulty.script.lock().extend([const { Fault::TimesOutBefore }; 4]);
     let error = extend(&log).await.unwrap_err();
     assert!(error.is_retryable() && error.may_have_had_effect(), "{error}");
@@ -268,9 +268,9 @@ async fn an_unknown_outcome_is_settled_by_refreshing() {
 }
 
 #[tokio::test]
-async fn a_checkpoint_that_fails_is_written_by_a_later_commit() {
+async fn later_commit_retries_a_failed_checkpoint() {
     let objects = Arc::new(InMemory::new());
-    let (store, faulty) = mortal(&objects, usize::MAX);
+    let (store, faulty) = crashing_store(&objects, usize::MAX);
     let log = open(&store, LogOptions { checkpoint_every: 3, rows_per_page: 100 }).await;
     extend(&log).await.unwrap();
     extend(&log).await.unwrap();
@@ -285,13 +285,13 @@ async fn a_checkpoint_that_fails_is_written_by_a_later_commit() {
     assert!(store.size(&key(2)).await.unwrap_err().is_missing());
     extend(&log).await.unwrap();
     store.size(&key(3)).await.unwrap();
-    assert_eq!(open(&store, SMALL).await.tip(), log.tip());
+    assert_eq!(open(&store, SMALL_PAGES).await.tip(), log.tip());
 }
 
 #[tokio::test]
-async fn what_does_not_join_is_not_committed() {
+async fn commit_rejects_discontinuous_edits() {
     let store = memory();
-    let log = open(&store, SMALL).await;
+    let log = open(&store, SMALL_PAGES).await;
     extend(&log).await.unwrap();
     let tip = log.tip();
     let good = row_after(tip, 2, &[], 100);
@@ -309,11 +309,11 @@ async fn what_does_not_join_is_not_committed() {
     let strange = SnapshotRow { chain: good.hash, ..snapshot_at(tip) };
     let edit = Edit { rows: vec![], snapshots: vec![strange] };
     assert!(matches!(log.commit(committer(), edit).await, Err(Error::Discontinuous { .. })));
-    assert_eq!(open(&store, SMALL).await.tip(), tip);
+    assert_eq!(open(&store, SMALL_PAGES).await.tip(), tip);
 }
 
 #[tokio::test]
-async fn a_missing_manifest_is_a_gap() {
+async fn open_reports_a_missing_manifest() {
     let store = memory();
     let log = open(&store, LogOptions::default()).await;
     for _ in 0..40 {
@@ -337,13 +337,13 @@ async fn a_missing_manifest_is_a_gap() {
 }
 
 #[tokio::test]
-async fn a_follower_of_a_long_log_stays_small() {
+async fn follower_of_a_long_log_keeps_a_bounded_tail() {
     let store = memory();
-    let (log, follower) = (open(&store, SMALL).await, open(&store, SMALL).await);
+    let (log, follower) = (open(&store, SMALL_PAGES).await, open(&store, SMALL_PAGES).await);
     for _ in 0..60 {
         extend(&log).await.unwrap();
         follower.refresh().await.unwrap();
     }
-    assert!(follower.state().tail.len() <= 4 * SMALL.rows_per_page, "{}", follower.state().tail.len());
+    assert!(follower.state().tail.len() <= 4 * SMALL_PAGES.rows_per_page, "{}", follower.state().tail.len());
     assert_eq!(follower.tip(), log.tip());
 }

@@ -7,9 +7,9 @@ use duramen_types::{DecodeError, HybridTime, Index, Offset, Reader, StreamId, Wr
 
 use super::part::length;
 
-const WHAT: &str = "data block";
+const FORMAT_NAME: &str = "data block";
 /// The encoded size of a row.
-pub(super) const ROW: usize = 40;
+pub(super) const ROW_BYTES: usize = 40;
 
 /// A batch as a block holds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,10 +43,10 @@ pub struct Block {
 impl Block {
     /// Reads a raw block; the batches are slices of it.
     pub(super) fn decode(raw: &Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(WHAT, raw);
-        let count = reader.count(ROW)?;
+        let mut reader = Reader::new(FORMAT_NAME, raw);
+        let count = reader.count(ROW_BYTES)?;
         let mut batches = Vec::with_capacity(count);
-        let mut at = count.saturating_mul(ROW).saturating_add(4);
+        let mut at = count.saturating_mul(ROW_BYTES).saturating_add(4);
         for _ in 0..count {
             let stream = StreamId::new(reader.u64()?);
             let index = Index::new(reader.u64()?);
@@ -56,20 +56,20 @@ impl Block {
             let end = at.saturating_add(length(reader.u32()?));
             if end > raw.len() {
                 let needed = end.saturating_sub(raw.len());
-                return Err(DecodeError::Truncated { what: WHAT, at, needed });
+                return Err(DecodeError::Truncated { what: FORMAT_NAME, at, needed });
             }
             batches.push(BlockBatch { stream, index, time, base, records, batch: raw.slice(at..end) });
             at = end;
         }
         if at != raw.len() {
-            return Err(DecodeError::Trailing { what: WHAT, extra: raw.len().saturating_sub(at) });
+            return Err(DecodeError::Trailing { what: FORMAT_NAME, extra: raw.len().saturating_sub(at) });
         }
         Ok(Self { batches, size: raw.len() })
     }
 
     pub(super) fn encode(batches: &[BlockBatch]) -> Vec<u8> {
         let data: usize = batches.iter().map(|batch| batch.batch.len()).fold(0, usize::saturating_add);
-        let rows = batches.len().saturating_mul(ROW);
+        let rows = batches.len().saturating_mul(ROW_BYTES);
         let mut out = Writer::with_capacity(rows.saturating_add(data).saturating_add(4));
         out.count(batches.len());
         for batch in batches {

@@ -12,7 +12,7 @@ pub(crate) enum BlockKind {
     /// Appended batches, sorted by stream and offset.
     Streams,
     /// Duplicate and rejected batches, sorted by index.
-    Aside,
+    Unappended,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,8 +47,8 @@ pub(crate) struct StreamPageEntry {
 
 /// A row of a directory.
 pub(crate) trait DirectoryRow: Sized {
-    const WHAT: &'static str;
-    const ENCODED: usize;
+    const FORMAT_NAME: &'static str;
+    const ENCODED_LEN: usize;
     fn part(&self) -> &Part;
     fn part_mut(&mut self) -> &mut Part;
     fn encode(&self, out: &mut Writer);
@@ -56,8 +56,8 @@ pub(crate) trait DirectoryRow: Sized {
 }
 
 impl DirectoryRow for BlockEntry {
-    const WHAT: &'static str = "block directory";
-    const ENCODED: usize = Part::ENCODED.saturating_add(5);
+    const FORMAT_NAME: &'static str = "block directory";
+    const ENCODED_LEN: usize = Part::ENCODED_LEN.saturating_add(5);
 
     fn part(&self) -> &Part {
         &self.part
@@ -71,7 +71,7 @@ impl DirectoryRow for BlockEntry {
         self.part.encode(out);
         out.u8(match self.kind {
             BlockKind::Streams => 0,
-            BlockKind::Aside => 1,
+            BlockKind::Unappended => 1,
         });
         out.u32(self.batches);
     }
@@ -80,7 +80,7 @@ impl DirectoryRow for BlockEntry {
         let part = Part::decode(reader)?;
         let kind = match reader.u8()? {
             0 => BlockKind::Streams,
-            1 => BlockKind::Aside,
+            1 => BlockKind::Unappended,
             other => return reader.invalid(format!("block kind {other} is unknown")),
         };
         Ok(Self { part, kind, batches: reader.u32()? })
@@ -88,8 +88,8 @@ impl DirectoryRow for BlockEntry {
 }
 
 impl DirectoryRow for EntryPageEntry {
-    const WHAT: &'static str = "entry directory";
-    const ENCODED: usize = Part::ENCODED.saturating_add(52);
+    const FORMAT_NAME: &'static str = "entry directory";
+    const ENCODED_LEN: usize = Part::ENCODED_LEN.saturating_add(52);
 
     fn part(&self) -> &Part {
         &self.part
@@ -117,8 +117,8 @@ impl DirectoryRow for EntryPageEntry {
 }
 
 impl DirectoryRow for StreamPageEntry {
-    const WHAT: &'static str = "stream directory";
-    const ENCODED: usize = Part::ENCODED.saturating_add(20);
+    const FORMAT_NAME: &'static str = "stream directory";
+    const ENCODED_LEN: usize = Part::ENCODED_LEN.saturating_add(20);
 
     fn part(&self) -> &Part {
         &self.part
@@ -144,7 +144,7 @@ impl DirectoryRow for StreamPageEntry {
 }
 
 pub(crate) fn encode_directory<R: DirectoryRow>(rows: &[R]) -> Vec<u8> {
-    let mut out = Writer::with_capacity(rows.len().saturating_mul(R::ENCODED).saturating_add(4));
+    let mut out = Writer::with_capacity(rows.len().saturating_mul(R::ENCODED_LEN).saturating_add(4));
     out.count(rows.len());
     for row in rows {
         row.encode(&mut out);
@@ -154,8 +154,8 @@ pub(crate) fn encode_directory<R: DirectoryRow>(rows: &[R]) -> Vec<u8> {
 
 /// Decodes a directory whose parts must be contiguous from position `at`, and advances `at` to their end.
 pub(crate) fn decode_directory<R: DirectoryRow>(bytes: &[u8], at: &mut u64) -> Result<Vec<R>, DecodeError> {
-    let mut reader = Reader::new(R::WHAT, bytes);
-    let count = reader.count(R::ENCODED)?;
+    let mut reader = Reader::new(R::FORMAT_NAME, bytes);
+    let count = reader.count(R::ENCODED_LEN)?;
     let mut rows = Vec::with_capacity(count);
     for _ in 0..count {
         let row = R::decode(&mut reader)?;

@@ -8,8 +8,8 @@ use duramen_types::{
     DecodeError, EntryHead, EntryId, HybridTime, Index, Offset, Reader, StreamId, Term, Writer,
 };
 
-const WHAT: &str = "entry page";
-const DROPPED: u8 = 0x80;
+const FORMAT_NAME: &str = "entry page";
+const DROPPED_FLAG: u8 = 0x80;
 
 /// A row of the entry table: an entry without the bytes of its batches.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,7 +64,7 @@ pub struct Location {
 }
 
 impl RejectionCode {
-    const LAST: u8 = 15;
+    const MAX_CODE: u8 = 15;
 
     pub const fn get(self) -> u8 {
         self.0
@@ -113,7 +113,7 @@ impl Fate {
     }
 
     /// Returns the stream and base offset that the batch's row in a block records.
-    pub(super) fn block_place(&self, header: StreamId) -> (StreamId, Offset) {
+    pub(super) fn block_row_key(&self, header: StreamId) -> (StreamId, Offset) {
         match self {
             Self::Appended { base } | Self::Duplicate { base } => (header, *base),
             Self::Rejected(_) => (header, Offset::ZERO),
@@ -123,14 +123,14 @@ impl Fate {
 }
 
 /// The maximum encoded size of a batch outcome, in bytes.
-pub(super) const LARGEST_FATE: usize = 25;
+pub(super) const MAX_OUTCOME_BYTES: usize = 25;
 
 /// Returns the encoded size of an entry whose batches all have a location.
 pub(super) fn encoded_len(head: usize, fates: &[Fate]) -> usize {
     let fate = |fate: &Fate| match fate {
         Fate::Appended { .. } | Fate::Duplicate { .. } => 17,
         Fate::Rejected(_) => 10_usize,
-        Fate::Rescued { .. } => LARGEST_FATE,
+        Fate::Rescued { .. } => MAX_OUTCOME_BYTES,
     };
     fates.iter().map(fate).fold(head.saturating_add(28), usize::saturating_add)
 }
@@ -144,7 +144,7 @@ pub(super) fn encode(
 ) {
     out.u64(id.index.get()).u64(id.term.get()).u64(time.as_micros()).long_bytes(head);
     for batch in batches {
-        let dropped = if batch.location.is_none() { DROPPED } else { 0 };
+        let dropped = if batch.location.is_none() { DROPPED_FLAG } else { 0 };
         match batch.fate {
             Fate::Appended { base } => out.u8(dropped).u64(base.get()),
             Fate::Duplicate { base } => out.u8(dropped | 1).u64(base.get()),
@@ -159,7 +159,7 @@ pub(super) fn encode(
 
 /// Reads a raw page of `count` entries, the first of which is `first`.
 pub(super) fn decode_page(raw: &Bytes, first: Index, count: u32) -> Result<Vec<EntryRow>, DecodeError> {
-    let mut reader = Reader::new(WHAT, raw);
+    let mut reader = Reader::new(FORMAT_NAME, raw);
     let mut rows: Vec<EntryRow> = Vec::new();
     let mut next = first;
     while reader.remaining() > 0 {
@@ -197,17 +197,20 @@ fn decode_row(raw: &Bytes, reader: &mut Reader<'_>) -> Result<EntryRow, DecodeEr
 
 fn decode_batch(reader: &mut Reader<'_>) -> Result<TableBatch, DecodeError> {
     let tag = reader.u8()?;
-    let fate = match tag & !DROPPED {
+    let fate = match tag & !DROPPED_FLAG {
         0 => Fate::Appended { base: Offset::new(reader.u64()?) },
         1 => Fate::Duplicate { base: Offset::new(reader.u64()?) },
         2 => match reader.u8()? {
-            code @ 1..=RejectionCode::LAST => Fate::Rejected(RejectionCode(code)),
+            code @ 1..=RejectionCode::MAX_CODE => Fate::Rejected(RejectionCode(code)),
             other => return reader.invalid(format!("reason {other} is unknown")),
         },
         3 => Fate::Rescued { stream: StreamId::new(reader.u64()?), base: Offset::new(reader.u64()?) },
         other => return reader.invalid(format!("outcome {other} is unknown")),
     };
-    let location =
-        if tag & DROPPED == 0 { Some(Location { block: reader.u32()?, slot: reader.u32()? }) } else { None };
+    let location = if tag & DROPPED_FLAG == 0 {
+        Some(Location { block: reader.u32()?, slot: reader.u32()? })
+    } else {
+        None
+    };
     Ok(TableBatch { fate, location })
 }

@@ -43,8 +43,8 @@
 //! envelope are reserved for encrypted segments, which this version rejects. In such a segment, each block would be encrypted, and its
 //! stored length and checksum would refer to the encrypted bytes.
 //!
-//! A raw block or page holds at least one item and is at most [`MAX_PART`] long. The writer ends a block at about [`TARGET_BLOCK`], and a
-//! page at [`TARGET_ENTRY_PAGE`] or [`TARGET_STREAM_PAGE`].
+//! A raw block or page holds at least one item and is at most [`MAX_PART_BYTES`] long. The writer ends a block at about
+//! [`TARGET_BLOCK_BYTES`], and a page at [`TARGET_ENTRY_PAGE_BYTES`] or [`TARGET_STREAM_PAGE_BYTES`].
 
 use duramen_types::{ArchiveId, BranchName, SegmentId, ShardId};
 
@@ -54,10 +54,10 @@ pub(super) const TRAILER_MAGIC: &[u8; 8] = b"DURASEGT";
 pub(super) const END_MAGIC: &[u8; 8] = b"DURASEGZ";
 
 /// The maximum raw size of a block or page. It bounds the memory that a reader allocates for one part.
-pub(super) const MAX_PART: u32 = 96 << 20;
-pub(super) const TARGET_BLOCK: usize = 1 << 20;
-pub(super) const TARGET_ENTRY_PAGE: usize = 128 << 10;
-pub(super) const TARGET_STREAM_PAGE: usize = 32 << 10;
+pub(super) const MAX_PART_BYTES: u32 = 96 << 20;
+pub(super) const TARGET_BLOCK_BYTES: usize = 1 << 20;
+pub(super) const TARGET_ENTRY_PAGE_BYTES: usize = 128 << 10;
+pub(super) const TARGET_STREAM_PAGE_BYTES: usize = 32 << 10;
 
 /// The identity of a segment. It is stored in the trailer, so that an object under the wrong key is detected.
 #[derive(Debug, Clone, PartialEq, Eq)]

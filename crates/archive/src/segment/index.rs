@@ -20,7 +20,7 @@ use super::streams::StreamRow;
 use super::trailer::{Extent, Trailer};
 
 /// The size of the first read, from the object's end. It covers the trailer, usually all directories, and the last pages.
-const TAIL: u64 = 64 << 10;
+const TAIL_READ_BYTES: u64 = 64 << 10;
 
 /// The validated trailer and directories of a segment, which locate all of its parts.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl SegmentIndex {
         identity: &SegmentIdentity,
     ) -> Result<Self, SegmentError> {
         let object = source.name();
-        let tail_start = length.saturating_sub(TAIL);
+        let tail_start = length.saturating_sub(TAIL_READ_BYTES);
         let tail = source.read(tail_start..length).await?;
         let trailer_at = tail.len().saturating_sub(Trailer::LEN);
         let trailer = Trailer::decode(tail.get(trailer_at..).unwrap_or_default())
@@ -55,12 +55,12 @@ impl SegmentIndex {
             Some(bytes) => bytes,
             None => source.read(directories.clone()).await?,
         };
-        let lists = Lists::decode(&trailer, directories, &bytes)
+        let lists = Directories::decode(&trailer, directories, &bytes)
             .map_err(|cause| damaged(object, "directory", cause))?;
         // The index is cached for a long time, so it must not retain bytes that were corrupted in transit. If the tail is dropped, the next
         // reader fetches those parts from the store again.
         let checked = lists.parts().all(|part| match slice(&tail, tail_start, &part.range()) {
-            Some(bytes) => part.is(&bytes),
+            Some(bytes) => part.matches(&bytes),
             None => true,
         });
         Ok(Self {
@@ -278,13 +278,13 @@ impl SegmentIndex {
 }
 
 /// The decoded directories.
-struct Lists {
+struct Directories {
     blocks: Vec<BlockEntry>,
     entries: Vec<EntryPageEntry>,
     streams: Vec<StreamPageEntry>,
 }
 
-impl Lists {
+impl Directories {
     /// Every part of the segment.
     fn parts(&self) -> impl Iterator<Item = &Part> {
         let blocks = self.blocks.iter().map(|block| &block.part);
@@ -294,42 +294,45 @@ impl Lists {
 
     /// Decodes the directories. `bytes` holds the object's `range`, which is everything between the last part and the trailer.
     fn decode(trailer: &Trailer, range: Range<u64>, bytes: &Bytes) -> Result<Self, DecodeError> {
-        const WHAT: &str = "segment trailer";
+        const FORMAT_NAME: &str = "segment trailer";
         let directory = |what, extent: &Extent, begin: u64| {
             let found = slice(bytes, range.start, &(extent.position..extent.end()));
             match found {
                 Some(found) if extent.position == begin => extent.check(what, &found).map(|()| found),
                 _ => Err(DecodeError::invalid(
-                    WHAT,
+                    FORMAT_NAME,
                     format!("its {what} does not lie where the format wants it"),
                 )),
             }
         };
         let mut at = u64::try_from(LEAD.len()).unwrap_or(u64::MAX);
-        let blocks = directory(BlockEntry::WHAT, &trailer.blocks, range.start)?;
+        let blocks = directory(BlockEntry::FORMAT_NAME, &trailer.blocks, range.start)?;
         let blocks: Vec<BlockEntry> = decode_directory(&blocks, &mut at)?;
-        let entries = directory(EntryPageEntry::WHAT, &trailer.entries, trailer.blocks.end())?;
+        let entries = directory(EntryPageEntry::FORMAT_NAME, &trailer.entries, trailer.blocks.end())?;
         let entries: Vec<EntryPageEntry> = decode_directory(&entries, &mut at)?;
-        let streams = directory(StreamPageEntry::WHAT, &trailer.streams, trailer.entries.end())?;
+        let streams = directory(StreamPageEntry::FORMAT_NAME, &trailer.streams, trailer.entries.end())?;
         let streams: Vec<StreamPageEntry> = decode_directory(&streams, &mut at)?;
         if at != range.start || trailer.streams.end() != range.end {
-            return Err(DecodeError::invalid(WHAT, "bytes of the object belong to no part of it"));
+            return Err(DecodeError::invalid(FORMAT_NAME, "bytes of the object belong to no part of it"));
         }
         if !blocks.is_sorted_by_key(|block| block.kind) {
-            return Err(DecodeError::invalid(BlockEntry::WHAT, "blocks of both kinds are mixed"));
+            return Err(DecodeError::invalid(BlockEntry::FORMAT_NAME, "blocks of both kinds are mixed"));
         }
         let mut next = trailer.first;
         for page in &entries {
             if page.first != next || page.entries == 0 {
                 return Err(DecodeError::invalid(
-                    EntryPageEntry::WHAT,
+                    EntryPageEntry::FORMAT_NAME,
                     format!("no page begins with entry {next}"),
                 ));
             }
             next = page.end();
         }
         if next != trailer.end {
-            return Err(DecodeError::invalid(EntryPageEntry::WHAT, format!("the pages end at entry {next}")));
+            return Err(DecodeError::invalid(
+                EntryPageEntry::FORMAT_NAME,
+                format!("the pages end at entry {next}"),
+            ));
         }
         Ok(Self { blocks, entries, streams })
     }

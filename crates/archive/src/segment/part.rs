@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use duramen_types::{DecodeError, Reader, Writer};
 
-use super::format::MAX_PART;
+use super::format::MAX_PART_BYTES;
 
 /// The position and encoding of a block or page in its object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Compressor {
 }
 
 impl Part {
-    pub(crate) const ENCODED: usize = 21;
+    pub(crate) const ENCODED_LEN: usize = 21;
 
     /// Builds a part from `raw`, compressing it if `compressor` is given and compression saves at least 1/32.
     ///
@@ -62,8 +62,8 @@ impl Part {
         compressor: Option<&mut Compressor>,
     ) -> Result<(Self, Bytes), DecodeError> {
         let raw_len = u32::try_from(raw.len()).unwrap_or(u32::MAX);
-        if raw_len > MAX_PART {
-            return Err(DecodeError::TooLarge { what, size: raw_len.into(), limit: MAX_PART.into() });
+        if raw_len > MAX_PART_BYTES {
+            return Err(DecodeError::TooLarge { what, size: raw_len.into(), limit: MAX_PART_BYTES.into() });
         }
         let (codec, stored) = match compressor.and_then(|compressor| compressor.compress(&raw)) {
             Some(compressed) => (PartCodec::Zstd, compressed),
@@ -80,7 +80,7 @@ impl Part {
     }
 
     /// Returns whether `stored` has this part's length and checksum.
-    pub(crate) fn is(&self, stored: &[u8]) -> bool {
+    pub(crate) fn matches(&self, stored: &[u8]) -> bool {
         stored.len() == length(self.stored) && crc32fast::hash(stored) == self.crc
     }
 
@@ -138,9 +138,10 @@ impl Part {
             other => return reader.invalid(format!("codec {other} is unknown")),
         };
         let crc = reader.u32()?;
-        if raw > MAX_PART || stored > raw || (codec == PartCodec::Stored && stored != raw) {
-            return reader
-                .invalid(format!("a part of {raw} bytes is stored in {stored}, the limit is {MAX_PART}"));
+        if raw > MAX_PART_BYTES || stored > raw || (codec == PartCodec::Stored && stored != raw) {
+            return reader.invalid(format!(
+                "a part of {raw} bytes is stored in {stored}, the limit is {MAX_PART_BYTES}"
+            ));
         }
         Ok(Self { position, stored, raw, codec, crc })
     }

@@ -6,9 +6,9 @@ use duramen_types::{DecodeError, HybridTime, Offset, Reader, StreamId, Writer};
 
 use super::block::BlockBatch;
 
-const WHAT: &str = "stream page";
+const FORMAT_NAME: &str = "stream page";
 /// The encoded size of a row.
-pub(super) const ROW: usize = 68;
+pub(super) const ROW_BYTES: usize = 68;
 
 /// The batches of one stream in one block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,8 +84,8 @@ impl StreamRow {
 
     /// Reads a raw page of `rows` rows, which must be in order.
     pub(super) fn decode_page(raw: &[u8], rows: u32) -> Result<Vec<Self>, DecodeError> {
-        let mut reader = Reader::new(WHAT, raw);
-        let mut page: Vec<Self> = Vec::with_capacity(raw.len().checked_div(ROW).unwrap_or_default());
+        let mut reader = Reader::new(FORMAT_NAME, raw);
+        let mut page: Vec<Self> = Vec::with_capacity(raw.len().checked_div(ROW_BYTES).unwrap_or_default());
         while reader.remaining() > 0 {
             let row = Self::decode(&mut reader)?;
             if page.last().is_some_and(|last| !last.precedes(&row)) {

@@ -8,13 +8,13 @@ use proptest::prelude::*;
 
 use super::*;
 
-mod damage;
+mod corruption;
 mod golden;
 pub(crate) mod log;
 mod memory;
 mod round_trip;
 
-use log::{Logged, RandomLog};
+use log::{AppliedEntry, RandomLog};
 
 pub(crate) fn identity(segment: u8) -> SegmentIdentity {
     SegmentIdentity {
@@ -36,11 +36,11 @@ fn options(first: Index, chain_before: duramen_types::ChainValue) -> SegmentOpti
     }
 }
 
-fn write(log: &[Logged]) -> SegmentObject {
+fn write(log: &[AppliedEntry]) -> SegmentObject {
     write_from(log, genesis(ShardId::new(3)))
 }
 
-fn write_from(log: &[Logged], chain_before: duramen_types::ChainValue) -> SegmentObject {
+fn write_from(log: &[AppliedEntry], chain_before: duramen_types::ChainValue) -> SegmentObject {
     let mut writer = SegmentWriter::new(options(log[0].id.index, chain_before));
     for logged in log {
         writer.push(logged.id, logged.time, &logged.entry, &logged.outcomes).unwrap();

@@ -9,8 +9,8 @@ use duramen_types::{
 
 use super::format::{END_MAGIC, SegmentIdentity, TRAILER_MAGIC, VERSION};
 
-const WHAT: &str = "segment trailer";
-const BRANCH: usize = 63;
+const FORMAT_NAME: &str = "segment trailer";
+const BRANCH_FIELD_LEN: usize = 63;
 
 /// The metadata at the end of a segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl Trailer {
         out.put(self.identity.segment.as_bytes());
         let branch = self.identity.branch.as_str().as_bytes();
         out.u8(u8::try_from(branch.len()).expect("a branch's name has at most 63 bytes")).put(branch);
-        out.put(&vec![0; BRANCH.saturating_sub(branch.len())]);
+        out.put(&vec![0; BRANCH_FIELD_LEN.saturating_sub(branch.len())]);
         out.u64(self.first.get()).u64(self.end.get());
         out.u64(self.first_time.as_micros()).u64(self.last_time.as_micros());
         out.put(self.chain_before.as_bytes()).put(self.chain_after.as_bytes());
@@ -100,7 +100,7 @@ impl Trailer {
     /// Reads the last [`Trailer::LEN`] bytes of an object.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let body_len = Self::LEN.saturating_sub(4).saturating_sub(END_MAGIC.len());
-        let mut reader = Reader::new(WHAT, bytes);
+        let mut reader = Reader::new(FORMAT_NAME, bytes);
         let body = reader.take(body_len)?;
         let stored = reader.u32()?;
         if reader.array()? != *END_MAGIC {
@@ -108,17 +108,17 @@ impl Trailer {
                 .invalid("the object does not end as a segment does: it is cut short, or something else");
         }
         reader.finish()?;
-        let mut reader = Reader::new(WHAT, body);
+        let mut reader = Reader::new(FORMAT_NAME, body);
         if reader.array()? != *TRAILER_MAGIC {
             return reader.invalid("it does not begin with DURASEGT");
         }
         let computed = crc32fast::hash(body);
         if stored != computed {
-            return Err(DecodeError::Checksum { what: WHAT, stored, computed });
+            return Err(DecodeError::Checksum { what: FORMAT_NAME, stored, computed });
         }
         let version = reader.u32()?;
         if version != VERSION {
-            return Err(DecodeError::Version { what: WHAT, found: version, supported: VERSION });
+            return Err(DecodeError::Version { what: FORMAT_NAME, found: version, supported: VERSION });
         }
         let trailer = Self::decode_body(&mut reader)?;
         reader.finish()?;
@@ -176,7 +176,7 @@ impl Trailer {
 
 fn decode_branch(reader: &mut Reader<'_>) -> Result<BranchName, DecodeError> {
     let len = usize::from(reader.u8()?);
-    let field: [u8; BRANCH] = reader.array()?;
+    let field: [u8; BRANCH_FIELD_LEN] = reader.array()?;
     let (name, padding) = match field.split_at_checked(len) {
         Some(split) => split,
         None => return reader.invalid(format!("the branch's name is {len} bytes long")),
@@ -185,5 +185,5 @@ fn decode_branch(reader: &mut Reader<'_>) -> Result<BranchName, DecodeError> {
         return reader.invalid("the branch's name has bytes after its end");
     }
     let parsed = std::str::from_utf8(name).ok().and_then(|name| BranchName::parse(name).ok());
-    parsed.ok_or_else(|| DecodeError::invalid(WHAT, "the branch's name is none"))
+    parsed.ok_or_else(|| DecodeError::invalid(FORMAT_NAME, "the branch's name is none"))
 }

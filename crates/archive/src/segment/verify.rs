@@ -16,7 +16,7 @@ use super::reader::SegmentReader;
 use super::streams::StreamRow;
 
 /// How many batches are compared in one pass over the entry table. Each takes 56 bytes of memory.
-const BATCHES_A_PASS: u64 = 1 << 18;
+const BATCHES_PER_PASS: u64 = 1 << 18;
 
 /// Sums over the entry table, to be compared with the trailer's.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl SegmentReader {
                 }
                 last = Some((row.id.term, row.time));
                 chain = chain.extend(&leaf(row.id, row.time, &row.head_bytes));
-                self.add(row, &mut totals)?;
+                self.tally_and_check_locations(row, &mut totals)?;
             }
         }
         if chain != trailer.chain_after {
@@ -88,7 +88,7 @@ impl SegmentReader {
         Ok(())
     }
 
-    fn add(&self, row: &EntryRow, totals: &mut Totals) -> Result<(), SegmentError> {
+    fn tally_and_check_locations(&self, row: &EntryRow, totals: &mut Totals) -> Result<(), SegmentError> {
         for (header, batch) in row.head.body.batches().iter().zip(&row.batches) {
             totals.batches = totals.batches.saturating_add(1);
             if batch.fate.place(header.stream).is_some() {
@@ -120,10 +120,10 @@ impl SegmentReader {
     /// passes over its entry table.
     pub async fn verify_full(&self) -> Result<(), SegmentError> {
         self.verify_structure().await?;
-        let mut stream_rows = StreamRows { page: 0, rows: Vec::new().into_iter() };
+        let mut stream_rows = StreamRowCursor { page: 0, rows: Vec::new().into_iter() };
         let mut start = 0;
         while start < self.index().block_entries().len() {
-            let end = self.pass_from(start);
+            let end = self.pass_end(start);
             let mut expected = self.expected(start..end).await?;
             for number in start..end {
                 let number = u32::try_from(number).unwrap_or(u32::MAX);
@@ -142,12 +142,12 @@ impl SegmentReader {
     }
 
     /// Returns the end of the run of blocks that one pass covers, starting at `start`. The run has at least one block.
-    fn pass_from(&self, start: usize) -> usize {
+    fn pass_end(&self, start: usize) -> usize {
         let mut batches = 0_u64;
         let rest = self.index().block_entries().iter().skip(start);
         let fitting = rest.take_while(|block| {
             batches = batches.saturating_add(block.batches.into());
-            batches <= BATCHES_A_PASS
+            batches <= BATCHES_PER_PASS
         });
         start.saturating_add(fitting.count().max(1))
     }
@@ -158,8 +158,8 @@ impl SegmentReader {
     async fn expected(
         &self,
         blocks: Range<usize>,
-    ) -> Result<impl Iterator<Item = Vec<Placed>>, SegmentError> {
-        let mut expected: Vec<Vec<Placed>> = vec![Vec::new(); blocks.len()];
+    ) -> Result<impl Iterator<Item = Vec<ExpectedSlot>>, SegmentError> {
+        let mut expected: Vec<Vec<ExpectedSlot>> = vec![Vec::new(); blocks.len()];
         for page in 0..self.index().entry_pages() {
             for row in self.entry_page(page).await? {
                 for (header, batch) in row.head.body.batches().iter().zip(&row.batches) {
@@ -178,13 +178,13 @@ impl SegmentReader {
     async fn verify_block(
         &self,
         number: u32,
-        placed: Vec<Placed>,
-        stream_rows: &mut StreamRows,
+        placed: Vec<ExpectedSlot>,
+        stream_rows: &mut StreamRowCursor,
     ) -> Result<(), SegmentError> {
         let index = self.index();
         let part = || format!("block {number}");
         let block = self.block(number).await?;
-        let mut expected: Vec<Option<Stated>> = vec![None; block.batches().len()];
+        let mut expected: Vec<Option<ExpectedBatch>> = vec![None; block.batches().len()];
         for (slot, stated) in placed {
             let place = usize::try_from(slot).ok().and_then(|slot| expected.get_mut(slot));
             if place.is_none_or(|place| place.replace(stated).is_some()) {
@@ -221,7 +221,7 @@ impl SegmentReader {
         number: u32,
         batches: &[BlockBatch],
         timestamps: &[(i64, i64)],
-        stream_rows: &mut StreamRows,
+        stream_rows: &mut StreamRowCursor,
     ) -> Result<(), SegmentError> {
         let mut slot = 0_u32;
         let mut timestamps = timestamps.iter().copied();
@@ -246,18 +246,18 @@ impl SegmentReader {
 }
 
 /// The expected contents of a block's row: a fingerprint, and the timestamps from the batch's header.
-type Stated = (Hash, (i64, i64));
+type ExpectedBatch = (Hash, (i64, i64));
 
 /// A slot in a block, with the contents that the entry table expects there.
-type Placed = (u32, Stated);
+type ExpectedSlot = (u32, ExpectedBatch);
 
 /// The rows of the stream index, one page at a time.
-struct StreamRows {
+struct StreamRowCursor {
     page: usize,
     rows: std::vec::IntoIter<StreamRow>,
 }
 
-impl StreamRows {
+impl StreamRowCursor {
     async fn next(&mut self, reader: &SegmentReader) -> Result<Option<StreamRow>, SegmentError> {
         loop {
             if let Some(row) = self.rows.next() {
@@ -277,7 +277,7 @@ pub(super) fn timestamps(header: &BatchHeader) -> (i64, i64) {
 }
 
 fn fingerprint_of_row(row: &EntryRow, header: &BatchHeader, batch: &TableBatch) -> Hash {
-    let (stream, base) = batch.fate.block_place(header.stream);
+    let (stream, base) = batch.fate.block_row_key(header.stream);
     let there = BlockBatch {
         stream,
         index: row.id.index,

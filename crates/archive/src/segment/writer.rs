@@ -14,7 +14,7 @@ use object_store::PutPayload;
 use super::block;
 use super::directory::EntryPageEntry;
 use super::entries::{self, Fate};
-use super::format::{LEAD, SegmentIdentity, TARGET_BLOCK, TARGET_ENTRY_PAGE};
+use super::format::{LEAD, SegmentIdentity, TARGET_BLOCK_BYTES, TARGET_ENTRY_PAGE_BYTES};
 use super::part::Part;
 use super::streams;
 use super::trailer::Trailer;
@@ -225,7 +225,7 @@ impl SegmentWriter {
             }
             self.batches.push(PendingBatch {
                 entry: at,
-                stream: fate.block_place(header.stream).0,
+                stream: fate.block_row_key(header.stream).0,
                 records: header.records,
                 timestamps: (header.base_timestamp.min(header.max_timestamp), header.max_timestamp),
                 hash: header.hash,
@@ -237,7 +237,7 @@ impl SegmentWriter {
     }
 
     fn begin_page(&mut self, encoded: usize) {
-        if self.pages.is_empty() || self.page_bytes + encoded > TARGET_ENTRY_PAGE {
+        if self.pages.is_empty() || self.page_bytes + encoded > TARGET_ENTRY_PAGE_BYTES {
             let (entry, batch) = (self.entries.len(), self.batches.len());
             self.pages.push(PendingPage { entry, batch, chain_before: self.chain });
             self.page_bytes = 0;
@@ -265,13 +265,13 @@ impl SegmentWriter {
         let raw = self.raw_bytes + raw_size(entry);
         // A part ends only when the next item would exceed the target, so any two adjacent parts together exceed the target. A stream with
         // a different compression setting can also end a block early.
-        let blocks = 2 * raw / TARGET_BLOCK as u64 + 2 * streams + 2;
-        let pages = 2 * raw / TARGET_ENTRY_PAGE as u64 + 1;
+        let blocks = 2 * raw / TARGET_BLOCK_BYTES as u64 + 2 * streams + 2;
+        let pages = 2 * raw / TARGET_ENTRY_PAGE_BYTES as u64 + 1;
         let rows = streams + blocks;
-        raw + blocks * (4 + Part::ENCODED as u64 + 5)
-            + pages * (Part::ENCODED as u64 + 52)
-            + rows * (streams::ROW as u64 + 1)
-            + (LEAD.len() + Trailer::LEN + 12 + Part::ENCODED + 20) as u64
+        raw + blocks * (4 + Part::ENCODED_LEN as u64 + 5)
+            + pages * (Part::ENCODED_LEN as u64 + 52)
+            + rows * (streams::ROW_BYTES as u64 + 1)
+            + (LEAD.len() + Trailer::LEN + 12 + Part::ENCODED_LEN + 20) as u64
     }
 
     /// Builds the object. `compression` returns the compression setting of each stream.
@@ -302,5 +302,5 @@ impl SegmentWriter {
 /// Returns an upper bound on the bytes that an entry occupies in pages and blocks before compression.
 fn raw_size(entry: &Entry) -> u64 {
     let batches = entry.body().batches().len();
-    (entry.payload().len() + 28 + batches * (entries::LARGEST_FATE + block::ROW)) as u64
+    (entry.payload().len() + 28 + batches * (entries::MAX_OUTCOME_BYTES + block::ROW_BYTES)) as u64
 }

@@ -51,38 +51,44 @@ impl CheckReport {
     }
 }
 
-const REMOVE: &str = "remove it";
-const CONTENT: &[u8] = b"duramen writes, reads and removes this object to check the store; it may be deleted";
+const DELETE_PROBE_NAME: &str = "remove it";
+const PROBE_CONTENT: &[u8] =
+    b"duramen writes, reads and removes this object to check the store; it may be deleted";
 
 pub(super) fn check(store: &Store) -> BoxFuture<'_, CheckReport> {
     Box::pin(async move {
         let id = || Uuid::from_bytes(store.inner.random.bytes16());
         let key = ObjectKey::Check { id: id() };
-        let content = Bytes::from([CONTENT, format!(" ({})\n", id()).as_bytes()].concat());
-        let mut run = Run { store, probes: Vec::new(), failed: false };
+        let content = Bytes::from([PROBE_CONTENT, format!(" ({})\n", id()).as_bytes()].concat());
+        let mut run = Prober { store, probes: Vec::new(), failed: false };
         run.probe("create an object", store.create(&key, content.clone())).await;
-        let is_there = !run.failed;
+        let was_created = !run.failed;
         let other = Bytes::from_static(b"another writer's object");
-        run.probe("refuse to create it a second time (If-None-Match: *)", refuses(store, &key, other)).await;
-        run.probe("read it", same(store.get(&key, 4096), &content)).await;
-        run.probe("read a range of it", same(store.get_range(&key, 8..14), &content.slice(8..14))).await;
-        run.probe("list it", listed(store, &key)).await;
-        if is_there {
-            run.may_delete(&key).await;
+        run.probe(
+            "refuse to create it a second time (If-None-Match: *)",
+            rejects_overwrite(store, &key, other),
+        )
+        .await;
+        run.probe("read it", reads_back(store.get(&key, 4096), &content)).await;
+        run.probe("read a range of it", reads_back(store.get_range(&key, 8..14), &content.slice(8..14)))
+            .await;
+        run.probe("list it", appears_in_listing(store, &key)).await;
+        if was_created {
+            run.probe_delete(&key).await;
         } else {
-            run.skip(REMOVE);
+            run.skip(DELETE_PROBE_NAME);
         }
         CheckReport { url: store.url().to_string(), probes: run.probes }
     })
 }
 
-struct Run<'a> {
+struct Prober<'a> {
     store: &'a Store,
     probes: Vec<Probe>,
     failed: bool,
 }
 
-impl Run<'_> {
+impl Prober<'_> {
     async fn probe<E: ToString>(&mut self, name: &'static str, probe: impl Future<Output = Result<(), E>>) {
         if self.failed {
             return self.skip(name);
@@ -104,7 +110,7 @@ impl Run<'_> {
     }
 
     /// Tries to delete the test object. A denial is not a failure, because a node should not have delete permission.
-    async fn may_delete(&mut self, key: &ObjectKey) {
+    async fn probe_delete(&mut self, key: &ObjectKey) {
         let start = self.store.inner.clock.monotonic();
         let outcome = match self.store.delete(key).await {
             Ok(()) => "these credentials may delete; a node needs no such permission".to_owned(),
@@ -114,11 +120,11 @@ impl Run<'_> {
             Err(error) => format!("{key} could not be removed: {error}"),
         };
         let duration = self.store.inner.clock.monotonic().saturating_sub(start);
-        self.probes.push(Probe { name: REMOVE, outcome: ProbeOutcome::Noted(outcome), duration });
+        self.probes.push(Probe { name: DELETE_PROBE_NAME, outcome: ProbeOutcome::Noted(outcome), duration });
     }
 }
 
-async fn refuses(store: &Store, key: &ObjectKey, other: Bytes) -> Result<(), String> {
+async fn rejects_overwrite(store: &Store, key: &ObjectKey, other: Bytes) -> Result<(), String> {
     match store.create(key, other).await {
         Err(Error::Exists(_)) => Ok(()),
         Err(error) => Err(error.to_string()),
@@ -130,7 +136,7 @@ async fn refuses(store: &Store, key: &ObjectKey, other: Bytes) -> Result<(), Str
     }
 }
 
-async fn same(read: impl Future<Output = Result<Bytes>>, expected: &Bytes) -> Result<(), String> {
+async fn reads_back(read: impl Future<Output = Result<Bytes>>, expected: &Bytes) -> Result<(), String> {
     match read.await {
         Ok(found) if found == *expected => Ok(()),
         Ok(found) => Err(format!("{} bytes came back, and not the ones that were written", found.len())),
@@ -138,7 +144,7 @@ async fn same(read: impl Future<Output = Result<Bytes>>, expected: &Bytes) -> Re
     }
 }
 
-async fn listed(store: &Store, key: &ObjectKey) -> Result<(), String> {
+async fn appears_in_listing(store: &Store, key: &ObjectKey) -> Result<(), String> {
     let mut found = store.list(paths::CHECKS, None);
     while let Some(object) = found.try_next().await.map_err(|error| error.to_string())? {
         if object.key.as_ref() == Some(key) {

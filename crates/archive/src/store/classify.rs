@@ -6,28 +6,28 @@ use std::io::ErrorKind;
 use object_store::Error as StoreError;
 use object_store::client::{HttpError, HttpErrorKind};
 
-use super::answer::{Answer, Meaning};
 use super::credentials::{NoCredentials, causes};
+use super::response::{ErrorClass, ErrorResponse};
 use crate::{At, Error, Operation};
 
 /// Converts an `object_store` error. `attempts` is set to 1 here, and corrected after the last attempt has failed.
 pub(super) fn classify(at: At, error: &StoreError) -> Error {
     let whole = causes(error);
-    let answer = Answer::of(&whole);
+    let response = ErrorResponse::of(&whole);
     tracing::debug!(%at, error = %whole, "a request to the object store failed");
     // A conflict on a create means that the object may exist. The caller reads it back to find out.
     let is_conflict = at.operation == Operation::Create
         && matches!(error, StoreError::AlreadyExists { .. } | StoreError::Precondition { .. });
-    if let Some(meaning) = answer.meaning().filter(|_| !is_conflict) {
-        let reason = answer.said;
-        return match meaning {
-            Meaning::Passes => Error::Unavailable { at, attempts: 1, reason },
-            Meaning::Throttled => Error::Throttled { at, attempts: 1, reason },
-            Meaning::Denied => Error::Denied { at, reason },
-            Meaning::Refused => Error::Refused { at, reason },
+    if let Some(class) = response.class().filter(|_| !is_conflict) {
+        let reason = response.summary;
+        return match class {
+            ErrorClass::Transient => Error::Unavailable { at, attempts: 1, reason },
+            ErrorClass::Throttled => Error::Throttled { at, attempts: 1, reason },
+            ErrorClass::Denied => Error::Denied { at, reason },
+            ErrorClass::Rejected => Error::Refused { at, reason },
         };
     }
-    let reason = || answer.said.clone();
+    let reason = || response.summary.clone();
     match error {
         StoreError::NotFound { .. } => {
             if whole.contains("NoSuchBucket")
@@ -57,17 +57,17 @@ pub(super) fn classify(at: At, error: &StoreError) -> Error {
         }
         StoreError::JoinError { .. } => Error::Unavailable { at, attempts: 1, reason: reason() },
         // The enum is non-exhaustive. Errors without a specific variant are classified by their causes.
-        _ => classify_by_causes(at, error, answer),
+        _ => classify_by_causes(at, error, response),
     }
 }
 
-fn classify_by_causes(at: At, error: &StoreError, answer: Answer) -> Error {
-    let Answer { status, said: reason, .. } = answer;
+fn classify_by_causes(at: At, error: &StoreError, response: ErrorResponse) -> Error {
+    let ErrorResponse { status, summary: reason, .. } = response;
     let mut cause: Option<&(dyn StdError + 'static)> = Some(error);
     while let Some(found) = cause {
         if let Some(missing) = found.downcast_ref::<NoCredentials>() {
             let reason = missing.reason.clone();
-            return if missing.passes {
+            return if missing.is_transient {
                 Error::NoCredentialsNow { at, attempts: 1, reason }
             } else {
                 Error::NoCredentials { at, reason }

@@ -1,6 +1,6 @@
 //! Credentials for S3 from the whole chain of `aws-config`: environment, profile, SSO, web identity, ECS, IMDS.
 
-mod failure;
+mod error;
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,48 +15,57 @@ use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 use tokio::sync::Mutex;
 
-pub(crate) use self::failure::{NoCredentials, causes};
+pub(crate) use self::error::{NoCredentials, causes};
 
 /// How long before their expiry credentials are refreshed, so that no request is signed with nearly expired credentials.
-const REFRESH_BEFORE: Duration = Duration::from_secs(300);
+const REFRESH_MARGIN: Duration = Duration::from_secs(300);
 /// How long to keep using valid credentials after a failed refresh, before trying again.
-const ASK_AGAIN: Duration = Duration::from_secs(30);
+const REFRESH_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// The minimum interval between reloads of the chain after the store rejects the credentials. Until then, the last result is reused.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const MIN_RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Directives for a binary's `tracing` filter. They silence `aws-config` warnings, which repeat this crate's errors and include the
 /// server's whole response.
 pub const LOG_DIRECTIVES: &str = "aws_config::meta=error,aws_config::profile=error,aws_config::sso=error,aws_config::web_identity_token=error";
 
 /// Builds a new provider chain. This is needed because `aws-config` reads the profile files only once per chain.
-pub(crate) type SetUp = Box<dyn Fn() -> BoxFuture<'static, Option<SharedCredentialsProvider>> + Send + Sync>;
+pub(crate) type ProviderFactory =
+    Box<dyn Fn() -> BoxFuture<'static, Option<SharedCredentialsProvider>> + Send + Sync>;
 
-pub(crate) struct Chain {
-    set_up: SetUp,
+pub(crate) struct CredentialChain {
+    build_provider: ProviderFactory,
     clock: Arc<dyn Clock>,
     /// Only one request at a time queries the chain. The others wait for its result.
-    state: Mutex<State>,
+    state: Mutex<ChainState>,
 }
 
 #[derive(Debug)]
-struct State {
+struct ChainState {
     provider: SharedCredentialsProvider,
-    cached: Option<Cached>,
+    cached: Option<CachedCredential>,
     /// The monotonic time of the last reload, and whether it found new credentials.
-    looked: Option<(Duration, bool)>,
+    last_reload: Option<(Duration, bool)>,
 }
 
 #[derive(Debug)]
-struct Cached {
+struct CachedCredential {
     credential: Arc<AwsCredential>,
     refresh_at: HybridTime,
     expires_at: HybridTime,
 }
 
-impl Chain {
-    /// Creates a chain that starts with `provider`. `set_up` must build an equivalent provider.
-    pub(crate) fn new(provider: SharedCredentialsProvider, set_up: SetUp, clock: Arc<dyn Clock>) -> Self {
-        Self { set_up, clock, state: Mutex::new(State { provider, cached: None, looked: None }) }
+impl CredentialChain {
+    /// Creates a chain that starts with `provider`. `build_provider` must build an equivalent provider.
+    pub(crate) fn new(
+        provider: SharedCredentialsProvider,
+        build_provider: ProviderFactory,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Self {
+            build_provider,
+            clock,
+            state: Mutex::new(ChainState { provider, cached: None, last_reload: None }),
+        }
     }
 
     /// Reloads the credentials after the store has rejected them, since an operator may have replaced them. Returns whether new credentials
@@ -65,16 +74,16 @@ impl Chain {
         let mut state = self.state.lock().await;
         let now = self.clock.monotonic();
         // Many requests are rejected at the same time, and only the first one reloads.
-        if let Some((looked, found)) = state.looked
-            && now.saturating_sub(looked) < LOOK_AGAIN
+        if let Some((last_reload, found)) = state.last_reload
+            && now.saturating_sub(last_reload) < MIN_RELOAD_INTERVAL
         {
             return found;
         }
         let mut found = false;
-        if let Some(provider) = (self.set_up)().await
+        if let Some(provider) = (self.build_provider)().await
             && let Ok(fresh) = provider.provide_credentials().await
         {
-            let fresh = Cached::of(&fresh);
+            let fresh = CachedCredential::of(&fresh);
             found = state.cached.as_ref().is_none_or(|before| !before.is_same(&fresh));
             if found {
                 tracing::info!(
@@ -83,18 +92,18 @@ impl Chain {
                 (state.provider, state.cached) = (provider, Some(fresh));
             }
         }
-        state.looked = Some((now, found));
+        state.last_reload = Some((now, found));
         found
     }
 }
 
-impl fmt::Debug for Chain {
+impl fmt::Debug for CredentialChain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Chain").finish_non_exhaustive()
     }
 }
 
-impl Cached {
+impl CachedCredential {
     fn of(fresh: &Credentials) -> Self {
         let credential = Arc::new(AwsCredential {
             key_id: fresh.access_key_id().to_owned(),
@@ -104,7 +113,7 @@ impl Cached {
         match fresh.expiry().and_then(|at| at.duration_since(UNIX_EPOCH).ok()) {
             Some(since_1970) => {
                 let expires_at = HybridTime::ZERO.after(since_1970);
-                Self { credential, refresh_at: expires_at.before(REFRESH_BEFORE), expires_at }
+                Self { credential, refresh_at: expires_at.before(REFRESH_MARGIN), expires_at }
             }
             None => Self { credential, refresh_at: HybridTime::MAX, expires_at: HybridTime::MAX },
         }
@@ -120,12 +129,12 @@ impl Cached {
 }
 
 #[async_trait]
-impl CredentialProvider for Chain {
+impl CredentialProvider for CredentialChain {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
         let mut state = self.state.lock().await;
-        let State { provider, cached, .. } = &mut *state;
+        let ChainState { provider, cached, .. } = &mut *state;
         if let Some(found) = cached.as_ref()
             && self.clock.now() < found.refresh_at
         {
@@ -135,21 +144,22 @@ impl CredentialProvider for Chain {
         let now = self.clock.now();
         let error = match asked {
             Ok(fresh) => {
-                let mut fresh = Cached::of(&fresh);
+                let mut fresh = CachedCredential::of(&fresh);
                 // If instance metadata is unreachable, its provider returns the old credentials. Back off, so that not every request waits
                 // for it.
                 if now < fresh.expires_at && cached.as_ref().is_some_and(|before| before.is_same(&fresh)) {
-                    fresh.refresh_at = fresh.refresh_at.max(now.after(ASK_AGAIN).min(fresh.expires_at));
+                    fresh.refresh_at =
+                        fresh.refresh_at.max(now.after(REFRESH_RETRY_INTERVAL).min(fresh.expires_at));
                 }
                 return Ok(Arc::clone(&cached.insert(fresh).credential));
             }
-            Err(error) => NoCredentials::because_of(&error),
+            Err(error) => NoCredentials::from_provider_error(&error),
         };
         match cached.as_mut() {
             // The provider may be down only briefly, and the cached credentials are still valid.
             Some(found) if now < found.expires_at => {
                 tracing::warn!(%error, "can't renew the credentials; using the old ones until they expire");
-                found.refresh_at = now.after(ASK_AGAIN).min(found.expires_at);
+                found.refresh_at = now.after(REFRESH_RETRY_INTERVAL).min(found.expires_at);
                 Ok(Arc::clone(&found.credential))
             }
             _ => Err(object_store::Error::Generic { store: "S3", source: Box::new(error) }),
@@ -168,9 +178,9 @@ mod tests {
 
     /// Seconds since 1970, set by the test.
     #[derive(Debug, Clone, Default)]
-    struct Time(Arc<AtomicU64>);
+    struct TestClock(Arc<AtomicU64>);
 
-    impl Clock for Time {
+    impl Clock for TestClock {
         fn now(&self) -> HybridTime {
             HybridTime::ZERO.after(Duration::from_secs(self.0.load(Ordering::SeqCst)))
         }
@@ -182,18 +192,18 @@ mod tests {
 
     /// A provider of credentials that are valid for an hour. Their key id is a sequence number.
     #[derive(Debug, Default)]
-    struct Hourly {
-        time: Time,
+    struct HourlyProvider {
+        time: TestClock,
         given: AtomicU64,
-        is_away: Arc<AtomicBool>,
+        is_down: Arc<AtomicBool>,
     }
 
-    impl ProvideCredentials for Hourly {
+    impl ProvideCredentials for HourlyProvider {
         fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
         where
             Self: 'a,
         {
-            if self.is_away.load(Ordering::SeqCst) {
+            if self.is_down.load(Ordering::SeqCst) {
                 let error = CredentialsError::provider_error("StatusCode(503)");
                 return future::ProvideCredentials::ready(Err(error));
             }
@@ -210,15 +220,15 @@ mod tests {
         }
     }
 
-    fn chain(provider: impl ProvideCredentials + 'static, clock: Arc<dyn Clock>) -> Chain {
-        let nothing_else: SetUp = Box::new(|| Box::pin(async { None }));
-        Chain::new(SharedCredentialsProvider::new(provider), nothing_else, clock)
+    fn chain(provider: impl ProvideCredentials + 'static, clock: Arc<dyn Clock>) -> CredentialChain {
+        let nothing_else: ProviderFactory = Box::new(|| Box::pin(async { None }));
+        CredentialChain::new(SharedCredentialsProvider::new(provider), nothing_else, clock)
     }
 
     #[derive(Debug)]
-    struct Nothing;
+    struct EmptyProvider;
 
-    impl ProvideCredentials for Nothing {
+    impl ProvideCredentials for EmptyProvider {
         fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
         where
             Self: 'a,
@@ -228,9 +238,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn credentials_are_kept_until_shortly_before_they_expire() {
-        let time = Time::default();
-        let chain = chain(Hourly { time: time.clone(), ..Hourly::default() }, Arc::new(time.clone()));
+    async fn credentials_are_cached_until_shortly_before_expiry() {
+        let time = TestClock::default();
+        let chain =
+            chain(HourlyProvider { time: time.clone(), ..HourlyProvider::default() }, Arc::new(time.clone()));
         let name_at = async |seconds: u64| {
             time.0.store(seconds, Ordering::SeqCst);
             chain.get_credential().await.unwrap().key_id.clone()
@@ -242,17 +253,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn credentials_are_used_until_they_expire_while_new_ones_cannot_be_had() {
-        let time = Time::default();
-        let hourly = Hourly { time: time.clone(), ..Hourly::default() };
-        let is_away = Arc::clone(&hourly.is_away);
+    async fn valid_credentials_outlast_a_provider_outage() {
+        let time = TestClock::default();
+        let hourly = HourlyProvider { time: time.clone(), ..HourlyProvider::default() };
+        let is_down = Arc::clone(&hourly.is_down);
         let chain = chain(hourly, Arc::new(time.clone()));
         let name_at = async |seconds: u64| {
             time.0.store(seconds, Ordering::SeqCst);
             chain.get_credential().await.map(|credential| credential.key_id.clone())
         };
         assert_eq!(name_at(0).await.unwrap(), "0");
-        is_away.store(true, Ordering::SeqCst);
+        is_down.store(true, Ordering::SeqCst);
         assert_eq!(name_at(3300).await.unwrap(), "0");
         assert_eq!(name_at(3599).await.unwrap(), "0");
         let at = crate::At { operation: crate::Operation::Read, key: "k".into(), url: "s3://b".into() };
@@ -260,18 +271,18 @@ mod tests {
         assert!(matches!(error, crate::Error::NoCredentialsNow { .. }), "{error}");
         assert!(error.is_retryable() && !error.may_have_had_effect(), "{error}");
         // Once the provider is back, the next request gets new credentials. While it is down, refreshes are rate-limited.
-        is_away.store(false, Ordering::SeqCst);
+        is_down.store(false, Ordering::SeqCst);
         assert_eq!(name_at(3601).await.unwrap(), "1");
-        is_away.store(true, Ordering::SeqCst);
+        is_down.store(true, Ordering::SeqCst);
         assert_eq!(name_at(6902).await.unwrap(), "1");
-        is_away.store(false, Ordering::SeqCst);
+        is_down.store(false, Ordering::SeqCst);
         assert_eq!(name_at(6931).await.unwrap(), "1");
         assert_eq!(name_at(6932).await.unwrap(), "2");
     }
 
     #[tokio::test]
-    async fn without_credentials_the_error_says_where_they_come_from() {
-        let chain = chain(Nothing, Arc::new(Time::default()));
+    async fn missing_credentials_error_names_the_sources() {
+        let chain = chain(EmptyProvider, Arc::new(TestClock::default()));
         let error = chain.get_credential().await.unwrap_err();
         let at = crate::At { operation: crate::Operation::Read, key: "k".into(), url: "s3://b".into() };
         let error = super::super::classify::classify(at, &error);
@@ -283,18 +294,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn refused_credentials_are_looked_for_anew_and_not_by_each_request() {
+    async fn reloads_of_rejected_credentials_are_rate_limited() {
         let key =
             |name: &str| SharedCredentialsProvider::new(Credentials::new(name, "secret", None, None, "test"));
-        let (time, written) = (Time::default(), Arc::new(parking_lot::Mutex::new("first")));
+        let (time, written) = (TestClock::default(), Arc::new(parking_lot::Mutex::new("first")));
         let (file, reads) = (Arc::clone(&written), Arc::new(AtomicU64::new(0)));
         let counted = Arc::clone(&reads);
-        let set_up: SetUp = Box::new(move || {
+        let build_provider: ProviderFactory = Box::new(move || {
             counted.fetch_add(1, Ordering::SeqCst);
             let provider = key(*file.lock());
             Box::pin(async { Some(provider) })
         });
-        let chain = Chain::new(key("first"), set_up, Arc::new(time.clone()));
+        let chain = CredentialChain::new(key("first"), build_provider, Arc::new(time.clone()));
         let used = async || chain.get_credential().await.unwrap().key_id.clone();
         assert_eq!(used().await, "first");
         assert!(!chain.renew().await, "the file is as it was");

@@ -70,7 +70,7 @@ impl Directory {
     ///
     /// A root that has disappeared is an error, because its disk was unmounted or it was moved. Recreating it would write new objects
     /// outside the real archive.
-    fn created(&self) -> Result<&LocalFileSystem> {
+    fn get_or_create(&self) -> Result<&LocalFileSystem> {
         if !self.root.exists() {
             if self.files.get().is_some() {
                 return Err(object_store::Error::Generic {
@@ -79,7 +79,7 @@ impl Directory {
                         .into(),
                 });
             }
-            create_durably(&self.root).map_err(failed)?;
+            create_durably(&self.root).map_err(store_error)?;
         }
         self.required(&Path::default())
     }
@@ -107,7 +107,7 @@ impl fmt::Display for Directory {
 #[async_trait]
 impl ObjectStore for Directory {
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
-        self.created()?.put_opts(location, payload, options).await
+        self.get_or_create()?.put_opts(location, payload, options).await
     }
 
     async fn put_multipart_opts(
@@ -115,7 +115,7 @@ impl ObjectStore for Directory {
         location: &Path,
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        self.created()?.put_multipart_opts(location, options).await
+        self.get_or_create()?.put_multipart_opts(location, options).await
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
@@ -154,7 +154,7 @@ impl ObjectStore for Directory {
             });
         };
         let mut found = files.list_with_delimiter(prefix).await?;
-        let is_ours = |path: &Path| !path.filename().is_some_and(is_litter);
+        let is_ours = |path: &Path| !path.filename().is_some_and(is_system_file);
         found.common_prefixes.retain(is_ours);
         found.objects.retain(|object| is_ours(&object.location));
         Ok(found)
@@ -167,14 +167,15 @@ impl ObjectStore for Directory {
 
 /// Returns whether a file system, file manager or network drive created a file or folder with this name, such as `lost+found`, `.DS_Store`,
 /// `._x`, `.snapshot`, `@eaDir`, `#recycle` or `$RECYCLE.BIN`. No archive object has such a name.
-fn is_litter(name: &str) -> bool {
+fn is_system_file(name: &str) -> bool {
     const NAMES: [&str; 5] =
         ["lost+found", "Thumbs.db", "ehthumbs.db", "desktop.ini", "System Volume Information"];
-    name.starts_with(['.', '@', '#', '$']) || NAMES.iter().any(|litter| litter.eq_ignore_ascii_case(name))
+    name.starts_with(['.', '@', '#', '$'])
+        || NAMES.iter().any(|system_file| system_file.eq_ignore_ascii_case(name))
 }
 
 /// Returns whether this is a temporary file of a current or interrupted write. `object_store` names those `{object}#{number}`.
-fn is_unfinished(name: &str) -> bool {
+fn is_temporary_file(name: &str) -> bool {
     let number = name.split_once('#').map(|(_, number)| number);
     number.is_some_and(|number| !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()))
 }
@@ -190,20 +191,20 @@ fn list_below(root: &FilePath, prefix: Option<&Path>, offset: Option<&Path>) -> 
     let walk = WalkDir::new(folder).min_depth(1).follow_links(true).into_iter();
     let mut found = Vec::new();
     // `filter_entry` also avoids descending into these folders. That matters because only root may read `lost+found`.
-    for entry in walk.filter_entry(|entry| !entry.file_name().to_str().is_some_and(is_litter)) {
+    for entry in walk.filter_entry(|entry| !entry.file_name().to_str().is_some_and(is_system_file)) {
         let entry = match entry {
             Ok(entry) => entry,
             // The file was removed during the walk, or is a dangling symlink.
             Err(error) if error.io_error().is_some_and(|error| error.kind() == ErrorKind::NotFound) => {
                 continue;
             }
-            Err(error) => return Err(failed(error)),
+            Err(error) => return Err(store_error(error)),
         };
         let location = location(entry.path());
         // Filter before reading the metadata, which costs a request on a network drive.
         if entry.file_type().is_dir()
             || is_before(&location)
-            || entry.file_name().to_str().is_some_and(is_unfinished)
+            || entry.file_name().to_str().is_some_and(is_temporary_file)
         {
             continue;
         }
@@ -212,16 +213,16 @@ fn list_below(root: &FilePath, prefix: Option<&Path>, offset: Option<&Path>) -> 
             Err(error) if error.io_error().is_some_and(|error| error.kind() == ErrorKind::NotFound) => {
                 continue;
             }
-            Err(error) => return Err(failed(error)),
+            Err(error) => return Err(store_error(error)),
         };
-        let last_modified = metadata.modified().map_err(failed)?.into();
+        let last_modified = metadata.modified().map_err(store_error)?.into();
         found.push(ObjectMeta { location, last_modified, size: metadata.len(), e_tag: None, version: None });
     }
     found.sort_unstable_by(|a, b| a.location.cmp(&b.location));
     Ok(found)
 }
 
-fn failed(error: impl std::error::Error + Send + Sync + 'static) -> object_store::Error {
+fn store_error(error: impl std::error::Error + Send + Sync + 'static) -> object_store::Error {
     object_store::Error::Generic { store: "directory", source: Box::new(error) }
 }
 
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_disks_file_managers_and_network_drives_leave_in_folders_is_in_no_listing() {
+    fn listing_skips_system_and_temporary_files() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
         assert_eq!(listed(&root.join("nowhere"), None, None), [""; 0]);

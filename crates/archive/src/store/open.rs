@@ -18,35 +18,38 @@ use object_store::path::Path;
 use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
 use url::Url;
 
-use super::credentials::{Chain, SetUp, causes};
+use super::credentials::{CredentialChain, ProviderFactory, causes};
 use super::directory::Directory;
-use super::options::{Checksum, Location, Scheme, StoreOptions, is_this_machine, with_bucket};
+use super::options::{Checksum, Scheme, StoreOptions, StoreUrl, is_loopback_url, with_bucket};
 use super::tls;
 use crate::{Error, Result};
 
 /// An opened object store, and the archive's prefix in it.
-pub(super) struct Reached {
+pub(super) struct OpenedStore {
     pub objects: Arc<dyn ObjectStore>,
     pub prefix: Path,
     /// The credential chain that signs requests, if the credentials can be reloaded.
-    pub credentials: Option<Arc<Chain>>,
+    pub credentials: Option<Arc<CredentialChain>>,
 }
 
 /// Opens the store that `location` names.
-pub(super) fn open<'a>(location: &'a Location, clock: &'a Arc<dyn Clock>) -> BoxFuture<'a, Result<Reached>> {
+pub(super) fn open<'a>(
+    location: &'a StoreUrl,
+    clock: &'a Arc<dyn Clock>,
+) -> BoxFuture<'a, Result<OpenedStore>> {
     Box::pin(async move {
         let prefix = match location.scheme {
             // The directory itself is the root of the store.
             Scheme::File => Path::default(),
-            _ => Path::from_url_path(location.url.path()).map_err(|error| refused(location, &error))?,
+            _ => Path::from_url_path(location.url.path()).map_err(|error| config_error(location, &error))?,
         };
-        tls::provide();
+        tls::install_crypto_provider();
         let mut credentials = None;
         let objects: Arc<dyn ObjectStore> = match location.scheme {
             Scheme::Memory => Arc::new(InMemory::new()),
             Scheme::File => {
                 let root = location.url.to_file_path().map_err(|()| Error::Config {
-                    url: Arc::clone(&location.shown),
+                    url: Arc::clone(&location.display_url),
                     problems: vec!["it names no directory".to_owned()],
                 })?;
                 Arc::new(Directory::new(root))
@@ -59,30 +62,32 @@ pub(super) fn open<'a>(location: &'a Location, clock: &'a Arc<dyn Clock>) -> Box
             Scheme::Gcs => Arc::new(
                 GoogleCloudStorageBuilder::from_env()
                     .with_bucket_name(&location.bucket)
-                    .with_client_options(client(location))
+                    .with_client_options(client_options(location))
                     .with_retry(no_retries())
                     .build()
-                    .map_err(|error| refused(location, &error))?,
+                    .map_err(|error| config_error(location, &error))?,
             ),
             Scheme::Azure => Arc::new(
                 MicrosoftAzureBuilder::from_env()
                     .with_container_name(&location.bucket)
-                    .with_client_options(client(location).with_allow_http(location.options.allow_http))
+                    .with_client_options(
+                        client_options(location).with_allow_http(location.options.allow_http),
+                    )
                     .with_retry(no_retries())
                     .build()
-                    .map_err(|error| refused(location, &error))?,
+                    .map_err(|error| config_error(location, &error))?,
             ),
         };
-        Ok(Reached { objects, prefix, credentials })
+        Ok(OpenedStore { objects, prefix, credentials })
     })
 }
 
-fn refused(location: &Location, error: &dyn std::error::Error) -> Error {
+fn config_error(location: &StoreUrl, error: &dyn std::error::Error) -> Error {
     let mut problem = causes(error);
     if let Some(advice) = advice(location.scheme, &problem) {
         problem = format!("{problem}: {advice}");
     }
-    Error::Config { url: Arc::clone(&location.shown), problems: vec![problem] }
+    Error::Config { url: Arc::clone(&location.display_url), problems: vec![problem] }
 }
 
 /// Returns a hint for configuration errors whose library message does not say how to fix them.
@@ -121,14 +126,14 @@ async fn environment(options: &StoreOptions) -> SdkConfig {
 }
 
 async fn s3(
-    location: &Location,
+    location: &StoreUrl,
     clock: &Arc<dyn Clock>,
-) -> Result<(Arc<dyn ObjectStore>, Option<Arc<Chain>>)> {
+) -> Result<(Arc<dyn ObjectStore>, Option<Arc<CredentialChain>>)> {
     let options = &location.options;
     let environment = environment(options).await;
     let endpoint = options.endpoint.clone().or_else(|| configured_endpoint(&environment));
     let local =
-        endpoint.as_deref().and_then(|url| Url::parse(url).ok()).is_some_and(|url| is_this_machine(&url));
+        endpoint.as_deref().and_then(|url| Url::parse(url).ok()).is_some_and(|url| is_loopback_url(&url));
     let region = environment.region().map_or("us-east-1", Region::as_ref);
     let path_style = options.path_style.unwrap_or(endpoint.is_some());
     // `object_store` assumes one domain for all regions, but the Chinese regions use a different domain.
@@ -141,14 +146,14 @@ async fn s3(
         .with_skip_signature(options.anonymous)
         // One request per object reports a denied delete directly. A bulk request would hide it in the response body.
         .with_disable_bulk_delete(true)
-        .with_client_options(client(location).with_allow_http(options.allow_http || local))
+        .with_client_options(client_options(location).with_allow_http(options.allow_http || local))
         .with_retry(no_retries());
     if let Some(endpoint) = endpoint {
         // With virtual-hosted-style requests, `object_store` uses the endpoint as is and expects it to contain the bucket.
         let endpoint = match path_style {
             true => endpoint,
             false => with_bucket(&endpoint, &location.bucket).map_err(|problem| Error::Config {
-                url: Arc::clone(&location.shown),
+                url: Arc::clone(&location.display_url),
                 problems: vec![problem],
             })?,
         };
@@ -161,16 +166,16 @@ async fn s3(
     }
     let chain = environment.credentials_provider().filter(|_| !options.anonymous).map(|provider| {
         let options = options.clone();
-        let set_up: SetUp = Box::new(move || {
+        let build_provider: ProviderFactory = Box::new(move || {
             let options = options.clone();
             Box::pin(async move { self::environment(&options).await.credentials_provider() })
         });
-        Arc::new(Chain::new(provider, set_up, Arc::clone(clock)))
+        Arc::new(CredentialChain::new(provider, build_provider, Arc::clone(clock)))
     });
     if let Some(chain) = &chain {
         builder = builder.with_credentials(Arc::clone(chain) as _);
     }
-    Ok((Arc::new(builder.build().map_err(|error| refused(location, &error))?), chain))
+    Ok((Arc::new(builder.build().map_err(|error| config_error(location, &error))?), chain))
 }
 
 /// Returns the endpoint that the environment or profile sets for S3, or else the one that it sets for all services.
@@ -182,7 +187,7 @@ fn configured_endpoint(environment: &SdkConfig) -> Option<String> {
 }
 
 /// Disables the client's request timeout. [`super::Store`] sets each deadline, because it knows the size of the request.
-fn client(location: &Location) -> ClientOptions {
+fn client_options(location: &StoreUrl) -> ClientOptions {
     let connect = location.options.request_timeout.min(Duration::from_secs(5));
     ClientOptions::new().with_timeout_disabled().with_connect_timeout(connect)
 }

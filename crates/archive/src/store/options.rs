@@ -110,10 +110,10 @@ pub(crate) enum Scheme {
 
 /// A parsed and validated archive URL.
 #[derive(Debug, Clone)]
-pub(crate) struct Location {
+pub(crate) struct StoreUrl {
     pub scheme: Scheme,
     /// The URL without its query and user info, which is safe to display.
-    pub shown: Arc<str>,
+    pub display_url: Arc<str>,
     /// The bucket or container; empty for memory and directories.
     pub bucket: String,
     pub url: Url,
@@ -123,7 +123,7 @@ pub(crate) struct Location {
 impl StoreOptions {
     /// Validates these options for the archive at `url`, and reports all problems at once. Nothing is contacted.
     pub fn validate(&self, url: &str) -> Result<()> {
-        Location::parse(url, self).map(|_| ())
+        StoreUrl::parse(url, self).map(|_| ())
     }
 
     fn set(&mut self, name: &str, value: &str) -> std::result::Result<(), String> {
@@ -180,7 +180,7 @@ impl StoreOptions {
             Some(Err(error)) => problems.push(format!("the endpoint is no URL: {error}")),
             Some(Ok(url)) => match url.scheme() {
                 "https" => {}
-                "http" if self.allow_http || is_this_machine(&url) => {}
+                "http" if self.allow_http || is_loopback_url(&url) => {}
                 "http" => problems.push("the endpoint has no TLS: use https, or set allow_http".to_owned()),
                 other => problems
                     .push(format!("the endpoint begins with {other}://, not with https:// or http://")),
@@ -196,7 +196,7 @@ impl StoreOptions {
 }
 
 /// Returns whether a URL's host is a loopback host, for which TLS is not required.
-pub(crate) fn is_this_machine(url: &Url) -> bool {
+pub(crate) fn is_loopback_url(url: &Url) -> bool {
     match url.host() {
         Some(url::Host::Domain(name)) => name == "localhost",
         Some(url::Host::Ipv4(address)) => address.is_loopback(),
@@ -220,21 +220,21 @@ pub(crate) fn with_bucket(endpoint: &str, bucket: &str) -> std::result::Result<S
     Ok(url.as_str().trim_end_matches('/').to_owned())
 }
 
-impl Location {
+impl StoreUrl {
     pub(crate) fn parse(text: &str, options: &StoreOptions) -> Result<Self> {
-        let refuse = |shown: &str, problems| Err(Error::Config { url: shown.into(), problems });
+        let reject = |display_url: &str, problems| Err(Error::Config { url: display_url.into(), problems });
         let hidden = redacted_archive(text);
         let place = hidden.split('?').next().unwrap_or(&hidden);
         let url = match Url::parse(text) {
             Ok(url) => url,
             Err(error) => {
                 let hint = "write file:///absolute/path, s3://bucket/prefix, gs://, az:// or memory:";
-                return refuse(place, vec![format!("it is no URL ({error}): {hint}")]);
+                return reject(place, vec![format!("it is no URL ({error}): {hint}")]);
             }
         };
         // A secret key that contains a slash is parsed as a port and a path.
         let has_key = place.contains("://***@") && url.path().contains('@');
-        let shown = if has_key { place.to_owned() } else { shown(&url) };
+        let display_url = if has_key { place.to_owned() } else { display_url(&url) };
         let scheme = match url.scheme() {
             "memory" => Scheme::Memory,
             "file" => Scheme::File,
@@ -243,7 +243,7 @@ impl Location {
             "az" => Scheme::Azure,
             other => {
                 let problem = format!("{other}: is none of file:, s3:, gs:, az:, memory:");
-                return refuse(&shown, vec![problem]);
+                return reject(&display_url, vec![problem]);
             }
         };
         let mut problems = Vec::new();
@@ -288,9 +288,9 @@ impl Location {
             problems.push(problem);
         }
         if problems.is_empty() {
-            Ok(Self { scheme, shown: shown.into(), bucket, url, options })
+            Ok(Self { scheme, display_url: display_url.into(), bucket, url, options })
         } else {
-            refuse(&shown, problems)
+            reject(&display_url, problems)
         }
     }
 }
@@ -298,24 +298,26 @@ impl Location {
 /// Returns an archive's URL with its known parameters, but without user info or unknown parameters, which may be secret.
 pub fn without_secrets(url: &str) -> String {
     let Ok(url) = Url::parse(url) else { return String::new() };
-    let plain = shown(&url);
+    let plain = display_url(&url);
     let parameters = url.query_pairs().filter(|(name, _)| PARAMETERS.contains(&&**name));
     let parameters = parameters.map(|(name, value)| match Url::parse(&value) {
-        Ok(endpoint) if name == "endpoint" => format!("{name}={}", shown(&endpoint).trim_end_matches('/')),
+        Ok(endpoint) if name == "endpoint" => {
+            format!("{name}={}", display_url(&endpoint).trim_end_matches('/'))
+        }
         _ => format!("{name}={value}"),
     });
     let parameters: Vec<_> = parameters.collect();
     if parameters.is_empty() { plain } else { format!("{plain}?{}", parameters.join("&")) }
 }
 
-fn shown(url: &Url) -> String {
-    let mut shown = url.clone();
-    shown.set_query(None);
-    shown.set_fragment(None);
+fn display_url(url: &Url) -> String {
+    let mut display_url = url.clone();
+    display_url.set_query(None);
+    display_url.set_fragment(None);
     // These fail only for URLs without a host, which have no user info either.
-    let _ = shown.set_username("");
-    let _ = shown.set_password(None);
-    shown.to_string()
+    let _ = display_url.set_username("");
+    let _ = display_url.set_password(None);
+    display_url.to_string()
 }
 
 #[cfg(test)]
@@ -323,18 +325,18 @@ mod tests {
     use super::*;
 
     fn problems(url: &str) -> String {
-        match Location::parse(url, &StoreOptions::default()) {
+        match StoreUrl::parse(url, &StoreOptions::default()) {
             Err(error) => error.to_string(),
             Ok(location) => panic!("accepted {location:?}"),
         }
     }
 
     #[test]
-    fn the_query_of_a_url_sets_options() {
+    fn url_query_sets_options() {
         let url =
             "s3://bucket/a/b?endpoint=http://127.0.0.1:9000&path_style=true&region=eu-1&request_timeout=5s";
-        let location = Location::parse(url, &StoreOptions::default()).unwrap();
-        assert_eq!(&*location.shown, "s3://bucket/a/b");
+        let location = StoreUrl::parse(url, &StoreOptions::default()).unwrap();
+        assert_eq!(&*location.display_url, "s3://bucket/a/b");
         assert_eq!(location.options.endpoint.as_deref(), Some("http://127.0.0.1:9000"));
         assert_eq!(location.options.path_style, Some(true));
         assert_eq!(location.options.region.as_deref(), Some("eu-1"));
@@ -342,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn all_mistakes_are_reported_at_once_and_secrets_are_not_shown() {
+    fn all_problems_are_reported_at_once_without_secrets() {
         let text = problems(
             "s3://key:secret@bucket/?endpoint=http://example.com&attempts=0&colour=red&anonymous=maybe",
         );
@@ -353,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bucket_comes_before_the_endpoint_s_host_unless_the_endpoint_names_it() {
+    fn bucket_prefixes_the_host_unless_the_endpoint_has_it() {
         for (endpoint, expected) in [
             ("https://oss-cn-beijing.aliyuncs.com", "https://acme-log.oss-cn-beijing.aliyuncs.com"),
             ("http://localhost:9000/", "http://acme-log.localhost:9000"),
@@ -367,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn an_url_that_is_kept_finds_the_archive_again_and_tells_no_secret() {
+    fn without_secrets_keeps_options_and_drops_credentials() {
         for url in
             ["s3://b/p?endpoint=http://127.0.0.1:9000&path_style=true", "file:///var/archive", "s3://b/p"]
         {
@@ -378,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_that_name_no_store_say_what_to_write() {
+    fn invalid_urls_get_a_specific_hint() {
         assert!(problems("/var/archive").contains("write file:///absolute/path"));
         assert!(problems("ftp://host/x").contains("none of file:"));
         assert!(problems("file://var/archive").contains("three slashes"));
@@ -387,17 +389,17 @@ mod tests {
     }
 
     #[test]
-    fn every_parameter_that_is_named_is_known_and_an_unknown_one_is_told_them() {
+    fn unknown_parameter_error_lists_the_valid_parameters() {
         let text = problems("s3://bucket/x?endpont=http://127.0.0.1:9000");
         for name in PARAMETERS {
             assert!(text.contains(name), "{name} is not in {text}");
-            let said = StoreOptions::default().set(name, "?").err().unwrap_or_default();
-            assert!(!said.contains("unknown parameter"), "{name}: {said}");
+            let message = StoreOptions::default().set(name, "?").err().unwrap_or_default();
+            assert!(!message.contains("unknown parameter"), "{name}: {message}");
         }
     }
 
     #[test]
-    fn options_round_trip_and_unknown_fields_are_refused() {
+    fn options_round_trip_and_reject_unknown_fields() {
         let options = StoreOptions { attempts: 3, ..StoreOptions::default() };
         let text = serde_json::to_string(&options).unwrap();
         assert!(text.contains("\"30s\""), "{text}");

@@ -21,11 +21,11 @@ use super::{Limits, Listed, MAX_PUT_BYTES, Store};
 use crate::{At, Error, ObjectKey, Operation, Result};
 
 /// The interval between warnings while requests wait for an unavailable store.
-const TELL_EVERY: Duration = Duration::from_secs(60);
+const OUTAGE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The retry state of one request.
-struct Tries {
-    pauses: ExponentialBackoff,
+struct RetryState {
+    backoff: ExponentialBackoff,
     count: u32,
     /// The monotonic time of the first attempt.
     began: Duration,
@@ -48,53 +48,54 @@ impl Store {
         self.inner.limits.request_timeout.saturating_add(Duration::from_secs(bytes >> 20))
     }
 
-    fn tries(&self) -> Tries {
+    fn retry_state(&self) -> RetryState {
         let limits = self.inner.limits;
-        let pauses = ExponentialBuilder::default()
+        let backoff = ExponentialBuilder::default()
             .with_min_delay(limits.min_backoff)
             .with_max_delay(limits.max_backoff)
             .without_max_times()
             .with_jitter()
             .with_jitter_seed(self.inner.random.u64())
             .build();
-        Tries { pauses, count: 1, began: self.inner.clock.monotonic(), renewed: false }
+        RetryState { backoff, count: 1, began: self.inner.clock.monotonic(), renewed: false }
     }
 
     /// Waits until a failed request may be retried. Returns the error instead if there will be no further attempt.
-    async fn again(&self, tries: &mut Tries, error: Error) -> Result<()> {
+    async fn again(&self, retry_state: &mut RetryState, error: Error) -> Result<()> {
         let Limits { attempts, patience, .. } = self.inner.limits;
-        if error.is_about_credentials() && !tries.renewed {
-            tries.renewed = true;
+        if error.is_about_credentials() && !retry_state.renewed {
+            retry_state.renewed = true;
             if let Some(chain) = &self.inner.credentials
                 && chain.renew().await
             {
                 return Ok(());
             }
         }
-        let waited = self.inner.clock.monotonic().saturating_sub(tries.began);
-        let is_last = tries.count >= attempts;
-        let waiting = &self.inner.waiting;
-        let is_patient = waited < patience && !waiting.in_vain.load(Ordering::Relaxed);
-        if !error.is_retryable() || (is_last && !is_patient) {
-            waiting.in_vain.store(error.is_retryable(), Ordering::Relaxed);
-            return Err(error.after(tries.count));
+        let waited = self.inner.clock.monotonic().saturating_sub(retry_state.began);
+        let is_last = retry_state.count >= attempts;
+        let outage = &self.inner.outage;
+        let may_extend = waited < patience && !outage.retries_exhausted.load(Ordering::Relaxed);
+        if !error.is_retryable() || (is_last && !may_extend) {
+            outage.retries_exhausted.store(error.is_retryable(), Ordering::Relaxed);
+            return Err(error.after(retry_state.count));
         }
         if is_last {
-            self.tell_waiting(&error.clone().after(tries.count), patience.saturating_sub(waited));
+            self.warn_about_outage(&error.clone().after(retry_state.count), patience.saturating_sub(waited));
         }
-        let pause = tries.pauses.next().unwrap_or(self.inner.limits.max_backoff);
-        tracing::debug!(%error, attempt = tries.count, ?pause, "a request to the object store is tried again");
+        let pause = retry_state.backoff.next().unwrap_or(self.inner.limits.max_backoff);
+        tracing::debug!(%error, attempt = retry_state.count, ?pause, "a request to the object store is tried again");
         tokio::time::sleep(pause).await;
-        tries.count = tries.count.saturating_add(1);
+        retry_state.count = retry_state.count.saturating_add(1);
         Ok(())
     }
 
     /// Warns that requests are stalled, and why. Logs at most once a minute across all requests.
-    fn tell_waiting(&self, error: &Error, left: Duration) {
+    fn warn_about_outage(&self, error: &Error, left: Duration) {
         let now = self.inner.clock.monotonic();
-        let mut told = self.inner.waiting.told.lock();
-        if told.is_none_or(|told| now.saturating_sub(told) >= TELL_EVERY) {
-            *told = Some(now);
+        let mut last_warning = self.inner.outage.last_warning.lock();
+        if last_warning.is_none_or(|last_warning| now.saturating_sub(last_warning) >= OUTAGE_WARNING_INTERVAL)
+        {
+            *last_warning = Some(now);
             let left = humantime::format_duration(Duration::from_secs(left.as_secs()));
             tracing::warn!("waiting for the store, for up to {left} more: {error}");
         }
@@ -106,29 +107,29 @@ impl Store {
         operation: Operation,
         mut attempt: impl FnMut() -> BoxFuture<'a, Result<T>> + Send,
     ) -> Result<T> {
-        let mut tries = self.tries();
+        let mut retry_state = self.retry_state();
         loop {
             match attempt().await {
                 Ok(value) => {
-                    self.inner.waiting.in_vain.store(false, Ordering::Relaxed);
+                    self.inner.outage.retries_exhausted.store(false, Ordering::Relaxed);
                     return Ok(value);
                 }
                 // Boxed, because this rarely used future would otherwise enlarge the future of every caller.
-                Err(error) => self.again(&mut tries, error).boxed().await?,
+                Err(error) => self.again(&mut retry_state, error).boxed().await?,
             }
-            self.inner.requests.tried_again(operation);
+            self.inner.requests.record_retry(operation);
         }
     }
 
     /// Runs one attempt with its deadline, classifies its error, and counts it.
-    async fn once<T>(
+    async fn counted_attempt<T>(
         &self,
         at: &At,
         bytes: u64,
         request: impl Future<Output = object_store::Result<T>>,
     ) -> Result<T> {
         let result = self.attempt(at, bytes, request).await;
-        self.inner.requests.made(at.operation, &result);
+        self.inner.requests.record(at.operation, &result);
         result
     }
 
@@ -172,18 +173,18 @@ fn size_of(object: &PutPayload) -> u64 {
 }
 
 /// The writer of the object found under a key that this writer tried to create.
-enum Occupant {
-    Mine,
-    Another,
-    Nobody,
+enum ExistingObject {
+    Identical,
+    Different,
+    Absent,
     /// The response ended early, but matched this writer's bytes up to that point.
-    BrokeOff,
+    Truncated,
 }
 
 /// How many times an object is written if the store acknowledges it but does not have it.
-const CREATIONS: usize = 3;
+const MAX_CREATE_ATTEMPTS: usize = 3;
 /// How many bytes from an object's end are read back. Most objects fit entirely.
-const READ_BACK: u64 = 4096;
+const READ_BACK_BYTES: u64 = 4096;
 
 pub(super) fn create<'a>(
     store: &'a Store,
@@ -197,7 +198,7 @@ pub(super) fn create<'a>(
         if size > MAX_PUT_BYTES {
             return Err(Error::TooLarge { at, size, limit: MAX_PUT_BYTES });
         }
-        for attempt in 0..CREATIONS {
+        for attempt in 0..MAX_CREATE_ATTEMPTS {
             match store.retry(at.operation, || create_once(store, &at, &path, object).boxed()).await {
                 // The store acknowledged our previous write, so these different bytes are its corrupted version of that write.
                 Err(Error::Exists(at)) if attempt > 0 => return Err(Error::AlteredInStore(at)),
@@ -206,7 +207,7 @@ pub(super) fn create<'a>(
             if matches!(key, ObjectKey::Segment { .. }) {
                 duramen_failpoint::reached(Point::UploadCreated);
             }
-            let kept = is_kept(store, key, object).await.map_err(|error| {
+            let stored = is_stored(store, key, object).await.map_err(|error| {
                 // Report this as a failed create. A read error would claim that the call had no effect.
                 let reason = format!("it was written, and can't be read back: {error}");
                 if error.is_retryable() {
@@ -215,7 +216,7 @@ pub(super) fn create<'a>(
                     error
                 }
             })?;
-            if kept {
+            if stored {
                 return Ok(());
             }
         }
@@ -224,11 +225,11 @@ pub(super) fn create<'a>(
 }
 
 /// Reads back the object's size and last bytes, because an acknowledgement alone does not prove that it was stored.
-async fn is_kept(store: &Store, key: &ObjectKey, object: &PutPayload) -> Result<bool> {
+async fn is_stored(store: &Store, key: &ObjectKey, object: &PutPayload) -> Result<bool> {
     let expected = size_of(object);
-    let from = expected.saturating_sub(READ_BACK);
-    match ranged(store, key, from..expected).await {
-        Ok((found, size)) => Ok(size == expected && holds(object, from, &found.concat())),
+    let from = expected.saturating_sub(READ_BACK_BYTES);
+    match read_range(store, key, from..expected).await {
+        Ok((found, size)) => Ok(size == expected && contains_at(object, from, &found.concat())),
         Err(Error::Missing(_) | Error::WrongSize { .. }) => Ok(false),
         Err(error) => Err(error),
     }
@@ -237,21 +238,21 @@ async fn is_kept(store: &Store, key: &ObjectKey, object: &PutPayload) -> Result<
 async fn create_once(store: &Store, at: &At, path: &Path, object: &PutPayload) -> Result<()> {
     let options = PutOptions { mode: PutMode::Create, ..PutOptions::default() };
     let put = store.objects().put_opts(path, object.clone(), options);
-    let error = match store.once(at, size_of(object), put).await {
+    let error = match store.counted_attempt(at, size_of(object), put).await {
         Ok(_) => return Ok(()),
         Err(error) => error,
     };
     if !matches!(error, Error::Exists(_) | Error::Unavailable { .. }) {
         return Err(error);
     }
-    match occupant(store, at, path, object).await {
-        Ok(Occupant::Mine) => Ok(()),
-        Ok(Occupant::Another) => Err(Error::Exists(at.clone())),
-        Ok(Occupant::BrokeOff) => {
+    match compare_existing(store, at, path, object).await {
+        Ok(ExistingObject::Identical) => Ok(()),
+        Ok(ExistingObject::Different) => Err(Error::Exists(at.clone())),
+        Ok(ExistingObject::Truncated) => {
             let reason = "its answer broke off when the object was read back".to_owned();
             Err(Error::Unavailable { at: at.clone(), attempts: 1, reason })
         }
-        Ok(Occupant::Nobody) => Err(match error {
+        Ok(ExistingObject::Absent) => Err(match error {
             Error::Exists(at) => {
                 let reason = "it answered \"already exists\", and nothing is there".to_owned();
                 Error::Unavailable { at, attempts: 1, reason }
@@ -265,32 +266,37 @@ async fn create_once(store: &Store, at: &At, path: &Path, object: &PutPayload) -
 }
 
 /// Compares the object at `path` with `object`, chunk by chunk.
-async fn occupant(store: &Store, at: &At, path: &Path, object: &PutPayload) -> Result<Occupant> {
+async fn compare_existing(
+    store: &Store,
+    at: &At,
+    path: &Path,
+    object: &PutPayload,
+) -> Result<ExistingObject> {
     let compare = async {
         let found = match store.objects().get_opts(path, GetOptions::default()).await {
             Ok(found) => found,
-            Err(object_store::Error::NotFound { .. }) => return Ok(Occupant::Nobody),
+            Err(object_store::Error::NotFound { .. }) => return Ok(ExistingObject::Absent),
             Err(error) => return Err(error),
         };
         let size = size_of(object);
         if found.meta.size != size {
-            return Ok(Occupant::Another);
+            return Ok(ExistingObject::Different);
         }
         let mut position = 0;
         let mut pieces = found.into_stream();
         while let Some(piece) = pieces.try_next().await? {
-            if !holds(object, position, &piece) {
-                return Ok(Occupant::Another);
+            if !contains_at(object, position, &piece) {
+                return Ok(ExistingObject::Different);
             }
             position += length(&piece);
         }
-        Ok(if position == size { Occupant::Mine } else { Occupant::BrokeOff })
+        Ok(if position == size { ExistingObject::Identical } else { ExistingObject::Truncated })
     };
-    store.once(at, size_of(object), compare).await
+    store.counted_attempt(at, size_of(object), compare).await
 }
 
 /// Returns whether `object` contains exactly `bytes` at `position`.
-fn holds(object: &PutPayload, position: u64, mut bytes: &[u8]) -> bool {
+fn contains_at(object: &PutPayload, position: u64, mut bytes: &[u8]) -> bool {
     let mut skipped = usize::try_from(position).unwrap_or(usize::MAX);
     for chunk in object {
         let rest = chunk.get(skipped..).unwrap_or_default();
@@ -321,9 +327,9 @@ pub(super) fn get<'a>(store: &'a Store, key: &'a ObjectKey, limit: u64) -> BoxFu
                     found.bytes().await.map(|bytes| (Some(bytes), size))
                 }
             };
-            match store.once(&at, limit, request).await? {
+            match store.counted_attempt(&at, limit, request).await? {
                 (Some(bytes), size) if length(&bytes) == size => Ok(bytes),
-                (Some(bytes), expected) => Err(broke_off(&at, length(&bytes), expected)),
+                (Some(bytes), expected) => Err(truncated_response(&at, length(&bytes), expected)),
                 (None, size) => Err(Error::TooLarge { at: at.clone(), size, limit }),
             }
         };
@@ -336,11 +342,11 @@ pub(super) fn get_range<'a>(
     key: &'a ObjectKey,
     range: Range<u64>,
 ) -> BoxFuture<'a, Result<Vec<Bytes>>> {
-    Box::pin(async move { ranged(store, key, range).await.map(|(pieces, _)| pieces) })
+    Box::pin(async move { read_range(store, key, range).await.map(|(pieces, _)| pieces) })
 }
 
 /// Builds the error for a response that is shorter than its own declared size. The transfer failed, and the object may be intact.
-fn broke_off(at: &At, found: u64, expected: u64) -> Error {
+fn truncated_response(at: &At, found: u64, expected: u64) -> Error {
     let reason = format!("its answer broke off after {found} of {expected} bytes");
     Error::Unavailable { at: at.clone(), attempts: 1, reason }
 }
@@ -355,7 +361,7 @@ async fn pieces(found: GetResult) -> object_store::Result<Vec<Bytes>> {
 }
 
 /// Reads a range, and returns its chunks and the size of the whole object.
-async fn ranged(store: &Store, key: &ObjectKey, range: Range<u64>) -> Result<(Vec<Bytes>, u64)> {
+async fn read_range(store: &Store, key: &ObjectKey, range: Range<u64>) -> Result<(Vec<Bytes>, u64)> {
     let at = store.at(Operation::Read, &key.to_string());
     let path = store.path(&at, &at.key)?;
     if range.is_empty() {
@@ -371,12 +377,12 @@ async fn ranged(store: &Store, key: &ObjectKey, range: Range<u64>) -> Result<(Ve
             let size = found.meta.size;
             pieces(found).await.map(|pieces| (pieces, size))
         };
-        let (pieces, size) = store.once(&at, expected, request).await?;
+        let (pieces, size) = store.counted_attempt(&at, expected, request).await?;
         let found = pieces.iter().map(|piece| length(piece)).sum();
         if found == expected {
             Ok((pieces, size))
         } else if size >= range.end {
-            Err(broke_off(&at, found, expected))
+            Err(truncated_response(&at, found, expected))
         } else {
             Err(Error::WrongSize { at: at.clone(), expected: range.end, found: size })
         }
@@ -398,7 +404,7 @@ pub(super) fn head<'a>(
     Box::pin(async move {
         let at = store.at(Operation::Stat, &key.to_string());
         let path = store.path(&at, &at.key)?;
-        store.retry(at.operation, || store.once(&at, 0, store.objects().head(&path)).boxed()).await
+        store.retry(at.operation, || store.counted_attempt(&at, 0, store.objects().head(&path)).boxed()).await
     })
 }
 
@@ -406,7 +412,10 @@ pub(super) fn delete<'a>(store: &'a Store, key: &'a ObjectKey) -> BoxFuture<'a, 
     Box::pin(async move {
         let at = store.at(Operation::Delete, &key.to_string());
         let path = store.path(&at, &at.key)?;
-        match store.retry(at.operation, || store.once(&at, 0, store.objects().delete(&path)).boxed()).await {
+        match store
+            .retry(at.operation, || store.counted_attempt(&at, 0, store.objects().delete(&path)).boxed())
+            .await
+        {
             Err(Error::Missing(_)) => Ok(()),
             other => other,
         }
@@ -425,7 +434,7 @@ pub(super) fn list(
             Some(after) => Some(store.path(&at, after)?),
             None => None,
         };
-        let mut tries = store.tries();
+        let mut retry_state = store.retry_state();
         'again: loop {
             let mut page = match &last {
                 Some(last) => store.inner.objects.list_with_offset(Some(&folder), last),
@@ -434,13 +443,13 @@ pub(super) fn list(
             loop {
                 let found = store.attempt(&at, 0, async { page.next().await.transpose() }).await;
                 if !matches!(found, Ok(Some(_))) {
-                    store.inner.requests.made(at.operation, &found);
+                    store.inner.requests.record(at.operation, &found);
                 }
                 let error = match found {
                     Ok(None) => break 'again,
                     Ok(Some(object)) if last.as_ref().is_none_or(|last| object.location > *last) => {
                         last = Some(object.location.clone());
-                        tries = store.tries();
+                        retry_state = store.retry_state();
                         let path = below(&store, &object.location);
                         yield Listed { key: ObjectKey::parse(&path), path, bytes: object.size };
                         continue;
@@ -451,8 +460,8 @@ pub(super) fn list(
                     }
                     Err(error) => error,
                 };
-                store.again(&mut tries, error).boxed().await?;
-                store.inner.requests.tried_again(at.operation);
+                store.again(&mut retry_state, error).boxed().await?;
+                store.inner.requests.record_retry(at.operation);
                 continue 'again;
             }
         }
@@ -474,7 +483,8 @@ pub(super) fn folders<'a>(store: &'a Store, folder: &'a str) -> BoxFuture<'a, Re
     Box::pin(async move {
         let at = store.at(Operation::List, folder);
         let prefix = store.path(&at, folder)?;
-        let list = || store.once(&at, 0, store.objects().list_with_delimiter(Some(&prefix))).boxed();
+        let list =
+            || store.counted_attempt(&at, 0, store.objects().list_with_delimiter(Some(&prefix))).boxed();
         let found = store.retry(at.operation, list).await?;
         Ok(found.common_prefixes.iter().map(|path| below(store, path)).collect())
     })

@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use super::{Limits, ProbeOutcome, Store, StoreOptions};
 use crate::{Error, ObjectKey, Operation, Random};
-use faults::{Fault, Faulty};
+use faults::{Fault, FaultyStore};
 
 /// Limits with short backoffs. The tests inject timeouts as errors instead of waiting for them.
 pub(crate) fn limits() -> Limits {
@@ -42,8 +42,8 @@ pub(crate) fn memory() -> Store {
 }
 
 /// A store and its fault injector.
-fn faulty(script: &[Fault]) -> (Store, Arc<Faulty>) {
-    let faulty = Arc::new(Faulty::new(Arc::new(InMemory::new())));
+fn faulty(script: &[Fault]) -> (Store, Arc<FaultyStore>) {
+    let faulty = Arc::new(FaultyStore::new(Arc::new(InMemory::new())));
     faulty.script.lock().extend(script.iter().cloned());
     (over(Arc::clone(&faulty) as Arc<dyn ObjectStore>), faulty)
 }
@@ -66,7 +66,7 @@ fn closed_key(time: u64) -> ObjectKey {
 }
 
 #[tokio::test]
-async fn every_attempt_is_counted_and_a_listing_once() {
+async fn each_attempt_and_each_listing_counts_once() {
     let (store, _) = faulty(&[Fault::None, Fault::TimesOutBefore, Fault::TimesOutBefore]);
     let count = |operation: Operation| {
         store.requests().find_map(|(of, count)| {
@@ -94,7 +94,7 @@ async fn memory_conforms() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_conforms() {
+async fn directory_conforms() {
     let root = tempfile::tempdir().unwrap();
     let store = open(&format!("file://{}/not/yet/there~%20x", root.path().display())).await;
     assert!(matches!(store.get(&check_key(1), 10).await, Err(Error::Missing(_))), "reading creates nothing");
@@ -103,17 +103,18 @@ async fn a_directory_conforms() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_s3_server_conforms() {
+async fn s3_server_conforms() {
     let endpoint = server::Server::start().await;
     let url = format!("s3://{}/some/prefix?endpoint={endpoint}&anonymous=true", server::BUCKET);
     conforms(&open(&url).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_creation_that_had_succeeded_is_ours_when_its_retry_is_answered_409() {
+async fn successful_create_is_recognised_after_a_409() {
     let endpoint = server::Server::start().await;
-    let store = open(&format!("s3://{}/p?endpoint={endpoint}&anonymous=true", server::HASTY)).await;
-    creating_is_final(&store).await;
+    let store =
+        open(&format!("s3://{}/p?endpoint={endpoint}&anonymous=true", server::THROTTLING_AFTER_WRITE)).await;
+    create_never_overwrites(&store).await;
     one_of_many_creators_wins(&store).await;
 }
 
@@ -133,17 +134,17 @@ async fn a_real_minio_conforms() {
 }
 
 async fn conforms(store: &Store) {
-    creating_is_final(store).await;
+    create_never_overwrites(store).await;
     one_of_many_creators_wins(store).await;
     reads_are_exact(store).await;
     listing_is_in_order(store).await;
-    lost_answers_are_settled(store).await;
-    large_objects_are_whole(store).await;
+    lost_responses_are_resolved(store).await;
+    large_objects_round_trip(store).await;
     let report = store.check().await;
     assert!(report.passed(), "{report:?}");
 }
 
-async fn creating_is_final(store: &Store) {
+async fn create_never_overwrites(store: &Store) {
     let key = check_key(1);
     let mine = Bytes::from_static(b"mine");
     store.create(&key, mine.clone()).await.unwrap();
@@ -226,7 +227,7 @@ async fn listing_is_in_order(store: &Store) {
     }
 }
 
-async fn lost_answers_are_settled(store: &Store) {
+async fn lost_responses_are_resolved(store: &Store) {
     let mine = Bytes::from_static(b"mine");
     let cases = [
         (vec![Fault::TimesOutAfterSuccess], true),
@@ -240,7 +241,7 @@ async fn lost_answers_are_settled(store: &Store) {
     for (number, (script, wins)) in (100..).zip(cases) {
         let key = check_key(number);
         let wrapped = store.wrapped(|inner| {
-            let faulty = Faulty::new(inner);
+            let faulty = FaultyStore::new(inner);
             faulty.script.lock().extend(script.iter().cloned());
             Arc::new(faulty)
         });
@@ -258,7 +259,7 @@ fn chunks(bytes: &Bytes, size: usize) -> PutPayload {
     (0..bytes.len()).step_by(size).map(|at| bytes.slice(at..bytes.len().min(at + size))).collect()
 }
 
-async fn large_objects_are_whole(store: &Store) {
+async fn large_objects_round_trip(store: &Store) {
     let key = check_key(5);
     let bytes: Bytes =
         (0..(64_u32 << 18)).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
@@ -279,7 +280,7 @@ async fn large_objects_are_whole(store: &Store) {
 }
 
 #[tokio::test]
-async fn a_request_without_an_answer_ends_at_its_deadline() {
+async fn hanging_request_ends_at_its_deadline() {
     let (store, faults) = faulty(&[Fault::HangsAfterSuccess]);
     let store = store.with_limits(Limits { request_timeout: Duration::from_millis(50), ..limits() });
     store.create(&check_key(1), Bytes::from_static(b"x")).await.unwrap();
@@ -287,7 +288,7 @@ async fn a_request_without_an_answer_ends_at_its_deadline() {
 }
 
 #[tokio::test]
-async fn a_store_that_stays_away_is_reported_with_its_attempts() {
+async fn unavailable_error_reports_the_attempt_count() {
     let (store, faults) = faulty(&[const { Fault::TimesOutBefore }; 4]);
     let error = store.create(&check_key(1), Bytes::from_static(b"x")).await.unwrap_err();
     assert!(matches!(error, Error::Unavailable { attempts: 4, .. }), "{error}");
@@ -296,7 +297,7 @@ async fn a_store_that_stays_away_is_reported_with_its_attempts() {
 }
 
 #[tokio::test]
-async fn a_long_job_waits_for_its_store_and_once_in_vain_is_enough() {
+async fn patience_extends_retries_until_a_request_gives_up() {
     let (store, faults) = faulty(&[const { Fault::TimesOutBefore }; 9]);
     let patient = store.with_limits(Limits { patience: Duration::from_secs(600), ..limits() });
     patient.create(&check_key(1), Bytes::from_static(b"x")).await.unwrap();
@@ -310,10 +311,13 @@ async fn a_long_job_waits_for_its_store_and_once_in_vain_is_enough() {
 }
 
 #[tokio::test]
-async fn a_store_that_lies_about_success_is_found_out() {
+async fn read_back_detects_false_acknowledgements() {
     let bytes = Bytes::from_static(b"0123456789");
-    let cases =
-        [(vec![Fault::Lies; 2], 3, true), (vec![Fault::Lies; 3], 3, false), (vec![Fault::Alters], 2, false)];
+    let cases = [
+        (vec![Fault::AcknowledgesWithoutWriting; 2], 3, true),
+        (vec![Fault::AcknowledgesWithoutWriting; 3], 3, false),
+        (vec![Fault::WritesOtherBytes], 2, false),
+    ];
     for (script, puts, kept) in cases {
         let (store, faults) = faulty(&script);
         let outcome = store.create(&check_key(1), chunks(&bytes, 3)).await;
@@ -326,8 +330,8 @@ async fn a_store_that_lies_about_success_is_found_out() {
 }
 
 #[tokio::test]
-async fn a_store_that_overwrites_fails_its_check() {
-    let mut objects = Faulty::new(Arc::new(InMemory::new()));
+async fn check_fails_on_a_store_that_overwrites() {
+    let mut objects = FaultyStore::new(Arc::new(InMemory::new()));
     objects.overwrites = true;
     let report = over(Arc::new(objects)).check().await;
     assert!(!report.passed());
@@ -337,7 +341,7 @@ async fn a_store_that_overwrites_fails_its_check() {
 }
 
 #[tokio::test]
-async fn s3_errors_say_what_to_do() {
+async fn s3_errors_are_classified_and_carry_hints() {
     let endpoint = server::Server::start().await;
     let store =
         async |bucket: &str| open(&format!("s3://{bucket}/p?endpoint={endpoint}&anonymous=true")).await;
@@ -364,7 +368,7 @@ async fn s3_errors_say_what_to_do() {
 }
 
 #[tokio::test]
-async fn credentials_that_are_wrong_are_called_wrong_and_nothing_is_said_of_an_object_that_is_not_there() {
+async fn wrong_credentials_are_reported_and_later_probes_skipped() {
     let endpoint = server::Server::start().await;
     let store =
         async |bucket: &str| open(&format!("s3://{bucket}/p?endpoint={endpoint}&anonymous=true")).await;
@@ -381,7 +385,7 @@ async fn credentials_that_are_wrong_are_called_wrong_and_nothing_is_said_of_an_o
 }
 
 #[tokio::test]
-async fn what_a_store_of_another_kind_lacks_is_named() {
+async fn missing_azure_account_names_its_variable() {
     let clock = Arc::new(SystemClock::new());
     let refused =
         Store::open("az://container/p", &StoreOptions::default(), clock, Random::from_seed(8)).await;
@@ -390,7 +394,7 @@ async fn what_a_store_of_another_kind_lacks_is_named() {
 }
 
 #[tokio::test]
-async fn a_directory_that_may_not_be_written_says_so() {
+async fn unwritable_directory_fails_permanently() {
     let root = tempfile::tempdir().unwrap();
     let file = root.path().join("file");
     std::fs::File::create(&file).unwrap();

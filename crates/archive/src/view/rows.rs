@@ -12,12 +12,12 @@ use crate::{Error, HistoryPoint, ObjectKey, Result, RowCursor, Rows, SegmentRow,
 pub struct ShardView {
     shard: ShardId,
     /// Contiguous parts, oldest first. Only the last part can be empty.
-    parts: Arc<[Part]>,
+    parts: Arc<[BranchPart]>,
     obstacle: Option<Error>,
 }
 
 #[derive(Debug)]
-struct Part {
+struct BranchPart {
     rows: Rows,
     branch: BranchName,
     /// The index range of these rows that belongs to the view.
@@ -79,7 +79,7 @@ impl ShardView {
                 let reason = format!("it holds {start}..{tip}, and {from}..{end} is needed of it");
                 return Err(Error::Gap { branch, shard, reason });
             }
-            joined.push(Part { rows, branch, range: from..end.min(tip).max(from) });
+            joined.push(BranchPart { rows, branch, range: from..end.min(tip).max(from) });
             if obstacle.is_some() {
                 break;
             }
@@ -174,7 +174,7 @@ impl ShardView {
     }
 }
 
-impl Part {
+impl BranchPart {
     fn view(&self, shard: ShardId, row: Arc<SegmentRow>) -> ViewRow {
         let visible = row.first.max(self.range.start)..row.end.min(self.range.end);
         ViewRow { shard, branch: self.branch.clone(), row, visible }

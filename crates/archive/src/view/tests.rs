@@ -3,7 +3,7 @@
 use duramen_types::{ClusterId, NodeId, StreamId, Term};
 
 use super::*;
-use crate::closed::{Closed, ClosedShard, ClosedTimes};
+use crate::closed_timestamp::{Closed, ClosedShard, ClosedTimes};
 use crate::manifest::tests::{committer, extend, row_after, rows};
 use crate::store::tests::memory;
 use crate::{Ancestor, Cut, Error, Owner};
@@ -51,7 +51,7 @@ fn expected(parts: &[(&str, u64, u64)]) -> Vec<(String, u64, u64)> {
 }
 
 #[tokio::test]
-async fn a_branch_sees_its_ancestors_up_to_the_cut_and_nothing_of_their_later_history() {
+async fn branch_sees_ancestors_only_up_to_its_start() {
     let (store, main) = archive().await;
     for _ in 0..3 {
         extend(main.log(ONE).await.unwrap()).await.unwrap();
@@ -75,7 +75,7 @@ async fn a_branch_sees_its_ancestors_up_to_the_cut_and_nothing_of_their_later_hi
 }
 
 #[tokio::test]
-async fn a_cut_before_the_parents_beginning_leaves_the_parent_out() {
+async fn branch_before_the_parents_start_skips_the_parent() {
     let (_, main) = archive().await;
     for _ in 0..4 {
         extend(main.log(ONE).await.unwrap()).await.unwrap();
@@ -90,7 +90,7 @@ async fn a_cut_before_the_parents_beginning_leaves_the_parent_out() {
 }
 
 #[tokio::test]
-async fn a_cut_within_a_segment_shows_its_beginning() {
+async fn branch_within_a_segment_sees_only_its_prefix() {
     let (_, main) = archive().await;
     let log = main.log(ONE).await.unwrap();
     let row = row_after(log.tip(), 10, &[4], 100);
@@ -122,7 +122,7 @@ async fn a_cut_within_a_segment_shows_its_beginning() {
 }
 
 #[tokio::test]
-async fn an_ancestor_that_lost_its_end_is_a_gap() {
+async fn truncated_ancestor_is_a_gap() {
     let (store, main) = archive().await;
     for _ in 0..3 {
         extend(main.log(ONE).await.unwrap()).await.unwrap();
@@ -135,20 +135,24 @@ async fn an_ancestor_that_lost_its_end_is_a_gap() {
 }
 
 #[tokio::test]
-async fn names_owners_and_identities_are_taken_once() {
+async fn branch_name_owner_and_identity_are_write_once() {
     let (store, main) = archive().await;
     let taken = Branch::root(&store, name("main"), "another").create(&store).await.unwrap_err();
     assert!(matches!(taken, Error::BranchExists { .. }), "{taken}");
-    let unknown = BranchView::open(&store, &name("nowhere")).await.unwrap_err().to_string();
-    assert!(unknown.contains("nowhere") && unknown.contains("it has main"), "{unknown}");
+    let unknown = BranchView::open(&store, &name("nowhere")).await.unwrap_err();
+    assert!(
+        matches!(&unknown, Error::UnknownBranch { branch, known, .. } if *branch == name("nowhere") && *known == [name("main")]),
+        "{unknown}"
+    );
+    assert!(["nowhere", "main"].iter().all(|branch| unknown.to_string().contains(branch)), "{unknown}");
     let (us, them) = (ClusterId::from_random([1; 16]), ClusterId::from_random([2; 16]));
     assert_eq!(Owner::read(&store, &name("main")).await.unwrap(), None);
     let first = Owner::claim(&store, &name("main"), us).await.unwrap();
     assert_eq!(Owner::claim(&store, &name("main"), us).await.unwrap(), first);
-    let refused = Owner::claim(&store, &name("main"), them).await.unwrap_err();
+    let rejected = Owner::claim(&store, &name("main"), them).await.unwrap_err();
     assert!(
-        matches!(refused, Error::Owned { .. }) && refused.to_string().contains("duramen-restore"),
-        "{refused}"
+        matches!(rejected, Error::Owned { .. }) && rejected.to_string().contains("duramen-restore"),
+        "{rejected}"
     );
     assert_eq!(Identity::open_or_create(&store, SHARDS).await.unwrap(), *main.identity());
     let other = Identity::open_or_create(&store, 8).await.unwrap_err();
@@ -156,7 +160,7 @@ async fn names_owners_and_identities_are_taken_once() {
 }
 
 #[tokio::test]
-async fn who_comes_too_late_to_create_the_archive_takes_the_one_that_is_there() {
+async fn late_creator_adopts_the_existing_identity() {
     let store = memory();
     let first = Identity::open_or_create(&store, 8).await.unwrap();
     store.create(&ObjectKey::Owner(name("main")), "x").await.unwrap();
@@ -164,7 +168,7 @@ async fn who_comes_too_late_to_create_the_archive_takes_the_one_that_is_there() 
 }
 
 #[tokio::test]
-async fn a_prefix_that_holds_something_else_is_refused() {
+async fn prefix_with_foreign_objects_is_rejected() {
     let store = memory();
     assert!(matches!(Identity::open(&store).await, Err(Error::NoArchive { .. })));
     store.create(&ObjectKey::Owner(name("main")), "x").await.unwrap();
@@ -183,7 +187,7 @@ fn at(micros: u64) -> HybridTime {
     HybridTime::from_micros(micros)
 }
 
-async fn close(store: &Store, node: u64, items: &[(u16, u64, u64)]) {
+async fn write_closed(store: &Store, node: u64, items: &[(u16, u64, u64)]) {
     let item = |(shard, end, closed): &(u16, u64, u64)| ClosedShard {
         shard: ShardId::new(*shard),
         end: Index::new(*end),
@@ -196,17 +200,17 @@ async fn close(store: &Store, node: u64, items: &[(u16, u64, u64)]) {
 }
 
 #[tokio::test]
-async fn shards_are_closed_as_far_as_their_archived_ends_prove() {
+async fn closed_timestamps_are_limited_by_the_archived_ends() {
     let (store, main) = archive().await;
     let of = async || ClosedTimes::of(&main).await.unwrap();
     assert_eq!(of().await.latest(), HybridTime::ZERO);
     extend(main.log(ONE).await.unwrap()).await.unwrap();
     assert_eq!(of().await.shards[&ONE], at(10), "its entries close a shard through the last one");
     assert_eq!(of().await.slowest(), Some(ShardId::ZERO));
-    close(&store, 1, &[(0, 0, 500), (1, 2, 501)]).await;
-    close(&store, 2, &[(2, 0, 502)]).await;
+    write_closed(&store, 1, &[(0, 0, 500), (1, 2, 501)]).await;
+    write_closed(&store, 2, &[(2, 0, 502)]).await;
     assert_eq!(of().await.shards.values().map(|t| t.as_micros()).collect::<Vec<_>>(), [500, 501, 502]);
-    close(&store, 1, &[(0, 0, 900), (1, 3, 901)]).await;
+    write_closed(&store, 1, &[(0, 0, 900), (1, 3, 901)]).await;
     let times = of().await;
     assert_eq!(times.shards[&ONE], at(501), "entry 2 is not archived yet");
     assert_eq!((times.latest(), times.slowest()), (at(501), Some(ONE)));
@@ -215,14 +219,14 @@ async fn shards_are_closed_as_far_as_their_archived_ends_prove() {
 }
 
 #[tokio::test]
-async fn a_shard_that_is_closed_no_further_for_long_costs_readers_nothing() {
+async fn stalled_closed_timestamp_costs_no_extra_requests() {
     let (store, main) = archive().await;
     let answered = || store.requests().map(|(_, count)| count.answered).sum::<u64>();
     // The first call opens the manifest logs, which stay cached.
     ClosedTimes::of(&main).await.unwrap();
     let mut costs = Vec::new();
     for round in [600, 700, 800] {
-        close(&store, 1, &[(0, 0, round), (1, 0, 501), (2, 0, round + 1)]).await;
+        write_closed(&store, 1, &[(0, 0, round), (1, 0, 501), (2, 0, round + 1)]).await;
         let before = answered();
         assert_eq!(ClosedTimes::of(&main).await.unwrap().latest(), at(501));
         costs.push(answered() - before);
@@ -231,10 +235,10 @@ async fn a_shard_that_is_closed_no_further_for_long_costs_readers_nothing() {
 }
 
 #[tokio::test]
-async fn a_damaged_closed_object_closes_nothing_and_hides_no_older_one() {
+async fn corrupt_closed_timestamp_falls_back_to_an_older_one() {
     let (store, main) = archive().await;
-    close(&store, 1, &[(0, 0, 500), (1, 0, 501), (2, 0, 502)]).await;
-    close(&store, 1, &[(0, 0, 600), (1, 0, 601), (2, 0, 602)]).await;
+    write_closed(&store, 1, &[(0, 0, 500), (1, 0, 501), (2, 0, 502)]).await;
+    write_closed(&store, 1, &[(0, 0, 600), (1, 0, 601), (2, 0, 602)]).await;
     let key = ObjectKey::Closed { branch: name("main"), time: at(602), node: NodeId::new(1) };
     let mut bytes = store.get(&key, 1 << 20).await.unwrap().to_vec();
     bytes[20] ^= 1;
@@ -246,10 +250,10 @@ async fn a_damaged_closed_object_closes_nothing_and_hides_no_older_one() {
 }
 
 #[tokio::test]
-async fn closed_times_are_found_however_far_back_they_are() {
+async fn closed_timestamps_are_found_at_any_age() {
     let (store, main) = archive().await;
     let year = 365 * 24 * 3600 * 1_000_000_u64;
-    close(&store, 1, &[(0, 0, 70), (2, 0, 71)]).await;
+    write_closed(&store, 1, &[(0, 0, 70), (2, 0, 71)]).await;
     let log = main.log(ONE).await.unwrap();
     let row = row_after(log.tip(), 5, &[], year);
     log.commit(committer(), rows(vec![row])).await.unwrap();

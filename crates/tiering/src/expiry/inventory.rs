@@ -8,7 +8,7 @@ use duramen_archive::{
 };
 use duramen_types::{BranchName, HybridTime};
 
-use super::{Error, Lost, Result};
+use super::{AcceptedLosses, Error, Result};
 
 const CACHE_BYTES: usize = 64 << 20;
 
@@ -16,12 +16,12 @@ pub(super) struct Inventory {
     pub identity: Identity,
     pub history: History,
     pub holds: Vec<Hold>,
-    pub lost: Lost,
-    pub lines: BTreeMap<BranchName, Line>,
+    pub lost: AcceptedLosses,
+    pub branches: BTreeMap<BranchName, BranchSummary>,
 }
 
 /// A branch with its ancestors, and its timestamps.
-pub(super) struct Line {
+pub(super) struct BranchSummary {
     pub view: BranchView,
     /// The branch's recovery point, which `--latest` restores.
     pub latest: HybridTime,
@@ -31,19 +31,22 @@ pub(super) struct Line {
 }
 
 impl Inventory {
-    pub(super) async fn take(store: &Store, floor: Option<&Floor>, lost: Lost) -> Result<Self> {
+    pub(super) async fn take(store: &Store, floor: Option<&Floor>, lost: AcceptedLosses) -> Result<Self> {
         // Read the objects that refer to branches before listing the branches, because a restore writes its branch and then releases its
         // hold.
-        let mut spoken_of = seen_by_verdicts(store, &lost).await?;
+        let mut referenced = branches_in_reports(store, &lost).await?;
         let holds = Hold::list(store).await?;
-        spoken_of.extend(holds.iter().map(|hold| hold.branch.clone()));
-        spoken_of.extend(floor.iter().flat_map(|floor| floor.branches.keys().cloned()));
-        let of_all = [paths::BRANCHES, paths::HOLDS, paths::VERDICTS, paths::CHECKS];
-        let folders =
-            store.folders("").await?.into_iter().filter(|folder| !of_all.contains(&&*format!("{folder}/")));
+        referenced.extend(holds.iter().map(|hold| hold.branch.clone()));
+        referenced.extend(floor.iter().flat_map(|floor| floor.branches.keys().cloned()));
+        let shared_folders = [paths::BRANCHES, paths::HOLDS, paths::VERDICTS, paths::CHECKS];
+        let folders = store
+            .folders("")
+            .await?
+            .into_iter()
+            .filter(|folder| !shared_folders.contains(&&*format!("{folder}/")));
         let folders: Vec<_> = folders.filter_map(|folder| BranchName::parse(&folder).ok()).collect();
         let names = Branch::list(store).await?;
-        for name in spoken_of.iter().chain(&folders).filter(|name| !names.contains(name)) {
+        for name in referenced.iter().chain(&folders).filter(|name| !names.contains(name)) {
             let key = ObjectKey::Branch(name.clone());
             // A node may still be writing to the folder, so even an accepted loss does not apply.
             if folders.contains(name) {
@@ -52,35 +55,38 @@ impl Inventory {
                 return Err(Error::NotWhole(format!("{key} is missing")));
             }
         }
-        let mut lines = BTreeMap::new();
+        let mut branches = BTreeMap::new();
         for view in BranchView::open_all(store, &names).await? {
-            lines.insert(view.branch().name.clone(), Line::of(view).await?);
+            branches.insert(view.branch().name.clone(), BranchSummary::of(view).await?);
         }
         let (identity, cache) = (Identity::open(store).await?, SegmentCache::new(CACHE_BYTES));
         let history = History::new(store.clone(), identity.archive, cache, HistoryOptions::default());
-        Ok(Self { identity, history, holds, lost, lines })
+        Ok(Self { identity, history, holds, lost, branches })
     }
 
     /// Returns when a node last wrote. Copies are ignored, because a drill may run on expiry's own machine and share its wrong clock.
     pub(super) fn written(&self) -> Result<HybridTime> {
-        let lines = self.lines.values().filter(|line| !line.view.branch().lapses());
-        lines.map(|line| line.written).max().ok_or_else(|| Error::NotWhole("it has no branch".to_owned()))
+        let branches = self.branches.values().filter(|summary| !summary.view.branch().lapses());
+        branches
+            .map(|summary| summary.written)
+            .max()
+            .ok_or_else(|| Error::NotWhole("it has no branch".to_owned()))
     }
 
     /// Returns whether the unreadable object in `error` has expired or is an accepted loss.
-    pub(super) async fn excuses(&self, error: &HistoryError) -> Result<bool> {
-        Ok(error.is_damage() && self.lost.is_in(&error.to_string())
+    pub(super) async fn is_expected_loss(&self, error: &HistoryError) -> Result<bool> {
+        Ok(error.is_damage() && self.lost.is_named_in(&error.to_string())
             || self.history.has_expired(error).await?)
     }
 
     /// Returns whether the archive now has holds or branches that this inventory lacks.
     pub(super) async fn has_grown(&self, store: &Store) -> Result<bool> {
         Ok(Hold::list(store).await?.iter().any(|hold| !self.holds.contains(hold))
-            || Branch::list(store).await?.iter().any(|name| !self.lines.contains_key(name)))
+            || Branch::list(store).await?.iter().any(|name| !self.branches.contains_key(name)))
     }
 }
 
-impl Line {
+impl BranchSummary {
     async fn of(view: BranchView) -> Result<Self> {
         let closed = ClosedTimes::of(&view).await?;
         for (&shard, later) in &closed.beyond {
@@ -97,7 +103,7 @@ impl Line {
 }
 
 /// Returns the branches that any verification report mentions. Fails if the newest manifest that the reports list for any shard is missing.
-async fn seen_by_verdicts(store: &Store, lost: &Lost) -> Result<BTreeSet<BranchName>> {
+async fn branches_in_reports(store: &Store, lost: &AcceptedLosses) -> Result<BTreeSet<BranchName>> {
     let (mut branches, mut manifests) = (BTreeSet::new(), BTreeMap::new());
     for (_, verdict) in Verdict::each(store).await? {
         let verdict = verdict?;

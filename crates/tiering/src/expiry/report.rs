@@ -16,9 +16,9 @@ use super::survey::Survey;
 use super::{DAY, Options};
 
 /// The maximum number of reasons in the text report.
-const SHOWN: usize = 10;
+const MAX_SHOWN_REASONS: usize = 10;
 
-/// What a run did, or would do. Times are microseconds since 1970.
+/// The result of an expiry run or a dry run. Times are microseconds since 1970.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Report {
     pub dry_run: bool,
@@ -104,7 +104,7 @@ impl Report {
         let mut noted = floor.written;
         if last.is_none() {
             // The first run notes and deletes nothing. That is left to the next run.
-            (noted, survey.going) = (noted.after(DAY), Amount::default());
+            (noted, survey.to_delete) = (noted.after(DAY), Amount::default());
         }
         let had_lapsed = |name| last.is_some_and(|last| last.branches.get(name).is_some_and(Option::is_none));
         let lapsing = floor.branches.iter().filter(|(name, kept)| kept.is_none() && !had_lapsed(*name));
@@ -117,7 +117,7 @@ impl Report {
             last_floor: last.map(|last| last.time),
             behind_seconds: floor.written.before(floor.window()).before(DAY).since(floor.time).as_secs(),
             later_clock: Some(floor.runs.latest).filter(|latest| latest.since(floor.written) > DAY / 24),
-            deleted: survey.going,
+            deleted: survey.to_delete,
             waiting: survey.waiting,
             waiting_until: survey
                 .first_due
@@ -143,13 +143,13 @@ impl fmt::Display for Report {
             }
         };
         let window = when::format_days(Duration::from_secs(self.window_seconds));
-        write!(f, "floor {} (window {window}), {moved}", second(self.floor))?;
+        write!(f, "floor {} (window {window}), {moved}", format_to_second(self.floor))?;
         if self.behind_seconds > 2 * DAY.as_secs() {
             let days = self.behind_seconds / DAY.as_secs();
             write!(f, "\n  it is {days} days behind the window; ")?;
             match self.idle_since {
                 Some(time) => {
-                    write!(f, "the last write was at {}: check this machine's clock", second(time))?
+                    write!(f, "the last write was at {}: check this machine's clock", format_to_second(time))?
                 }
                 None => f.write_str("--floor TIME catches up at once")?,
             }
@@ -158,7 +158,7 @@ impl fmt::Display for Report {
             write!(
                 f,
                 "\n  an earlier run took the time for {}: that clock or this one is wrong",
-                second(time)
+                format_to_second(time)
             )?;
         }
         for name in &self.lapsing {
@@ -171,12 +171,12 @@ impl fmt::Display for Report {
             write!(f, ", from {:.10} on", when::format(time))?;
         }
         write!(f, "\n{:<24}{}", "within the window:", self.within)?;
-        for (at, Stays { reason, amount }) in self.stays.iter().take(SHOWN).enumerate() {
+        for (at, Stays { reason, amount }) in self.stays.iter().take(MAX_SHOWN_REASONS).enumerate() {
             let head = if at == 0 { "stays before the floor:" } else { "" };
             write!(f, "\n{head:<24}{:>10}  {reason}", ByteSize(amount.bytes).to_string())?;
         }
-        if self.stays.len() > SHOWN {
-            write!(f, "\n{:<36}and {} more: see --json", "", self.stays.len() - SHOWN)?;
+        if self.stays.len() > MAX_SHOWN_REASONS {
+            write!(f, "\n{:<36}and {} more: see --json", "", self.stays.len() - MAX_SHOWN_REASONS)?;
         }
         Ok(())
     }
@@ -200,11 +200,13 @@ impl fmt::Display for Reason {
             Self::BrokenBranch { branch } => {
                 write!(f, "branch {branch} lacks objects, and keeps all others: verify it")
             }
-            Self::Hold { id, purpose, until } => write!(f, "hold {id} {purpose:?}, until {}", second(*until)),
+            Self::Hold { id, purpose, until } => {
+                write!(f, "hold {id} {purpose:?}, until {}", format_to_second(*until))
+            }
         }
     }
 }
 
-fn second(time: HybridTime) -> String {
+fn format_to_second(time: HybridTime) -> String {
     format!("{:.19}Z", when::format(time))
 }

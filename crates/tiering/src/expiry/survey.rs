@@ -8,13 +8,13 @@ use duramen_types::{HybridTime, Index};
 use futures::TryStreamExt as _;
 
 use super::inventory::Inventory;
-use super::keepers::Keeper;
-use super::{Amount, Error, Lost, Reason, Result, WAIT};
+use super::roots::RetentionRoot;
+use super::{AcceptedLosses, Amount, DELETION_DELAY, Error, Reason, Result};
 
 /// The maximum number of missing objects that an error lists.
-const NAMED: usize = 10;
+const MAX_LISTED_PROBLEMS: usize = 10;
 /// The due age of a noted segment that is needed again. Its week of delay restarts once it is unneeded again.
-const SAVED: u64 = u64::MAX;
+const NEVER_DUE: u64 = u64::MAX;
 
 #[derive(Default)]
 pub(super) struct Survey {
@@ -22,78 +22,77 @@ pub(super) struct Survey {
     pub notes: Vec<Expired>,
     /// The segments to delete: noted at least a week ago, still unneeded, and still present.
     pub due: Vec<ObjectKey>,
-    pub going: Amount,
+    pub to_delete: Amount,
     /// Unneeded segments that are not due yet. `first_due` is the horizon age at which the first of them becomes due.
     pub waiting: Amount,
     pub first_due: Option<u64>,
     /// Retained segments that are older than the horizon, by reason. `within` counts those that are newer.
     pub stays: BTreeMap<Reason, Amount>,
     pub within: Amount,
-    lacking: Vec<String>,
+    problems: Vec<String>,
 }
 
 impl Survey {
     pub(super) async fn of(inventory: &Inventory, floor: &Floor) -> Result<Self> {
         let mut survey = Self::default();
         for shard in inventory.identity.shard_ids() {
-            let keepers = Keeper::all(inventory, floor, shard).await?;
-            for line in inventory.lines.values() {
-                let log = line.view.log(shard).await?;
-                survey.segments(log, &keepers, floor, &inventory.lost).await?;
-                survey.snapshots(log, &keepers, &inventory.lost).await?;
+            let roots = RetentionRoot::all(inventory, floor, shard).await?;
+            for summary in inventory.branches.values() {
+                let log = summary.view.log(shard).await?;
+                survey.segments(log, &roots, floor, &inventory.lost).await?;
+                survey.snapshots(log, &roots, &inventory.lost).await?;
             }
         }
-        if survey.lacking.is_empty() { Ok(survey) } else { Err(Error::NotWhole(survey.lacking.join(", "))) }
+        if survey.problems.is_empty() { Ok(survey) } else { Err(Error::NotWhole(survey.problems.join(", "))) }
     }
 
     /// Surveys the segments that one branch wrote to one shard.
     async fn segments(
         &mut self,
         log: &ManifestLog,
-        keepers: &[Keeper],
+        roots: &[RetentionRoot],
         floor: &Floor,
-        lost: &Lost,
+        lost: &AcceptedLosses,
     ) -> Result<()> {
         let (store, branch, shard) = (log.store(), log.branch(), log.shard());
         let old = Expired::of(store, branch, shard).await?;
         if old.ranges.last().is_some_and(|last| last.end > log.tip().end) {
             return Err(Error::NotWhole(format!("manifests are missing that {} has seen", old.key())));
         }
-        let (mut note, mut has_news) = (old.successor(), false);
+        let (mut note, mut changed) = (old.successor(), false);
         let (mut cursor, mut present) = (log.rows().cursor(Index::ZERO, None), Present::new(store));
         while let Some(row) = cursor.next().await? {
             let seen = ViewRow { shard, branch: branch.clone(), visible: row.first..row.end, row };
             let (row, size) = (&*seen.row, present.size_of(&seen).await?);
             let mut due =
                 old.at(row.first).map(|noted| if noted.due > floor.age_seconds { noted.due } else { 0 });
-            let must_be_there = due.is_none_or(|due| due == SAVED);
+            let must_be_there = due.is_none_or(|due| due == NEVER_DUE);
             if must_be_there && !lost.has(&seen.key()) {
-                self.expect(&seen.key(), row.bytes, size);
+                self.check_size(&seen.key(), row.bytes, size);
             }
             // Restore plans read a history's first segments to find out when it begins.
             let is_first = row.first == Index::ZERO || row.first_time == HybridTime::ZERO;
-            let keeper = || {
-                keepers.iter().find_map(|keeper| keeper.keeps(&seen)).or(is_first.then_some(Reason::Replay))
-            };
-            let kept = size.map(|_| keeper());
-            if matches!(kept, Some(Some(_))) && due.is_some_and(|due| due != SAVED) {
-                (has_news, due) = (true, Some(SAVED));
+            let root =
+                || roots.iter().find_map(|root| root.keeps(&seen)).or(is_first.then_some(Reason::Replay));
+            let kept = size.map(|_| root());
+            if matches!(kept, Some(Some(_))) && due.is_some_and(|due| due != NEVER_DUE) {
+                (changed, due) = (true, Some(NEVER_DUE));
             }
             match kept {
-                None if must_be_there && keeper().is_none() => {
-                    (has_news, due) = (true, Some(floor.age_seconds + WAIT.as_secs()))
+                None if must_be_there && root().is_none() => {
+                    (changed, due) = (true, Some(floor.age_seconds + DELETION_DELAY.as_secs()))
                 }
                 None => {}
                 Some(Some(_)) if row.last_time > floor.time => self.within.add(row),
                 Some(Some(reason)) => self.stays.entry(reason).or_default().add(row),
                 Some(None) if due == Some(0) => {
-                    self.going.add(row);
+                    self.to_delete.add(row);
                     self.due.push(seen.key());
                 }
                 Some(None) => {
-                    due = due.filter(|due| *due != SAVED);
-                    has_news |= due.is_none();
-                    due = due.or(Some(floor.age_seconds + WAIT.as_secs()));
+                    due = due.filter(|due| *due != NEVER_DUE);
+                    changed |= due.is_none();
+                    due = due.or(Some(floor.age_seconds + DELETION_DELAY.as_secs()));
                     self.first_due = self.first_due.or(due).min(due);
                     self.waiting.add(row);
                 }
@@ -102,14 +101,19 @@ impl Survey {
                 note.push(row, due);
             }
         }
-        self.notes.extend(has_news.then_some(note));
+        self.notes.extend(changed.then_some(note));
         Ok(())
     }
 
-    async fn snapshots(&mut self, log: &ManifestLog, keepers: &[Keeper], lost: &Lost) -> Result<()> {
+    async fn snapshots(
+        &mut self,
+        log: &ManifestLog,
+        roots: &[RetentionRoot],
+        lost: &AcceptedLosses,
+    ) -> Result<()> {
         let (branch, shard) = (log.branch(), log.shard());
         let mut kept = log.rows().snapshots().await?;
-        kept.retain(|row| keepers.iter().any(|keeper| keeper.keeps_snapshot(branch, row.index)));
+        kept.retain(|row| roots.iter().any(|root| root.keeps_snapshot(branch, row.index)));
         kept.retain(|row| !lost.has(&row.key(branch, shard)));
         if kept.is_empty() {
             return Ok(());
@@ -118,15 +122,15 @@ impl Survey {
         let sizes: BTreeMap<_, _> = listed.map_ok(|object| (object.path, object.bytes)).try_collect().await?;
         for row in kept {
             let key = row.key(branch, shard);
-            self.expect(&key, row.bytes, sizes.get(&key.to_string()).copied());
+            self.check_size(&key, row.bytes, sizes.get(&key.to_string()).copied());
         }
         Ok(())
     }
 
-    fn expect(&mut self, key: &ObjectKey, bytes: u64, found: Option<u64>) {
-        self.lacking.push(match found {
-            _ if found == Some(bytes) || self.lacking.len() > NAMED => return,
-            _ if self.lacking.len() == NAMED => "and more".to_owned(),
+    fn check_size(&mut self, key: &ObjectKey, bytes: u64, found: Option<u64>) {
+        self.problems.push(match found {
+            _ if found == Some(bytes) || self.problems.len() > MAX_LISTED_PROBLEMS => return,
+            _ if self.problems.len() == MAX_LISTED_PROBLEMS => "and more".to_owned(),
             Some(found) => format!("{key} has {found} bytes instead of {bytes}"),
             None => format!("{key} is missing"),
         });

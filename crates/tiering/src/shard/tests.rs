@@ -75,7 +75,7 @@ fn uploaded(store: &Store) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_more_segments_are_without_a_manifest_than_may_be_on_their_way() {
+async fn uncommitted_segments_stay_within_the_upload_limit() {
     let store = store().await;
     // A limit of one byte gives one segment per entry.
     let mut archiver = archiver(&store, 1).await;
@@ -93,11 +93,11 @@ async fn no_more_segments_are_without_a_manifest_than_may_be_on_their_way() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn everything_before_a_damaged_entry_is_archived_once_and_the_damage_is_told() {
-    const DAMAGED: u64 = 9;
+async fn entries_before_a_corrupt_entry_are_archived_once() {
+    const CORRUPT_INDEX: u64 = 9;
     let disk = SimDisk::new(1);
     let log = log(&disk);
-    let name = format!("stream-{DAMAGED}");
+    let name = format!("stream-{CORRUPT_INDEX}");
     let holding = disk.files().into_iter().find_map(|path| {
         let content = disk.content(&path).ok()?;
         Some((path, content.windows(name.len()).position(|bytes| bytes == name.as_bytes())?))
@@ -113,7 +113,7 @@ async fn everything_before_a_damaged_entry_is_archived_once_and_the_damage_is_to
         for _ in 0..3 {
             let error = archiver.cut(&log, Index::new(ENTRIES), |_| {}).await.unwrap_err();
             assert!(matches!(error, Error::Log { .. }), "{error}");
-            assert_eq!(archiver.end(), Index::new(DAMAGED), "segments of {segment_bytes} bytes");
+            assert_eq!(archiver.end(), Index::new(CORRUPT_INDEX), "segments of {segment_bytes} bytes");
             let found = uploaded(&store);
             assert_eq!(*segments.get_or_insert(found), found, "each attempt leaves segments in the store");
         }
@@ -121,7 +121,7 @@ async fn everything_before_a_damaged_entry_is_archived_once_and_the_damage_is_to
 }
 
 /// Encodes the snapshot as a release with a different compressor might: with the state in a zstd frame of one raw block.
-fn compressed_otherwise(snapshot: &Snapshot) -> Vec<u8> {
+fn encode_with_raw_block(snapshot: &Snapshot) -> Vec<u8> {
     let (state, encoded) = (snapshot.state.encode(), snapshot.encode());
     let len = u32::try_from(state.len()).unwrap();
     assert!(len < 128 << 10, "a raw block has no more");
@@ -137,13 +137,13 @@ fn compressed_otherwise(snapshot: &Snapshot) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_without_a_manifest_is_committed_however_it_was_compressed() {
+async fn leftover_snapshot_is_adopted_despite_other_compression() {
     let store = store().await;
     let mut archiver = archiver(&store, 1 << 20).await;
     archiver.cut(&log(&SimDisk::new(1)), Index::new(ENTRIES), |_| {}).await.unwrap();
     let (archive, branch) = (archiver.settings.archive, BranchName::default());
     let snapshot = Snapshot { archive, branch, state: ShardState::clone(archiver.boundary()) };
-    let there = compressed_otherwise(&snapshot);
+    let there = encode_with_raw_block(&snapshot);
     assert_eq!(Snapshot::decode(&there).unwrap(), snapshot);
     assert_ne!(there, snapshot.encode());
     // An object with different contents blocks the key, and is not accepted as the snapshot.

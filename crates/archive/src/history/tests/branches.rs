@@ -22,7 +22,7 @@ async fn branch(main: &BranchView, child: &str, model: &Model, cut: usize) -> Br
 }
 
 #[tokio::test]
-async fn a_branch_cut_within_a_segment_reads_its_own_history_only() {
+async fn mid_segment_branch_reads_only_its_own_history() {
     for (seed, first_cut) in [(20, 37), (21, 50), (22, 63)] {
         let store = memory();
         let main = archive(&store).await;
@@ -35,7 +35,7 @@ async fn a_branch_cut_within_a_segment_reads_its_own_history_only() {
         let own = RandomLog::branch(seed + 100, begin.clone()).take(60);
         write(&child, begin, &own, &[20, 9]).await;
         let child = BranchView::open(&store, &name("child")).await.unwrap();
-        let whole: Vec<Logged> = parent.log[..first_cut].iter().cloned().chain(own).collect();
+        let whole: Vec<AppliedEntry> = parent.log[..first_cut].iter().cloned().chain(own).collect();
         let model = Model::of(whole);
         let (history, shard) = (history(&child), child.shard(SHARD).await.unwrap());
         model.check_states(&history, &shard, 3).await;

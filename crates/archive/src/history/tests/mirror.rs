@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_snapshot_that_the_mirror_has_is_read_from_there() {
+async fn snapshots_are_read_from_the_mirror() {
     let store = memory();
     let view = archive(&store).await;
     let log = RandomLog::new(9).take(60);

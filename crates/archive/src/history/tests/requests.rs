@@ -6,12 +6,12 @@ use object_store::ObjectStore;
 use object_store::memory::InMemory;
 
 use super::*;
-use crate::store::tests::faults::Faulty;
+use crate::store::tests::faults::FaultyStore;
 use crate::store::tests::over;
 
 #[tokio::test]
-async fn a_warm_stream_read_takes_one_request_for_neighbouring_blocks_and_none_once_they_are_cached() {
-    let counting = Arc::new(Faulty::new(Arc::new(InMemory::new())));
+async fn stream_read_coalesces_and_caches_block_requests() {
+    let counting = Arc::new(FaultyStore::new(Arc::new(InMemory::new())));
     let store = over(Arc::clone(&counting) as Arc<dyn ObjectStore>);
     let view = archive(&store).await;
     let log = RandomLog::new(5).take(3000);
@@ -50,8 +50,8 @@ async fn a_warm_stream_read_takes_one_request_for_neighbouring_blocks_and_none_o
 }
 
 #[tokio::test]
-async fn readers_that_stop_hold_little_ahead_and_keep_nobody_from_reading() {
-    let counting = Arc::new(Faulty::new(Arc::new(InMemory::new())));
+async fn paused_readers_have_bounded_read_ahead_and_block_nobody() {
+    let counting = Arc::new(FaultyStore::new(Arc::new(InMemory::new())));
     let store = over(Arc::clone(&counting) as Arc<dyn ObjectStore>);
     let view = archive(&store).await;
     let log = RandomLog::new(5).take(2000);

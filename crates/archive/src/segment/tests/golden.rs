@@ -16,7 +16,7 @@ use super::super::part::PartCodec;
 use super::super::trailer::Extent;
 use super::*;
 use crate::Snapshot;
-use crate::golden::{GOLDEN, resists_damage};
+use crate::golden::{GOLDEN, assert_rejects_corruption};
 
 const SHARD: ShardId = ShardId::new(1);
 
@@ -25,7 +25,7 @@ fn identity() -> SegmentIdentity {
 }
 
 /// Returns the applied golden log, and the state after its first 14 entries, when the stream still exists.
-fn golden_log() -> (Vec<Logged>, ShardState) {
+fn golden_log() -> (Vec<AppliedEntry>, ShardState) {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../types/tests/golden");
     let mut files: Vec<_> = std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()).collect();
     files.retain(|path| path.file_name().unwrap().to_str().unwrap().starts_with("entry-"));
@@ -40,12 +40,12 @@ fn golden_log() -> (Vec<Logged>, ShardState) {
         if id.index.get() == 13 {
             then = state.clone();
         }
-        Logged { id, time: applied.time, entry, outcomes: applied.batches }
+        AppliedEntry { id, time: applied.time, entry, outcomes: applied.batches }
     });
     (log.collect(), then)
 }
 
-fn segment(log: &[Logged]) -> Bytes {
+fn segment(log: &[AppliedEntry]) -> Bytes {
     let options = SegmentOptions { identity: identity(), ..options(Index::ZERO, genesis(SHARD)) };
     let mut writer = SegmentWriter::new(options);
     for logged in log {
@@ -115,14 +115,14 @@ fn read(bytes: &Bytes) -> Result<Content, SegmentError> {
 }
 
 #[test]
-fn a_segment_is_the_golden_one() {
+fn segment_matches_golden_files() {
     let (log, _) = golden_log();
     let written = segment(&log);
     let uncompressed = Bytes::from(GOLDEN.assert_golden("segment-stored.bin", &stored(&written)));
     let compressed = Bytes::from(GOLDEN.committed("segment.bin", &written));
     assert_eq!(stored(&compressed), uncompressed, "the parts' contents are the same");
     for bytes in [compressed, uncompressed] {
-        let (rows, streams, entries) = resists_damage(&bytes, read);
+        let (rows, streams, entries) = assert_rejects_corruption(&bytes, read);
         for ((row, entry), logged) in rows.iter().zip(&entries).zip(&log) {
             assert_eq!((row.id, row.time, entry), (logged.id, logged.time, &logged.entry));
             let fates: Vec<Fate> = logged.outcomes.iter().map(Fate::from).collect();
@@ -162,12 +162,12 @@ fn uncompressed(snapshot: &Snapshot) -> Vec<u8> {
 }
 
 #[test]
-fn a_snapshot_is_the_golden_one() {
+fn snapshot_matches_golden_files() {
     let (_, state) = golden_log();
     let snapshot = Snapshot { archive: identity().archive, branch: identity().branch, state };
     let stored = GOLDEN.assert_golden("snapshot-stored.bin", &uncompressed(&snapshot));
     let compressed = GOLDEN.committed("snapshot.bin", &snapshot.encode());
     for bytes in [compressed, stored] {
-        assert_eq!(resists_damage(&bytes, |bytes| Snapshot::decode(bytes)), snapshot);
+        assert_eq!(assert_rejects_corruption(&bytes, |bytes| Snapshot::decode(bytes)), snapshot);
     }
 }

@@ -12,7 +12,7 @@ use rand::{Rng, SeedableRng};
 
 /// A log entry with the outcomes of applying it.
 #[derive(Debug, Clone)]
-pub(crate) struct Logged {
+pub(crate) struct AppliedEntry {
     pub id: EntryId,
     pub time: HybridTime,
     pub entry: Entry,
@@ -48,11 +48,11 @@ impl RandomLog {
         Self { time: state.time().as_micros(), state, term, ..Self::new(seed) }
     }
 
-    pub(crate) fn take(&mut self, count: usize) -> Vec<Logged> {
+    pub(crate) fn take(&mut self, count: usize) -> Vec<AppliedEntry> {
         (0..count).map(|_| self.step()).collect()
     }
 
-    fn step(&mut self) -> Logged {
+    fn step(&mut self) -> AppliedEntry {
         if self.rng.random_ratio(1, 20) {
             self.term += 1;
         }
@@ -77,7 +77,7 @@ impl RandomLog {
             }
         };
         let applied = self.state.apply(id, entry.head(), &entry.head_bytes()).expect("the entry is the next");
-        Logged { id, time: applied.time, entry, outcomes: applied.batches }
+        AppliedEntry { id, time: applied.time, entry, outcomes: applied.batches }
     }
 
     fn head(&self, body: EntryBody) -> EntryHead {

@@ -48,7 +48,7 @@ fn segment(mut byte: impl FnMut() -> u8) -> SegmentObject {
 }
 
 #[test]
-fn a_segment_is_in_memory_once() {
+fn writer_keeps_only_one_copy_in_memory() {
     const BYTES: usize = BATCHES * BATCH_BYTES;
     let mut random = SmallRng::seed_from_u64(1);
     let (object, peak) = peak_of(|| segment(|| random.random()));

@@ -5,7 +5,7 @@ use duramen_types::{ChainValue, HybridTime, Offset};
 use super::*;
 
 /// Reads `object` back and asserts that it matches `log`.
-fn check(log: &[Logged], object: &SegmentObject, chain_before: ChainValue, chain_after: ChainValue) {
+fn check(log: &[AppliedEntry], object: &SegmentObject, chain_before: ChainValue, chain_after: ChainValue) {
     let bytes = Bytes::from(object.chunks.concat());
     assert_eq!(object.facts.bytes, bytes.len() as u64);
     assert_eq!(object.facts.hash.as_bytes(), blake3::hash(&bytes).as_bytes());
@@ -53,7 +53,7 @@ fn check(log: &[Logged], object: &SegmentObject, chain_before: ChainValue, chain
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
-    fn every_entry_and_every_stream_reads_back_as_it_was(seed: u64, before in 0_usize..60, count in 1_usize..150) {
+    fn entries_and_streams_round_trip(seed: u64, before in 0_usize..60, count in 1_usize..150) {
         let mut random = RandomLog::new(seed);
         random.take(before);
         let chain_before = random.state.chain();
@@ -64,7 +64,7 @@ proptest! {
 }
 
 #[test]
-fn a_segment_of_many_blocks_and_pages_reads_back_as_it_was() {
+fn segment_with_many_blocks_and_pages_round_trips() {
     let mut random = RandomLog::new(42);
     let log = random.take(6000);
     let object = write(&log);
@@ -72,7 +72,7 @@ fn a_segment_of_many_blocks_and_pages_reads_back_as_it_was() {
     assert!(reader.index().blocks() > 6 && reader.index().entry_pages() > 6, "{:?}", reader.index());
     drop(reader);
     let chain = random.state.chain();
-    let some: Vec<Logged> = log.clone();
+    let some: Vec<AppliedEntry> = log.clone();
     // Reading every entry would decode each block thousands of times, so verify the whole segment and read only a sample.
     let reader = open(object.chunks.concat().into()).unwrap();
     block_on(reader.verify_full()).unwrap();
@@ -83,7 +83,7 @@ fn a_segment_of_many_blocks_and_pages_reads_back_as_it_was() {
 }
 
 #[test]
-fn the_bound_on_the_objects_size_holds_and_the_limit_is_kept() {
+fn segments_stay_within_the_size_limit() {
     let log = RandomLog::new(9).take(3000);
     let limit = 300_000;
     let mut chain = genesis(ShardId::new(3));
@@ -109,13 +109,13 @@ fn the_bound_on_the_objects_size_holds_and_the_limit_is_kept() {
 }
 
 #[test]
-fn entries_out_of_order_or_with_other_bytes_are_refused() {
+fn writer_rejects_out_of_order_or_corrupt_entries() {
     let log = RandomLog::new(1).take(40);
     let mut writer = SegmentWriter::new(options(Index::ZERO, genesis(ShardId::new(3))));
     assert!(matches!(writer.finish(&odd_streams_uncompressed), Err(WriteError::Empty)));
     writer = SegmentWriter::new(options(Index::ZERO, genesis(ShardId::new(3))));
-    let refused = writer.push(log[1].id, log[1].time, &log[1].entry, &log[1].outcomes);
-    assert!(matches!(refused, Err(WriteError::NotNext { .. })));
+    let rejected = writer.push(log[1].id, log[1].time, &log[1].entry, &log[1].outcomes);
+    assert!(matches!(rejected, Err(WriteError::NotNext { .. })));
 
     let at = log.iter().position(|logged| logged.entry.body().batches().len() == 1).unwrap();
     let mut payload = log[at].entry.payload().to_vec();
@@ -125,6 +125,6 @@ fn entries_out_of_order_or_with_other_bytes_are_refused() {
         writer.push(logged.id, logged.time, &logged.entry, &logged.outcomes).unwrap();
     }
     writer.push(log[at].id, log[at].time, &flipped, &log[at].outcomes).unwrap();
-    let refused = writer.finish(&odd_streams_uncompressed).unwrap_err();
-    assert_eq!(refused, WriteError::Hash { index: log[at].id.index, batch: 0 });
+    let rejected = writer.finish(&odd_streams_uncompressed).unwrap_err();
+    assert_eq!(rejected, WriteError::Hash { index: log[at].id.index, batch: 0 });
 }

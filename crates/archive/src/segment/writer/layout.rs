@@ -11,14 +11,14 @@ use duramen_types::{Compression, DecodeError, Hash, HybridTime, Offset, StreamId
 use super::super::block::{self, Block, BlockBatch};
 use super::super::directory::{BlockEntry, BlockKind, DirectoryRow, StreamPageEntry, encode_directory};
 use super::super::entries::{self, Location, TableBatch};
-use super::super::format::{LEAD, TARGET_BLOCK, TARGET_STREAM_PAGE};
+use super::super::format::{LEAD, TARGET_BLOCK_BYTES, TARGET_STREAM_PAGE_BYTES};
 use super::super::part::{Compressor, Part};
 use super::super::streams::{self, StreamRow};
 use super::super::trailer::{Extent, Trailer};
 use super::{PendingBatch, PendingEntry, SegmentFacts, SegmentObject, SegmentWriter, WriteError};
 
 /// The assignment of batches to blocks. `order` holds the sorted batch numbers, and each block is a range of `order`.
-struct Plan {
+struct BlockPlan {
     order: Vec<usize>,
     blocks: Vec<(BlockKind, Compression, Range<usize>)>,
 }
@@ -62,10 +62,11 @@ pub(super) fn lay_out(
         let (part, stored) = Part::seal("entry page", raw, Some(compressor))?;
         Ok((writer.page_row(page, end - page.entry, part), stored))
     })?;
-    let stream_chunks: Vec<&[StreamRow]> = stream_rows.chunks(TARGET_STREAM_PAGE / streams::ROW).collect();
+    let stream_chunks: Vec<&[StreamRow]> =
+        stream_rows.chunks(TARGET_STREAM_PAGE_BYTES / streams::ROW_BYTES).collect();
     let stream_pages = writer.in_parallel(stream_chunks.len(), |number, compressor| {
         let rows = stream_chunks[number];
-        let mut out = Writer::with_capacity(rows.len() * streams::ROW);
+        let mut out = Writer::with_capacity(rows.len() * streams::ROW_BYTES);
         rows.iter().for_each(|row| row.encode(&mut out));
         let (part, stored) = Part::seal("stream page", out.into_bytes(), Some(compressor))?;
         let row =
@@ -80,16 +81,19 @@ pub(super) fn lay_out(
     let blocks = object.extent(encode_directory(&blocks));
     let entries = object.extent(encode_directory(&entry_rows));
     let streams = object.extent(encode_directory(&stream_page_rows));
-    Ok(writer.close(object, blocks, entries, streams))
+    Ok(writer.append_trailer(object, blocks, entries, streams))
 }
 
 /// Sorts the batches, and starts a new block whenever the block is full or the kind or compression changes.
-fn plan_blocks(batches: &[PendingBatch], compression: &(dyn Fn(StreamId) -> Compression + Sync)) -> Plan {
+fn plan_blocks(
+    batches: &[PendingBatch],
+    compression: &(dyn Fn(StreamId) -> Compression + Sync),
+) -> BlockPlan {
     let key = |number: &usize| {
         let batch = &batches[*number];
         match batch.fate.place(batch.stream) {
             Some((stream, base)) => (BlockKind::Streams, stream, base, *number),
-            None => (BlockKind::Aside, StreamId::ZERO, Offset::ZERO, *number),
+            None => (BlockKind::Unappended, StreamId::ZERO, Offset::ZERO, *number),
         }
     };
     let mut order: Vec<usize> = (0..batches.len()).collect();
@@ -105,9 +109,11 @@ fn plan_blocks(batches: &[PendingBatch], compression: &(dyn Fn(StreamId) -> Comp
             stream = Some(batch.stream);
             wanted = compression(batch.stream);
         }
-        let len = batch.batch.len() + block::ROW;
+        let len = batch.batch.len() + block::ROW_BYTES;
         match blocks.last_mut() {
-            Some((last, same, range)) if *last == kind && *same == wanted && size + len <= TARGET_BLOCK => {
+            Some((last, same, range))
+                if *last == kind && *same == wanted && size + len <= TARGET_BLOCK_BYTES =>
+            {
                 range.end = at + 1;
                 size += len;
             }
@@ -117,7 +123,7 @@ fn plan_blocks(batches: &[PendingBatch], compression: &(dyn Fn(StreamId) -> Comp
             }
         }
     }
-    Plan { order, blocks }
+    BlockPlan { order, blocks }
 }
 
 impl SegmentWriter {
@@ -137,14 +143,14 @@ impl SegmentWriter {
     fn block_batch(&self, number: usize, batch: Bytes) -> BlockBatch {
         let pending = &self.batches[number];
         let entry = &self.entries[pending.entry];
-        let (stream, base) = pending.fate.block_place(pending.stream);
+        let (stream, base) = pending.fate.block_row_key(pending.stream);
         BlockBatch { stream, index: entry.id.index, time: entry.time, base, records: pending.records, batch }
     }
 
-    fn stream_rows(&self, plan: &Plan) -> Vec<StreamRow> {
+    fn stream_rows(&self, plan: &BlockPlan) -> Vec<StreamRow> {
         let mut rows: Vec<StreamRow> = Vec::new();
         for (number, (kind, _, range)) in (0_u32..).zip(&plan.blocks) {
-            if *kind == BlockKind::Aside {
+            if *kind == BlockKind::Unappended {
                 break;
             }
             for (slot, at) in (0_u32..).zip(&plan.order[range.clone()]) {
@@ -210,7 +216,7 @@ impl SegmentWriter {
         Ok(done.into_iter().map(|(_, made)| made).collect())
     }
 
-    fn close(
+    fn append_trailer(
         self,
         mut object: ObjectBytes,
         blocks: Extent,

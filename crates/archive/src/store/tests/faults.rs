@@ -31,13 +31,13 @@ pub(crate) enum Fault {
     /// Another writer creates the object first, and the response is lost.
     AnotherWins(Bytes),
     /// The PUT is acknowledged, but nothing is written.
-    Lies,
+    AcknowledgesWithoutWriting,
     /// The PUT is acknowledged, but different bytes of the same length are written.
-    Alters,
+    WritesOtherBytes,
 }
 
 #[derive(Debug)]
-pub(crate) struct Faulty {
+pub(crate) struct FaultyStore {
     inner: Arc<dyn ObjectStore>,
     /// The faults for the next PUTs, in order. Once it is empty, PUTs succeed.
     pub script: Mutex<VecDeque<Fault>>,
@@ -50,7 +50,7 @@ pub(crate) struct Faulty {
     pub overwrites: bool,
 }
 
-impl Faulty {
+impl FaultyStore {
     pub(crate) fn new(inner: Arc<dyn ObjectStore>) -> Self {
         Self {
             inner,
@@ -81,14 +81,14 @@ fn already_exists(path: &Path) -> Error {
     Error::AlreadyExists { path: path.to_string(), source: "412".into() }
 }
 
-impl fmt::Display for Faulty {
+impl fmt::Display for FaultyStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "faulty {}", self.inner)
     }
 }
 
 #[async_trait]
-impl ObjectStore for Faulty {
+impl ObjectStore for FaultyStore {
     async fn put_opts(&self, path: &Path, payload: PutPayload, mut options: PutOptions) -> Result<PutResult> {
         let left = self.budget.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
         left.map_err(|_| {
@@ -121,8 +121,8 @@ impl ObjectStore for Faulty {
                 self.inner.put(path, bytes.into()).await?;
                 Err(timed_out())
             }
-            Fault::Lies => Ok(ok),
-            Fault::Alters => {
+            Fault::AcknowledgesWithoutWriting => Ok(ok),
+            Fault::WritesOtherBytes => {
                 let other: Vec<u8> = payload.iter().flatten().map(|byte| byte ^ 1).collect();
                 self.inner.put_opts(path, other.into(), options).await
             }

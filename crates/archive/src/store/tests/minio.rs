@@ -39,7 +39,7 @@ impl Minio {
             Err(_) => start().map(|(endpoint, process)| (endpoint, Some(process)))?,
         };
         let variable = |name: &str| std::env::var(name).unwrap_or_else(|_| CREDENTIALS.to_owned());
-        crate::store::tls::provide();
+        crate::store::tls::install_crypto_provider();
         let objects = AmazonS3Builder::new()
             .with_bucket_name(BUCKET)
             .with_region("us-east-1")
@@ -58,7 +58,7 @@ impl Minio {
 }
 
 /// Returns the path of the MinIO binary. If it is not on `PATH`, it is built once.
-fn program() -> Option<std::path::PathBuf> {
+fn minio_binary() -> Option<std::path::PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let installed =
         std::env::split_paths(&path).map(|folder| folder.join("minio")).find(|file| file.is_file());
@@ -75,7 +75,7 @@ fn start() -> Option<(String, Process)> {
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let address = format!("127.0.0.1:{port}");
     let data = tempfile::tempdir().unwrap();
-    let child = Command::new(program()?)
+    let child = Command::new(minio_binary()?)
         .args(["server", "--quiet", "--address", &address])
         .arg(data.path())
         .env("MINIO_ROOT_USER", CREDENTIALS)
@@ -95,8 +95,8 @@ async fn create_bucket(objects: &AmazonS3) {
         let url =
             objects.signed_url(http::Method::PUT, &Path::default(), Duration::from_secs(60)).await.unwrap();
         match client.put(url).send().await {
-            Ok(answer) if answer.status().is_success() || answer.status() == 409 => return,
-            Ok(answer) => last = answer.text().await.unwrap_or_default(),
+            Ok(response) if response.status().is_success() || response.status() == 409 => return,
+            Ok(response) => last = response.text().await.unwrap_or_default(),
             Err(error) => last = error.to_string(),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -17,12 +17,12 @@ use s3s::service::S3ServiceBuilder;
 use s3s::{Body, S3, S3Request, S3Response, S3Result, s3_error};
 
 /// The working bucket. `denied`, `wrong-key` and `wrong-secret` reject requests, `busy` throttles them, and no other bucket exists except
-/// [`HASTY`].
+/// [`THROTTLING_AFTER_WRITE`].
 pub(super) const BUCKET: &str = "bucket";
 /// A bucket that stores an object but responds with `SlowDown`. A retry then gets 409, where [`BUCKET`] would return 412.
-pub(super) const HASTY: &str = "hasty";
+pub(super) const THROTTLING_AFTER_WRITE: &str = "hasty";
 /// The number of keys per listing page. It is small, so that listings span many pages.
-const PAGE: usize = 7;
+const KEYS_PER_PAGE: usize = 7;
 
 #[derive(Default)]
 pub(super) struct Server {
@@ -55,7 +55,7 @@ impl Server {
 
 fn check(bucket: &str) -> S3Result<()> {
     match bucket {
-        BUCKET | HASTY => Ok(()),
+        BUCKET | THROTTLING_AFTER_WRITE => Ok(()),
         "denied" => Err(s3_error!(AccessDenied)),
         "wrong-key" => Err(s3_error!(InvalidAccessKeyId)),
         "wrong-secret" => Err(s3_error!(SignatureDoesNotMatch)),
@@ -88,12 +88,12 @@ impl S3 for Server {
         if input.if_none_match.is_some_and(|condition| condition.is_any()) && objects.contains_key(&input.key)
         {
             return Err(match input.bucket.as_str() {
-                HASTY => s3_error!(ConditionalRequestConflict),
+                THROTTLING_AFTER_WRITE => s3_error!(ConditionalRequestConflict),
                 _ => s3_error!(PreconditionFailed),
             });
         }
         objects.insert(input.key, content.into());
-        if input.bucket == HASTY {
+        if input.bucket == THROTTLING_AFTER_WRITE {
             return Err(s3_error!(SlowDown));
         }
         let e_tag = Some(ETag::Strong("0".to_owned()));
@@ -157,7 +157,7 @@ impl S3 for Server {
         let mut found = objects.iter().filter(|(key, _)| key.starts_with(&prefix) && **key > after);
         let contents: Vec<_> = found
             .by_ref()
-            .take(PAGE)
+            .take(KEYS_PER_PAGE)
             .map(|(key, content)| Object {
                 key: Some(key.clone()),
                 size: size(content),

@@ -10,26 +10,30 @@ use aws_credential_types::provider::error::CredentialsError;
 pub(crate) struct NoCredentials {
     pub reason: String,
     /// Whether the provider failed only temporarily, as opposed to rejecting the request.
-    pub passes: bool,
+    pub is_transient: bool,
 }
 
 /// Substrings of an error's `Debug` output that indicate a transient failure. The AWS libraries keep the status and error kind in private
 /// types, and expose them only there.
-const PASSING: [&str; 5] =
+const TRANSIENT_MARKERS: [&str; 5] =
     ["StatusCode(5", "StatusCode(429", "DispatchFailure(", "TimeoutError(", "IoError("];
 
 impl NoCredentials {
-    pub(super) fn because_of(error: &CredentialsError) -> Self {
-        let said = in_one_line(&causes(error));
+    pub(super) fn from_provider_error(error: &CredentialsError) -> Self {
+        let message = in_one_line(&causes(error));
         match error {
             // This message already lists the sources that were tried.
             CredentialsError::CredentialsNotLoaded(_) => {
-                let passes = is_silent_metadata(&said, || is_ec2(|file| std::fs::read_to_string(file).ok()));
-                Self { reason: said, passes }
+                let is_transient =
+                    is_metadata_outage(&message, || is_ec2(|file| std::fs::read_to_string(file).ok()));
+                Self { reason: message, is_transient }
             }
             _ => {
-                let places = places(|name| std::env::var(name).ok()).join(", then ");
-                Self { reason: format!("{said} (asked: {places})"), passes: passes(error) }
+                let credential_sources = credential_sources(|name| std::env::var(name).ok()).join(", then ");
+                Self {
+                    reason: format!("{message} (asked: {credential_sources})"),
+                    is_transient: is_transient(error),
+                }
             }
         }
     }
@@ -38,8 +42,8 @@ impl NoCredentials {
 /// Returns whether the chain failed only because the instance metadata service did not respond on an EC2 instance.
 ///
 /// That is transient, for example shortly after boot. On other machines the service will never respond.
-fn is_silent_metadata(said: &str, is_ec2: impl FnOnce() -> bool) -> bool {
-    said.contains("could not communicate with IMDS") && is_ec2()
+fn is_metadata_outage(message: &str, is_ec2: impl FnOnce() -> bool) -> bool {
+    message.contains("could not communicate with IMDS") && is_ec2()
 }
 
 /// Returns whether this machine is an EC2 instance, according to its firmware's DMI strings.
@@ -50,23 +54,23 @@ fn is_ec2(read: impl Fn(&str) -> Option<String>) -> bool {
         .any(|name| name.to_ascii_lowercase().contains("amazon"))
 }
 
-fn passes(error: &CredentialsError) -> bool {
+fn is_transient(error: &CredentialsError) -> bool {
     match error {
         CredentialsError::CredentialsNotLoaded(_) | CredentialsError::InvalidConfiguration(_) => false,
         CredentialsError::ProviderTimedOut(_) => true,
         _ => {
             let details = format!("{error:?}");
-            PASSING.iter().any(|part| details.contains(part))
+            TRANSIENT_MARKERS.iter().any(|part| details.contains(part))
         }
     }
 }
 
 /// Describes the sources that the chain queries in this environment, in order. The first source that has credentials wins.
-fn places(variable: impl Fn(&str) -> Option<String>) -> Vec<String> {
+fn credential_sources(variable: impl Fn(&str) -> Option<String>) -> Vec<String> {
     let set = |name: &str| variable(name).filter(|value| !value.is_empty());
-    let mut places = Vec::new();
+    let mut credential_sources = Vec::new();
     if set("AWS_ACCESS_KEY_ID").is_some() {
-        places.push("AWS_ACCESS_KEY_ID".to_owned());
+        credential_sources.push("AWS_ACCESS_KEY_ID".to_owned());
     }
     let file = |name: &str, default: &str| {
         set(name).or_else(|| {
@@ -82,23 +86,23 @@ fn places(variable: impl Fn(&str) -> Option<String>) -> Vec<String> {
     let profile = set("AWS_PROFILE");
     if profile.is_some() || !files.is_empty() {
         let files = if files.is_empty() { "no file".to_owned() } else { files.join(" and ") };
-        places.push(format!("profile {} of {files}", profile.as_deref().unwrap_or("default")));
+        credential_sources.push(format!("profile {} of {files}", profile.as_deref().unwrap_or("default")));
     }
     if let Some(token) = set("AWS_WEB_IDENTITY_TOKEN_FILE") {
         let role = set("AWS_ROLE_ARN").unwrap_or_else(|| "without AWS_ROLE_ARN".to_owned());
-        places.push(format!("web identity {role} with the token in {token}"));
+        credential_sources.push(format!("web identity {role} with the token in {token}"));
     }
     let relative =
         set("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI").map(|uri| format!("http://169.254.170.2{uri}"));
     if let Some(uri) = relative.or_else(|| set("AWS_CONTAINER_CREDENTIALS_FULL_URI")) {
-        places.push(format!("container credentials at {uri}"));
+        credential_sources.push(format!("container credentials at {uri}"));
     }
     if !set("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
         let endpoint = set("AWS_EC2_METADATA_SERVICE_ENDPOINT");
         let endpoint = endpoint.as_deref().unwrap_or("http://169.254.169.254");
-        places.push(format!("instance metadata at {endpoint}"));
+        credential_sources.push(format!("instance metadata at {endpoint}"));
     }
-    places
+    credential_sources
 }
 
 /// Condenses the chain's message to one line, and removes repeated phrases and the server's full response.
@@ -132,17 +136,17 @@ pub(crate) fn causes(error: &dyn std::error::Error) -> String {
 mod tests {
     use super::*;
 
-    fn places_with(variables: &[(&str, &str)]) -> String {
+    fn sources_with(variables: &[(&str, &str)]) -> String {
         let variable = |name: &str| {
             variables.iter().find(|(given, _)| *given == name).map(|(_, value)| (*value).to_owned())
         };
-        places(variable).join(", then ")
+        credential_sources(variable).join(", then ")
     }
 
     #[test]
-    fn every_place_that_the_environment_names_is_told_in_the_order_of_the_chain() {
-        assert_eq!(places_with(&[]), "instance metadata at http://169.254.169.254");
-        let all = places_with(&[
+    fn configured_sources_are_listed_in_chain_order() {
+        assert_eq!(sources_with(&[]), "instance metadata at http://169.254.169.254");
+        let all = sources_with(&[
             ("AWS_ACCESS_KEY_ID", "AKIAEXAMPLE"),
             ("AWS_PROFILE", "archive"),
             ("AWS_CONFIG_FILE", "/etc/aws"),
@@ -158,34 +162,35 @@ mod tests {
              http://169.254.170.2/v2/credentials/1, then instance metadata at http://[fd00:ec2::254]"
         );
         assert_eq!(
-            places_with(&[("AWS_PROFILE", "archive"), ("AWS_EC2_METADATA_DISABLED", "true")]),
+            sources_with(&[("AWS_PROFILE", "archive"), ("AWS_EC2_METADATA_DISABLED", "true")]),
             "profile archive of no file"
         );
     }
 
     #[test]
-    fn a_service_that_could_not_answer_is_told_from_one_that_refused() {
-        let of =
-            |text: &'static str| NoCredentials::because_of(&CredentialsError::provider_error(text)).passes;
+    fn provider_outage_is_transient_and_rejection_is_not() {
+        let of = |text: &'static str| {
+            NoCredentials::from_provider_error(&CredentialsError::provider_error(text)).is_transient
+        };
         assert!(of("Non-success status from HTTP credential provider: StatusCode(503)"));
         assert!(!of("Non-success status from HTTP credential provider: StatusCode(403)"));
-        assert!(passes(&CredentialsError::provider_timed_out(std::time::Duration::from_secs(5))));
-        assert!(!passes(&CredentialsError::not_loaded("StatusCode(500)")));
+        assert!(is_transient(&CredentialsError::provider_timed_out(std::time::Duration::from_secs(5))));
+        assert!(!is_transient(&CredentialsError::not_loaded("StatusCode(500)")));
     }
 
     #[test]
-    fn metadata_that_does_not_answer_says_nothing_on_an_instance_and_enough_elsewhere() {
-        let said = "no credentials found in chain. Attempted: Ec2InstanceMetadata: could not communicate with IMDS: timeout";
-        assert!(is_silent_metadata(said, || true));
-        assert!(!is_silent_metadata(said, || false));
-        assert!(!is_silent_metadata("Ec2InstanceMetadata: received 404 from IMDS", || true));
+    fn metadata_timeout_is_transient_only_on_ec2() {
+        let message = "no credentials found in chain. Attempted: Ec2InstanceMetadata: could not communicate with IMDS: timeout";
+        assert!(is_metadata_outage(message, || true));
+        assert!(!is_metadata_outage(message, || false));
+        assert!(!is_metadata_outage("Ec2InstanceMetadata: received 404 from IMDS", || true));
         let machine =
             |name: &'static str| move |file: &str| file.ends_with("sys_vendor").then(|| format!("{name}\n"));
         assert!(is_ec2(machine("Amazon EC2")) && !is_ec2(machine("QEMU")) && !is_ec2(|_| None));
     }
 
     #[test]
-    fn a_message_of_several_lines_becomes_one() {
+    fn multi_line_message_is_condensed() {
         let text = "no credentials found in chain. Attempted:\n  Environment: the credential provider was not enabled: \
                     not set\n  EcsContainer: the credential provider was not enabled: not configured";
         assert_eq!(

@@ -7,28 +7,29 @@ use duramen_archive::{Floor, History, HistoryError, Kept, Needs, ShardView, View
 use duramen_types::{BranchName, Index, ShardId};
 
 use super::inventory::Inventory;
-use super::{Error, Reason, Result, floor};
+use super::{Error, Reason, Result, horizon};
 
 /// A history that is retained from some position onwards.
-pub(super) struct Keeper {
+pub(super) struct RetentionRoot {
     rows: ShardView,
     needs: Needs,
     /// The reason why the position lies before the horizon, if it does.
     reason: Option<Reason>,
 }
 
-impl Keeper {
+impl RetentionRoot {
     /// Returns all retention roots of a shard. Roots that would keep a segment regardless of the others come first.
     pub(super) async fn all(inventory: &Inventory, floor: &Floor, shard: ShardId) -> Result<Vec<Self>> {
         let mut wanted = Vec::new();
-        for (name, line) in &inventory.lines {
-            let Some(kept) = floor.kept(line.view.branch()) else { continue };
+        for (name, summary) in &inventory.branches {
+            let Some(kept) = floor.kept(summary.view.branch()) else { continue };
             let reason =
                 (kept.time < floor.time).then(|| Reason::Branch { branch: name.clone(), from: kept.time });
             wanted.push((reason, name, kept.end(shard)));
         }
-        for hold in inventory.holds.iter().filter(|hold| floor::counts(hold, floor)) {
-            let Some(branch) = inventory.lines.get(&hold.branch).map(|line| line.view.branch()) else {
+        for hold in inventory.holds.iter().filter(|hold| horizon::is_hold_active(hold, floor)) {
+            let Some(branch) = inventory.branches.get(&hold.branch).map(|summary| summary.view.branch())
+            else {
                 continue;
             };
             let kept = match floor.of_hold(hold.id) {
@@ -42,14 +43,14 @@ impl Keeper {
             wanted.push((Some(reason), &hold.branch, kept.end(shard)));
         }
         wanted.sort();
-        let (mut keepers, mut known) = (Vec::new(), BTreeSet::new());
+        let (mut roots, mut known) = (Vec::new(), BTreeSet::new());
         for (reason, branch, cut) in wanted {
             if known.insert((branch, cut)) {
-                let rows = inventory.lines[branch].view.shard(shard).await?;
-                keepers.push(Self::of(inventory, branch, rows, cut, reason).await?);
+                let rows = inventory.branches[branch].view.shard(shard).await?;
+                roots.push(Self::of(inventory, branch, rows, cut, reason).await?);
             }
         }
-        Ok(keepers)
+        Ok(roots)
     }
 
     async fn of(
@@ -65,9 +66,9 @@ impl Keeper {
                 "shard {shard} of branch {branch} lacks manifests that a floor has seen"
             )));
         }
-        match proven_needs(&inventory.history, &rows, cut).await {
+        match verified_needs(&inventory.history, &rows, cut).await {
             // The branch's needs are unknown. It keeps all its remaining segments, but does not block the expiry of other branches.
-            Err(error) if inventory.excuses(&error).await? => Ok(Self {
+            Err(error) if inventory.is_expected_loss(&error).await? => Ok(Self {
                 rows,
                 needs: Needs::default(),
                 reason: Some(Reason::BrokenBranch { branch: branch.clone() }),
@@ -110,7 +111,7 @@ impl Keeper {
 ///
 /// These two snapshots will be the only record of the state before them. They are therefore verified first, by replaying from the older to
 /// the newer.
-async fn proven_needs(
+async fn verified_needs(
     history: &History,
     rows: &ShardView,
     cut: Index,

@@ -8,11 +8,11 @@ use super::{Error, Result};
 
 /// The accepted losses: object keys, which are stored in the horizon, and segment folders, which apply to one run only.
 #[derive(Clone)]
-pub(super) struct Lost(BTreeSet<String>);
+pub(super) struct AcceptedLosses(BTreeSet<String>);
 
-impl Lost {
-    /// Combines the losses in the last horizon with `typed`. Drops branches that exist again, because a second loss has not been accepted.
-    pub(super) async fn new(store: &Store, last: Option<&Floor>, typed: &[String]) -> Result<Self> {
+impl AcceptedLosses {
+    /// Combines the losses in the last horizon with `requested`. Drops branches that exist again, because a second loss has not been accepted.
+    pub(super) async fn new(store: &Store, last: Option<&Floor>, requested: &[String]) -> Result<Self> {
         let is_known = |text: &String| {
             let key = ObjectKey::parse(text);
             text.ends_with("/segments/")
@@ -21,21 +21,21 @@ impl Lost {
                     Some(ObjectKey::Segment { .. } | ObjectKey::Snapshot { .. } | ObjectKey::Branch(_))
                 )
         };
-        if let Some(text) = typed.iter().find(|text| !is_known(text)) {
+        if let Some(text) = requested.iter().find(|text| !is_known(text)) {
             return Err(Error::Usage(format!(
                 "--lost {text:?}: give the key of a segment, a snapshot or a branch file, or a folder like \
                  main/shard-0001/segments/"
             )));
         }
         let mut lost = BTreeSet::new();
-        for text in last.into_iter().flat_map(|last| &last.lost).chain(typed) {
+        for text in last.into_iter().flat_map(|last| &last.lost).chain(requested) {
             let is_there = match ObjectKey::parse(text) {
                 Some(ObjectKey::Branch(name)) => Branch::open_if_present(store, &name).await?.is_some(),
                 _ => false,
             };
             if !is_there {
                 lost.insert(text.clone());
-            } else if typed.contains(text) {
+            } else if requested.contains(text) {
                 return Err(Error::Usage(format!(
                     "--lost {text}: that branch is there; leave the option out"
                 )));
@@ -53,7 +53,7 @@ impl Lost {
     }
 
     /// Returns whether `message` names an accepted loss.
-    pub(super) fn is_in(&self, message: &str) -> bool {
+    pub(super) fn is_named_in(&self, message: &str) -> bool {
         message.split([' ', '"']).any(|word| self.has(&word))
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn the_first_batch_that_is_kept_is_the_one_that_a_replay_finds() {
+async fn first_retained_batch_matches_replay() {
     for seed in 0..4 {
         let store = memory();
         let view = archive(&store).await;

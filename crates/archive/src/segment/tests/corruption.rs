@@ -1,4 +1,4 @@
-use duramen_types::Entry;
+use duramen_types::{DecodeError, Entry};
 
 use super::directory::{BlockEntry, EntryPageEntry, decode_directory, encode_directory};
 use super::format::LEAD;
@@ -39,13 +39,13 @@ fn every_bit_flip_of_a_segment_is_an_error() {
 
 /// A source that corrupts the byte at `at` the first time that it is read.
 #[derive(Debug)]
-struct DamagedOnce {
+struct CorruptOnceSource {
     object: BytesSource,
     at: u64,
     done: std::sync::atomic::AtomicBool,
 }
 
-impl RangeSource for DamagedOnce {
+impl RangeSource for CorruptOnceSource {
     fn name(&self) -> &str {
         self.object.name()
     }
@@ -67,11 +67,11 @@ impl RangeSource for DamagedOnce {
 }
 
 #[test]
-fn damage_on_the_way_from_the_store_is_not_kept() {
+fn corruption_in_transit_is_not_cached() {
     let good = small();
     for at in 0..good.len() as u64 {
         let object = BytesSource::new("main/shard-0003/x", good.clone());
-        let source = Arc::new(DamagedOnce { object, at, done: false.into() });
+        let source = Arc::new(CorruptOnceSource { object, at, done: false.into() });
         let opened = || block_on(SegmentReader::open(source.clone(), good.len() as u64, &identity(1)));
         // Corruption in the trailer or the directories fails the first open, and nothing from that attempt is cached.
         let reader = opened().or_else(|_| opened()).unwrap();
@@ -92,7 +92,7 @@ fn every_truncation_of_a_segment_is_an_error() {
 }
 
 #[test]
-fn another_segment_under_the_key_is_named() {
+fn segment_under_the_wrong_key_is_reported() {
     let bytes = small();
     let length = bytes.len() as u64;
     let source = || Arc::new(BytesSource::new("main/shard-0003/x", bytes.clone()));
@@ -165,7 +165,7 @@ fn stored() -> Bytes {
 }
 
 #[test]
-fn a_batch_altered_with_all_checksums_made_to_fit_is_named() {
+fn full_verification_detects_a_forged_batch() {
     let good = stored();
     let mut forger = Forger::new(&good);
     let mut entry = forger.blocks[0];
@@ -181,7 +181,7 @@ fn a_batch_altered_with_all_checksums_made_to_fit_is_named() {
 }
 
 #[test]
-fn a_block_row_altered_with_all_checksums_made_to_fit_is_named() {
+fn full_verification_detects_a_forged_block_row() {
     // Fields of the first row: stream, index, time, base offset, records.
     for (at, len) in [(4, 8), (12, 8), (20, 8), (28, 8), (36, 4)] {
         let good = stored();
@@ -197,7 +197,7 @@ fn a_block_row_altered_with_all_checksums_made_to_fit_is_named() {
 }
 
 #[test]
-fn an_altered_chain_value_is_named() {
+fn structure_check_detects_a_forged_trailer() {
     let good = small();
     let mut forger = Forger::new(&good);
     forger.trailer.chain_after = genesis(ShardId::new(9));
@@ -211,7 +211,7 @@ fn an_altered_chain_value_is_named() {
 }
 
 #[test]
-fn encryption_is_refused_and_so_is_a_newer_format() {
+fn open_rejects_encryption_and_newer_versions() {
     let good = small();
     let mut forger = Forger::new(&good);
     forger.trailer.encryption = 1;
@@ -224,11 +224,17 @@ fn encryption_is_refused_and_so_is_a_newer_format() {
     let crc = crc32fast::hash(&bytes[at..good.len() - 12]);
     bytes[good.len() - 12..good.len() - 8].copy_from_slice(&crc.to_le_bytes());
     let error = open(bytes.into()).unwrap_err();
-    assert!(error.to_string().contains("use a newer release"), "{error}");
+    assert!(
+        matches!(
+            error,
+            SegmentError::Damaged { cause: DecodeError::Version { found: 2, supported: 1, .. }, .. }
+        ),
+        "{error}"
+    );
 }
 
 #[test]
-fn a_block_that_decompresses_to_more_than_stated_is_refused() {
+fn part_with_a_wrong_raw_length_is_rejected() {
     let bomb = zstd::bulk::compress(&vec![0; 32 << 20], 1).unwrap();
     let stated = |raw: u32| Part {
         position: 0,
@@ -250,7 +256,7 @@ fn a_block_that_decompresses_to_more_than_stated_is_refused() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..2000)) {
+    fn open_rejects_arbitrary_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..2000)) {
         prop_assert!(open(bytes.into()).is_err());
     }
 }

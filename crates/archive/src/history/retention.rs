@@ -17,7 +17,7 @@ pub struct BytesBefore {
 
 /// The offsets and size of a batch, taken from its entry's head.
 #[derive(Debug, Clone, Copy)]
-struct Size {
+struct BatchExtent {
     base: Offset,
     end: Offset,
     bytes: u64,
@@ -35,17 +35,17 @@ impl History {
         time: HybridTime,
     ) -> Result<Option<Offset>> {
         let Some(first) = view.first_after(time).await? else { return Ok(None) };
-        match self.later_from(view, stream, &range, time, first.visible.start).await {
+        match self.first_later_from(view, stream, &range, time, first.visible.start).await {
             // The stream's records in an expired segment are already trimmed, so resume the search at `range.start`.
             Err(error) if self.has_expired(&error).await? => {
                 let start = self.position_of(view, stream, range.start).await?;
-                self.later_from(view, stream, &range, time, start).await
+                self.first_later_from(view, stream, &range, time, start).await
             }
             found => found,
         }
     }
 
-    async fn later_from(
+    async fn first_later_from(
         &self,
         view: &ShardView,
         stream: StreamId,
@@ -94,12 +94,12 @@ impl History {
             && at.offset < end
             && let Some(row) = cursor.next().await?
         {
-            for size in self.sizes(view, &row, stream).await? {
-                if size.base >= end || at.bytes >= bytes {
+            for extent in self.batch_extents(view, &row, stream).await? {
+                if extent.base >= end || at.bytes >= bytes {
                     break;
                 }
-                if size.base >= at.offset {
-                    at = BytesBefore { offset: size.end, bytes: at.bytes.saturating_add(size.bytes) };
+                if extent.base >= at.offset {
+                    at = BytesBefore { offset: extent.end, bytes: at.bytes.saturating_add(extent.bytes) };
                 }
             }
         }
@@ -129,22 +129,27 @@ impl History {
         }
         let mut at = from;
         for row in rows.iter().rev() {
-            let sizes = self.sizes(view, row, stream).await?;
-            for size in sizes.iter().rev().filter(|size| size.end <= from.offset) {
-                let before = at.bytes.saturating_sub(size.bytes);
-                if size.base < begin || before < bytes {
+            let batch_extents = self.batch_extents(view, row, stream).await?;
+            for extent in batch_extents.iter().rev().filter(|extent| extent.end <= from.offset) {
+                let before = at.bytes.saturating_sub(extent.bytes);
+                if extent.base < begin || before < bytes {
                     return Ok(at);
                 }
-                at = BytesBefore { offset: size.base, bytes: before };
+                at = BytesBefore { offset: extent.base, bytes: before };
             }
         }
         Ok(at)
     }
 
     /// Returns the extents of the stream's batches in one segment, in order.
-    async fn sizes(&self, view: &ShardView, row: &ViewRow, stream: StreamId) -> Result<Vec<Size>> {
+    async fn batch_extents(
+        &self,
+        view: &ShardView,
+        row: &ViewRow,
+        stream: StreamId,
+    ) -> Result<Vec<BatchExtent>> {
         let mut pages = self.pages(view, row.visible.clone());
-        let mut sizes = Vec::new();
+        let mut batch_extents = Vec::new();
         while let Some(pages) = pages.next().await? {
             for entry in &pages.entries {
                 let (EntryBody::Append(headers) | EntryBody::Rescue { batches: headers, .. }) =
@@ -160,11 +165,11 @@ impl History {
                     };
                     if into == stream {
                         let end = base.plus(header.records.into());
-                        sizes.push(Size { base, end, bytes: header.bytes.into() });
+                        batch_extents.push(BatchExtent { base, end, bytes: header.bytes.into() });
                     }
                 }
             }
         }
-        Ok(sizes)
+        Ok(batch_extents)
     }
 }

@@ -3,30 +3,30 @@
 use std::borrow::Cow;
 
 /// How many characters of the body are shown if a response has neither a code nor a message.
-const SHOWN: usize = 200;
+const MAX_BODY_CHARS: usize = 200;
 
 /// A store's error response. `object_store` keeps the fields in private types, so they are parsed from its message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Answer {
+pub(super) struct ErrorResponse {
     pub status: Option<u16>,
     /// The error code from S3 or Azure, which is more specific than the status.
     pub code: Option<String>,
     /// A one-line, human-readable summary.
-    pub said: String,
+    pub summary: String,
 }
 
 /// The class of an error code, regardless of the HTTP status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Meaning {
+pub(super) enum ErrorClass {
     /// The request failed in transit or on the server, or conflicted with another request. A retry may succeed.
-    Passes,
+    Transient,
     Throttled,
     /// The store does not accept the request's credentials or signature.
     Denied,
-    Refused,
+    Rejected,
 }
 
-impl Answer {
+impl ErrorResponse {
     /// Parses the text of an `object_store` error, including all its causes.
     pub(super) fn of(text: &str) -> Self {
         let (status, body) = match text.split_once("status code: ") {
@@ -37,7 +37,7 @@ impl Answer {
             }
             None => match text.split_once("Server returned error response: ") {
                 Some((_, body)) => (None, body),
-                None => return Self { status: None, code: None, said: text.to_owned() },
+                None => return Self { status: None, code: None, summary: text.to_owned() },
             },
         };
         let number = status.and_then(|status| status.get(..3)?.parse().ok());
@@ -53,13 +53,13 @@ impl Answer {
             None => shortened(body),
         });
         let rest = rest.trim();
-        let is_news = !rest.is_empty() && code.as_deref() != Some(rest);
-        let said = if is_news { format!("{first}: {rest}") } else { first };
-        Self { status: number, code: code.map(Cow::into_owned), said }
+        let adds_detail = !rest.is_empty() && code.as_deref() != Some(rest);
+        let summary = if adds_detail { format!("{first}: {rest}") } else { first };
+        Self { status: number, code: code.map(Cow::into_owned), summary }
     }
 
     /// Returns the class of the error code, or `None` if the code adds nothing to the status.
-    pub(super) fn meaning(&self) -> Option<Meaning> {
+    pub(super) fn class(&self) -> Option<ErrorClass> {
         Some(match self.code.as_deref()? {
             "RequestTimeout"
             | "IncompleteBody"
@@ -70,7 +70,7 @@ impl Answer {
             | "InternalError"
             | "InternalFailure"
             | "ServiceUnavailable"
-            | "OperationTimedOut" => Meaning::Passes,
+            | "OperationTimedOut" => ErrorClass::Transient,
             "SlowDown"
             | "Throttling"
             | "ThrottlingException"
@@ -79,11 +79,11 @@ impl Answer {
             | "RequestLimitExceeded"
             | "TooManyRequests"
             | "TooManyRequestsException"
-            | "ServerBusy" => Meaning::Throttled,
+            | "ServerBusy" => ErrorClass::Throttled,
             // S3 sends them with 400 or 403.
-            code if crate::error::is_about_credentials(code) => Meaning::Denied,
-            "RequestTimeTooSkewed" => Meaning::Denied,
-            "InvalidObjectState" => Meaning::Refused,
+            code if crate::error::is_about_credentials(code) => ErrorClass::Denied,
+            "RequestTimeTooSkewed" => ErrorClass::Denied,
+            "InvalidObjectState" => ErrorClass::Rejected,
             _ => return None,
         })
     }
@@ -105,14 +105,14 @@ fn element<'a>(body: &'a str, name: &str) -> Option<Cow<'a, str>> {
 
 /// Returns the error message from a response of Google's JSON API.
 fn json_message(body: &str) -> Option<Cow<'_, str>> {
-    let answer: serde_json::Value = serde_json::from_str(body).ok()?;
-    let message = answer.pointer("/error/message").or_else(|| answer.get("error_description"))?;
+    let response: serde_json::Value = serde_json::from_str(body).ok()?;
+    let message = response.pointer("/error/message").or_else(|| response.get("error_description"))?;
     message.as_str().map(|message| Cow::Owned(message.to_owned()))
 }
 
 fn shortened(body: &str) -> Cow<'_, str> {
     let mut words: String = body.split_whitespace().collect::<Vec<_>>().join(" ");
-    if let Some((end, _)) = words.char_indices().nth(SHOWN) {
+    if let Some((end, _)) = words.char_indices().nth(MAX_BODY_CHARS) {
         words.truncate(end);
         words.push('…');
     }
@@ -123,49 +123,52 @@ fn shortened(body: &str) -> Cow<'_, str> {
 mod tests {
     use super::*;
 
-    fn answer(status: &str, body: &str) -> Answer {
-        Answer::of(&format!(
+    fn response(status: &str, body: &str) -> ErrorResponse {
+        ErrorResponse::of(&format!(
             "Generic S3 error: Error performing GET http://host/bucket/key in 1.2ms - Server returned non-2xx status code: \
              {status}: {body}"
         ))
     }
 
     #[test]
-    fn an_answer_is_told_in_a_line() {
+    fn response_is_summarised_in_one_line() {
         let xml = "<?xml version='1.0'?>\n<Error><Code>InvalidAccessKeyId</Code><Message>The key &quot;k&quot; does not \
                    exist</Message><Resource>/b/k</Resource><RequestId>18</RequestId></Error>";
-        let of_s3 = answer("403 Forbidden", xml);
-        assert_eq!(of_s3.said, "403 InvalidAccessKeyId: The key \"k\" does not exist");
-        assert_eq!((of_s3.status, of_s3.meaning()), (Some(403), Some(Meaning::Denied)));
+        let of_s3 = response("403 Forbidden", xml);
+        assert_eq!(of_s3.summary, "403 InvalidAccessKeyId: The key \"k\" does not exist");
+        assert_eq!((of_s3.status, of_s3.class()), (Some(403), Some(ErrorClass::Denied)));
         let json = r#"{ "error": { "code": 403, "message": "no access to the bucket" } }"#;
-        assert_eq!(answer("403 Forbidden", json).said, "403 Forbidden: no access to the bucket");
-        assert_eq!(answer("403 Forbidden", "").said, "403 Forbidden", "a HEAD has no body");
-        let page = answer("502 Bad Gateway", &format!("<html>\n  <body>{}", "x".repeat(1000)));
+        assert_eq!(response("403 Forbidden", json).summary, "403 Forbidden: no access to the bucket");
+        assert_eq!(response("403 Forbidden", "").summary, "403 Forbidden", "a HEAD has no body");
+        let page = response("502 Bad Gateway", &format!("<html>\n  <body>{}", "x".repeat(1000)));
         assert!(
-            page.said.starts_with("502 Bad Gateway: <html> <body>xxx") && page.said.len() < 250,
+            page.summary.starts_with("502 Bad Gateway: <html> <body>xxx") && page.summary.len() < 250,
             "{page:?}"
         );
         let without_status =
-            Answer::of("Server returned error response: <Error><Code>SlowDown</Code></Error>");
+            ErrorResponse::of("Server returned error response: <Error><Code>SlowDown</Code></Error>");
         assert_eq!(
-            (without_status.said.as_str(), without_status.meaning()),
-            ("SlowDown", Some(Meaning::Throttled))
+            (without_status.summary.as_str(), without_status.class()),
+            ("SlowDown", Some(ErrorClass::Throttled))
         );
-        let other = Answer::of("error sending request: Connection refused");
-        assert_eq!((other.said.as_str(), other.status), ("error sending request: Connection refused", None));
+        let other = ErrorResponse::of("error sending request: Connection refused");
+        assert_eq!(
+            (other.summary.as_str(), other.status),
+            ("error sending request: Connection refused", None)
+        );
     }
 
     #[test]
-    fn a_code_says_more_than_its_status() {
-        for (code, meaning) in [
-            ("RequestTimeout", Some(Meaning::Passes)),
-            ("BadDigest", Some(Meaning::Passes)),
-            ("ThrottlingException", Some(Meaning::Throttled)),
-            ("ExpiredToken", Some(Meaning::Denied)),
+    fn error_code_takes_precedence_over_status() {
+        for (code, class) in [
+            ("RequestTimeout", Some(ErrorClass::Transient)),
+            ("BadDigest", Some(ErrorClass::Transient)),
+            ("ThrottlingException", Some(ErrorClass::Throttled)),
+            ("ExpiredToken", Some(ErrorClass::Denied)),
             ("InvalidArgument", None),
         ] {
-            let found = answer("400 Bad Request", &format!("<Error><Code>{code}</Code></Error>"));
-            assert_eq!(found.meaning(), meaning, "{code}");
+            let found = response("400 Bad Request", &format!("<Error><Code>{code}</Code></Error>"));
+            assert_eq!(found.class(), class, "{code}");
         }
     }
 }

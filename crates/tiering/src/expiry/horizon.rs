@@ -8,11 +8,11 @@ use duramen_text::when;
 use duramen_types::HybridTime;
 use uuid::Uuid;
 
-use super::inventory::{Inventory, Line};
+use super::inventory::{BranchSummary, Inventory};
 use super::{DAY, Error, Options, Result};
 
 /// The maximum time that counts as elapsed between two runs. It limits the effect of a clock that jumps forward.
-const STEP: Duration = DAY.saturating_mul(2);
+const MAX_CLOCK_STEP: Duration = DAY.saturating_mul(2);
 
 pub(super) async fn next(
     store: &Store,
@@ -25,22 +25,25 @@ pub(super) async fn next(
     };
     let now = store.clock().now();
     let written = inventory.written()?;
-    let (runs, writers) =
-        (heard(last.map(|last| last.runs), now), heard(last.map(|last| last.writers), written));
+    let (runs, writers) = (
+        advance_witness(last.map(|last| last.runs), now),
+        advance_witness(last.map(|last| last.writers), written),
+    );
     // If a run's clock was once ahead, the runs' count stalls and the writers' count takes over. Subtract one step, because the writers may
     // have been idle for that long at the first horizon.
-    let age_seconds = runs.seconds.max(writers.seconds.saturating_sub(STEP.as_secs()));
-    let passed =
-        Duration::from_secs(last.map_or(0, |last| age_seconds.saturating_sub(last.age_seconds))).min(STEP);
-    let behind = |time: HybridTime| time.before(window).before(DAY);
-    let witnessed = behind(written);
+    let age_seconds = runs.seconds.max(writers.seconds.saturating_sub(MAX_CLOCK_STEP.as_secs()));
+    let elapsed = Duration::from_secs(last.map_or(0, |last| age_seconds.saturating_sub(last.age_seconds)))
+        .min(MAX_CLOCK_STEP);
+    let horizon_for = |time: HybridTime| time.before(window).before(DAY);
+    let witnessed = horizon_for(written);
     let time = match (options.floor, last) {
-        (Some(typed), _) => checked(typed, last, now.before(window))?,
-        (None, None) => behind(now).min(witnessed),
+        (Some(requested), _) => validate_requested(requested, last, now.before(window))?,
+        (None, None) => horizon_for(now).min(witnessed),
         // The horizon advances with elapsed time. It catches up at twice that speed if the writers' timestamps confirm that it lags.
         (None, Some(last)) => {
-            let reached = witnessed.clamp(last.time.after(passed), last.time.after(STEP.min(passed * 2)));
-            reached.min(behind(now)).max(last.time)
+            let reached =
+                witnessed.clamp(last.time.after(elapsed), last.time.after(MAX_CLOCK_STEP.min(elapsed * 2)));
+            reached.min(horizon_for(now)).max(last.time)
         }
     };
     let mut floor = Floor {
@@ -56,40 +59,44 @@ pub(super) async fn next(
         holds: BTreeMap::new(),
         lost: inventory.lost.keys(),
     };
-    let holds = inventory.holds.iter().filter(|hold| counts(hold, &floor));
+    let holds = inventory.holds.iter().filter(|hold| is_hold_active(hold, &floor));
     floor.holds = holds.map(|hold| (hold.id, last.map_or(0, |last| last.of_hold(hold.id)))).collect();
     // A horizon that was set explicitly under a wrong clock stays in place, but expires nothing further within the retention window.
     let from = time.min(now.before(window));
-    for (name, line) in &inventory.lines {
-        floor.branches.insert(name.clone(), kept(inventory, line, last, from).await?);
+    for (name, summary) in &inventory.branches {
+        floor.branches.insert(name.clone(), kept(inventory, summary, last, from).await?);
     }
     Ok(floor)
 }
 
-fn heard(last: Option<Witness>, shows: HybridTime) -> Witness {
-    let last = last.unwrap_or(Witness { latest: shows, seconds: 0 });
+fn advance_witness(last: Option<Witness>, observed: HybridTime) -> Witness {
+    let last = last.unwrap_or(Witness { latest: observed, seconds: 0 });
     Witness {
-        latest: last.latest.max(shows),
-        seconds: last.seconds + shows.since(last.latest).min(STEP).as_secs(),
+        latest: last.latest.max(observed),
+        seconds: last.seconds + observed.since(last.latest).min(MAX_CLOCK_STEP).as_secs(),
     }
 }
 
 /// Returns whether a hold is still in effect. The horizon must confirm that it has lapsed, because this machine's clock may be ahead.
-pub(super) fn counts(hold: &Hold, floor: &Floor) -> bool {
+pub(super) fn is_hold_active(hold: &Hold, floor: &Floor) -> bool {
     !hold.has_lapsed(floor.written.min(floor.time.after(floor.window())))
 }
 
-fn checked(typed: HybridTime, last: Option<&Floor>, window_begins: HybridTime) -> Result<HybridTime> {
+fn validate_requested(
+    requested: HybridTime,
+    last: Option<&Floor>,
+    window_begins: HybridTime,
+) -> Result<HybridTime> {
     Err(Error::Usage(match last {
-        _ if typed > window_begins => format!(
+        _ if requested > window_begins => format!(
             "--floor lies within the window, which begins at {}: give an earlier instant, or a shorter --window",
             when::format(window_begins)
         ),
-        Some(last) if typed < last.time => format!(
+        Some(last) if requested < last.time => format!(
             "the floor is at {} already, and never goes back; a longer --window makes it wait",
             when::format(last.time)
         ),
-        _ => return Ok(typed),
+        _ => return Ok(requested),
     }))
 }
 
@@ -98,24 +105,24 @@ fn checked(typed: HybridTime, last: Option<&Floor>, window_begins: HybridTime) -
 /// The position is at `time`, or at the branch's recovery point if that is earlier. It never precedes the position in the last horizon.
 async fn kept(
     inventory: &Inventory,
-    line: &Line,
+    summary: &BranchSummary,
     last: Option<&Floor>,
     time: HybridTime,
 ) -> Result<Option<Kept>> {
-    let branch = line.view.branch();
-    if branch.lapses() && line.written.max(branch.created) < time {
+    let branch = summary.view.branch();
+    if branch.lapses() && summary.written.max(branch.created) < time {
         return Ok(None);
     }
     // The fallback covers a lapsed copy that has been written to again.
     let before =
         last.map_or_else(Kept::default, |last| last.kept(branch).unwrap_or_else(|| Kept::from_start(branch)));
-    let mut kept = Kept { time: time.min(line.latest), ends: Vec::new() };
+    let mut kept = Kept { time: time.min(summary.latest), ends: Vec::new() };
     if kept.time <= before.time {
         return Ok(Some(before));
     }
-    for shard in line.view.shard_ids() {
-        match inventory.history.cut_at_time(&line.view.shard(shard).await?, kept.time).await {
-            Err(error) if inventory.excuses(&error).await? => return Ok(Some(before)),
+    for shard in summary.view.shard_ids() {
+        match inventory.history.cut_at_time(&summary.view.shard(shard).await?, kept.time).await {
+            Err(error) if inventory.is_expected_loss(&error).await? => return Ok(Some(before)),
             cut => kept.ends.push(cut?.max(before.end(shard))),
         }
     }

@@ -8,7 +8,7 @@ use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::document::{Document, MAX_DOCUMENT};
+use crate::document::{Document, MAX_DOCUMENT_BYTES};
 use crate::{FormatError, ObjectKey, Result, Store, paths};
 
 const DOCUMENT: Document = Document { format: "duramen-verdict", oldest: 1, version: 2 };
@@ -148,7 +148,7 @@ impl Verdict {
     }
 
     async fn read(store: &Store, key: &ObjectKey) -> Result<Option<Self>> {
-        let Some(bytes) = store.get_if_present(key, MAX_DOCUMENT).await? else { return Ok(None) };
+        let Some(bytes) = store.get_if_present(key, MAX_DOCUMENT_BYTES).await? else { return Ok(None) };
         let verdict = Self::decode(&bytes).map_err(|error| store.unreadable(key, error))?;
         if verdict.key() != *key {
             let reason = "it says another id or time than its key";
@@ -179,7 +179,7 @@ mod tests {
     use crate::store::tests::memory;
 
     #[tokio::test]
-    async fn every_verdict_is_given_oldest_first() {
+    async fn reports_are_listed_oldest_first() {
         let store = memory();
         let verdict = |micros: u64, depth: Depth, branch: &str| Verdict {
             id: Uuid::from_u128(u128::from(micros)),
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_found_stands_until_a_verification_at_least_as_deep_looks_again() {
+    async fn findings_remain_until_an_equally_deep_verification() {
         let store = memory();
         let (mut known, mut micros) = (BTreeMap::new(), 0);
         let mut standing = async |depth: Depth, branch: &str, found: &[(&str, &str)]| {
@@ -230,8 +230,8 @@ mod tests {
             verdict.write(&store).await.unwrap();
             let main = BranchName::parse("main").unwrap();
             let standing = Verdict::standing(&store, &main, &mut known).await.unwrap();
-            let anew = Verdict::standing(&store, &main, &mut BTreeMap::new()).await.unwrap();
-            assert_eq!(standing, anew, "what was read before is the same");
+            let uncached = Verdict::standing(&store, &main, &mut BTreeMap::new()).await.unwrap();
+            assert_eq!(standing, uncached, "what was read before is the same");
             let times = [standing.full, standing.quick].map(|time| time.map_or(0, |time| time.as_micros()));
             (times, standing.findings.into_iter().collect::<Vec<_>>().join(" "))
         };
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_verdict_that_cannot_be_read_hides_none_of_those_before_it() {
+    async fn corrupt_report_does_not_hide_earlier_findings() {
         let store = memory();
         let main = BranchName::parse("main").unwrap();
         let verdict = Verdict {

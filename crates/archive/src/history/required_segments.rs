@@ -3,11 +3,11 @@
 use duramen_types::{Index, Offset, RetentionPolicy};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::search::Unread;
+use super::search::SegmentErrors;
 use super::{History, HistoryError, Result};
 use crate::{ShardView, StreamQuery, ViewRow};
 
-const SEARCHES_AT_ONCE: usize = 8;
+const MAX_CONCURRENT_SEARCHES: usize = 8;
 
 /// The segments that a restore position needs on one shard. The default value needs all segments.
 ///
@@ -67,7 +67,7 @@ impl History {
             return Ok(needs);
         }
         self.advance(view, &mut state, cut).await?;
-        let (errors, mut unread) = (&Unread::default(), None);
+        let (errors, mut unreadable) = (&SegmentErrors::default(), None);
         // A stream that never had a record is included, because a read from offset 0 starts at the stream's creation.
         let streams: Vec<_> = state
             .streams()
@@ -81,15 +81,15 @@ impl History {
             let found = self.search(view, id, trimmed, cut, errors).await?;
             Ok::<_, HistoryError>((
                 Need { name, has_retention, from: found.position, query: id.into() },
-                found.unread,
+                found.unreadable,
             ))
         });
-        let mut searches = searches.buffered(SEARCHES_AT_ONCE);
+        let mut searches = searches.buffered(MAX_CONCURRENT_SEARCHES);
         while let Some((need, row)) = searches.try_next().await? {
-            unread = unread.or(row);
+            unreadable = unreadable.or(row);
             needs.streams.push(need);
         }
-        needs.doubt = unread.and_then(|row| errors.lock().remove(&row.row.id));
+        needs.doubt = unreadable.and_then(|row| errors.lock().remove(&row.row.id));
         needs.streams.sort_by_key(|need| need.from);
         Ok(needs)
     }

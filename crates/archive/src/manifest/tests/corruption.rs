@@ -31,7 +31,7 @@ fn manifest() -> Manifest {
 const MANIFEST: Frame = Frame { what: "manifest", magic: b"DURMANIF", version: 1 };
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Foreign {
+struct PartialManifest {
     #[prost(message, repeated, tag = "8")]
     rows: Vec<WireRow>,
     #[prost(bytes = "bytes", repeated, tag = "9")]
@@ -41,15 +41,16 @@ struct Foreign {
 }
 
 #[test]
-fn a_million_empty_rows_are_refused_before_they_are_made() {
-    let foreign = Foreign { rows: vec![WireRow::default(); 1_000_000], ..Foreign::default() };
-    let error = Manifest::decode(&MANIFEST.seal(&foreign)).unwrap_err();
-    assert!(error.to_string().contains("repeated too often"), "{error}");
+fn excess_rows_are_rejected_before_allocation() {
+    let partial = PartialManifest { rows: vec![WireRow::default(); 1_000_000], ..PartialManifest::default() };
+    let error = Manifest::decode(&MANIFEST.seal(&partial)).unwrap_err();
+    // Only the check of the repeat count names the field's tag.
+    assert!(error.to_string().contains("field 8 "), "{error}");
 }
 
 #[test]
-fn a_length_beyond_the_object_is_an_error() {
-    let mut bytes = MANIFEST.seal(&Foreign::default()).to_vec();
+fn length_past_the_object_is_rejected() {
+    let mut bytes = MANIFEST.seal(&PartialManifest::default()).to_vec();
     bytes.truncate(16);
     bytes[12..16].copy_from_slice(&u32::MAX.to_le_bytes());
     let crc = crc32fast::hash(&bytes);
@@ -59,20 +60,25 @@ fn a_length_beyond_the_object_is_an_error() {
 }
 
 #[test]
-fn features_of_later_releases_are_refused_by_name() {
+fn unsupported_features_are_rejected_by_name() {
     let row = WireRow::from(&*manifest().rows[0]);
     let encrypted = WireRow { wrapped_key: Some(Bytes::from_static(b"key")), ..row.clone() };
     let dropped = WireRow { batches_dropped: true, ..row };
     assert_eq!(encrypted.into_row("row").unwrap_err(), FormatError::NotSupported("encryption"));
     assert!(matches!(dropped.into_row("row").unwrap_err(), FormatError::NotSupported(_)));
-    let merged = Foreign { removed: vec![Bytes::from_static(&[1; 16])], ..Foreign::default() };
-    let expired = Foreign { removed_snapshots: vec![0], ..Foreign::default() };
-    for foreign in [merged, expired] {
-        let error = Manifest::decode(&MANIFEST.seal(&foreign)).unwrap_err();
+    let merged =
+        PartialManifest { removed: vec![Bytes::from_static(&[1; 16])], ..PartialManifest::default() };
+    let expired = PartialManifest { removed_snapshots: vec![0], ..PartialManifest::default() };
+    for partial in [merged, expired] {
+        let error = Manifest::decode(&MANIFEST.seal(&partial)).unwrap_err();
         assert_eq!(error, FormatError::NotSupported("merging or expiry"));
     }
-    let newer = Frame { version: 2, ..MANIFEST }.seal(&Foreign::default());
-    assert!(Manifest::decode(&newer).unwrap_err().to_string().contains("newer release"));
+    let newer = Frame { version: 2, ..MANIFEST }.seal(&PartialManifest::default());
+    let error = Manifest::decode(&newer).unwrap_err();
+    assert!(
+        matches!(error, FormatError::Damaged(DecodeError::Version { found: 2, supported: 1, .. })),
+        "{error}"
+    );
 }
 
 async fn swap(store: &Store, a: &ObjectKey, b: &ObjectKey) {
@@ -84,9 +90,9 @@ async fn swap(store: &Store, a: &ObjectKey, b: &ObjectKey) {
 }
 
 #[tokio::test]
-async fn swapped_and_altered_objects_are_named() {
+async fn swapped_manifests_are_reported_and_pages_rebuilt() {
     let store = memory();
-    let log = open(&store, SMALL).await;
+    let log = open(&store, SMALL_PAGES).await;
     for _ in 0..14 {
         extend(&log).await.unwrap();
     }
@@ -96,33 +102,37 @@ async fn swapped_and_altered_objects_are_named() {
         number: ManifestNumber::new(number),
     };
     let reopen = || async {
-        ManifestLog::open(&store, &main_branch(), SHARD, HistoryPoint::genesis(SHARD), SMALL).await
+        ManifestLog::open(&store, &main_branch(), SHARD, HistoryPoint::genesis(SHARD), SMALL_PAGES).await
     };
     swap(&store, &key(12), &key(13)).await;
     let error = reopen().await.unwrap_err().to_string();
     assert!(error.contains(&key(12).to_string()) && error.contains("manifest 13"), "{error}");
     swap(&store, &key(12), &key(13)).await;
-    let rows = all(log.rows().cursor(Index::ZERO, None)).await;
+    let rows = collect_rows(log.rows().cursor(Index::ZERO, None)).await;
     let pages: Vec<_> = log.state().pages.iter().map(|page| page.id).collect();
     let page = |id| ObjectKey::Page { branch: main_branch(), shard: SHARD, id };
     swap(&store, &page(pages[0]), &page(pages[1])).await;
     let log = reopen().await.unwrap();
-    assert_eq!(all(log.rows().cursor(Index::ZERO, None)).await, rows, "the manifests have the pages' rows");
+    assert_eq!(
+        collect_rows(log.rows().cursor(Index::ZERO, None)).await,
+        rows,
+        "the manifests have the pages' rows"
+    );
     store.delete(&key(1)).await.unwrap();
-    let error = reopen().await.unwrap().rows().containing(Index::ZERO).await.unwrap_err().to_string();
-    assert!(error.contains("manifest 1 is missing"), "{error}");
+    let error = reopen().await.unwrap().rows().containing(Index::ZERO).await.unwrap_err();
+    assert!(matches!(&error, Error::Gap { reason, .. } if reason.contains("manifest 1 ")), "{error}");
 }
 
 #[tokio::test]
-async fn a_log_is_read_without_its_damaged_checkpoints_and_never_shorter() {
+async fn corrupt_checkpoints_never_shorten_the_log() {
     let store = memory();
-    let log = open(&store, SMALL).await;
+    let log = open(&store, SMALL_PAGES).await;
     for _ in 0..14 {
         extend(&log).await.unwrap();
     }
-    let rows = all(log.rows().cursor(Index::ZERO, None)).await;
+    let rows = collect_rows(log.rows().cursor(Index::ZERO, None)).await;
     let reopen = || async {
-        ManifestLog::open(&store, &main_branch(), SHARD, HistoryPoint::genesis(SHARD), SMALL).await
+        ManifestLog::open(&store, &main_branch(), SHARD, HistoryPoint::genesis(SHARD), SMALL_PAGES).await
     };
     let checkpoint = |number| ObjectKey::Checkpoint {
         branch: main_branch(),
@@ -137,7 +147,11 @@ async fn a_log_is_read_without_its_damaged_checkpoints_and_never_shorter() {
         store.create(&key, bytes).await.unwrap();
         let reopened = reopen().await.unwrap();
         assert_eq!((reopened.next_number(), reopened.tip()), (log.next_number(), log.tip()));
-        assert_eq!(all(reopened.rows().cursor(Index::ZERO, None)).await, rows, "without checkpoint {number}");
+        assert_eq!(
+            collect_rows(reopened.rows().cursor(Index::ZERO, None)).await,
+            rows,
+            "without checkpoint {number}"
+        );
     }
     extend(&reopen().await.unwrap()).await.unwrap();
     // A checkpoint's key proves that the manifest existed, even if the checkpoint's contents are corrupt.
@@ -154,9 +168,9 @@ async fn a_log_is_read_without_its_damaged_checkpoints_and_never_shorter() {
 }
 
 #[tokio::test]
-async fn a_follower_never_goes_back() {
+async fn follower_never_moves_backwards() {
     let store = memory();
-    let (log, follower) = (open(&store, SMALL).await, open(&store, SMALL).await);
+    let (log, follower) = (open(&store, SMALL_PAGES).await, open(&store, SMALL_PAGES).await);
     for _ in 0..14 {
         extend(&log).await.unwrap();
     }
@@ -166,15 +180,12 @@ async fn a_follower_never_goes_back() {
     }
     // The follower holds enough rows that the refresh restarts from a checkpoint.
     let error = follower.refresh().await.unwrap_err();
-    assert!(
-        matches!(&error, Error::Gap { reason, .. } if reason.contains("manifest 12 was there")),
-        "{error}"
-    );
+    assert!(matches!(&error, Error::Gap { reason, .. } if reason.contains("manifest 12 ")), "{error}");
     assert_eq!(follower.tip(), log.tip());
 }
 
 #[tokio::test]
-async fn a_manifest_that_was_replaced_is_not_confirmed() {
+async fn confirm_rejects_a_deleted_or_replaced_manifest() {
     let store = memory();
     let log = open(&store, LogOptions::default()).await;
     let number = extend(&log).await.unwrap();
@@ -182,8 +193,8 @@ async fn a_manifest_that_was_replaced_is_not_confirmed() {
     let key = ObjectKey::Manifest { branch: main_branch(), shard: SHARD, number };
     store.delete(&key).await.unwrap();
     assert!(matches!(log.confirm(number).await, Err(Error::Gap { .. })));
-    let rival = open(&store, LogOptions::default()).await;
-    let other = row_after(rival.tip(), 3, &[], 77);
-    rival.commit(committer(), rows(vec![other])).await.unwrap();
+    let competitor = open(&store, LogOptions::default()).await;
+    let other = row_after(competitor.tip(), 3, &[], 77);
+    competitor.commit(committer(), rows(vec![other])).await.unwrap();
     assert!(matches!(log.confirm(number).await, Err(Error::Damaged { .. })));
 }

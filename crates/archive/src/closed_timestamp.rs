@@ -28,7 +28,7 @@ use crate::frame::Frame;
 use crate::{BranchView, FormatError, MAX_SHARDS, ObjectKey, Result, Store, paths};
 
 const FRAME: Frame = Frame { what: "closed times", magic: b"DURCLOSE", version: 1 };
-const MAX_BYTES: u64 = 64 << 10;
+const MAX_OBJECT_BYTES: u64 = 64 << 10;
 
 /// How far before the newest archived entry each successive listing starts. The search stops once every shard is found.
 const LOOK_BACK: [Duration; 3] =
@@ -97,8 +97,8 @@ impl Closed {
         for shard in view.shard_ids() {
             anchor = anchor.max(view.end(shard).await?.time);
         }
-        for window in windows(view, anchor) {
-            let found = listed(view, &window).await?.into_iter().rfind(|(.., by)| *by == node);
+        for range in key_ranges(view, anchor) {
+            let found = listed(view, &range).await?.into_iter().rfind(|(.., by)| *by == node);
             if let Some((_, time, _)) = found {
                 return Ok(Some(time));
             }
@@ -116,7 +116,7 @@ impl Closed {
 
     /// Reads the closed-timestamp object of `branch` at `key`.
     pub async fn read(store: &Store, branch: &BranchName, key: &ObjectKey) -> Result<Self> {
-        let bytes = store.get(key, MAX_BYTES).await?;
+        let bytes = store.get(key, MAX_OBJECT_BYTES).await?;
         let found = Self::decode(&bytes).map_err(|error| store.unreadable(key, error))?;
         if found.key(branch) == *key {
             return Ok(found);
@@ -187,15 +187,15 @@ impl ClosedTimes {
     /// listing years of history to learn the current state. A corrupt object is skipped with a warning. If a shard's history is unreadable
     /// past some point, its closed timestamp covers only the readable part.
     pub async fn of(view: &BranchView) -> Result<Self> {
-        let mut known = Known::archived(view).await?;
+        let mut known = ClosedTimeSearch::archived(view).await?;
         let anchor = known.closed.values().copied().max().unwrap_or_default();
-        for window in windows(view, anchor) {
-            known.read(view, &window).await?;
+        for range in key_ranges(view, anchor) {
+            known.read(view, &range).await?;
             if known.missing.is_empty() {
                 break;
             }
         }
-        for shard in known.cut_short.clone() {
+        for shard in known.partly_readable.clone() {
             known.search(view, shard).await?;
         }
         Ok(Self { shards: known.closed, beyond: known.beyond })
@@ -203,19 +203,19 @@ impl ClosedTimes {
 }
 
 /// The closed-timestamp objects whose keys are in the range `(after, before]`. `None` means unbounded.
-struct Window {
+struct KeyRange {
     after: Option<String>,
     before: Option<String>,
 }
 
 /// Returns adjacent key ranges that cover all closed-timestamp objects, newest first. The first range includes `anchor` and all later
 /// times.
-fn windows(view: &BranchView, anchor: HybridTime) -> impl Iterator<Item = Window> {
+fn key_ranges(view: &BranchView, anchor: HybridTime) -> impl Iterator<Item = KeyRange> {
     let branch = view.branch().name.clone();
     let mut before = None;
     LOOK_BACK.map(Some).into_iter().chain([None]).map(move |look_back| {
         let after = look_back.map(|by| key_at(&branch, anchor.before(by)));
-        Window { before: std::mem::replace(&mut before, after.clone()), after }
+        KeyRange { before: std::mem::replace(&mut before, after.clone()), after }
     })
 }
 
@@ -225,11 +225,11 @@ fn key_at(branch: &BranchName, time: HybridTime) -> String {
 }
 
 /// Lists the objects in a key range, oldest first, with the time and node from each key.
-async fn listed(view: &BranchView, window: &Window) -> Result<Vec<(ObjectKey, HybridTime, NodeId)>> {
+async fn listed(view: &BranchView, range: &KeyRange) -> Result<Vec<(ObjectKey, HybridTime, NodeId)>> {
     let mut keys = Vec::new();
-    let mut listed = view.store().list(&paths::closed_prefix(&view.branch().name), window.after.as_deref());
+    let mut listed = view.store().list(&paths::closed_prefix(&view.branch().name), range.after.as_deref());
     while let Some(object) = listed.try_next().await? {
-        if window.before.as_deref().is_some_and(|before| object.path.as_str() > before) {
+        if range.before.as_deref().is_some_and(|before| object.path.as_str() > before) {
             break;
         }
         if let Some(key @ ObjectKey::Closed { time, node, .. }) = object.key {
@@ -240,17 +240,17 @@ async fn listed(view: &BranchView, window: &Window) -> Result<Vec<(ObjectKey, Hy
 }
 
 /// The state of a search for the closed timestamps of all shards.
-struct Known {
+struct ClosedTimeSearch {
     ends: BTreeMap<ShardId, Index>,
     closed: BTreeMap<ShardId, HybridTime>,
     /// The shards for which no usable item has been found yet.
     missing: BTreeSet<ShardId>,
     /// The shards whose history is unreadable past some point. The newest objects refer to entries after that point.
-    cut_short: BTreeSet<ShardId>,
+    partly_readable: BTreeSet<ShardId>,
     beyond: BTreeMap<ShardId, ObjectKey>,
 }
 
-impl Known {
+impl ClosedTimeSearch {
     /// Starts with the closed timestamps that follow from the archived entries and the branch's restore position.
     async fn archived(view: &BranchView) -> Result<Self> {
         let cut = view.branch().cut.as_ref().map_or(HybridTime::ZERO, |cut| cut.time);
@@ -259,7 +259,7 @@ impl Known {
             ends,
             closed,
             missing: BTreeSet::new(),
-            cut_short: BTreeSet::new(),
+            partly_readable: BTreeSet::new(),
             beyond: BTreeMap::new(),
         };
         for shard in view.shard_ids() {
@@ -269,20 +269,20 @@ impl Known {
             known.ends.insert(shard, tip.end);
             known.closed.insert(shard, if reaches_cut { tip.time.max(cut) } else { tip.time });
             let is_whole = readable.obstacle().is_none();
-            (if is_whole { &mut known.missing } else { &mut known.cut_short }).insert(shard);
+            (if is_whole { &mut known.missing } else { &mut known.partly_readable }).insert(shard);
         }
         Ok(known)
     }
 
     /// Applies the objects in a key range, newest first.
-    async fn read(&mut self, view: &BranchView, window: &Window) -> Result<()> {
-        for (key, ..) in listed(view, window).await?.into_iter().rev() {
+    async fn read(&mut self, view: &BranchView, range: &KeyRange) -> Result<()> {
+        for (key, ..) in listed(view, range).await?.into_iter().rev() {
             // A shard's writer includes the shard in every object, so older objects add nothing once all shards are found.
             if self.missing.is_empty() {
                 break;
             }
             match Closed::read(view.store(), &view.branch().name, &key).await {
-                Ok(found) => self.take(&key, &found),
+                Ok(found) => self.apply(&key, &found),
                 Err(error) if error.is_damage() => {
                     tracing::warn!(%error, "a damaged closed object proves nothing: older ones close the shards less far");
                 }
@@ -297,7 +297,7 @@ impl Known {
     async fn search(&mut self, view: &BranchView, shard: ShardId) -> Result<()> {
         let from = self.closed.get(&shard).copied().unwrap_or_default();
         let keys =
-            listed(view, &Window { after: Some(key_at(&view.branch().name, from)), before: None }).await?;
+            listed(view, &KeyRange { after: Some(key_at(&view.branch().name, from)), before: None }).await?;
         let mut rest = keys.as_slice();
         while let Some((key, ..)) = rest.get(rest.len() / 2) {
             let (before, after) = rest.split_at(rest.len() / 2);
@@ -310,13 +310,13 @@ impl Known {
                 found.filter(|found| found.shards.iter().any(|item| item.shard == shard && item.end <= end));
             rest = if usable.is_some() { after.get(1..).unwrap_or_default() } else { before };
             if let Some(found) = usable {
-                self.take(key, &found);
+                self.apply(key, &found);
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, key: &ObjectKey, found: &Closed) {
+    fn apply(&mut self, key: &ObjectKey, found: &Closed) {
         for item in &found.shards {
             let usable = self.ends.get(&item.shard).is_some_and(|end| item.end <= *end);
             if !usable {

@@ -20,30 +20,30 @@ const OPERATIONS: [Operation; 5] =
 
 /// The request counters of a store, one set per operation.
 #[derive(Debug, Default)]
-pub(super) struct Requests {
-    kinds: [Count; OPERATIONS.len()],
+pub(super) struct RequestCounters {
+    kinds: [OperationCounters; OPERATIONS.len()],
 }
 
 #[derive(Debug, Default)]
-struct Count {
+struct OperationCounters {
     answered: AtomicU64,
     failed: AtomicU64,
     retried: AtomicU64,
 }
 
-impl Requests {
-    pub(super) fn made<T>(&self, operation: Operation, result: &Result<T, Error>) {
+impl RequestCounters {
+    pub(super) fn record<T>(&self, operation: Operation, result: &Result<T, Error>) {
         let count = self.of(operation);
         let answered = matches!(result, Ok(_) | Err(Error::Exists(_) | Error::Missing(_)));
         let counter = if answered { &count.answered } else { &count.failed };
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn tried_again(&self, operation: Operation) {
+    pub(super) fn record_retry(&self, operation: Operation) {
         self.of(operation).retried.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn of(&self, operation: Operation) -> &Count {
+    fn of(&self, operation: Operation) -> &OperationCounters {
         match operation {
             Operation::Create => &self.kinds[0],
             Operation::Read => &self.kinds[1],

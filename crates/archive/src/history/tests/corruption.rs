@@ -8,15 +8,15 @@ async fn replace(store: &Store, key: &ObjectKey, bytes: Bytes) {
     store.create(key, bytes).await.unwrap();
 }
 
-struct Archived {
+struct Fixture {
     store: Store,
     shard: ShardView,
-    log: Vec<Logged>,
+    log: Vec<AppliedEntry>,
     keys: Vec<ObjectKey>,
     view: BranchView,
 }
 
-async fn archived() -> Archived {
+async fn fixture() -> Fixture {
     let store = memory();
     let view = archive(&store).await;
     let log = RandomLog::new(77).take(80);
@@ -27,52 +27,52 @@ async fn archived() -> Archived {
     while let Some(row) = cursor.next().await.unwrap() {
         keys.push(row.key());
     }
-    Archived { store, shard, log, keys, view }
+    Fixture { store, shard, log, keys, view }
 }
 
 #[tokio::test]
-async fn a_missing_segment_is_named_and_earlier_cuts_still_work() {
-    let archived = archived().await;
-    archived.store.delete(&archived.keys[1]).await.unwrap();
-    let history = history(&archived.view);
-    history.state_at(&archived.shard, Index::new(20)).await.unwrap();
-    let error = history.state_at(&archived.shard, Index::new(30)).await.unwrap_err();
-    assert!(error.to_string().contains(&archived.keys[1].to_string()), "{error}");
+async fn missing_segment_is_reported_and_other_positions_work() {
+    let fixture = fixture().await;
+    fixture.store.delete(&fixture.keys[1]).await.unwrap();
+    let history = history(&fixture.view);
+    history.state_at(&fixture.shard, Index::new(20)).await.unwrap();
+    let error = history.state_at(&fixture.shard, Index::new(30)).await.unwrap_err();
+    assert!(error.to_string().contains(&fixture.keys[1].to_string()), "{error}");
     // Restoring from the snapshot after the third segment needs no earlier segment.
-    history.state_at(&archived.shard, Index::new(70)).await.unwrap();
+    history.state_at(&fixture.shard, Index::new(70)).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_segment_of_the_same_size_from_elsewhere_is_named() {
-    let archived = archived().await;
-    let bytes = archived.store.get(&archived.keys[0], 1 << 20).await.unwrap();
-    let other = archived.store.get(&archived.keys[1], 1 << 20).await.unwrap();
+async fn swapped_segment_of_the_same_size_is_reported() {
+    let fixture = fixture().await;
+    let bytes = fixture.store.get(&fixture.keys[0], 1 << 20).await.unwrap();
+    let other = fixture.store.get(&fixture.keys[1], 1 << 20).await.unwrap();
     let mut swapped = other.to_vec();
     swapped.resize(bytes.len(), 0);
-    replace(&archived.store, &archived.keys[0], swapped.into()).await;
-    let error = history(&archived.view).state_at(&archived.shard, Index::new(5)).await.unwrap_err();
-    assert!(error.to_string().contains(&archived.keys[0].to_string()), "{error}");
+    replace(&fixture.store, &fixture.keys[0], swapped.into()).await;
+    let error = history(&fixture.view).state_at(&fixture.shard, Index::new(5)).await.unwrap_err();
+    assert!(error.to_string().contains(&fixture.keys[0].to_string()), "{error}");
 }
 
 #[tokio::test]
-async fn a_damaged_snapshot_is_named_and_the_state_is_had_without_it() {
-    let archived = archived().await;
-    let snapshot = archived.shard.snapshot_at(Index::new(70)).await.unwrap().unwrap();
-    let state = history(&archived.view).state_at(&archived.shard, Index::new(70)).await.unwrap();
-    let mut bytes = archived.store.get(&snapshot.key(), 1 << 20).await.unwrap().to_vec();
+async fn corrupt_snapshot_is_reported_and_replay_skips_it() {
+    let fixture = fixture().await;
+    let snapshot = fixture.shard.snapshot_at(Index::new(70)).await.unwrap().unwrap();
+    let state = history(&fixture.view).state_at(&fixture.shard, Index::new(70)).await.unwrap();
+    let mut bytes = fixture.store.get(&snapshot.key(), 1 << 20).await.unwrap().to_vec();
     bytes[40] ^= 1;
-    replace(&archived.store, &snapshot.key(), bytes.into()).await;
-    let error = history(&archived.view).snapshot(&snapshot).await.unwrap_err();
+    replace(&fixture.store, &snapshot.key(), bytes.into()).await;
+    let error = history(&fixture.view).snapshot(&snapshot).await.unwrap_err();
     assert!(
         matches!(&error, HistoryError::Snapshot { object, .. } if *object == snapshot.key().to_string()),
         "{error}"
     );
-    let without = history(&archived.view).state_at(&archived.shard, Index::new(70)).await.unwrap();
+    let without = history(&fixture.view).state_at(&fixture.shard, Index::new(70)).await.unwrap();
     assert_eq!(without, state);
 }
 
 #[tokio::test]
-async fn outcomes_that_replay_does_not_give_are_named() {
+async fn outcomes_that_differ_from_replay_are_reported() {
     let store = memory();
     let view = archive(&store).await;
     let mut log = RandomLog::new(78).take(40);
@@ -93,23 +93,23 @@ async fn outcomes_that_replay_does_not_give_are_named() {
 }
 
 #[tokio::test]
-async fn a_local_mirror_is_used_where_it_has_the_object() {
-    let archived = archived().await;
+async fn segments_are_read_from_the_mirror() {
+    let fixture = fixture().await;
     let folder = tempfile::tempdir().unwrap();
     let options = HistoryOptions { mirror: Some(folder.path().to_owned()), ..HistoryOptions::default() };
     let cache = SegmentCache::new(1 << 20);
-    let history = History::new(archived.store.clone(), archived.view.identity().archive, cache, options);
-    for key in &archived.keys[..2] {
+    let history = History::new(fixture.store.clone(), fixture.view.identity().archive, cache, options);
+    for key in &fixture.keys[..2] {
         let path = folder.path().join(key.to_string());
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::io::Write::write_all(
             &mut std::fs::File::create(path).unwrap(),
-            &archived.store.get(key, 1 << 20).await.unwrap(),
+            &fixture.store.get(key, 1 << 20).await.unwrap(),
         )
         .unwrap();
-        archived.store.delete(key).await.unwrap();
+        fixture.store.delete(key).await.unwrap();
     }
-    let model = Model::of(archived.log);
-    model.check_entries(&history, &archived.shard).await;
-    model.check_streams(&history, &archived.shard).await;
+    let model = Model::of(fixture.log);
+    model.check_entries(&history, &fixture.shard).await;
+    model.check_streams(&history, &fixture.shard).await;
 }
