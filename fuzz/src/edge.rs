@@ -1,4 +1,4 @@
-//! Arbitrary bytes on the ports of a running node: it answers or closes, and goes on serving others.
+//! Sends arbitrary bytes to the ports of a running node. The node must respond or close the connection, and keep serving other clients.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
@@ -23,7 +23,7 @@ struct Running {
 
 /// A node without an archive.
 static NODE: LazyLock<Running> = LazyLock::new(|| Running::start(Archive::Without));
-/// One with an archive, for what operators ask of it.
+/// A node with an archive, for admin requests.
 static OPERATED: LazyLock<Running> = LazyLock::new(|| Running::start(Archive::With));
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -69,7 +69,7 @@ impl Running {
         Self { runtime, clients, admin }
     }
 
-    /// Sends the bytes and reads whatever comes; then asks for `path`, which must be answered.
+    /// Sends the bytes and discards the response. Then requests `path` on a new connection, which must succeed.
     fn send(&self, address: SocketAddr, bytes: &[u8], path: &str) {
         self.runtime.block_on(async {
             let talk = async {
@@ -80,7 +80,7 @@ impl Running {
                 while stream.read(&mut answer).await? > 0 {}
                 std::io::Result::Ok(())
             };
-            // A request that waits for something, like a follower, is left.
+            // Abandon requests that wait, such as a tailing read.
             let _ = tokio::time::timeout(Duration::from_millis(200), talk).await;
             let ask = async {
                 let mut stream = TcpStream::connect(address).await.expect("it listens");
@@ -99,7 +99,7 @@ fn send(bytes: &[u8]) {
     NODE.send(NODE.clients, bytes, "/v1/tenants");
 }
 
-/// HTTP/1.1: a method and path of the interface by the first byte, then whatever follows as headers and body.
+/// Fuzzes HTTP/1.1: the first byte selects a method and path of the API, and the rest supplies the headers and body.
 pub fn http(data: &[u8]) {
     const LINES: [&str; 10] = [
         "",
@@ -119,14 +119,14 @@ pub fn http(data: &[u8]) {
     send(&bytes);
 }
 
-/// HTTP/2: the preface and an empty SETTINGS, then whatever follows as frames.
+/// Fuzzes HTTP/2: sends the preface and an empty SETTINGS frame, followed by the input as frames.
 pub fn grpc(data: &[u8]) {
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00".to_vec();
     bytes.extend_from_slice(data);
     send(&bytes);
 }
 
-/// The operators' port: a method and path by the first byte, then whatever follows as headers and body.
+/// Fuzzes the admin port: the first byte selects a method and path, and the rest supplies the headers and body.
 pub fn admin(data: &[u8]) {
     const LINES: [&str; 11] = [
         "",

@@ -1,8 +1,8 @@
-//! What each target does with its bytes: `cargo fuzz run TARGET`.
+//! The bodies of the fuzz targets. Run one with `cargo fuzz run TARGET`.
 //!
-//! A checksum would turn nearly every input away at the door. Where a format has one, the first byte of the input says
-//! whether it is made true before the decoder sees the rest. What decodes must encode to the same bytes, and whatever is
-//! refused must be refused without a panic and within the memory limit that the fuzzer is run with.
+//! A checksum would reject nearly every input before it reached the decoder. If a format has one, the first byte of the input selects
+//! whether the checksum is recomputed first. Input that decodes must encode to the same bytes. Invalid input must be rejected without a
+//! panic and within the fuzzer's memory limit.
 
 mod checks;
 mod directory;
@@ -28,25 +28,26 @@ use self::checks::Format;
 pub use directory::directory;
 pub use edge::{admin, grpc, http};
 
-/// The bytes behind the first, and whether their checksum is to be made true.
+/// Splits off the flags byte. Returns whether to recompute checksums, and the remaining bytes.
 fn split(data: &[u8]) -> Option<(bool, &[u8])> {
     let (first, rest) = data.split_first()?;
     Some((first & 1 == 1, rest))
 }
 
-/// The same where an input may as well be a file as it is: each begins with a `D`, which asks for nothing.
+/// Like `split`, but also accepts an unmodified file as input. Such files start with `D`, whose lowest bit is clear, so they are kept
+/// whole.
 fn split_file(data: &[u8]) -> (bool, &[u8]) {
     split(data).filter(|(mend, _)| *mend).unwrap_or((false, data))
 }
 
-/// Makes the CRC-32 at the end true.
+/// Recomputes the trailing CRC-32.
 fn seal(bytes: &mut Vec<u8>) {
     bytes.truncate(bytes.len().saturating_sub(4));
     let crc = crc32fast::hash(bytes);
     bytes.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// The same for an object in a frame, which says how long it is.
+/// Like `seal`, but also fixes the length field of a framed object.
 fn seal_frame(bytes: &mut Vec<u8>) {
     let length = u32::try_from(bytes.len().saturating_sub(20)).expect("the fuzzer's inputs are small");
     if let Some(field) = bytes.get_mut(12..16) {
@@ -55,7 +56,7 @@ fn seal_frame(bytes: &mut Vec<u8>) {
     seal(bytes);
 }
 
-/// Makes the CRC-32 in a JSON object's envelope true, if there is one.
+/// Recomputes the CRC-32 in a JSON object's envelope, if there is one.
 fn seal_document(bytes: &mut [u8]) {
     let find = |what: &[u8]| bytes.windows(what.len()).position(|found| found == what);
     let (Some(crc), Some(body)) = (find(b"\"crc32\":\""), find(b"\"body\":")) else { return };
@@ -66,7 +67,7 @@ fn seal_document(bytes: &mut [u8]) {
     }
 }
 
-/// A record batch, as a producer sends it and as a reader gets it.
+/// Fuzzes a record batch, both as a producer sends it and as a reader receives it.
 pub fn batch(data: &[u8]) {
     let Some((mend, rest)) = split(data) else { return };
     let mut bytes = rest.to_vec();
@@ -77,7 +78,7 @@ pub fn batch(data: &[u8]) {
         bytes[17..21].copy_from_slice(&crc.to_be_bytes());
     }
     let Ok((_, bytes)) = normalise(bytes.into()) else { return };
-    // Little, so that a bomb shows as memory.
+    // A small limit, so that a decompression bomb shows up as excess memory use.
     let limits = Limits { max_uncompressed_bytes: 1 << 20, ..Limits::default() };
     let Ok(batch) = validate(bytes.clone(), &limits) else { return };
     let records = batch.records(Offset::new(7)).expect("it was valid");
@@ -86,7 +87,7 @@ pub fn batch(data: &[u8]) {
     assert_eq!(batch.into_bytes(), bytes);
 }
 
-/// An entry of the log, whole and its head alone.
+/// Fuzzes a log entry, both whole and as its head alone.
 pub fn entry(data: &[u8]) {
     if let Ok(entry) = Entry::decode(Bytes::copy_from_slice(data)) {
         assert_eq!(&entry.payload()[..], data);
@@ -98,7 +99,7 @@ pub fn entry(data: &[u8]) {
     }
 }
 
-/// A shard's state: of a snapshot or a checkpoint.
+/// Fuzzes the shard state that snapshots and checkpoints contain.
 pub fn state(data: &[u8]) {
     let Some((mend, rest)) = split(data) else { return };
     let mut bytes = rest.to_vec();
@@ -106,7 +107,7 @@ pub fn state(data: &[u8]) {
         seal(&mut bytes);
     }
     let Ok(state) = ShardState::decode(&bytes) else { return };
-    // What an older version says is written in this one.
+    // State in an older format version is re-encoded in the current one, so its bytes differ.
     let encoded = state.encode();
     assert_eq!(ShardState::decode(&encoded).as_ref(), Ok(&state));
     if bytes[8] == 2 {
@@ -132,7 +133,7 @@ const KEYS: [&str; 11] = [
     "main/shard-0001/snapshots/00000000000000000014",
 ];
 
-/// An object of an archive, of the kind that the second byte says.
+/// Fuzzes an archive object. The second byte selects its kind.
 pub fn object(data: &[u8]) {
     let Some((mend, rest)) = split(data) else { return };
     let Some((kind, rest)) = rest.split_first() else { return };
@@ -150,7 +151,7 @@ pub fn object(data: &[u8]) {
     let _ = describe(&key, &bytes);
 }
 
-/// An archived segment: every part that its trailer leads to.
+/// Fuzzes an archived segment, reading the parts that its trailer points to.
 pub fn segment(data: &[u8]) {
     let (mend, rest) = split_file(data);
     let mut bytes = rest.to_vec();
@@ -160,7 +161,7 @@ pub fn segment(data: &[u8]) {
     let _ = read_segment(bytes.into());
 }
 
-/// What is wrong with a segment.
+/// Reads a segment and returns the errors found.
 fn read_segment(bytes: Bytes) -> Vec<SegmentError> {
     let key = ObjectKey::parse(SEGMENT).expect("a key of a segment");
     let Ok(trailer) = describe(&key, &bytes) else { return Vec::new() };
@@ -200,7 +201,7 @@ fn wait<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(work)
 }
 
-/// A segment of the write-ahead log: looked at, recovered from, and read.
+/// Fuzzes a WAL segment through inspection, salvage, recovery and reads.
 pub fn wal(data: &[u8]) {
     let (mend, rest) = split_file(data);
     let mut bytes = rest.to_vec();
@@ -211,12 +212,12 @@ pub fn wal(data: &[u8]) {
     let _ = read_log(&bytes);
 }
 
-/// What is wrong with a log of this segment alone.
+/// Reads a WAL that consists of only this segment, and returns the errors found.
 fn read_log(segment: &[u8]) -> Vec<String> {
     let disk = Arc::new(SimDisk::new(1));
     let directory = Path::new("/wal");
     disk.create_dir(directory).expect("a directory");
-    // By the name that the segment gives itself.
+    // Name the file after the sequence number in its header.
     let sequence =
         segment.get(40..48).map_or(1, |field| u64::from_le_bytes(field.try_into().expect("8 bytes")));
     let file = disk.create(&directory.join(format!("{sequence:020}.wal"))).expect("a file");
@@ -248,7 +249,7 @@ fn read_log(segment: &[u8]) -> Vec<String> {
     wrong
 }
 
-/// What people type: keys, names, instants, lines of records, configuration files, positions and plans.
+/// Fuzzes text input: keys, names, timestamps, JSON lines of records, configuration files, positions and plans.
 pub fn text(data: &[u8]) {
     let Some((kind, rest)) = data.split_first() else { return };
     if kind % 5 == 0 {

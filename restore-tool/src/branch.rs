@@ -1,4 +1,4 @@
-//! A new branch at a cut of another one: a few requests for each shard, one PUT, no data copied.
+//! Creates a branch at a restore position of another branch. This takes a few requests per shard and one PUT, and copies no data.
 
 use duramen_archive::{Branch, BranchView, Cut, Store};
 use duramen_failpoint::Point;
@@ -10,10 +10,10 @@ use crate::continuation::name;
 use crate::expiry::{self, Guard};
 use crate::{Error, Plan, Result, Target, plan};
 
-/// How a branch is made.
+/// Options for [`branch()`].
 #[derive(Debug, Clone)]
 pub struct BranchOptions {
-    /// Who makes it, for people.
+    /// A human-readable description of the branch's creator.
     pub creator: String,
     /// Plan only, and write nothing.
     pub dry_run: bool,
@@ -25,22 +25,22 @@ impl Default for BranchOptions {
     }
 }
 
-/// What [`branch()`] did.
+/// The result of [`branch()`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct BranchReport {
     pub branch: BranchName,
     pub plan: Plan,
-    /// `false` where this very branch was there already, made by an earlier run, and for a dry run.
+    /// `false` if an earlier run already created this exact branch, and for a dry run.
     pub created: bool,
-    /// Something worth knowing that keeps nobody from using the branch.
+    /// A remark for the user that doesn't prevent use of the branch.
     pub note: Option<String>,
 }
 
-/// Creates the branch `name` at the `target` of `parent`; without a name, one is made of the parent and the instant.
+/// Creates the branch `name` at `target` of `parent`. The default name is derived from the parent's name and the restore time.
 ///
-/// Writes a hold, then chooses the cut, then writes the branch with one PUT, looks at the floor, and drops the hold. The parent is untouched
-/// and may be in use. On `Ok` the branch is durable. Running it again after an interruption with the same name and a
-/// fixed target finds the branch and succeeds; a branch of that name with another cut is refused.
+/// Places a hold, chooses the restore position, writes the branch with one PUT, checks the retention horizon, and releases the hold. The
+/// parent is not modified and may be in use. On `Ok` the branch is durable. After an interruption, running it again with the same name and
+/// a fixed target finds the branch and succeeds. Fails if a branch of that name exists at a different position.
 pub async fn branch(
     store: &Store,
     parent: &BranchName,
@@ -51,7 +51,7 @@ pub async fn branch(
     branch_and_parent(store, parent, name, target, options).await.map(|(report, _)| report)
 }
 
-/// Like [`branch()`]; also gives the parent as it was read for it, for whoever wants to know more of it without reading it again.
+/// Like [`branch()`], but also returns the view of the parent that was used, so that the caller doesn't have to read it again.
 pub async fn branch_and_parent(
     store: &Store,
     parent: &BranchName,
@@ -79,7 +79,7 @@ pub async fn branch_and_parent(
     made.map(|(report, view)| (BranchReport { note: expiry::both(report.note, note), ..report }, view))
 }
 
-/// Writes the branch of a plan, or finds that it is there; whether it was written.
+/// Writes the branch for `plan` unless the same branch already exists. Returns the branch and whether this call wrote it.
 pub(crate) fn create<'a>(
     store: &'a Store,
     view: &'a BranchView,
@@ -109,12 +109,12 @@ pub(crate) fn create<'a>(
     })
 }
 
-/// Whether `found` is what branching `parent` at `cut` makes.
+/// Whether `found` is the result of branching `parent` at `cut`.
 pub(crate) fn is_same(found: &Branch, parent: &Branch, cut: &Cut) -> bool {
     found.cut.as_ref() == Some(cut) && found.ancestry.last().is_some_and(|last| last.branch == parent.name)
 }
 
-/// The name that was given, or the first of the default ones that no other branch has.
+/// Returns the given name, or else the first default name that no different branch uses.
 async fn named(
     store: &Store,
     parent: &BranchView,

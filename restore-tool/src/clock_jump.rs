@@ -32,7 +32,7 @@ pub struct ClockJump {
     pub shard: ShardId,
 }
 
-/// The clock jump that keeps `view` from being restored to `target`, if there is one. Reads only.
+/// Returns the clock jump that prevents restoring `view` to `target`, if there is one. Read-only.
 ///
 /// [`plan`](crate::plan()) and every restore reject such a target with [`Error::NotClosed`](crate::Error::NotClosed), whose `closed` is
 /// [`ClockJump::before`]. Retrying doesn't help.

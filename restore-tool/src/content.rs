@@ -1,4 +1,4 @@
-//! What a history holds for those who use it: streams and records, not shards and entries.
+//! Counts the streams and records of a history, which is how users see it, as opposed to shards and entries.
 
 use std::sync::Arc;
 
@@ -11,22 +11,22 @@ use serde::Serialize;
 use crate::object::{StoreSource, open_segment};
 use crate::{Plan, Result, plan};
 
-/// How many shards are looked at together.
+/// How many shards are read concurrently.
 const SHARDS_AT_ONCE: usize = 8;
-/// How many segments after a snapshot a listing goes through, for each shard: a busy node has hundreds.
+/// The limit on segments that a listing replays after a shard's snapshot. A busy node has hundreds.
 const MOST_REPLAYED: usize = 32;
-/// How many segments are counted through.
+/// The number of segments after which counting of later changes stops.
 const MOST_COUNTED: u64 = 10_000;
 
-/// What the streams of a history hold.
+/// Totals over the streams of a history.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Content {
     pub streams: u64,
-    /// Without those that were trimmed.
+    /// The number of records, excluding trimmed ones.
     pub records: u64,
-    /// Of all that was ever appended to these streams.
+    /// The bytes ever appended to these streams, including trimmed records.
     pub bytes: u64,
-    /// The instant that this is of, where it isn't that of the history's end.
+    /// The time at which the totals apply, if it is earlier than the end of the history.
     pub as_of: Option<HybridTime>,
 }
 
@@ -50,8 +50,9 @@ impl Content {
     }
 }
 
-/// What a restore by `plan` gives; `view` is of the plan's branch. Costs one or two requests for each segment since the last
-/// snapshots, as a node's first start there does.
+/// Counts what a restore by `plan` would contain. `view` must be of the plan's branch.
+///
+/// Costs one or two requests for each segment since the last snapshots, like a node's first start on the restored branch.
 pub async fn content(view: &BranchView, plan: &Plan) -> Result<Content> {
     let shards = stream::iter(&plan.shards).map(async |planned| {
         let rows = view.readable(planned.shard).await?;
@@ -60,7 +61,7 @@ pub async fn content(view: &BranchView, plan: &Plan) -> Result<Content> {
     shards.buffered(SHARDS_AT_ONCE).try_fold(Content::default(), async |sum, next| Ok(sum.plus(next))).await
 }
 
-/// What a branch holds at its end; where many segments were written since its snapshots, what it held then.
+/// Counts the content of a branch at its end. A shard with many segments since its last snapshot is counted at that snapshot instead.
 pub(crate) async fn at_end(view: &BranchView) -> Result<Content> {
     let shards = stream::iter(view.shard_ids()).map(async |shard| {
         let rows = view.readable(shard).await?;
@@ -85,23 +86,23 @@ async fn is_long(rows: &ShardView, from: Index) -> Result<bool> {
     Ok(true)
 }
 
-/// What users did in a part of a history.
+/// Counts of the user changes in a suffix of a history.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Later {
     pub records: u64,
-    /// User entries without records: a cursor that was committed, a stream that was deleted.
+    /// User entries without records, such as cursor commits and stream deletions.
     pub changes: u64,
-    /// Whether there may be more: after many segments the count ends.
+    /// Whether counting stopped at the segment limit, so that the real counts may be higher.
     pub or_more: bool,
 }
 
-/// What is archived of the plan's branch behind the plan's cut; `view` is of that branch.
+/// Counts the archived changes after the plan's restore position. `view` must be of the plan's branch.
 pub async fn left_out(view: &BranchView, plan: &Plan) -> Result<Later> {
     let ends: Vec<_> = plan.shards.iter().map(|planned| planned.cut.end).collect();
     later(view, &ends).await
 }
 
-/// What a view has from these indexes on, one for each shard.
+/// Counts the user changes in `view` starting at the indexes in `from`, which has one index per shard.
 pub(crate) async fn later(view: &BranchView, from: &[Index]) -> Result<Later> {
     let (mut later, mut segments) = (Later::default(), 0_u64);
     for (shard, from) in view.shard_ids().zip(from) {
@@ -139,7 +140,7 @@ impl Later {
     }
 }
 
-/// Reads the entry table of a segment; one that has expired has none.
+/// Calls `each` for every row of a segment's entry table. An expired segment yields no rows.
 pub(crate) async fn each_entry(
     view: &BranchView,
     row: &ViewRow,

@@ -1,4 +1,4 @@
-//! The one error of this crate: what was asked, where it failed, and what to do.
+//! The crate's error type. Each message says what was requested, where it failed and what to do.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,10 +9,10 @@ use duramen_text::when;
 use duramen_types::{ArchiveId, BranchName, HybridTime, Index, RestorePointName, ShardId};
 use duramen_wal::datadir;
 
-/// The result of everything in this crate.
+/// The result type of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a restore, or a look at an archive, could not be carried out.
+/// Why a restore or an inspection of an archive failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -32,7 +32,7 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    /// The place for a restore is of no use.
+    /// The destination directory of a restore is unusable.
     #[error(
         "{dir} can't be a data directory: cannot {action} {path}; give with --to a directory that is new \
          or empty, where this user may write"
@@ -55,7 +55,7 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    /// Writing what `export` gives failed.
+    /// Writing the output of `export` failed.
     #[error("the export could not be written")]
     Output(#[source] io::Error),
     #[error(
@@ -77,7 +77,7 @@ pub enum Error {
         when::format(*.asked), when::format(*.first)
     )]
     BeforeWindow { url: Arc<str>, branch: BranchName, asked: HybridTime, first: HybridTime },
-    /// The target lies before the floor. `earliest` is `None` for a copy that has lapsed.
+    /// The target is before the retention horizon. `earliest` is `None` for a copy that has lapsed.
     #[error(
         "the target has expired on branch {branch} of {url}: {}. Expired segments stay for a week, and \
          --ignore-floor restores from those that are there",
@@ -112,19 +112,19 @@ pub enum Error {
         listed(.missing)
     )]
     MissingObjects { url: Arc<str>, missing: Vec<String> },
-    /// Something that the target needs is missing or damaged.
+    /// An object that the target needs is missing or corrupt.
     #[error("{cause}. {done}; {}", instead(*.whole))]
     NotWhole {
         cause: Box<Self>,
-        /// What was done until then.
+        /// Describes the work that was done before the failure.
         done: &'static str,
-        /// The latest instant that can be restored all the same.
+        /// The latest point in time that can still be restored.
         whole: Option<HybridTime>,
     },
-    /// An object is not the one that the manifests name.
+    /// An object does not match its manifest.
     #[error("object {key} of {url} is not what its manifest says: {reason}; put it back from a copy")]
     Altered { key: String, url: Arc<str>, reason: String },
-    /// Each look of a verification found something else.
+    /// Every pass of a verification produced different findings.
     #[error(
         "what is wrong with branch {branch} of {url} is another thing at each look, so it can't be told \
          whether anything is: {}. Something alters what is read on the way here: verify it again, from \
@@ -161,7 +161,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the same call may succeed later without anyone's doing.
+    /// Whether the same call may succeed later without intervention.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Archive(error) => error.is_retryable(),
@@ -177,7 +177,7 @@ impl Error {
         }
     }
 
-    /// Whether the failed call may have changed the archive all the same.
+    /// Whether the call may have changed the archive even though it failed.
     pub fn may_have_had_effect(&self) -> bool {
         match self {
             Self::Archive(error) => error.may_have_had_effect(),
@@ -186,7 +186,7 @@ impl Error {
         }
     }
 
-    /// Whether stored bytes are damaged, altered or missing.
+    /// Whether stored data is corrupt, altered or missing.
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Archive(error) => error.is_damage(),
@@ -242,7 +242,7 @@ impl From<HistoryError> for Error {
     }
 }
 
-/// The beginning of a list that may be long.
+/// Joins the first few items of a list, and states how many were omitted.
 fn listed<T: ToString>(items: &[T]) -> String {
     const SHOWN: usize = 10;
     if items.is_empty() {
@@ -255,7 +255,7 @@ fn listed<T: ToString>(items: &[T]) -> String {
     }
 }
 
-/// What to restore in place of a target that can't be had.
+/// Suggests an alternative to a target that can't be restored.
 fn instead(whole: Option<HybridTime>) -> String {
     match whole.map(when::format) {
         Some(whole) => {
@@ -274,7 +274,7 @@ fn what_is_kept(earliest: Option<HybridTime>) -> String {
     }
 }
 
-/// What may be released.
+/// Describes the holds that exist and could be released.
 fn known_holds(known: &[uuid::Uuid]) -> String {
     if known.is_empty() {
         return "the archive has none".to_owned();

@@ -1,6 +1,6 @@
-//! What a reader does so that expiry takes nothing from under it: it writes a hold or a branch, and then looks at the floor.
+//! Protects readers from expiry. A reader first writes a hold or a branch, and then checks the retention horizon ([`Floor`]).
 //!
-//! Expiry writes its floor, and then lists holds and branches. So at least one of the two sees the other.
+//! Expiry first writes its horizon, and then lists holds and branches. So at least one of the two sees the other's write.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use uuid::Uuid;
 
 use crate::{Error, Plan, Result};
 
-/// For how long a hold outlives its reader, and how often it is renewed.
+/// How long a hold lasts without renewal, and how often it is renewed.
 const HOLD: Duration = Duration::from_secs(6 * 3600);
 const RENEWAL: Duration = Duration::from_secs(3600);
 
-/// Makes sure that the newest floor keeps the plan's cut of `branch`; gives that floor.
+/// Fails unless the newest retention horizon retains the plan's restore position on `branch`. Returns that horizon, if there is one.
 pub(crate) async fn look(store: &Store, branch: &Branch, plan: &Plan) -> Result<Option<Floor>> {
     check(store, branch, |kept| kept.covers(plan.shards.iter().map(|planned| planned.cut.end))).await
 }
@@ -37,7 +37,7 @@ pub(crate) async fn check(
     Err(Error::Expired { url, branch, earliest: kept.map(|kept| kept.time) })
 }
 
-/// Until when a copy is kept at least, if nothing is written to it after `latest`.
+/// The time until which a copy is retained at least, if nothing is written to it after `latest`.
 pub(crate) fn copy_kept_until(
     floor: Option<&Floor>,
     branch: &Branch,
@@ -55,7 +55,7 @@ pub(crate) fn both(one: Option<String>, other: Option<String>) -> Option<String>
     one.into_iter().chain(other).reduce(|one, other| format!("{one}; {other}"))
 }
 
-/// The notes of expiry on one shard, read as its rows are gone through.
+/// Caches the expiry records of one shard while its rows are scanned.
 #[derive(Default)]
 pub(crate) struct Notes(Option<Expired>);
 
@@ -69,17 +69,17 @@ impl Notes {
     }
 }
 
-/// A hold on a branch, renewed until this is released or dropped.
+/// A hold on a branch, which is renewed until the guard is released or dropped.
 pub(crate) struct Guard {
     store: Store,
     id: Uuid,
-    /// A task of its own: an export blocks while nobody reads its output.
+    /// Renewal runs in its own task, because an export blocks while nobody reads its output.
     renewing: JoinSet<()>,
 }
 
 impl Guard {
     pub(crate) async fn place(store: &Store, branch: &BranchName, reason: &str) -> Result<Self> {
-        // A branch that does not exist gets no hold.
+        // Don't place a hold on a branch that doesn't exist.
         Branch::open(store, branch).await?;
         let hold = Hold::place(store, branch, reason, HOLD).await?;
         duramen_failpoint::reached(Point::BranchHeld);
@@ -96,7 +96,7 @@ impl Guard {
         Ok(guard)
     }
 
-    /// Drops the hold; where that fails, what to know about it.
+    /// Releases the hold. If that fails, returns a note for the user.
     pub(crate) async fn release(mut self) -> Option<String> {
         self.renewing.shutdown().await;
         let error = Hold::release(&self.store, self.id).await.err()?;
@@ -105,7 +105,7 @@ impl Guard {
     }
 }
 
-/// Reads under a hold, if the archive expires and one may be written.
+/// Runs `read` under a hold if the archive has a retention horizon. If the hold can't be written, reads without it.
 pub(crate) async fn reading<T>(
     store: &Store,
     branch: &BranchName,
@@ -114,7 +114,7 @@ pub(crate) async fn reading<T>(
 ) -> Result<T> {
     match Floor::look(store).await {
         Err(error) if error.is_retryable() => return Err(error.into()),
-        // The reader says better what is wrong with the archive.
+        // If the archive is broken, `read` reports a more specific error.
         Ok(None) | Err(_) => return read.await,
         Ok(Some(_)) => {}
     }

@@ -1,4 +1,4 @@
-//! Records as JSONL, as they were at an instant.
+//! Exports records as JSON lines, as of a point in time.
 
 use std::io::{self, Write};
 use std::ops::Range;
@@ -17,12 +17,12 @@ use serde::Serialize;
 
 use crate::{Error, Observer, Result, Step, Target, expiry, plan};
 
-/// What is exported.
+/// The streams to export.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Streams {
-    /// Every stream of every tenant, except the reserved ones; each line also says whose record it is.
+    /// Every stream of every tenant, except the reserved ones. Each line also names its tenant and stream.
     All,
-    /// Every stream of one tenant, in the same lines.
+    /// Every stream of one tenant, in the same line format as [`Streams::All`].
     Tenant(TenantName),
     One {
         tenant: TenantName,
@@ -30,29 +30,29 @@ pub enum Streams {
     },
 }
 
-/// How records are written.
+/// The output format of an export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExportFormat {
-    /// One JSON object a line, as [`duramen_text::jsonl`] describes it.
+    /// One JSON object per line, as described in [`duramen_text::jsonl`].
     Jsonl,
-    /// The same, compressed with gzip.
+    /// JSON lines compressed with gzip.
     JsonlGz,
 }
 
-/// How an export is made.
+/// Options for [`export_with`].
 #[derive(Debug, Clone)]
 pub struct ExportOptions {
     pub format: ExportFormat,
-    /// How many records are written at most.
+    /// The maximum number of records to write.
     pub limit: Option<u64>,
     pub observer: Observer,
 }
 
-/// What was written.
+/// The result of an export.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ExportReport {
     pub branch: BranchName,
-    /// The instant that the records are of.
+    /// The point in time that was exported.
     pub time: HybridTime,
     pub streams: u64,
     pub records: u64,
@@ -72,10 +72,11 @@ pub async fn export(
     export_with(store, branch, target, streams, &options, out).await
 }
 
-/// Writes the records that `streams` had at `target`, by shard, stream and offset; what was trimmed then is left out.
+/// Writes the records that `streams` had at `target`, ordered by shard, stream and offset. Records already trimmed at `target` are left
+/// out.
 ///
-/// Every byte was checked against its checksums before it is written. Writing blocks the calling task. After an error
-/// `out` holds a beginning of the export.
+/// Every byte is verified against its checksums before it is written. Writing blocks the calling task. After an error, `out` holds a prefix
+/// of the export.
 pub async fn export_with(
     store: &Store,
     branch: &BranchName,
@@ -123,7 +124,7 @@ async fn write(
     Ok(export.report)
 }
 
-/// Where lines go.
+/// The destination of the exported lines.
 enum Output<'a> {
     Plain(&'a mut (dyn Write + Send)),
     Gzip(GzEncoder<&'a mut (dyn Write + Send)>),
@@ -198,7 +199,7 @@ impl Export<'_> {
         }
     }
 
-    /// A tenant without streams gives an empty export; one that never was is a mistake.
+    /// Fails if the tenant doesn't exist. An existing tenant without streams just yields an empty export.
     async fn check_tenant(&self, tenant: &TenantName, cut: Index) -> Result<()> {
         let rows = self.view.readable(ShardId::META).await?;
         let state = self.history.state_at(&rows, cut).await?;
@@ -295,7 +296,7 @@ impl Export<'_> {
             lines.extend_from_slice(prefix.as_bytes());
             let brace = lines.len();
             jsonl::write_ref(&mut lines, &record).map_err(Error::Output)?;
-            // The record's own brace gives way to the prefix, which has one.
+            // Drop the record's opening brace, because the prefix already has one.
             lines.remove(brace);
             count = count.saturating_add(1);
         }

@@ -1,8 +1,8 @@
-//! Restores a log from its archive: plan (pure, after reading), then execute.
+//! Restores a log from its archive: first plans the restore without writing anything, then executes the plan.
 //!
-//! Works on an archive alone; no node needs to run. A restore never overwrites: it starts a new branch at a cut of its
-//! parent, either in the archive only ([`branch()`]) or with the history downloaded as well ([`hydrate()`]).
-//! [`salvage()`] adds what the surviving nodes of a cluster hold beyond the archive.
+//! It needs only the archive, not a running node. A restore never overwrites data: it starts a new branch at a restore position (a *cut*)
+//! of its parent, either in the archive only ([`branch()`]) or with the history downloaded as well ([`hydrate()`]). [`salvage()`] adds what
+//! the surviving nodes of a cluster hold beyond the archive.
 
 mod branch;
 mod clock_jump;

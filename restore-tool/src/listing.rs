@@ -1,4 +1,4 @@
-//! What an archive holds: branches, windows, snapshots, restore points.
+//! Lists an archive's branches, recovery windows, snapshots and restore points.
 
 use duramen_archive::{Ancestor, Branch, BranchView, ClosedTimes, Floor, Identity, Kept, Owner, Store};
 use duramen_types::{BranchName, HybridTime, Index, RestorePointName, ShardId};
@@ -9,7 +9,7 @@ use crate::continuation::read;
 use crate::continuation::rule::{Archived, Branches, Known};
 use crate::{Content, Error, Result, content, expiry, plan};
 
-/// What an archive holds.
+/// The contents of an archive.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Listing {
     pub url: String,
@@ -17,54 +17,55 @@ pub struct Listing {
     pub branches: Vec<BranchListing>,
 }
 
-/// One branch.
+/// One branch in a [`Listing`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct BranchListing {
     pub name: BranchName,
     /// Oldest first, the parent last.
     pub ancestry: Vec<Ancestor>,
-    /// The instant at which it left its parent.
+    /// The point in time at which the branch forked from its parent.
     pub begins: Option<HybridTime>,
     pub creator: String,
     pub created: HybridTime,
-    /// The cluster that writes it; `None` while nobody does.
+    /// The cluster that writes the branch, or `None` if it has no owner yet.
     pub owner: Option<Owner>,
-    /// The instants that can be restored: from the first entry, or the floor, through the smallest closed time.
+    /// The start of the recovery window: the time of the first entry or the retention horizon, whichever is later. The window ends at
+    /// `latest`, the smallest closed timestamp of any shard.
     pub earliest: Option<HybridTime>,
     pub latest: HybridTime,
     pub shards: Vec<ShardWindow>,
     pub restore_points: Vec<NamedPoint>,
-    /// What its streams hold at its end.
+    /// Totals over the branch's streams at its end.
     pub content: Option<Content>,
-    /// Whether somebody wrote to the branch itself: a node that only started leaves no user entries. `None` where that can't be read.
+    /// Whether the branch has user entries of its own. Merely starting a node writes none. `None` if the branch is unreadable.
     pub has_user_entries: Option<bool>,
-    /// Whether it is a copy by its name, which no command takes for where a history went on.
+    /// Whether the name marks the branch as a copy, which no command treats as a successor.
     pub is_copy: bool,
-    /// Of a copy in an archive that expires: until when it is kept, unless more is written to it.
+    /// For a copy in an archive with expiry: the time until which it is retained, unless more is written to it.
     pub kept_until: Option<HybridTime>,
-    /// Whether it is a copy that keeps nothing any more.
+    /// Whether the branch is a copy whose data is no longer retained.
     pub has_lapsed: bool,
-    /// Where its history went on: what a command that begins at this branch works on.
+    /// The latest successor: the branch that a command uses if it starts at this one.
     pub went_on_as: Option<BranchName>,
-    /// The branches of which that can't be told, this one or a later one first; empty where it is clear.
+    /// The candidates if the successor is ambiguous, starting with this branch or a descendant. Empty otherwise.
     pub unclear: Vec<BranchName>,
-    /// What keeps parts of the branch from being read; everything else is listed all the same.
+    /// The errors that make parts of the branch unreadable. The other parts are still listed.
     pub problems: Vec<String>,
 }
 
-/// What one shard of a branch covers.
+/// The recovery window of one shard of a branch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ShardWindow {
     pub shard: ShardId,
-    /// The time of its first entry.
+    /// The time of the shard's first entry.
     pub first: Option<HybridTime>,
-    /// The time of its last archived entry.
+    /// The time of the shard's last archived entry.
     pub last: HybridTime,
-    /// Up to when it is proven complete.
+    /// The shard's closed timestamp, up to which the archive is known to be complete.
     pub closed: HybridTime,
     /// How many entries are archived.
     pub end: Index,
-    /// Where its snapshots are.
+    /// The indexes of the shard's snapshots.
     pub snapshots: Vec<Index>,
 }
 
@@ -76,8 +77,8 @@ pub struct NamedPoint {
 }
 
 impl Listing {
-    /// The branches with a node that continue `branch` and hold something later than it does, the latest last.
-    /// [`BranchListing::went_on_as`] says which of them the log went on as.
+    /// The descendants of `branch` that have an owner and a later recovery point, ordered by recovery point. [`BranchListing::went_on_as`]
+    /// identifies the successor among them.
     pub fn later(&self, branch: &BranchName) -> Vec<&BranchListing> {
         let own = self.branches.iter().find(|found| found.name == *branch);
         let own = own.map_or(HybridTime::MAX, |own| own.latest);
@@ -125,7 +126,7 @@ pub async fn list(store: &Store) -> Result<Listing> {
     Ok(Listing { url: store.url().to_string(), archive, branches })
 }
 
-/// A branch, and what tells where its history went on; `None` if its description can't be read.
+/// Lists one branch. Also returns its input to the successor rule, which is `None` if its description is unreadable.
 async fn list_branch(
     store: &Store,
     name: BranchName,

@@ -1,4 +1,4 @@
-//! `duramen-restore`: a thin layer of arguments and printing over the library.
+//! The `duramen-restore` binary: argument parsing and output on top of the library.
 
 mod cli;
 

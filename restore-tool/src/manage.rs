@@ -1,4 +1,4 @@
-//! Looking at single objects, proving a store, and holds.
+//! Administrative commands: showing an object, checking a store, and managing holds.
 
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ use uuid::Uuid;
 use crate::object::StoreSource;
 use crate::{Error, Result};
 
-/// The largest object that is read whole to be shown.
+/// The size limit for an object that is read in full to be shown.
 const MAX_SHOWN: u64 = 256 << 20;
 
-/// What the object under `key` says, as JSON; of a segment, its trailer.
+/// Decodes the object at `key` as JSON. For a segment, returns its trailer.
 pub async fn show(store: &Store, key: &str) -> Result<Value> {
     let Some(parsed) = ObjectKey::parse(key) else {
         return Err(Error::NotAKey { text: key.chars().take(200).collect() });
@@ -68,27 +68,27 @@ async fn show_segment(
     }))
 }
 
-/// What a store can do, and which archive is there.
+/// The result of checking a store, and the archive that it holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CheckedStore {
     pub report: CheckReport,
-    /// `None` where there is no archive yet.
+    /// `None` if the store has no archive yet.
     pub archive: Option<Identity>,
 }
 
 impl CheckedStore {
-    /// Whether an archive can be kept there.
+    /// Whether the store is suitable for an archive.
     pub fn passed(&self) -> bool {
         self.report.passed()
     }
 }
 
-/// Proves what the store can do: create-only PUT, reads, ranges, listing. Writes one small object and removes it.
+/// Checks that the store supports create-only PUT, reads, range reads and listing. Writes one small object and removes it.
 pub async fn check(store: &Store) -> Result<CheckedStore> {
     let archive = match Identity::open(store).await {
         Ok(identity) => Some(identity),
         Err(duramen_archive::Error::NoArchive { .. }) => None,
-        // What is wrong with the store is the report's to say.
+        // Other errors are left to the check, whose report describes what is wrong with the store.
         Err(error) if error.is_retryable() => return Err(error.into()),
         Err(_) => None,
     };
@@ -100,7 +100,7 @@ pub async fn holds(store: &Store) -> Result<Vec<Hold>> {
     Ok(Hold::list(store).await?)
 }
 
-/// Removes the hold that `id` names; what it alone protected may expire from then on.
+/// Removes the hold `id`. Objects that only this hold protected may then expire.
 pub async fn release_hold(store: &Store, id: &str) -> Result<()> {
     let removed = match Uuid::parse_str(id) {
         Ok(id) => Hold::release(store, id).await?,

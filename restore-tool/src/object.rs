@@ -1,4 +1,4 @@
-//! Objects in the store and files on disk as the archive reader sees them.
+//! Adapts store objects and local files to the segment reader.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ impl RangeSource for StoreSource {
     }
 }
 
-/// A file that is being staged, read by whichever thread asks.
+/// A local file that is being staged. Reads block the calling thread.
 #[derive(Debug)]
 pub(crate) struct DiskSource {
     pub name: String,
@@ -56,7 +56,7 @@ impl RangeSource for DiskSource {
         let read = || {
             let len =
                 usize::try_from(range.end.saturating_sub(range.start)).map_err(std::io::Error::other)?;
-            // The length was stated by the object: check it against the file before it sizes anything.
+            // The length comes from the object itself, so check it against the file size before allocating.
             if self.file.len()? < range.end {
                 return Err(std::io::ErrorKind::UnexpectedEof.into());
             }
@@ -73,7 +73,7 @@ impl RangeSource for DiskSource {
     }
 }
 
-/// The object that an error of the archive names.
+/// The key of the object that an archive error refers to.
 pub(crate) fn named(error: &duramen_archive::Error) -> Option<String> {
     use duramen_archive::Error as E;
     match error {
@@ -88,7 +88,7 @@ pub(crate) fn named(error: &duramen_archive::Error) -> Option<String> {
     }
 }
 
-/// Opens the segment of a manifest's row, wherever its bytes are, and compares its trailer with the row.
+/// Opens the segment of a manifest row from `source`, and checks its trailer against the row.
 pub(crate) async fn open_segment(
     source: Arc<dyn RangeSource>,
     archive: ArchiveId,

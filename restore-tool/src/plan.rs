@@ -1,4 +1,4 @@
-//! What a restore would do: the cut of every shard, what it reaches, and whether all of it is there.
+//! Plans a restore: finds each shard's restore position and the objects that it needs, and checks that they are present.
 
 mod whole;
 
@@ -20,34 +20,34 @@ use crate::{Error, Position, Result, Target, clock_jump, expiry, point};
 
 pub(crate) use whole::{check as check_whole, explained};
 
-/// What there is to say of a plan that fails.
+/// The outcome that the error of a failed plan states.
 const NOTHING_DONE: &str = "Nothing was restored";
-/// How many shards are looked at together.
+/// How many shards are read concurrently.
 pub(crate) const SHARDS_AT_ONCE: usize = 8;
 /// Enough for the few blocks that a plan reads.
 const CACHE_BYTES: usize = 8 << 20;
 
-/// A restore, decided: the same plan always gives the same history. As JSON it is a `--target-position`.
+/// A fully resolved restore: the same plan always yields the same history. Its JSON form is a valid `--target-position`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
     pub archive: ArchiveId,
-    /// Where the archive was when the plan was made, without secrets.
+    /// The archive's URL at planning time, without secrets.
     pub url: String,
-    /// The branch that is restored from.
+    /// The source branch.
     pub branch: BranchName,
-    /// What was asked for.
+    /// The requested target.
     pub target: Target,
-    /// The instant of the cut: new entries of the restored history are later.
+    /// The time of the restore position. New entries on the restored branch get later times.
     pub time: HybridTime,
-    /// The same as RFC 3339, for people.
+    /// `time` in RFC 3339 format.
     pub at: String,
-    /// Whether the cut holds exactly the entries up to `time` on every shard; not so for positions and
-    /// latest-per-shard.
+    /// Whether the position includes exactly the entries up to `time` on every shard. It is `false` for position and latest-per-shard
+    /// targets.
     pub consistent: bool,
     /// Every shard of the archive, the meta shard first.
     pub shards: Vec<PlannedShard>,
-    /// What the restored history consists of, if that was asked for.
+    /// The objects that the restored history needs, if they were counted.
     pub reach: Option<Reach>,
 }
 
@@ -57,20 +57,20 @@ pub struct Plan {
 pub struct PlannedShard {
     pub shard: ShardId,
     pub cut: HistoryPoint,
-    /// The end of what is archived.
+    /// The end of the shard's archived entries.
     pub archived: Index,
-    /// Up to when the archive proves the shard complete.
+    /// The shard's closed timestamp, up to which the archive is known to be complete.
     pub closed: HybridTime,
     pub reach: Option<Reach>,
 }
 
-/// How much of an archive a cut needs. All of it was found to be there.
+/// Counts of the archive objects that a restore position needs. All of them were found to be present.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Reach {
     pub segments: u64,
     pub snapshots: u64,
-    /// The size of all of them.
+    /// The total size of the segments and snapshots.
     pub bytes: u64,
 }
 
@@ -89,17 +89,17 @@ impl Reach {
 }
 
 impl Plan {
-    /// The plan's cut, as a branch file states it.
+    /// The plan's restore position, in the form that a branch description stores.
     pub fn cut(&self) -> Cut {
         Cut { time: self.time, shards: self.shards.iter().map(|planned| planned.cut).collect() }
     }
 }
 
-/// Decides where a restore of `view` to `target` cuts each shard, and finds every object that it reaches.
+/// Finds each shard's position for a restore of `view` to `target`, and checks that every needed object is present.
 ///
-/// Reads only. A gap before the target, a missing object, or a target that the archive does not prove covered is an
-/// error that names it, and the latest instant that can be restored all the same. Requests: those of [`History::needs`] for each
-/// shard, and one listing page for each 1,000 segments.
+/// Read-only. Fails if the archive is not known to cover the target, if there is a gap before the target, or if an object is missing. The
+/// error names the cause and, for a gap or a missing object, the latest point in time that can still be restored. Costs the requests of
+/// [`History::needs`] for each shard, and one listing page per 1,000 segments.
 pub async fn plan(view: &BranchView, target: &Target) -> Result<Plan> {
     match plan_here(view, target).await {
         Err(error) => Err(explained(view, error, NOTHING_DONE).await),
@@ -107,7 +107,7 @@ pub async fn plan(view: &BranchView, target: &Target) -> Result<Plan> {
     }
 }
 
-/// The plan without what it reaches: a few requests for each shard, however long the history is.
+/// Like [`plan`], but doesn't check or count the needed objects. Costs a few requests per shard, regardless of the length of the history.
 pub(crate) async fn cut(view: &BranchView, target: &Target) -> Result<Plan> {
     match cut_here(view, target).await {
         Err(error) => Err(explained(view, error, NOTHING_DONE).await),
@@ -140,7 +140,7 @@ fn cut_here<'a>(view: &'a BranchView, target: &'a Target) -> BoxFuture<'a, Resul
         if shards.as_ref().err().is_none_or(Error::is_damage) {
             expiry::check(view.store(), view.branch(), |kept| match (&shards, &resolved) {
                 (Ok(shards), _) => kept.covers(shards.iter().map(|shard| shard.planned.cut.end)),
-                // The segment that the cut lies in may have expired.
+                // The segment that contains the restore position may have expired.
                 (Err(_), Resolved::Time(time)) => kept.time <= *time,
                 (Err(_), Resolved::Position(position)) => {
                     kept.covers(position.shards.values().map(|at| at.end))
@@ -153,7 +153,7 @@ fn cut_here<'a>(view: &'a BranchView, target: &'a Target) -> BoxFuture<'a, Resul
         let latest = shards.iter().map(|shard| shard.planned.cut.time).max().unwrap_or_default();
         let (time, consistent) = match &resolved {
             Resolved::Time(time) => (*time, true),
-            // Later than everything in the cut, so that what follows is later than everything.
+            // No earlier than any included entry, so that new entries are later than all of them.
             Resolved::Position(position) => (position.time.unwrap_or_default().max(latest), false),
             Resolved::Ends => (latest, false),
         };
@@ -187,7 +187,7 @@ fn cut_here<'a>(view: &'a BranchView, target: &'a Target) -> BoxFuture<'a, Resul
     })
 }
 
-/// A target whose names and relative instants are looked up.
+/// A target after restore point names and `Latest` have been resolved to a time.
 enum Resolved<'a> {
     Time(HybridTime),
     Position(&'a Position),
@@ -218,7 +218,7 @@ async fn resolve<'a>(view: &BranchView, target: &'a Target, closed: &ClosedTimes
         return Err(Error::FutureTarget { asked: time, now });
     }
     if time > closed.latest() || closed.latest() == HybridTime::ZERO {
-        // What proves more may be missing.
+        // The objects that would cover a later time may be missing. If so, report that instead.
         whole::check(view, closed).await?;
     }
     if closed.latest() == HybridTime::ZERO {
@@ -246,7 +246,7 @@ fn check_position(view: &BranchView, position: &Position) -> Result<()> {
     }
 }
 
-/// The instant of a restore point, from the latest archived state of the meta shard.
+/// Looks up the time of a restore point in the latest archived state of the meta shard.
 async fn restore_point(view: &BranchView, name: &RestorePointName) -> Result<HybridTime> {
     let meta = view.shard(ShardId::META).await?;
     let state = history(view).state_at(&meta, meta.tip().end).await?;
@@ -257,7 +257,7 @@ async fn restore_point(view: &BranchView, name: &RestorePointName) -> Result<Hyb
     })
 }
 
-/// A reader of the view's history that keeps little in memory.
+/// A reader of the view's history with a small cache.
 pub(crate) fn history(view: &BranchView) -> History {
     let cache = SegmentCache::new(CACHE_BYTES);
     History::new(view.store().clone(), view.identity().archive, cache, HistoryOptions::default())
@@ -302,8 +302,8 @@ async fn plan_shard(
     Ok(ShardCut { planned, first, next })
 }
 
-/// The time of the first entry that the shard's history has, apart from those of a new shard, which have no time; the
-/// history must begin at its beginning.
+/// The time of the shard's first timestamped entry. The initial entries of a new shard have no time. Fails if the history doesn't start at
+/// index 0.
 pub(crate) async fn first_time(view: &BranchView, rows: &ShardView) -> Result<Option<HybridTime>> {
     let Some(first) = rows.cursor(Index::ZERO, None).next().await? else { return Ok(None) };
     if first.visible.start != Index::ZERO {
@@ -313,10 +313,10 @@ pub(crate) async fn first_time(view: &BranchView, rows: &ShardView) -> Result<Op
     point::first_time(view, rows).await
 }
 
-/// The same with a look at what a node replays when it starts there: one listing for each shard.
+/// Like `cut`, but also checks that the segments that a node replays at startup are present. Costs one listing per shard.
 pub(crate) async fn cut_to_start(view: &BranchView, target: &Target) -> Result<Plan> {
     if view.store().ignores_floor() {
-        // Nothing promises that its records are there.
+        // If the retention horizon is ignored, nothing guarantees that the records are present, so check every object.
         return plan(view, target).await;
     }
     let plan = cut(view, target).await?;
@@ -333,7 +333,7 @@ pub(crate) async fn cut_to_start(view: &BranchView, target: &Target) -> Result<P
     }
 }
 
-/// Finds every object that the cut of a shard at `end` needs.
+/// Checks and counts every object that restoring a shard to `end` needs.
 fn reach(view: &BranchView, shard: ShardId, end: Index) -> BoxFuture<'_, Result<Reach>> {
     Box::pin(async move {
         let rows = view.readable(shard).await?;
@@ -348,7 +348,7 @@ fn reach(view: &BranchView, shard: ShardId, end: Index) -> BoxFuture<'_, Result<
                     reach.bytes = reach.bytes.saturating_add(bytes);
                     break;
                 }
-                // An earlier one and the segments hold the same.
+                // An earlier snapshot and the segments after it yield the same state.
                 Ok(_) => {}
                 Err(error) if error.is_missing() => {}
                 Err(error) => return Err(error.into()),
@@ -359,7 +359,7 @@ fn reach(view: &BranchView, shard: ShardId, end: Index) -> BoxFuture<'_, Result<
     })
 }
 
-/// Finds the needed segments before `end`.
+/// Checks and counts the needed segments before `end`.
 async fn segments(store: &Store, rows: &ShardView, needs: Needs, end: Index) -> Result<Reach> {
     let (mut reach, mut missing, mut expired) = (Reach::default(), Vec::new(), Vec::new());
     let mut cursor = rows.cursor(needs.start(), None);
@@ -382,7 +382,7 @@ async fn segments(store: &Store, rows: &ShardView, needs: Needs, end: Index) -> 
     match needs.doubt {
         _ if !missing.is_empty() => lacking(missing),
         _ if expired.is_empty() => Ok(reach),
-        // They may count as needed only because of it.
+        // The expired segments may count as needed only because of this error, so report it instead.
         Some(doubt) => Err(doubt.into()),
         None => lacking(expired),
     }

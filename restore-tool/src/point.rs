@@ -1,6 +1,6 @@
-//! Exact points of a shard's history: which entry comes first after an instant, and the chain before an index.
+//! Finds exact points in a shard's history: the first entry after a point in time, and the chain value before an index.
 //!
-//! Costs the entry table of the one segment that the point lies in, however long the history is.
+//! A lookup reads the entry table of the one segment that contains the point, regardless of the length of the history.
 
 use std::sync::Arc;
 
@@ -34,10 +34,10 @@ pub(crate) async fn around(
             if row.row.last_time <= time {
                 continue;
             }
-            // A segment that is clipped at an ancestor's cut may hold nothing visible that is later.
+            // A segment that is clipped at an ancestor's fork point may have no visible entry that is later.
             let is_later = |entry: &EntryRow| entry.time > time && row.visible.contains(&entry.id.index);
             let found = match row.row.first_time > time {
-                // Needs nothing of this segment, which may be missing.
+                // This case doesn't read the segment, which may be missing.
                 true => Scan::Stopped { before: None, time: row.row.first_time },
                 false => scan(view, &row, is_later).await?,
             };
@@ -53,13 +53,13 @@ pub(crate) async fn around(
     Ok((shard.tip(), None))
 }
 
-/// The point before `index`, which is at most the end of what is archived.
+/// The point before `index`, which must not exceed the end of the archived entries.
 pub(crate) async fn at_index(view: &BranchView, shard: &ShardView, index: Index) -> Result<HistoryPoint> {
     let tip = shard.tip();
     if index == tip.end { Ok(tip) } else { behind_entry(view, shard, index).await }
 }
 
-/// The point before `index`, as the entry before it gives it: where a branch begins, its own word for that is not taken.
+/// The point before `index`, derived from the preceding entry. At the start of a branch, this doesn't trust the branch's own description.
 pub(crate) async fn behind_entry(view: &BranchView, shard: &ShardView, index: Index) -> Result<HistoryPoint> {
     let Some(last) = index.previous() else { return Ok(HistoryPoint::genesis(shard.shard())) };
     let Some(row) = shard.containing(last).await? else {
@@ -110,7 +110,7 @@ enum Scan {
     Exhausted,
 }
 
-/// Reads a segment's whole entry table, proves its chain from end to end, and finds the first entry that is `wanted`.
+/// Reads a segment's whole entry table, verifies its chain from end to end, and finds the first entry that matches `wanted`.
 async fn scan(view: &BranchView, row: &ViewRow, wanted: impl Fn(&EntryRow) -> bool) -> Result<Scan> {
     let source = Arc::new(StoreSource::new(view.store(), row.key()));
     let reader = open_segment(source, view.identity().archive, row).await?;

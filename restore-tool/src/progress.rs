@@ -1,23 +1,23 @@
-//! What a long operation tells while it works.
+//! Progress reporting for long-running operations.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// One piece of news from a long operation.
+/// A progress event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// How much there is to do, as far as it is known now; may come again with larger numbers.
+    /// The total work, as currently known. May be sent again with larger numbers.
     Planned { objects: u64, bytes: u64 },
-    /// That much more is done.
+    /// The work completed since the previous event.
     Done { objects: u64, bytes: u64 },
 }
 
-/// Whoever wants to know how far an operation is; by default nobody. Cheap to clone.
+/// Receives the progress of an operation. The default observer ignores it. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Observer(Option<Arc<dyn Fn(Step) + Send + Sync>>);
 
 impl Observer {
-    /// Calls `tell` for every step, from any thread; it must not block.
+    /// Creates an observer that calls `tell` for every step, from any thread. `tell` must not block.
     pub fn new(tell: impl Fn(Step) + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(tell)))
     }

@@ -1,4 +1,4 @@
-//! What a data directory says of the restore that filled it.
+//! Reads a data directory's record of the restore that filled it.
 
 use duramen_types::{BranchName, HybridTime};
 use duramen_wal::datadir::RestoreDescription;
@@ -11,9 +11,9 @@ use crate::repair;
 pub struct Restored {
     /// The archive's URL.
     pub source: String,
-    /// The branch that was restored.
+    /// The source branch.
     pub parent: BranchName,
-    /// As it was at this instant.
+    /// The point in time that was restored.
     pub at: HybridTime,
     /// The branch that a node on the directory writes.
     pub branch: BranchName,
@@ -22,8 +22,8 @@ pub struct Restored {
 }
 
 impl Restored {
-    /// Reads the note of a restore, or of a repair after one; `None` of a repair of a directory that was never restored, and
-    /// of a note of another release.
+    /// Parses the record of a restore, or of a repair that followed one. Returns `None` for a repair of a directory that was never
+    /// restored, and for a record that this release can't parse.
     pub fn of(note: &RestoreDescription) -> Option<Self> {
         if let Some(before) = repair::note_before(note) {
             return Self::of(&before);

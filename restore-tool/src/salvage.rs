@@ -40,7 +40,7 @@ use crate::expiry::Guard;
 use crate::hydrate::{self, Details};
 use crate::{Error, HydrateOptions};
 
-/// How a cluster is salvaged.
+/// Options for [`salvage()`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct SalvageOptions {

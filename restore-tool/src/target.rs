@@ -1,4 +1,4 @@
-//! Where a restore stops.
+//! Restore targets: the point in time or position at which a restore stops.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -12,15 +12,15 @@ use crate::{Error, Plan, Result};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Target {
-    /// With every entry up to and including this instant.
+    /// Includes every entry up to and including this time.
     Time(HybridTime),
     /// At these indexes.
     Position(Position),
     /// At a named restore point.
     Name(RestorePointName),
-    /// At the latest instant through which every shard is proven complete.
+    /// At the recovery point: the latest time through which every shard is known to be complete.
     Latest,
-    /// At the end of each shard on its own: more, and not causal between shards.
+    /// At the end of each shard independently. Includes more than `Latest`, but is not causally consistent across shards.
     LatestPerShard,
 }
 
@@ -29,7 +29,7 @@ pub enum Target {
 #[serde(deny_unknown_fields)]
 pub struct Position {
     pub shards: BTreeMap<ShardId, PositionShard>,
-    /// The instant that the position stands for, where a plan gave it.
+    /// The time that the position corresponds to, if it came from a plan.
     pub time: Option<HybridTime>,
 }
 
@@ -37,9 +37,9 @@ pub struct Position {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PositionShard {
-    /// The cut holds the entries before this index.
+    /// The restore includes the entries before this index.
     pub end: Index,
-    /// The history chain there, where a plan gave it: another history with this index is refused.
+    /// The history chain value at `end`, if the position came from a plan. A history with a different value there is rejected.
     pub chain: Option<ChainValue>,
 }
 
@@ -56,7 +56,7 @@ impl From<&Plan> for Position {
 impl FromStr for Position {
     type Err = Error;
 
-    /// Reads `0:17,1:203,…` or a plan's JSON.
+    /// Parses `0:17,1:203,…` or a plan's JSON.
     fn from_str(text: &str) -> Result<Self> {
         let wrong = |reason: String| Error::Position { reason };
         let text = text.trim();

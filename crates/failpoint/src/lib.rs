@@ -1,21 +1,21 @@
-//! Places at which a test ends a process, as `kill -9` at that very moment does.
+//! Failpoints: named places at which a test can kill the process, as `kill -9` would at that exact moment.
 //!
-//! Without the feature `enabled`, nothing of this is in a program: [`reached`] is empty. With it, the environment variable
-//! `FAILPOINTS` says what happens, in the words of the crate `fail`, of which `return` ends the process here:
-//! `upload.created=2*off->return` ends it where an uploaded segment's PUT succeeds for the third time.
+//! Without the `enabled` feature, [`reached`] is empty and compiles to nothing. With the feature, the `FAILPOINTS` environment variable
+//! configures the points in the syntax of the `fail` crate, and the `return` action kills the process. For example,
+//! `upload.created=2*off->return` kills it after the third successful PUT of a segment.
 
-/// The points, each with the name that it has in `FAILPOINTS` and in `docs/TESTING.md`.
+/// Declares the failpoints, each with the name that `FAILPOINTS` and `docs/TESTING.md` use for it.
 macro_rules! points {
     ($($(#[$doc:meta])* $point:ident = $name:literal,)*) => {
-        /// A place that a program reaches.
+        /// A place in the code at which a test can kill the process.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Point { $($(#[$doc])* $point,)* }
 
         impl Point {
-            /// Every point there is.
+            /// All failpoints.
             pub const ALL: &[Self] = &[$(Self::$point,)*];
 
-            /// Its name.
+            /// The failpoint's name in `FAILPOINTS`.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$point => $name,)* }
             }
@@ -24,80 +24,80 @@ macro_rules! points {
 }
 
 points! {
-    /// A fresh node has created the archive's identity.
+    /// A new node has created the archive's identity.
     ClaimCreated = "claim.created",
-    /// Its directory says which cluster, archive and branch it is, and the branch has no owner yet.
+    /// The node's directory records its cluster, archive and branch, and the branch has no owner yet.
     ClaimKept = "claim.kept",
     /// The branch has an owner.
     ClaimOwned = "claim.owned",
     /// A segment is built, in memory only.
     CutBuilt = "cut.built",
-    /// The store has taken a segment, which was not read back yet.
+    /// The store has accepted a segment, which has not been read back yet.
     UploadCreated = "upload.created",
-    /// The segment was read back, and no manifest names it.
+    /// The segment has been read back, and no manifest references it yet.
     UploadVerified = "upload.verified",
-    /// The store has a manifest, and its writer has not noted it.
+    /// A manifest is stored, and its writer has not recorded that yet.
     ManifestCreated = "manifest.created",
-    /// The store has a page of rows that no checkpoint names.
+    /// A page of rows is stored, and no manifest checkpoint references it yet.
     CheckpointPage = "checkpoint.page",
-    /// The store has a checkpoint of the manifests, and its writer has not noted it.
+    /// A manifest checkpoint is stored, and its writer has not recorded that yet.
     CheckpointCreated = "checkpoint.created",
-    /// The store has a snapshot that no manifest names.
+    /// A snapshot is stored, and no manifest references it yet.
     SnapshotCreated = "snapshot.created",
-    /// A manifest names the snapshot.
+    /// A manifest references the snapshot.
     SnapshotCommitted = "snapshot.committed",
-    /// Shards are about to be closed through an instant.
+    /// A closed timestamp is about to be written for some shards.
     CloseDue = "close.due",
-    /// The store says that they are.
+    /// The closed timestamp is stored.
     CloseCreated = "close.created",
-    /// The manifest of what is to be purged locally was read back.
+    /// The manifest that covers the entries to be purged locally has been read back.
     PurgeConfirmed = "purge.confirmed",
-    /// The log says what is purged, and its files are still there.
+    /// The purge is recorded in the WAL, and the purged files still exist.
     PurgeNoted = "purge.noted",
-    /// A segment of the log is about to go.
+    /// A WAL segment is about to be reclaimed.
     ReclaimDue = "reclaim.due",
-    /// It is gone, or has the name of a spare.
+    /// The WAL segment has been deleted or renamed to a spare.
     ReclaimDone = "reclaim.done",
-    /// Some orphan was deleted, and others are left.
+    /// One orphan has been deleted, and others remain.
     OrphanDeleted = "orphan.deleted",
-    /// A hold was placed for a restore.
+    /// A hold has been placed for a restore.
     BranchHeld = "branch.held",
-    /// The cut of a branch is chosen, and the branch is not created.
+    /// The restore position of a branch is chosen, and the branch has not been created yet.
     BranchPlanned = "branch.planned",
-    /// The store has the branch.
+    /// The branch is stored.
     BranchCreated = "branch.created",
-    /// `restore.json` says what will be restored here.
+    /// `restore.json` records the restore that will fill this directory.
     HydrateNoted = "hydrate.noted",
     /// An object is downloaded and verified, under its temporary name.
     HydrateVerified = "hydrate.verified",
-    /// It has its own name.
+    /// The object has been renamed to its final name.
     HydrateStored = "hydrate.stored",
     /// `node.json` binds the directory to its branch.
     HydrateBound = "hydrate.bound",
     /// The directory is activated.
     HydrateActivated = "hydrate.activated",
-    /// Some shard is verified, and others are not.
+    /// One shard has been verified, and others remain.
     VerifyShard = "verify.shard",
-    /// The verdict is about to be written.
+    /// The verification report is about to be written.
     VerifyDue = "verify.due",
-    /// The store has the verdict.
+    /// The verification report is stored.
     VerifyCreated = "verify.created",
-    /// `restore.json` says that a repair was begun, whose new log is written.
+    /// The new WAL of a repair is written, and `restore.json` records that the repair has begun.
     RepairNoted = "repair.noted",
-    /// The damaged log was moved aside, and no other is in its place.
+    /// The corrupt WAL has been moved aside, and the new one has not replaced it yet.
     RepairAside = "repair.aside",
-    /// The new log is in its place.
+    /// The new WAL is in place.
     RepairReplaced = "repair.replaced",
-    /// Checkpoints and index files are gone.
+    /// Local checkpoints and index files have been removed.
     RepairCleared = "repair.cleared",
 }
 
-/// The program is at `point`: nothing, unless a test says otherwise.
+/// Marks that execution has reached `point`. Does nothing, because failpoints are disabled in this build.
 #[cfg(not(feature = "enabled"))]
 #[inline(always)]
 pub const fn reached(_point: Point) {}
 
-/// Whether a test asks for manifests' checkpoints and pages so small that few manifests fill them.
+/// Whether a test has requested very small manifest checkpoints and pages, so that a few manifests fill them.
 #[cfg(not(feature = "enabled"))]
 #[inline(always)]
 pub const fn wants_small_pages() -> bool {
@@ -113,25 +113,25 @@ mod enabled {
 
     use super::Point;
 
-    /// The program is at `point`: nothing, unless `FAILPOINTS` says otherwise.
+    /// Marks that execution has reached `point`. Kills the process if `FAILPOINTS` triggers that point.
     pub fn reached(point: Point) {
         if is_set(point.name()) {
             eprintln!("failpoint {}: this process ends here", point.name());
-            // Without a destructor, a buffer or a task having its turn.
+            // SIGKILL runs no destructor, flushes no buffer and lets no other task run.
             let killed =
                 rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
             killed.expect("a process may kill itself");
         }
     }
 
-    /// Whether a test asks for manifests' checkpoints and pages so small that few manifests fill them.
+    /// Whether a test has requested very small manifest checkpoints and pages, so that a few manifests fill them.
     pub fn wants_small_pages() -> bool {
         is_set("checkpoint.small")
     }
 
     fn is_set(name: &str) -> bool {
         static CONFIGURED: Once = Once::new();
-        // For the life of the process: its drop would take every point back.
+        // Leak the scenario: dropping it would clear every failpoint.
         CONFIGURED.call_once(|| std::mem::forget(fail::FailScenario::setup()));
         fail::fail_point!(name, |_| true);
         false

@@ -1,14 +1,16 @@
-//! Golden files: committed bytes of each format, and what must hold of them. For tests only.
+//! Test support for golden files: the committed bytes of each format, and the properties that must hold for them.
 //!
-//! A format is frozen by a file in `tests/golden` of the crate that owns it. Its test builds a fixed value and checks
-//! that the encoder gives exactly the file ([`Golden::assert_golden`]), that the decoder gives the value back, and that every
-//! truncation and every flipped bit is an error or the same value, in memory that does not follow what damaged bytes
-//! claim ([`assert_resists_damage`]).
+//! A format is frozen by a file in `tests/golden` of the crate that owns it. Its test builds a fixed value and checks that:
 //!
-//! `DURAMEN_REGENERATE_GOLDEN=1` writes the files anew. A diff of them is a change of a format: it needs a new format
-//! version, and a decoder that still reads the old file.
+//! - the encoder produces exactly the file ([`Golden::assert_golden`]);
+//! - the decoder returns the original value;
+//! - every truncation and every bit flip decodes to an error or to the same value, with memory use that does not depend on lengths stated
+//!   in the corrupt bytes ([`assert_resists_damage`]).
 //!
-//! Memory is only measured where the test binary installs [`Counting`]:
+//! `DURAMEN_REGENERATE_GOLDEN=1` regenerates the files. Any difference in them is a format change: it needs a new format version, and a
+//! decoder that still reads the old file.
+//!
+//! Measuring memory requires the test binary to install [`Counting`]:
 //!
 //! ```
 //! #[global_allocator]
@@ -28,16 +30,16 @@ use std::path::PathBuf;
 
 pub use memory::{Counting, peak_of};
 
-/// What decoding may take in any case: messages of errors, small tables, a codec's own state.
+/// Bytes that any decode may allocate regardless of its input: error messages, small tables and codec state.
 const ALLOWANCE: usize = 256 << 10;
 
-/// A crate's folder of golden files; made by [`golden!`].
+/// A crate's directory of golden files. Create it with [`golden!`].
 #[derive(Debug, Clone, Copy)]
 pub struct Golden {
     directory: &'static str,
 }
 
-/// The golden files of the crate that is compiled.
+/// Returns the [`Golden`] directory of the crate being compiled.
 #[macro_export]
 macro_rules! golden {
     () => {
@@ -55,9 +57,9 @@ impl Golden {
         PathBuf::from(self.directory).join(name)
     }
 
-    /// The committed bytes of a file; `encoded` is what they are when files are made anew.
+    /// Returns the committed bytes of a file. When files are being regenerated, first writes `encoded` to it.
     ///
-    /// For formats whose bytes depend on a compression library: the caller compares what is decoded.
+    /// Use this for formats whose bytes depend on a compression library, and compare the decoded values.
     #[track_caller]
     pub fn committed(self, name: &str, encoded: &[u8]) -> Vec<u8> {
         let path = self.path(name);
@@ -69,7 +71,7 @@ impl Golden {
         std::fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
     }
 
-    /// Checks that `encoded` is byte for byte what is committed, and gives that.
+    /// Asserts that `encoded` equals the committed file byte for byte, and returns the committed bytes.
     #[track_caller]
     pub fn assert_golden(self, name: &str, encoded: &[u8]) -> Vec<u8> {
         let committed = self.committed(name, encoded);
@@ -91,7 +93,7 @@ fn first_difference(one: &[u8], other: &[u8]) -> Option<usize> {
     (common < one.len().max(other.len())).then_some(common)
 }
 
-/// Up to 16 bytes from `at` on, as hexadecimal.
+/// Formats up to 16 bytes starting at `at` as hexadecimal.
 fn around(bytes: &[u8], at: usize) -> String {
     let mut shown = String::new();
     for byte in bytes.iter().skip(at).take(16) {
@@ -100,8 +102,8 @@ fn around(bytes: &[u8], at: usize) -> String {
     shown
 }
 
-/// Checks that every truncation and every single-bit flip of `bytes` decodes to an error or to the same value, without
-/// a panic and in bounded memory. Gives the value.
+/// Asserts that every truncation and every single-bit flip of `bytes` decodes to an error or to the same value, without a panic and in
+/// bounded memory. Returns the value.
 #[track_caller]
 pub fn assert_resists_damage<T, E>(bytes: &[u8], decode: impl Fn(&[u8]) -> Result<T, E>) -> T
 where
@@ -117,8 +119,8 @@ where
     value
 }
 
-/// Checks that every truncation and every single-bit flip of `bytes` decodes without a panic and in bounded memory
-/// after `mend` made the checksums true again: a decoder may not rely on them.
+/// Asserts that every truncation and every single-bit flip of `bytes` decodes without a panic and in bounded memory, even after `mend` has
+/// recomputed the checksums. A decoder must not rely on checksums for its safety.
 #[track_caller]
 pub fn assert_total_behind_checksums<T, E>(
     bytes: &[u8],
@@ -135,7 +137,7 @@ pub fn assert_total_behind_checksums<T, E>(
     });
 }
 
-/// The value, and the memory that damaged bytes may take to decode.
+/// Decodes the intact bytes. Returns the value and the memory limit for decoding corrupt variants of them.
 #[track_caller]
 fn undamaged<T, E: Debug>(bytes: &[u8], decode: &impl Fn(&[u8]) -> Result<T, E>) -> (T, usize) {
     let (value, peak) = peak_of(|| decode(bytes));
@@ -155,9 +157,9 @@ fn bounded<T, E>(
     found.ok()
 }
 
-/// Calls `check` with every truncation and every single-bit flip of `bytes`, and with what it is.
+/// Calls `check` with every truncation and every single-bit flip of `bytes`, along with a description of the change.
 ///
-/// In long runs of zeros, which are padding, one byte of 64 stands for its neighbours.
+/// Long runs of zeros are padding, so only every 64th byte in them is tested.
 pub fn for_each_damage(bytes: &[u8], mut check: impl FnMut(&[u8], &str)) {
     let places = places(bytes);
     for len in &places {

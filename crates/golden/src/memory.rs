@@ -1,4 +1,4 @@
-//! How much memory a piece of code takes.
+//! Measures the peak memory use of a closure.
 
 #![expect(unsafe_code, reason = "a global allocator that counts cannot be written without")]
 
@@ -6,12 +6,12 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 thread_local! {
-    /// Bytes that this thread allocated and did not free again. Memory that another thread frees stays counted.
+    /// Bytes that this thread has allocated and not freed. Memory that another thread frees stays counted.
     static LIVE: Cell<isize> = const { Cell::new(0) };
     static PEAK: Cell<isize> = const { Cell::new(0) };
 }
 
-/// The system's allocator, which counts for each thread. It does not see what C libraries allocate.
+/// The system allocator, with per-thread byte counters. It does not see allocations made by C libraries.
 #[derive(Debug, Clone, Copy)]
 pub struct Counting;
 
@@ -47,7 +47,7 @@ unsafe impl GlobalAlloc for Counting {
     }
 
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // Old and new exist side by side for a moment.
+        // The old and the new allocation may briefly coexist.
         count(signed(size));
         count(signed(layout.size()).saturating_neg());
         // SAFETY: the caller keeps the contract of `realloc`.
@@ -55,9 +55,9 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// What `run` gives, and the most bytes that it had allocated on this thread at once, its result included.
+/// Calls `run` and returns its result and the peak number of bytes that it had allocated on this thread, including the result.
 ///
-/// Panics where [`Counting`] is not the global allocator.
+/// Panics if [`Counting`] is not the global allocator.
 pub fn peak_of<T>(run: impl FnOnce() -> T) -> (T, usize) {
     let before = LIVE.get();
     drop(std::hint::black_box(Box::new(0_u64)));

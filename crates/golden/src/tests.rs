@@ -6,7 +6,7 @@ static ALLOCATOR: Counting = Counting;
 #[derive(Debug, PartialEq)]
 struct Wrong;
 
-/// A length, that many bytes, and their sum: `checked` says whether it is looked at.
+/// Decodes a toy format: a length, that many bytes, and their sum. The sum is verified only if `checked` is set.
 fn decode(bytes: &[u8], checked: bool) -> Result<Vec<u8>, Wrong> {
     let (length, rest) = bytes.split_first_chunk::<4>().ok_or(Wrong)?;
     let length = u32::from_le_bytes(*length) as usize;

@@ -1,5 +1,5 @@
-//! `docs/FORMAT.md` is true: its worked examples are the golden files, and a reader that was written from it alone, in
-//! another language, reads all of them.
+//! Checks `docs/FORMAT.md`: its worked examples match the golden files, and an independent Python reader, written from that page alone,
+//! reads all of them.
 
 #![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
 
@@ -11,7 +11,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// The golden file that an example is of, and its lines.
+/// Returns each worked example as the path of its golden file and its lines.
 fn examples() -> Vec<(String, Vec<String>)> {
     let page = std::fs::read_to_string(root().join("docs/FORMAT.md")).unwrap();
     let mut examples: Vec<(String, Vec<String>)> = Vec::new();
@@ -29,7 +29,7 @@ fn examples() -> Vec<(String, Vec<String>)> {
     examples
 }
 
-/// Where a line begins, and its bytes: `000010  64 65 66  what they are`.
+/// Parses a line such as `000010  64 65 66  description` into its offset and bytes.
 fn parse(line: &str) -> (usize, Vec<u8>) {
     let (at, rest) = line.split_once("  ").unwrap();
     let bytes = rest.split("  ").next().unwrap_or_default().split(' ');
@@ -44,7 +44,7 @@ fn the_worked_examples_are_the_golden_files() {
         let golden = std::fs::read(root().join(&file)).unwrap_or_else(|error| panic!("{file}: {error}"));
         let mut end = None;
         for line in &lines {
-            // A line of dots stands for what is not shown; the next one says where it goes on.
+            // An ellipsis marks omitted bytes. The next line states its own offset.
             if line == "…" {
                 end = None;
                 continue;
@@ -92,7 +92,7 @@ fn a_reader_written_from_the_page_reads_every_golden_file() {
     assert!(out.contains("every other golden file"), "{out}{err}");
 }
 
-/// The second reader notices damage, so that it proves something where it finds none.
+/// The Python reader must detect corruption; otherwise its success on the golden files would show nothing.
 #[test]
 fn the_second_reader_refuses_altered_files() {
     if Command::new("python3").arg("--version").output().is_err() {

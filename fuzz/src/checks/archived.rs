@@ -1,4 +1,4 @@
-//! Archived segments (`crates/archive/src/segment/format.rs`) and snapshots (`crates/archive/src/snapshot.rs`).
+//! Checksums of archived segments (`crates/archive/src/segment/format.rs`) and snapshots (`crates/archive/src/snapshot.rs`).
 
 use std::ops::Range;
 
@@ -7,10 +7,10 @@ use duramen_archive::Trailer;
 use super::{CRC, Check, number, position, range};
 
 const LEAD: usize = 16;
-/// In a trailer: the object's length, and the end of what its checksum is of.
+/// Offsets in the trailer: the object's length field, and the end of the bytes that the trailer's checksum covers.
 const LENGTH: usize = 240;
 const CHECKED: usize = 312;
-/// Where a trailer says where a directory is, and the length of the directory's rows. Each row begins with a part.
+/// For each directory: the trailer offset of its extent, and the length of its rows. Each row begins with the location of a part.
 const DIRECTORIES: [(usize, usize); 3] = [(248, 26), (264, 73), (280, 41)];
 
 pub fn segment(bytes: &[u8]) -> Option<Vec<Check>> {
@@ -36,8 +36,8 @@ fn rows(directory: &Range<usize>, row: usize) -> impl DoubleEndedIterator<Item =
     (0..rows).map(move |number| first + number * row)
 }
 
-/// Makes true what a segment says of places, if its length is not what it says: something was put in or taken out. The first
-/// part has the difference.
+/// Fixes the offsets in a segment whose actual length differs from its stated length because bytes were inserted or removed. The first part
+/// absorbs the difference.
 pub fn place(bytes: &mut [u8]) -> Option<()> {
     let trailer = bytes.len().checked_sub(Trailer::LEN)?;
     if position(bytes, trailer + LENGTH)? == bytes.len() {
@@ -72,7 +72,7 @@ fn put(bytes: &mut [u8], at: usize, position: usize) {
     bytes[at..at + 8].copy_from_slice(&position.to_le_bytes());
 }
 
-/// Makes a snapshot's hash true, its frame's length, and, where that is not compressed, the checksum of the state in it.
+/// Recomputes a snapshot's hash and frame length and, if the frame is uncompressed, the checksum of the state inside it.
 pub fn snapshot(bytes: &mut [u8]) -> Option<()> {
     const BRANCH: usize = 31;
     const HASH: usize = 32;

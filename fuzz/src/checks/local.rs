@@ -1,4 +1,5 @@
-//! A node's checkpoints (`crates/replication/src/shard/checkpoint.rs`) and index files (`crates/replication/src/index/file.rs`).
+//! Checksums of a node's checkpoints (`crates/replication/src/shard/checkpoint.rs`) and index files
+//! (`crates/replication/src/index/file.rs`).
 
 use super::{CRC, Check, number};
 
@@ -12,7 +13,7 @@ pub fn checkpoint(bytes: &[u8]) -> Vec<Check> {
     state(bytes).into_iter().chain(whole).collect()
 }
 
-/// The checksum of the state in a checkpoint, if its lengths are right.
+/// The checksum of the state in a checkpoint, if the checkpoint's length fields are consistent.
 fn state(bytes: &[u8]) -> Option<Check> {
     const MEMBERSHIP: usize = 12;
     let state = MEMBERSHIP + 4 + number(bytes, MEMBERSHIP)?;
@@ -21,7 +22,7 @@ fn state(bytes: &[u8]) -> Option<Check> {
     is_there.then(|| Check::behind(state + 4..end - CRC))
 }
 
-/// The checksums of an index file, if its length is what its counts say.
+/// The checksums of an index file, if its length matches its counts.
 pub fn index(bytes: &[u8]) -> Option<Vec<Check>> {
     let trailer = bytes.len().checked_sub(TRAILER)?;
     let (rows, streams) = (number(bytes, trailer)?, number(bytes, trailer + 4)?);

@@ -1,4 +1,4 @@
-//! Where files and objects have their checksums, and how these are made true, so that what is behind them is reached.
+//! Locates and recomputes the checksums of files and objects, so that fuzzed input reaches the decoders that they protect.
 
 mod archived;
 mod local;
@@ -14,27 +14,27 @@ pub use wal::laid_out;
 
 const CRC: usize = 4;
 
-/// How a file or an object is protected.
+/// The checksum layout of a file or object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
-    /// One CRC-32 of everything before it, and another at the end of the state in it.
+    /// One CRC-32 at the end of the file, which covers all preceding bytes, and another at the end of the embedded state.
     Checkpoint,
-    /// One for each page, and one for the header and the directory.
+    /// One CRC-32 for each page, and one for the header and the directory together.
     Index,
-    /// One for the header, each frame's header, records and record, and for what a footer has.
+    /// One CRC-32 for the segment header, for each frame header, frame body and record, and for each part of the footer.
     Wal,
-    /// One for each part, each directory and the trailer.
+    /// One CRC-32 for each part, each directory and the trailer.
     Segment,
-    /// Not at all.
+    /// No checksums.
     Bare,
 }
 
-/// A CRC-32 and what it is of.
+/// The location of a CRC-32 and the range that it covers.
 struct Check {
-    /// Comes before the bytes.
+    /// Bytes that are hashed before the covered range.
     seed: Vec<u8>,
     of: Range<usize>,
-    /// Where it is stored.
+    /// The offset at which the checksum is stored.
     at: usize,
 }
 
@@ -43,7 +43,7 @@ impl Check {
         Self { seed: Vec::new(), of, at }
     }
 
-    /// One that is stored behind what it is of.
+    /// A checksum that is stored directly after the range that it covers.
     fn behind(of: Range<usize>) -> Self {
         let at = of.end;
         Self::new(of, at)
@@ -70,7 +70,7 @@ impl Check {
 }
 
 impl Format {
-    /// That of a file in a data directory.
+    /// The format of a file, given its path relative to the data directory.
     pub fn of(path: &str) -> Self {
         match path.split_once('/') {
             Some(("checkpoint", _)) => Self::Checkpoint,
@@ -80,7 +80,7 @@ impl Format {
         }
     }
 
-    /// Makes every checksum true.
+    /// Recomputes every checksum.
     pub fn mend(self, bytes: &mut [u8]) {
         if self == Self::Segment {
             archived::place(bytes);
@@ -91,7 +91,7 @@ impl Format {
         }
     }
 
-    /// Whether a checksum is true of something that was not in the file before.
+    /// Whether any checksum is valid for bytes that differ from `before`, so that a reader would trust altered data.
     pub fn is_believed(self, bytes: &[u8], before: &[u8]) -> bool {
         self.checks(bytes).iter().any(|check| {
             let was = before.get(check.of.clone()).is_some_and(|was| was == &bytes[check.of.clone()]);
@@ -99,7 +99,7 @@ impl Format {
         })
     }
 
-    /// Where a file says something: a log's is zeros for the most part.
+    /// The offsets of the meaningful bytes of a file. A WAL segment is mostly zero padding, which is left out.
     pub fn places(self, bytes: &[u8]) -> Vec<usize> {
         if self != Self::Wal {
             return (0..bytes.len()).collect();
@@ -110,7 +110,7 @@ impl Format {
         places
     }
 
-    /// Every checksum for which there is room, those first that are of fewer bytes: others are of them, too.
+    /// Every checksum that fits within `bytes`. Inner checksums come first, because outer ones cover them.
     fn checks(self, bytes: &[u8]) -> Vec<Check> {
         let mut checks = match self {
             Self::Checkpoint => local::checkpoint(bytes),
@@ -124,19 +124,19 @@ impl Format {
     }
 }
 
-/// The number of 32 bits at a place, as a length.
+/// Reads the 32-bit length at `at`.
 fn number(bytes: &[u8], at: usize) -> Option<usize> {
     let field = bytes.get(at..)?.first_chunk().copied()?;
     usize::try_from(u32::from_le_bytes(field)).ok()
 }
 
-/// The number of 64 bits at a place, as a position.
+/// Reads the 64-bit position at `at`.
 fn position(bytes: &[u8], at: usize) -> Option<usize> {
     let field = bytes.get(at..)?.first_chunk().copied()?;
     usize::try_from(u64::from_le_bytes(field)).ok()
 }
 
-/// As many bytes from a place on, if they are there.
+/// The range of `length` bytes starting at `at`, if it lies within `bytes`.
 fn range(bytes: &[u8], at: usize, length: usize) -> Option<Range<usize>> {
     let end = at.checked_add(length)?;
     (end <= bytes.len()).then_some(at..end)

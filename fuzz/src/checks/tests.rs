@@ -1,4 +1,4 @@
-//! That what is mended reaches the decoders behind the checksums: none of them complains of one.
+//! Checks that input with recomputed checksums reaches the decoders: no error is a checksum failure.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ const SEGMENT: &[u8] = include_bytes!("../../../crates/archive/tests/golden/segm
 const SNAPSHOT: &[u8] = include_bytes!("../../../crates/archive/tests/golden/snapshot-stored.bin");
 const LOG: &[u8] = include_bytes!("../../../crates/wal/tests/golden/segment-sealed.wal");
 
-/// What is said of the file with each of its bytes altered, put in twice and taken out.
+/// Collects the error messages that result from flipping bits in, duplicating and removing the byte at each of `places`.
 fn said(good: &[u8], places: &[usize], say: impl Fn(Vec<u8>) -> Vec<String>) -> BTreeSet<String> {
     let altered = |at: &usize| {
         let (mut flipped, mut longer, mut shorter) = (good.to_vec(), good.to_vec(), good.to_vec());
@@ -70,7 +70,7 @@ fn a_mended_log_is_read_to_its_records() {
     let said = said(LOG, &places, |bytes| {
         let mut bytes = laid_out(&bytes);
         Format::Wal.mend(&mut bytes);
-        // Where an altered summary leads, there need not be a record.
+        // An altered summary may point to an offset at which there is no record.
         let is_led = |said: &String| said.contains("WAL record fails its checksum");
         read_log(&bytes).into_iter().filter(|said| !is_led(said)).collect()
     });

@@ -1,4 +1,4 @@
-//! A segment of the write-ahead log (`crates/wal/src/format.rs`).
+//! Checksums and layout of a WAL segment (`crates/wal/src/format.rs`).
 
 use std::ops::Range;
 
@@ -16,7 +16,7 @@ const TRAILER_MAGIC: &[u8] = b"DEND";
 
 pub fn checks(bytes: &[u8]) -> Option<Vec<Check>> {
     let segment = bytes.get(8..24)?;
-    // What is of one place of one segment only.
+    // A checksum that is seeded with the segment's id and the position, so that it is valid only there.
     let placed = |of: Range<usize>| {
         let position = u64::try_from(of.start).unwrap_or(u64::MAX);
         Check::behind(of).seeded([segment, &position.to_le_bytes()].concat())
@@ -38,7 +38,7 @@ pub fn checks(bytes: &[u8]) -> Option<Vec<Check>> {
     if let Some(trailer) = trailer(bytes) {
         let summary = range(bytes, position(bytes, trailer + 16)?, number(bytes, trailer + 40)?);
         if let Some(summary) = summary {
-            // One that can't be read to its end has those that come before.
+            // If the summary is malformed, keep the checksums of the pages that were found before the error.
             let _ = pages(bytes, &summary, &mut checks);
             checks.push(Check::new(summary, trailer + 44));
         }
@@ -47,7 +47,7 @@ pub fn checks(bytes: &[u8]) -> Option<Vec<Check>> {
     Some(checks)
 }
 
-/// Where the trailer is, if the segment was sealed.
+/// The offset of the trailer, if the segment is sealed.
 fn trailer(bytes: &[u8]) -> Option<usize> {
     let at = bytes.len().checked_sub(TRAILER)?;
     bytes[at..].starts_with(TRAILER_MAGIC).then_some(at)
@@ -63,7 +63,7 @@ fn records(bytes: &[u8], body: Range<usize>) -> impl Iterator<Item = Check> {
     })
 }
 
-/// Those of the row pages, which the summary lists.
+/// Adds the checksums of the row pages that the summary lists.
 fn pages(bytes: &[u8], summary: &Range<usize>, checks: &mut Vec<Check>) -> Result<(), DecodeError> {
     let mut reader = Reader::new("summary", &bytes[summary.clone()]);
     for _ in 0..reader.u16()? {
@@ -90,10 +90,10 @@ fn pages(bytes: &[u8], summary: &Range<usize>, checks: &mut Vec<Check>) -> Resul
     Ok(())
 }
 
-/// A segment of these parts, each on the boundary where it belongs.
+/// Builds a segment from concatenated parts by aligning each part to its block boundary.
 ///
-/// An input needs no zeros between them, which would take most of what is tried; and what is put in or taken out somewhere
-/// does not move what follows.
+/// This lets an input omit the zero padding, which would otherwise absorb most mutations. It also keeps an insertion or removal in one part
+/// from shifting the following parts.
 pub fn laid_out(parts: &[u8]) -> Vec<u8> {
     let (frames, trailer) = parts.split_at(trailer(parts).unwrap_or(parts.len()));
     let begins = |at: &usize| frames[*at..].starts_with(FRAME_MAGIC);
@@ -112,7 +112,7 @@ pub fn laid_out(parts: &[u8]) -> Vec<u8> {
         put(part);
         (footer, begin) = (rest, end);
     }
-    // What is behind the last frame, if anything is.
+    // The footer is whatever follows the last frame, if anything does.
     let from = footer.iter().position(|byte| *byte != 0).unwrap_or(footer.len());
     let end = footer.iter().rposition(|byte| *byte != 0).map_or(from, |last| last + 1);
     if from < end || !trailer.is_empty() {

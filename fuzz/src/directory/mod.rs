@@ -1,7 +1,8 @@
-//! Arbitrary bytes in place of a file of a node's data directory: the node starts or refuses, and serves nothing wrong.
+//! Replaces a file in a node's data directory with arbitrary bytes. The node may start or fail to start, but must never serve wrong data.
 //!
-//! Input: first byte (bit 0: make the checksums true; bit 1: the rest changes the file in place of being it), which file, the
-//! rest. Changes are three bytes each: where (u16, little-endian, modulo the places where the file says something), and what to flip there.
+//! The input is a flags byte, a byte that selects the file, and the payload. Flag bit 0 recomputes the checksums. Flag bit 1 treats the
+//! payload as a list of changes to the file instead of as its content. Each change is three bytes: an offset (u16, little-endian, modulo
+//! the number of meaningful bytes in the file) and a mask of the bits to flip there.
 
 mod template;
 
@@ -22,13 +23,13 @@ const MEND: u8 = 1;
 const CHANGE: u8 = 2;
 const SHUTDOWN: Duration = Duration::from_secs(20);
 
-/// Directories of nodes that were killed.
+/// Data directories of nodes that were killed.
 struct Templates {
-    /// All of the log is there, and is read from there.
+    /// The WAL still holds every entry, and reads are served from it.
     kept: Template,
-    /// What is archived is not in the log any more.
+    /// Archived entries have been purged from the WAL.
     archived: Template,
-    /// `duramen-restore hydrate` made it.
+    /// Created by `duramen-restore hydrate`.
     restored: Template,
 }
 
@@ -38,7 +39,7 @@ static TEMPLATES: LazyLock<Templates> = LazyLock::new(|| Templates {
     restored: Template::restored().expect("a node is restored"),
 });
 
-/// The files that an input can be: of the directory's files the last whose path begins like this, or else a new one.
+/// The files that an input can replace. Each prefix selects the last existing file that matches it, or else names a new file.
 fn files(templates: &Templates) -> [(&Template, &'static str); 21] {
     let Templates { kept, archived, restored } = templates;
     [
@@ -66,7 +67,7 @@ fn files(templates: &Templates) -> [(&Template, &'static str); 21] {
     ]
 }
 
-/// A file of a data directory, by the second byte.
+/// Fuzzes the data directory file that the second byte selects.
 pub fn directory(data: &[u8]) {
     let [flags, which, rest @ ..] = data else { return };
     let files = files(&TEMPLATES);
@@ -82,7 +83,7 @@ pub fn directory(data: &[u8]) {
         format.mend(&mut bytes);
     }
     let world = template.world.fork(1);
-    // A file that is believed may say what it likes of the log.
+    // An altered file with valid checksums may legitimately change what the node serves.
     let lies = format.is_believed(&bytes, &before);
     if let Some(prefix) = begins.strip_suffix("newest-").map(|_| &path) {
         let Some(renamed) = renamed(prefix, &bytes) else { return };
@@ -103,7 +104,7 @@ pub fn directory(data: &[u8]) {
     }
 }
 
-/// The file with the changes that an input asks for at some of the places.
+/// Applies the input's changes to the file, at offsets chosen from `places`.
 fn changed(file: &[u8], places: &[usize], changes: &[u8]) -> Vec<u8> {
     let mut bytes = file.to_vec();
     for change in changes.as_chunks::<3>().0 {
@@ -115,13 +116,13 @@ fn changed(file: &[u8], places: &[usize], changes: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// `newest-` says what it has to say in its name.
+/// The `newest-` marker stores its data in its file name, so the input replaces the name.
 fn renamed(file: &Path, bytes: &[u8]) -> Option<PathBuf> {
     let name = str::from_utf8(bytes).ok().filter(|name| !name.contains(['/', '\0']))?;
     Some(file.with_file_name(format!("newest-{name}")))
 }
 
-/// What `duramen-restore repair` would do.
+/// Runs `duramen-restore repair` as a dry run, and checks that it leaves the directory's files in place.
 fn look(world: &World, template: &Template) {
     let disk: Arc<dyn Disk> = Arc::new(world.disk.clone());
     let options = RepairOptions { dry_run: true, disk };
@@ -132,12 +133,12 @@ fn look(world: &World, template: &Template) {
     world.disk.kill();
 }
 
-/// One life of the node: what it shows.
+/// Starts the node, reads everything that it serves, and stops it.
 fn live(world: &World, template: &Template) -> Result<Log> {
     let log = world.live(async {
         let node = Node::start_in(world.environment(), &template.config).await?;
         let log = observe::now(&node).await;
-        // A file that can't be read may keep it from closing in peace.
+        // An unreadable file may prevent a clean shutdown.
         let _ = node.shutdown(SHUTDOWN).await;
         log
     });
@@ -145,7 +146,7 @@ fn live(world: &World, template: &Template) -> Result<Log> {
     log
 }
 
-/// Whether a value is one that a [`duramen_simulation::Player`] writes: a stream, a number, and so many letters.
+/// Whether a value has the form that a [`duramen_simulation::Player`] writes: a stream, a number, and padding derived from the number.
 fn is_appended(value: &str) -> bool {
     let mut parts = value.split(' ');
     let (Some(stream), Some(number), Some(letters), None) =
@@ -157,7 +158,7 @@ fn is_appended(value: &str) -> bool {
     STREAMS.contains(&stream) && number.is_some_and(|number| letters == "x".repeat(number % 700))
 }
 
-/// A log for a message.
+/// Summarises a log for an assertion message.
 fn brief(log: &Log) -> String {
     let stream = |(name, seen): (&String, &duramen_simulation::Seen)| {
         format!("{name} {}..{} {:?}", seen.first, seen.next, seen.cursors)

@@ -1,4 +1,4 @@
-//! A data directory that a node filled, and what the node showed.
+//! A data directory that a node has filled, and the data that the node served from it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,36 +11,36 @@ use duramen_types::Acknowledgement;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-/// How many rounds of operations are archived, and how many follow that are not.
+/// The number of operations before the archive is flushed, and the number after it.
 const ARCHIVED: u32 = 48;
 const NOT_ARCHIVED: u32 = 8;
-/// Which streams there are at times.
+/// The streams that may exist.
 pub const STREAMS: [&str; 3] = ["orders", "a.b_c-d", "ci"];
 const SHUTDOWN: Duration = Duration::from_secs(20);
 const IDLE: Duration = Duration::from_secs(1);
 
-/// A node's machine after the node was killed.
+/// The simulated machine of a node that was killed.
 pub struct Template {
     pub world: World,
     pub config: Config,
-    /// What the node shows.
+    /// The data that the node serves.
     pub log: Log,
 }
 
 impl Template {
-    /// With the whole log.
+    /// A directory whose WAL holds every entry.
     pub fn kept() -> Result<Self> {
         let mut config = config();
         config.local_retention.bytes = bytesize::ByteSize::gib(1);
         Self::operated(config, 1)
     }
 
-    /// With what is not archived.
+    /// A directory whose WAL holds only unarchived entries.
     pub fn archived() -> Result<Self> {
         Self::operated(config(), 2)
     }
 
-    /// As `hydrate` makes it, and a node that ran on it then leaves it.
+    /// A directory that `hydrate` created and a node then ran on.
     pub fn restored() -> Result<Self> {
         let Self { mut world, mut config, .. } = Self::operated(config(), 3)?;
         world.live(async {
@@ -67,7 +67,8 @@ impl Template {
                 }
                 player.play(&node, &mut random).await?;
             }
-            // Until the log says that its last frame was synced: before, damage to that one is taken for a write that a power cut tore.
+            // Wait until the WAL records that its last frame was synced. Until then, corruption of that frame looks like a write torn by a
+            // power cut.
             tokio::time::sleep(IDLE).await;
             anyhow::Ok(())
         })?;
@@ -76,7 +77,7 @@ impl Template {
         Ok(Self { world, config, log })
     }
 
-    /// What a node shows that starts there.
+    /// Starts a node on a fork of `world` and returns the data that it serves.
     fn show(world: &World, config: &Config) -> Result<Log> {
         let world = world.fork(1);
         let log = world.live(async {
@@ -86,7 +87,7 @@ impl Template {
         log.context("reading what was written")
     }
 
-    /// The last of the directory's files whose path begins like this, or the one of this very path.
+    /// The last file whose relative path starts with `begins`, or that exact path if no file matches.
     pub fn file(&self, begins: &str) -> PathBuf {
         let data = &self.config.node.data;
         let begins_so = |path: &PathBuf| {

@@ -1,4 +1,4 @@
-//! What can be said on the command line.
+//! Command-line arguments.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -39,10 +39,10 @@ pub(crate) struct Cli {
     pub command: Command,
 }
 
-/// Behind the command's own options.
+/// Help headings, which are listed after the command's own options.
 const STORE: &str = "Archive";
 const TARGET: &str = "Where to stop";
-/// Of what every command has.
+/// The display order of options that several commands share, which puts them last.
 const LAST: usize = 900;
 
 /// How the archive is reached, and how results are shown.
@@ -83,21 +83,21 @@ pub(crate) struct Common {
     pub json: bool,
 }
 
-/// Which history is meant.
+/// The branch that a command operates on, and where its name came from.
 #[derive(Debug)]
 pub(crate) struct BranchArg {
     pub branch: BranchName,
     pub named: Named,
 }
 
-/// Who named the branch.
+/// Where the branch name came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Named {
-    /// Whoever typed the command: this very branch is meant.
+    /// `--branch`: use exactly this branch.
     Typed,
-    /// `DURAMEN_BRANCH`: a place to begin at.
+    /// `DURAMEN_BRANCH`: start at this branch and follow its successors.
     Surroundings,
-    /// Nobody.
+    /// Neither was given: start at `main`.
     Default,
 }
 
@@ -147,11 +147,11 @@ pub(crate) enum ChecksumArg {
     None,
 }
 
-/// How long a job waits for a store that is away: it would have to begin again, and nobody may look after it.
+/// How long a long-running command waits for an unreachable store. It may run unattended, and a failure means starting over.
 const PATIENCE: Duration = Duration::from_secs(600);
 
 impl Common {
-    /// How the store is reached for a command.
+    /// The store options for `command`.
     pub(crate) fn store_options(&self, command: &Command) -> StoreOptions {
         let defaults = StoreOptions::default();
         StoreOptions {
@@ -308,7 +308,7 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Whether much is lost when it fails half-way.
+    /// Whether a failure partway through would waste a lot of work.
     const fn is_long(&self) -> bool {
         matches!(
             self,
@@ -348,7 +348,7 @@ pub(crate) enum FormatArg {
     JsonlGz,
 }
 
-/// How many things may be done at once.
+/// The parser for `--parallelism`.
 pub(crate) fn parallelism() -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(1..=MAX_PARALLELISM as u64)
 }

@@ -86,7 +86,7 @@ async fn on_archive(store: Store, common: Common, command: Command, now: HybridT
                 duramen_restore::branch_and_parent(&store, &parent, name, &target, &options).await?;
             let mut gives =
                 Gives { shown, left_out: left_out(&view, &common, &report.plan).await, content: None };
-            // A branch is made in a moment, whatever it holds: what takes longer is told where it is asked for.
+            // Branching is fast regardless of the data size. Counting the content is not, so do it only on request.
             if shown.verbose {
                 gives.content = duramen_restore::content(&view, &report.plan).await.ok();
             }
@@ -149,7 +149,7 @@ async fn on_archive(store: Store, common: Common, command: Command, now: HybridT
                 (None, Some(tenant)) => Streams::Tenant(tenant),
                 (None, None) => Streams::All,
             };
-            // A program that reads the report on standard error finds the branch in it.
+            // Standard error carries the JSON report in this case, and the report names the branch.
             let is_quiet = common.json && output.is_none();
             let branch = which::likely(&store, &on, "exporting", is_quiet).await?;
             let asked = Export {
@@ -203,14 +203,14 @@ async fn on_archive(store: Store, common: Common, command: Command, now: HybridT
     }
 }
 
-/// What people are told of a plan beside it. Programs ask for what they want to know; and whatever was done is done, so that nothing
-/// that goes wrong here is an error.
+/// Collects the details that text output shows with a plan. JSON output skips them. Errors are ignored, because the command itself has
+/// already succeeded.
 async fn gives(view: &BranchView, common: &Common, plan: &Plan, shown: Shown) -> Gives {
     let content = if common.json { None } else { duramen_restore::content(view, plan).await.ok() };
     Gives { content, left_out: left_out(view, common, plan).await, shown }
 }
 
-/// What the latest that is proven complete lacks.
+/// The archived changes that a `--latest` plan leaves out, if there are any.
 async fn left_out(view: &BranchView, common: &Common, plan: &Plan) -> Option<Later> {
     if common.json || !matches!(plan.target, Target::Latest) {
         return None;
@@ -219,10 +219,10 @@ async fn left_out(view: &BranchView, common: &Common, plan: &Plan) -> Option<Lat
     (later.records > 0 || later.changes > 0).then_some(later)
 }
 
-/// The archive as a person would type it for another command: as it was given here, options included.
+/// The archive URL to print in a suggested command: as it was given, including its options.
 pub(crate) fn archive(common: &Common, plan: &Plan) -> String {
     match &common.archive {
-        // An URL with a query is quoted for the shell; one that may hold a password is not repeated.
+        // Quote a URL with a query for the shell. Don't repeat a URL that may contain a password.
         Some(url) if url.contains('?') && !url.contains(['@', '\'']) => format!("'{url}'"),
         _ => plan.url.clone(),
     }
@@ -233,7 +233,7 @@ fn default_tenant() -> TenantName {
     TenantName::parse("default").expect("it keeps the rule")
 }
 
-/// The target, which must be given.
+/// Parses the target, and fails if none was given.
 fn wanted(args: &TargetArgs, now: HybridTime) -> Result<Target> {
     chosen(args, now)?.ok_or_else(|| {
         let hint = "where to stop? give --target-time, --target-position, --target-name, --latest or \
@@ -265,7 +265,7 @@ fn chosen(args: &TargetArgs, now: HybridTime) -> Result<Option<Target>> {
     })
 }
 
-/// What an export was asked for.
+/// The arguments of an export.
 struct Export<'a> {
     branch: &'a BranchName,
     target: &'a Target,
@@ -298,13 +298,13 @@ async fn export(store: &Store, export: Export<'_>, as_json: bool) -> Result {
     let options = ExportOptions { format, limit, observer: progress.observer.clone() };
     let done = duramen_restore::export_with(store, branch, target, streams, &options, &mut *out);
     let report = match done.await {
-        // Whoever reads the pipe has enough.
+        // The reader of the pipe has closed it and needs no more records.
         Err(Error::Output(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => {
             return Ok(Outcome::Done);
         }
         Ok(report) => report,
         Err(error) => {
-            // The beginning of an export looks like a whole one. What can't be removed stays; the error counts.
+            // Remove the file, because a partial export looks like a complete one. If removal fails, still report the original error.
             if let Some(path) = output {
                 let _ = std::fs::remove_file(path);
             }
@@ -315,7 +315,7 @@ async fn export(store: &Store, export: Export<'_>, as_json: bool) -> Result {
     let (records, streams, at) = (report.records, report.streams, when::format(report.time));
     match (as_json, output) {
         (true, Some(_)) => print::json(&report)?,
-        // Standard output has the records.
+        // Standard output carries the records.
         (true, None) => eprintln!("{}", serde_json::json!(report)),
         (false, _) => {
             eprintln!("{} of {} as of {at}", counted(records, "record"), counted(streams, "stream"));

@@ -18,32 +18,32 @@ use duramen_types::access::redacted;
 
 use self::args::{Cli, Named};
 
-/// Something failed that no other code stands for.
+/// A failure that no other code covers.
 const EXIT_FAILED: u8 = 1;
-/// The command line makes no sense; also what clap exits with.
+/// Invalid usage. clap exits with the same code.
 const EXIT_USAGE: u8 = 2;
-/// Stored bytes are damaged, altered or missing.
+/// Stored data is corrupt, altered or missing.
 const EXIT_DAMAGE: u8 = 3;
-/// The archive does not cover, or not prove, the target.
+/// The archive does not cover the target, or can't show that it is complete up to the target.
 const EXIT_NOT_COVERED: u8 = 4;
 /// A branch, stream, restore point, hold or archive that was named does not exist.
 const EXIT_NOT_FOUND: u8 = 5;
-/// The same command may succeed later: the store can't be reached, or throttles.
+/// The same command may succeed later: the store is unreachable or throttling.
 const EXIT_TRY_AGAIN: u8 = 6;
 
-/// How a command came out.
+/// The result of a command that ran to completion.
 pub(crate) enum Outcome {
     Done,
-    /// It did its work, and found damage.
+    /// The command finished and found corruption.
     Damage,
 }
 
-/// A command that failed.
+/// The reason that a command failed.
 pub(crate) enum Failure {
     Restore(Error),
-    /// With the exit code.
+    /// An exit code and a message.
     Other(u8, String),
-    /// No branch was typed, and the archive can't tell which one is meant; nothing was done.
+    /// `--branch` was not given, and the archive has several candidate branches; nothing was done.
     WhichBranch(Box<Meant>, Named),
     /// The target time lies inside a jump of the log's clock; nothing was done.
     ClockJump(HybridTime, ClockJump),
@@ -55,11 +55,11 @@ impl<E: Into<Error>> From<E> for Failure {
     }
 }
 
-/// Parses the arguments, runs the command and says with what code to exit.
+/// Parses the arguments, runs the command and returns the exit code.
 pub(crate) fn run() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        // The parser repeats a secret that was given as an argument.
+        // clap's error message would repeat a secret that was given as an argument.
         Err(error) if error.use_stderr() && redacted(&error.to_string()) != error.to_string() => {
             eprint!("{}", redacted(&error.to_string()));
             return ExitCode::from(EXIT_USAGE);
@@ -87,12 +87,12 @@ pub(crate) fn run() -> ExitCode {
 }
 
 impl Failure {
-    /// A command line that makes no sense; nothing was done.
+    /// A usage error; nothing was done.
     fn usage(what: impl Into<String>) -> Self {
         Self::Other(EXIT_USAGE, what.into())
     }
 
-    /// Says on standard error what went wrong, and with what code to exit.
+    /// Prints the error to standard error and returns the exit code.
     fn report(&self, as_json: bool) -> ExitCode {
         let (message, causes) = match self {
             Self::Restore(error) => (error.to_string(), causes(error)),

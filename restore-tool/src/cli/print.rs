@@ -1,4 +1,4 @@
-//! What people read.
+//! Human-readable output.
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
@@ -17,7 +17,7 @@ use serde::Serialize;
 use super::args::{Common, Shown};
 use super::{EXIT_FAILED, Failure};
 
-/// Adds a line to a text.
+/// Appends a formatted line to a `String`.
 macro_rules! line {
     ($text:expr, $($arguments:tt)*) => {
         writeln!($text, $($arguments)*).expect("writing to a String can't fail")
@@ -25,7 +25,7 @@ macro_rules! line {
 }
 pub(super) use line;
 
-/// Prints JSON if that was asked for, else what `text` gives.
+/// Prints `value` as JSON if `--json` was given, and otherwise the result of `text`.
 pub(crate) fn show(
     common: &Common,
     value: &impl Serialize,
@@ -39,7 +39,7 @@ pub(crate) fn json(value: &impl Serialize) -> Result<(), Failure> {
     out(&format!("{text}\n"))
 }
 
-/// Prints to standard output; a reader that has closed it, as `head` does, has read enough.
+/// Prints to standard output. A closed pipe, as with `head`, is not an error.
 pub(crate) fn out(text: &str) -> Result<(), Failure> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
@@ -104,7 +104,7 @@ fn one_branch(text: &mut String, branch: &BranchListing) {
     }
 }
 
-/// What only those who look into the archive itself want to know.
+/// Appends the details that `--verbose` shows: the owner and each shard's recovery window.
 fn inside(text: &mut String, branch: &BranchListing) {
     match &branch.owner {
         Some(owner) => line!(text, "  owner      cluster {}", owner.cluster),
@@ -123,7 +123,7 @@ fn inside(text: &mut String, branch: &BranchListing) {
     }
 }
 
-/// The first one holds no streams.
+/// Labels a shard. Shard 0 is the meta shard, which holds no streams.
 fn shard(shard: ShardId) -> String {
     if shard == ShardId::META { "shard meta".to_owned() } else { format!("shard {shard}") }
 }
@@ -139,7 +139,7 @@ fn reach(reach: Reach) -> String {
     format!("{segments}, {snapshots}, {}", size(reach.bytes))
 }
 
-/// A position as `--target-position` takes it.
+/// Formats a position in the syntax of `--target-position`.
 pub(crate) fn position(position: &Position) -> String {
     position.shards.iter().map(|(shard, at)| format!("{shard}:{}", at.end)).collect::<Vec<_>>().join(",")
 }
@@ -154,11 +154,11 @@ pub(crate) fn clock_jump(target: HybridTime, jump: &ClockJump) -> String {
     )
 }
 
-/// What a plan gives, beside the plan itself.
+/// Details that text output shows with a plan.
 #[derive(Default)]
 pub(crate) struct Gives {
     pub content: Option<Content>,
-    /// What is archived, and lacks in the latest that is proven complete.
+    /// Archived changes after the latest recovery point, which `--latest` leaves out.
     pub left_out: Option<Later>,
     pub shown: Shown,
 }
@@ -244,7 +244,7 @@ pub(crate) fn hydrated(report: &HydrateReport, gives: &Gives, archive: &str, to:
     text
 }
 
-/// Prints what was found on each branch. JSON is one object, as if there were one branch: the others are in it.
+/// Prints the verification report of each branch. JSON output is the first report, with the rest nested under `others`.
 pub(crate) fn verified(common: &Common, reports: &[VerifyReport]) -> Result<(), Failure> {
     #[derive(Serialize)]
     struct Verified<'a> {

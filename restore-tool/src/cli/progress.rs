@@ -1,4 +1,4 @@
-//! How far a long command is: a bar with rate and ETA on a terminal, plain lines elsewhere.
+//! Progress of a long-running command: a bar with rate and ETA on a terminal, and plain lines otherwise.
 
 use std::io::IsTerminal;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 /// How often a plain line is printed.
 const LINE_EVERY: Duration = Duration::from_secs(5);
 
-/// Shows the steps of one command on standard error; nothing is left of a bar when it is dropped.
+/// Shows the progress of one command on standard error. Dropping it clears the bar.
 pub(crate) struct Progress {
     bar: Option<ProgressBar>,
     pub observer: Observer,

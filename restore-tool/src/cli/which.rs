@@ -1,4 +1,4 @@
-//! Which branch a command works on, and what it says of that.
+//! Selects the branch that a command operates on, and explains the choice to the user.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -11,7 +11,7 @@ use duramen_types::{BranchName, HybridTime};
 use super::Failure;
 use super::args::{BranchArg, Named};
 
-/// The branch that a command which writes works on: it asks where the archive can't tell, and nothing was done then.
+/// Selects the branch for a command that writes. If the choice is ambiguous, fails with the list of candidates before anything is done.
 pub(crate) async fn sure(store: &Store, on: &BranchArg, doing: &str) -> Result<BranchName, Failure> {
     if on.named == Named::Typed {
         return Ok(on.branch.clone());
@@ -25,7 +25,8 @@ pub(crate) async fn sure(store: &Store, on: &BranchArg, doing: &str) -> Result<B
     Ok(meant.branch)
 }
 
-/// The branch that is restored to a directory: what was begun there goes on, whatever was written elsewhere since.
+/// Selects the source branch for `hydrate`. A restore already begun in `to` keeps its source, whatever has been written to other branches
+/// since.
 pub(crate) async fn hydrated(
     store: &Store,
     on: &BranchArg,
@@ -40,8 +41,8 @@ pub(crate) async fn hydrated(
     sure(store, on, "restoring").await
 }
 
-/// The branch that a command which only reads works on. Where the archive can't tell, it warns and takes the one that surely lacks
-/// nothing. It tells nothing where it `is_quiet`.
+/// Selects the branch for a read-only command. If the choice is ambiguous, warns and uses the last branch that certainly contains all of
+/// the starting branch's data. Prints nothing if `is_quiet` is set.
 pub(crate) async fn likely(
     store: &Store,
     on: &BranchArg,
@@ -64,7 +65,7 @@ pub(crate) async fn likely(
     Ok(meant.branch)
 }
 
-/// Every branch that may be meant.
+/// Returns every candidate branch.
 pub(crate) async fn all(store: &Store, on: &BranchArg, doing: &str) -> Result<Vec<BranchName>, Failure> {
     if on.named == Named::Typed {
         return Ok(vec![on.branch.clone()]);
@@ -77,7 +78,7 @@ pub(crate) async fn all(store: &Store, on: &BranchArg, doing: &str) -> Result<Ve
     Ok(meant.open.into_iter().map(|candidate| candidate.branch).collect())
 }
 
-/// Nobody can choose between branches of which none can be read: what is wrong with the archive comes first.
+/// Fails if no candidate is readable. Asking the user to choose would be pointless, so the corruption is reported instead.
 fn can_answer(meant: &Meant) -> Result<(), Failure> {
     let problems: Vec<_> = meant.open.iter().filter_map(|candidate| candidate.problem.as_deref()).collect();
     match problems.first() {
@@ -88,7 +89,7 @@ fn can_answer(meant: &Meant) -> Result<(), Failure> {
     }
 }
 
-/// Says where the history went on, or where it might have.
+/// Prints notes about the successor that was selected, and about unused branches that the user may have meant.
 fn tell(meant: &Meant, doing: &str) {
     let Meant { from, branch, .. } = meant;
     if branch != from {
@@ -107,7 +108,7 @@ fn tell(meant: &Meant, doing: &str) {
     }
 }
 
-/// What a person is asked, with the lines to choose from.
+/// The error message that asks the user to choose, with one `--branch` line per candidate.
 pub(crate) fn question(meant: &Meant, named: Named) -> String {
     format!(
         "{}Nothing was changed. Add the line of the node that was lost. (A copy for a drill: hydrate it with --copy, and nobody is \
@@ -140,7 +141,7 @@ fn described(candidate: &Candidate) -> String {
     let last = second(last);
     let Some(since) = candidate.since else { return format!("last record {last}") };
     let since = second(since);
-    // Of the same day the time says it.
+    // Omit the date if both times are on the same day.
     let since = match (last.split_once('T'), since.split_once('T')) {
         (Some((day, _)), Some((same, time))) if day == same => time.trim_end_matches('Z'),
         _ => &since,
@@ -149,7 +150,7 @@ fn described(candidate: &Candidate) -> String {
     format!("last record {last}, {more}{} since {since}", candidate.records)
 }
 
-/// An instant to the second, as people say it.
+/// Formats a timestamp, truncated to whole seconds.
 fn second(time: HybridTime) -> String {
     let micros = time.as_micros();
     when::format(HybridTime::from_micros(micros.saturating_sub(micros % 1_000_000)))

@@ -1,7 +1,8 @@
-//! Which branch a command means where none is named.
+//! Resolves the branch that a command uses if none is named.
 //!
-//! After a loss `hydrate` goes on as a new branch, and whoever types the same command after the next loss means that one. The
-//! archive tells it: by what was cut from where, and what was written since ([`rule`]). Where it can't, a person is asked.
+//! After a loss, `hydrate` continues the log on a new branch. An operator who runs the same command after the next loss means that
+//! successor. The successor is inferred from where each branch forked and what has been written since (see [`rule`]). If that is ambiguous,
+//! the user has to choose.
 
 pub(crate) mod name;
 pub(crate) mod read;
@@ -14,49 +15,49 @@ use serde::Serialize;
 use crate::{Result, content};
 use rule::Since;
 
-/// The branch that is meant by a command that names none.
+/// The branch that a command resolves to if none is named.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Meant {
-    /// Where the history was looked for: `main`, or what the surroundings name.
+    /// The branch at which the search started: `main`, or the one that the environment names.
     pub from: BranchName,
-    /// Where it went on. If that is open: the last branch of which it is sure that it lacks nothing of `from`.
+    /// The latest successor of `from`. If that is ambiguous, the last branch that certainly contains everything in `from`.
     pub branch: BranchName,
-    /// When somebody last wrote to `branch` itself; only looked up where it isn't `from`.
+    /// The time of the last user write to `branch` itself. Only looked up if `branch` differs from `from`.
     pub last_record: Option<HybridTime>,
-    /// The branches that come into question, `branch` first; empty where it is clear.
+    /// The candidates, with `branch` first. Empty if the successor is unambiguous.
     pub open: Vec<Candidate>,
-    /// Branches that were made of an earlier instant of `branch`, and that nobody wrote to yet.
+    /// Branches that were forked from an earlier point of `branch` and have not been written to yet.
     pub unused: Vec<Unused>,
 }
 
-/// A branch that may be meant.
+/// A branch that may be the successor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Candidate {
     pub branch: BranchName,
-    /// When somebody last wrote to it.
+    /// The time of the last user write to the branch.
     pub last_record: Option<HybridTime>,
-    /// The instant up to which all candidates are the same.
+    /// The time up to which all candidates are identical.
     pub since: Option<HybridTime>,
-    /// How many records it has since then.
+    /// The number of records that the branch has after `since`.
     pub records: u64,
-    /// Whether there may be more: not all were counted.
+    /// Whether counting stopped early, so that there may be more records.
     pub or_more: bool,
-    /// What keeps it from being read.
+    /// The error that prevents reading the branch.
     pub problem: Option<String>,
 }
 
-/// A branch that goes on from an earlier instant, and has nothing of its own.
+/// A branch that was forked from an earlier point in time and has no user writes of its own.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Unused {
     pub branch: BranchName,
-    /// The instant that it was restored to.
+    /// The point in time that the branch was restored to.
     pub begins: HybridTime,
 }
 
-/// Finds out where the history of `from` went on. Reads only.
+/// Finds the latest successor of `from`. Read-only.
 ///
-/// Costs a listing where nothing was ever cut from `from`, else a few requests for each shard of what was. Damage is no error: what
-/// can't be read may be meant. A `from` that doesn't exist is given back.
+/// Costs one listing if `from` was never forked, and otherwise a few requests per shard of each descendant. Corruption is not an error: an
+/// unreadable branch becomes a candidate. If `from` doesn't exist, it is returned unchanged.
 pub async fn meant(store: &Store, from: &BranchName) -> Result<Meant> {
     let branches = read::after(store, from).await?;
     let ruling = branches.rule(from);
@@ -83,7 +84,7 @@ pub async fn meant(store: &Store, from: &BranchName) -> Result<Meant> {
     Ok(meant)
 }
 
-/// What is damaged there is for the command to tell.
+/// The time of the branch's last user write. Non-retryable errors are ignored, because the command itself reports corruption.
 async fn last_record(store: &Store, branch: &BranchName) -> Result<Option<HybridTime>> {
     let read = async { read::last_entry(&BranchView::open(store, branch).await?).await };
     match read.await {

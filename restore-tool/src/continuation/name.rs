@@ -1,27 +1,27 @@
-//! The names that restores make for branches: `main-20261121t142959-000123`, `copy-main-…`, and `…-2` where one is taken.
+//! Default branch names: `main-20261121t142959-000123`, `copy-main-…` for a copy, and `…-2` if the name is taken.
 
 use duramen_archive::Branch;
 use duramen_text::when;
 use duramen_types::{BranchName, HybridTime};
 
-/// The longest branch name.
+/// The maximum length of a branch name.
 const LONGEST: usize = 63;
 
-/// Whether the name ends in an instant, as a restore's own names do.
+/// Whether the name ends in a timestamp, as default names do.
 pub(crate) fn has_instant(name: &BranchName) -> bool {
     base(name.as_str()).len() < name.as_str().len()
 }
 
-/// The name of a branch of `parent` at `time` where none is given: `main-20261121t142959-000123`, also of a parent that has such a
-/// name itself.
+/// The default name for a branch of `parent` at `time`, such as `main-20261121t142959-000123`. A timestamp at the end of the parent's name
+/// is replaced.
 pub fn default_name(parent: &BranchName, time: HybridTime) -> BranchName {
     let (copy, number) = (false, 1);
     numbered(parent, time, copy, number)
 }
 
-/// The same for the `number`th branch of that name, and for a copy.
+/// Like [`default_name`], with the copy prefix if `copy` is set and a numeric suffix if `number` is above 1.
 pub(crate) fn numbered(parent: &BranchName, time: HybridTime, copy: bool, number: u32) -> BranchName {
-    // Always six digits of the second, so that names sort by time.
+    // Always use six fractional digits, so that names sort by time.
     let micros = time.as_micros() % 1_000_000;
     let second = when::format(HybridTime::from_micros(time.as_micros().saturating_sub(micros)));
     let second: String =
@@ -31,7 +31,7 @@ pub(crate) fn numbered(parent: &BranchName, time: HybridTime, copy: bool, number
         end = format!("{end}-{number}");
     }
     let parent = parent.as_str();
-    // A copy that somebody goes on with is none any more.
+    // A branch of a copy is not itself a copy, so it doesn't inherit the prefix.
     let parent = base(parent.strip_prefix(Branch::COPY).filter(|rest| !rest.is_empty()).unwrap_or(parent));
     let kind = if copy { Branch::COPY } else { "" };
     let room = LONGEST.saturating_sub(kind.len()).saturating_sub(end.len()).saturating_sub(1);
@@ -40,7 +40,7 @@ pub(crate) fn numbered(parent: &BranchName, time: HybridTime, copy: bool, number
         .expect("a branch name, digits and hyphens make a branch name")
 }
 
-/// The name without the instants that it ends in; one that is nothing else stays whole.
+/// Strips all trailing timestamps from the name, unless that would leave it empty.
 fn base(name: &str) -> &str {
     let mut name = name;
     while let Some(shorter) = without_instant(name).filter(|rest| !rest.is_empty()) {
@@ -49,7 +49,7 @@ fn base(name: &str) -> &str {
     name
 }
 
-/// The name before `-20261121t142959`, with or without a fraction and a number behind it.
+/// Strips one trailing timestamp such as `-20261121t142959`, along with the optional fraction and number after it.
 fn without_instant(name: &str) -> Option<&str> {
     let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     let is_instant = |part: &str| {

@@ -1,4 +1,5 @@
-//! What the rule has to know, read from an archive: of each branch a few requests for every shard, however long its history is.
+//! Reads the inputs of the successor rule from an archive. This takes a few requests per shard of each branch, regardless of the length of
+//! its history.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,13 +14,13 @@ use super::rule::{Archived, Branches, Fork, Known};
 use crate::Result;
 use crate::content::each_entry;
 
-/// How many branches are looked at together.
+/// How many branches, or shards of one branch, are read concurrently.
 const AT_ONCE: usize = 8;
-/// How far back the last user entry is looked for, until one is found.
+/// Increasingly long intervals in which to search for the last user entry, until one is found.
 const LOOK_BACK: [Duration; 3] =
     [Duration::from_secs(600), Duration::from_secs(24 * 3600), Duration::from_secs(32 * 24 * 3600)];
 
-/// Every branch that goes on from `from`, copies excepted, and `from` itself if there are any.
+/// Reads every descendant of `from` except copies. Also reads `from` itself if a descendant could be its successor.
 pub(super) async fn after(store: &Store, from: &BranchName) -> Result<Branches> {
     let names = Branch::list(store).await?;
     let mut branches = Branches { unreadable: lost(store, &names).await?, ..Branches::default() };
@@ -53,12 +54,12 @@ pub(super) async fn after(store: &Store, from: &BranchName) -> Result<Branches> 
     }
     branches.known =
         stream::iter(wanted).map(|branch| known(store, branch)).buffered(AT_ONCE).try_collect().await?;
-    // Where nobody went on, and no restore made a branch to go on with, it doesn't matter how far this one is.
+    // The progress of `from` only matters if a descendant has user writes or was created by a restore.
     let matters = |(name, known): (&BranchName, &Known)| {
         name::has_instant(name) || known.archived.as_ref().is_ok_and(|archived| archived.is_used)
     };
     if branches.known.iter().any(matters)
-        // One that can't be read is for the command to tell.
+        // If `from` is unreadable, the command itself reports that.
         && let Ok(branch) = Branch::open(store, from).await
     {
         branches.known.extend([known(store, branch).await?]);
@@ -74,11 +75,11 @@ async fn known(store: &Store, branch: Branch) -> Result<(BranchName, Known)> {
     Ok((branch.name.clone(), Known::new(&branch, archived)))
 }
 
-/// The branches whose descriptions are gone, each with what to do.
+/// Finds the branches whose description objects are missing, each with an error message.
 pub(crate) async fn lost(store: &Store, known: &[BranchName]) -> Result<BTreeMap<BranchName, String>> {
     let lost = match Branch::lost(store, known).await {
         Err(error) if error.is_retryable() => return Err(error.into()),
-        // Without leave to look there, nothing is known of any.
+        // Without permission to list them, no missing branch can be detected.
         lost => lost.unwrap_or_default(),
     };
     let told = |name: BranchName| {
@@ -89,12 +90,12 @@ pub(crate) async fn lost(store: &Store, known: &[BranchName]) -> Result<BTreeMap
 }
 
 async fn archived(store: &Store, branch: &BranchName) -> Result<Archived> {
-    // Of most that were made by name, or only looked at, that is all there is to know.
+    // Most branches that were created by name or only inspected have never been written, so no further reads are needed.
     if !Branch::is_written(store, branch).await? {
         return Ok(Archived::default());
     }
     let view = BranchView::open(store, branch).await?;
-    // Each log takes a request for every manifest since its last checkpoint.
+    // Loading a shard's manifest log takes one request per manifest since its last checkpoint.
     let logs = stream::iter(view.shard_ids()).map(|shard| view.log(shard));
     logs.buffered(AT_ONCE).try_for_each(async |_| Ok(())).await?;
     let latest = ClosedTimes::of(&view).await?.latest();
@@ -113,7 +114,7 @@ impl Known {
 }
 
 impl Archived {
-    /// Of a view whose closed times say `latest`.
+    /// Reads the progress of `view`, whose recovery point is `latest`.
     pub(crate) async fn of(view: &BranchView, latest: HybridTime) -> Result<Self> {
         let (mut last, mut ends) = (HybridTime::ZERO, Vec::new());
         for shard in view.shard_ids() {
@@ -125,7 +126,8 @@ impl Archived {
     }
 }
 
-/// Of each shard the last segment with user entries that the branch itself wrote; only those near the last of all.
+/// For each shard, the last segment with user entries that the branch itself wrote. Only searches the shortest lookback interval that
+/// contains any such segment.
 async fn last_used(view: &BranchView) -> Result<Vec<ViewRow>> {
     let mut logs = Vec::new();
     for shard in view.shard_ids() {
@@ -156,17 +158,17 @@ async fn last_used(view: &BranchView) -> Result<Vec<ViewRow>> {
     Ok(Vec::new())
 }
 
-/// The time of the last user entry that the branch itself has; `None` if it has none.
+/// The time of the last user entry that the branch itself wrote, or `None` if there is none.
 pub(crate) async fn last_entry(view: &BranchView) -> Result<Option<HybridTime>> {
     let mut rows = last_used(view).await?;
-    // Behind the last user entry a segment may have others that are much later: a node's start, for one.
+    // A segment may end with entries that are much later than its last user entry, such as those of a node restart.
     rows.sort_by_key(|row| Reverse(row.row.last_time));
     let mut last = None;
     for row in rows {
         if last >= Some(row.row.last_time) {
             break;
         }
-        // Near enough, if the segment has expired.
+        // This approximation is used if the segment has expired.
         let mut found = Some(row.row.last_time);
         each_entry(view, &row, |entry| {
             if entry.head.body.is_user() {

@@ -1,4 +1,4 @@
-//! The rule: which branch is meant where none is named. Pure, so that every case of it can be a test.
+//! The successor rule, which decides the branch to use if none is named. It does no I/O, so that every case can be tested.
 
 use std::collections::BTreeMap;
 
@@ -7,70 +7,70 @@ use duramen_types::{BranchName, HybridTime, Index};
 
 use super::name;
 
-/// What the rule knows of an archive's branches.
+/// The input of the rule: the relevant branches of an archive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Branches {
     pub known: BTreeMap<BranchName, Known>,
-    /// Those whose description can't be read, and why: nobody knows where they were cut.
+    /// Branches whose descriptions are unreadable, with the error. Their fork points are unknown.
     pub unreadable: BTreeMap<BranchName, String>,
 }
 
-/// What the rule knows of a branch.
+/// The facts about one branch that the rule needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Known {
-    /// Where it left its parent; `None` of a root.
+    /// Where the branch forked from its parent, or `None` for a root branch.
     pub fork: Option<Fork>,
-    /// When it was made, by the wall clock there.
+    /// When the branch was created, by its creator's wall clock.
     pub created: HybridTime,
-    /// What is archived of it, or why that can't be said.
+    /// The branch's archive progress, or the error from reading it.
     pub archived: Result<Archived, String>,
 }
 
-/// Where a branch left its parent.
+/// The point at which a branch forked from its parent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fork {
     pub parent: BranchName,
     pub time: HybridTime,
-    /// For each shard, the end of the parent's part.
+    /// For each shard, the end of the entries that are inherited from the parent.
     pub ends: Vec<Index>,
 }
 
 /// How far a branch is archived.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Archived {
-    /// What `--latest` gives.
+    /// The recovery point, which `--latest` restores to.
     pub latest: HybridTime,
     /// The time of the last entry of any kind.
     pub last: HybridTime,
     /// The end of each shard.
     pub ends: Vec<Index>,
-    /// Whether it has user entries of its own.
+    /// Whether the branch has user entries of its own.
     pub is_used: bool,
 }
 
 impl Archived {
-    /// Whether nothing is archived behind the cut.
+    /// Whether nothing is archived after the fork point.
     fn ends_at(&self, fork: &Fork) -> bool {
         self.ends.len() == fork.ends.len() && self.ends.iter().zip(&fork.ends).all(|(end, cut)| end <= cut)
     }
 }
 
-/// What the rule says.
+/// The result of the rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Ruling {
-    /// The branch that is meant; where that is open, the last one that surely lacks nothing.
+    /// The successor. If that is ambiguous, the last branch that certainly contains all of the starting branch's data.
     pub branch: BranchName,
-    /// The branches that come into question, that one first; empty where it is clear.
+    /// The candidates, with `branch` first. Empty if the successor is unambiguous.
     pub open: Vec<BranchName>,
-    /// Where the first of them left it, if that is known.
+    /// The earliest point at which a candidate forked from `branch`, if known.
     pub since: Option<Since>,
 }
 
-/// Up to where branches that come into question are one history.
+/// The end of the history that all candidates share.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Since {
     pub time: HybridTime,
-    /// For each shard.
+    /// The end index for each shard.
     pub ends: Vec<Index>,
 }
 
@@ -83,11 +83,11 @@ impl Since {
 }
 
 impl Branches {
-    /// Follows the history from `from` to where it went on.
+    /// Follows the chain of successors that starts at `from`.
     ///
-    /// It went on as the one branch that was cut from it and is used, if a restore after a loss made that branch: its name ends in
-    /// an instant, it has all that `--latest` of this one gives, and this one took nothing after it was made. Copies don't count.
-    /// Where anything else was cut and is used, or may be, only a person knows.
+    /// A child is the successor of its parent if it is the only child in use and a restore after a loss created it. Such a child has a name
+    /// that ends in a timestamp and contains everything up to the parent's recovery point, and the parent accepted nothing after the child
+    /// was created. Copies are ignored. If any other child is in use, or may be, the result is ambiguous and the user has to choose.
     pub(crate) fn rule(&self, from: &BranchName) -> Ruling {
         let mut ruling = self.follow(from, from);
         let unreadable = self.unreadable.keys().filter(|name| *name != from && !Branch::is_copy(name));
@@ -99,7 +99,8 @@ impl Branches {
         ruling
     }
 
-    /// The same from a `start` that goes on from `root`; nothing is taken for a child of its own descendants, whatever it says.
+    /// Follows successors from `start`, which is `root` or one of its descendants. `root` is never treated as a child, so a cyclic ancestry
+    /// can't cause a loop.
     fn follow(&self, root: &BranchName, start: &BranchName) -> Ruling {
         let mut branch = start;
         loop {
@@ -122,7 +123,7 @@ impl Branches {
         }
     }
 
-    /// The branches that were cut directly from `parent`, without copies.
+    /// The direct children of `parent`, excluding copies.
     fn children<'a>(
         &'a self,
         root: &'a BranchName,
@@ -133,13 +134,13 @@ impl Branches {
         names.filter(move |name| *name != root && !Branch::is_copy(name))
     }
 
-    /// Whether the branch has user entries, of its own or where it went on; also where that can't be said.
+    /// Whether the branch or one of its descendants has user entries. An unreadable branch counts as used.
     fn is_used(&self, root: &BranchName, name: &BranchName) -> bool {
         let own = self.known.get(name).and_then(|known| known.archived.as_ref().ok());
         own.is_none_or(|own| own.is_used) || self.children(root, name).any(|child| self.is_used(root, child))
     }
 
-    /// Whether a restore after a loss made `child`, which lacks nothing that `parent` has.
+    /// Whether `child` was created by a restore after a loss and contains everything that `parent` has.
     fn went_on(&self, parent: &BranchName, child: &BranchName) -> bool {
         let (Some(parent), Some(known)) = (self.known.get(parent), self.known.get(child)) else {
             return false;
@@ -147,13 +148,14 @@ impl Branches {
         let (Ok(parent), Ok(_), Some(fork)) = (&parent.archived, &known.archived, &known.fork) else {
             return false;
         };
-        // After a loss an entry or two are archived behind the cut; whoever lives on archives later ones.
+        // A lost node leaves an entry or two archived after the fork point. A node that is still running archives entries that are newer
+        // than the child.
         let is_whole = parent.latest <= fork.time && parent.last <= known.created;
         name::has_instant(child) && (is_whole || parent.ends_at(fork))
     }
 
-    /// The branches that were made of an earlier instant of `branch` after it had stopped, and that nobody wrote to yet: a restore
-    /// that begins at `branch` brings back what they left out.
+    /// The children that were forked from an earlier point of `branch` after it had stopped, and that have no user writes yet. Restoring
+    /// from `branch` would bring back the data that they left out.
     pub(crate) fn unused(&self, branch: &BranchName) -> Vec<BranchName> {
         let Some(Ok(own)) = self.known.get(branch).map(|known| &known.archived) else { return Vec::new() };
         let leaves_out = |child: &&BranchName| {

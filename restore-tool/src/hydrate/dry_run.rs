@@ -1,4 +1,4 @@
-//! What a restore would do: read, and not written, neither into the directory nor into the archive.
+//! Dry runs of a restore, which write neither to the directory nor to the archive.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use duramen_wal::{Disk, durable};
 use super::{Details, HydrateOptions, HydrateReport, check_same, choose, fetch, identity, report};
 use crate::{Position, Result, Target, plan};
 
-/// Of a restore into a directory that is new or empty.
+/// Dry run of a restore into a new or empty directory.
 pub(super) async fn of_new(
     store: &Store,
     parent: &BranchName,
@@ -25,7 +25,7 @@ pub(super) async fn of_new(
     Ok(HydrateReport { dry_run: true, ..report(details, counted) })
 }
 
-/// Of a restore that was begun.
+/// Dry run of resuming an interrupted restore.
 pub(super) async fn of_begun(
     store: &Store,
     dir: &DataDir,
@@ -39,7 +39,7 @@ pub(super) async fn of_begun(
             check_same(store, &found, parent.branch(), &details).await?;
             BranchView::open(store, &details.branch).await?
         }
-        // The restore was interrupted just before it was made: up to the cut it will be what its parent is.
+        // The restore was interrupted before it created the branch. Up to the restore position, the branch will equal its parent.
         None => {
             plan(&parent, &Target::Position(Position::from(&details.plan))).await?;
             parent
@@ -49,7 +49,7 @@ pub(super) async fn of_begun(
     Ok(HydrateReport { dry_run: true, resumed: true, ..report(details, counted) })
 }
 
-/// Refuses a directory that another process has opened and not described yet; makes nothing there.
+/// Fails if another process has locked the directory but not yet written its description. Creates nothing in the directory.
 fn check_unused(disk: &Arc<dyn Disk>, to: &Path) -> Result<()> {
     let lock = to.join("LOCK");
     let held = match disk.open_read(&lock) {
@@ -62,7 +62,7 @@ fn check_unused(disk: &Arc<dyn Disk>, to: &Path) -> Result<()> {
             let holder = holder.and_then(|bytes| String::from_utf8(bytes).ok()?.trim().parse().ok());
             Err(datadir::Error::InUse { dir: to.to_owned(), holder }.into())
         }
-        // Whatever else is wrong there, the restore will say.
+        // The real restore reports any other problem.
         _ => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! Downloading: verified as it lands, renamed into place only when all of it is what the manifests say.
+//! Downloads the objects of a restore. Each is verified on arrival, and renamed into place only if it matches its manifest.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -20,24 +20,24 @@ use super::{Details, HydrateOptions, MAX_PARALLELISM};
 use crate::object::{DiskSource, open_segment};
 use crate::{Error, Plan, Reach, Result, Step, plan};
 
-/// What one request brings.
+/// The bytes fetched by one request.
 const PIECE: u64 = 8 << 20;
-/// What one call writes. A whole piece at once makes the kernel look for memory in large parts, which it has to fetch and clear
-/// first: on a virtual machine that took longer than all the rest.
+/// The bytes written by one system call. Writing a whole download chunk at once makes the kernel allocate and zero large blocks of memory,
+/// which on a virtual machine took longer than the rest of the restore.
 const WRITE: usize = 128 << 10;
-/// The most that is read of an object that describes others.
+/// The size limit for a metadata object that is copied into the outline.
 const MAX_COPY: u64 = 64 << 20;
-/// How often `restore.json` is written anew.
+/// How often the progress in `restore.json` is updated.
 const NOTE_EVERY: Duration = Duration::from_secs(2);
 
-/// What was brought, and what was there.
+/// Totals of the objects that were downloaded and of those that were already present.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Fetched {
     pub fetched: Reach,
     pub present: Reach,
 }
 
-/// An object to have.
+/// An object that the restore needs.
 enum Wanted {
     Segment(ViewRow),
     Snapshot(ViewSnapshot),
@@ -67,7 +67,7 @@ impl Wanted {
     }
 }
 
-/// Brings every object that the branch's cut needs into `hydrated/`.
+/// Downloads every object that the restore position needs into `hydrated/`.
 pub(super) async fn fetch(
     view: &BranchView,
     dir: &DataDir,
@@ -94,13 +94,13 @@ pub(super) async fn fetch(
     Ok(fetched)
 }
 
-/// Writes down what the view is made of: enough to read what was brought without the archive.
+/// Writes the view's metadata to `outline/`, so that the downloaded objects can be read without the archive.
 pub(super) async fn outline(view: &BranchView, dir: &DataDir, options: &HydrateOptions) -> Result<()> {
     let Outline { mut objects, copies } = view.outline().await?;
     for key in copies {
         match view.store().get(&key, MAX_COPY).await {
             Ok(bytes) => objects.push((key, bytes)),
-            // The manifests say the same, and only the archive has all of them.
+            // The manifests hold the same information, but only the archive has all of them.
             Err(error) if error.is_damage() => {
                 tracing::warn!(%error, "without the archive, a part of the history can't be read from here");
             }
@@ -121,7 +121,7 @@ pub(super) async fn outline(view: &BranchView, dir: &DataDir, options: &HydrateO
     Ok(())
 }
 
-/// Counts what [`fetch`] would bring into `hydrated`, and what is there; changes nothing.
+/// Counts the objects that [`fetch`] would download into `hydrated`, and those already present. Changes nothing.
 pub(super) async fn count(
     view: &BranchView,
     options: &HydrateOptions,
@@ -139,7 +139,7 @@ pub(super) async fn count(
     Ok(counted)
 }
 
-/// The objects that the plan's cut needs, shard by shard.
+/// The objects that the plan needs, shard by shard.
 async fn wanted(view: &BranchView, plan: &Plan) -> Result<impl futures::Stream<Item = Result<Wanted>>> {
     let shards =
         stream::iter(plan.shards.clone()).map(|planned| objects(view, planned.shard, planned.cut.end));
@@ -147,7 +147,7 @@ async fn wanted(view: &BranchView, plan: &Plan) -> Result<impl futures::Stream<I
     Ok(stream::iter(shards).flatten())
 }
 
-/// Those of one shard, in order; one manifest page in memory.
+/// The objects that one shard needs, in order. Keeps one manifest page in memory.
 async fn objects(
     view: &BranchView,
     shard: ShardId,
@@ -155,7 +155,7 @@ async fn objects(
 ) -> Result<BoxStream<'static, Result<Wanted>>> {
     let rows = view.readable(shard).await?;
     let needs = plan::history(view).needs(&rows, end).await?;
-    // A later one is damaged.
+    // Replay starts at this snapshot. Any later snapshot before `end` is corrupt.
     let snapshot = rows.snapshot_at(needs.replayed).await?.map(|snapshot| Ok(Wanted::Snapshot(snapshot)));
     let segments = stream::try_unfold(rows.cursor(needs.start(), None), move |mut cursor| async move {
         Ok(cursor.next().await?.filter(|row| row.visible.start < end).map(|row| (row, cursor)))
@@ -173,12 +173,12 @@ struct Work<'a> {
     dir: &'a DataDir,
     details: &'a Details,
     progress: Mutex<(Fetched, Duration)>,
-    /// Folders in which all that was found is durable.
+    /// Directories that have been synced, so that the files found in them are durable.
     kept: Mutex<BTreeSet<PathBuf>>,
 }
 
 impl Work<'_> {
-    /// Downloads the object unless it is there under its name, which it gets only when it is whole and verified.
+    /// Downloads the object unless it is already present. A file gets its final name only once it is complete and verified.
     async fn bring(&self, wanted: Wanted) -> Result<()> {
         let wanted = &wanted;
         let path = self.hydrated.join(wanted.key().to_string());
@@ -203,10 +203,10 @@ impl Work<'_> {
         self.count(wanted, was_fetched).await
     }
 
-    /// Writes the object to `file`, and makes sure that it is what the manifest says.
+    /// Downloads the object into `file` and verifies it against its manifest.
     async fn fill(&self, wanted: &Wanted, file: &File) -> Result<()> {
         match wanted {
-            // Its parts' checksums and the history chain cover every byte: a hash of the whole would say the same again.
+            // The part checksums and the history chain cover every byte, so a hash of the whole segment would be redundant.
             Wanted::Segment(row) => {
                 self.download(wanted, file, |_| {}).await?;
                 self.verify(row, file).await
@@ -230,7 +230,7 @@ impl Work<'_> {
         }
     }
 
-    /// Makes sure that what an earlier attempt stored outlives a power cut: it may have ended between a rename and its fsync.
+    /// Makes a file from an earlier attempt survive a power cut. That attempt may have been killed between a rename and its fsync.
     async fn keep(&self, path: &Path) -> Result<()> {
         for folder in path.ancestors().skip(1).take_while(|folder| folder.starts_with(&self.hydrated)) {
             if self.kept.lock().await.insert(folder.to_owned()) {
@@ -252,7 +252,7 @@ impl Work<'_> {
         self.blocking(path, "create", create).await
     }
 
-    /// Writes the object to `file` piece by piece, each of which `seen` gets first.
+    /// Downloads the object into `file` in chunks, and passes the bytes to `seen` before writing them.
     async fn download(&self, wanted: &Wanted, file: &File, mut seen: impl FnMut(&[u8])) -> Result<()> {
         let key = wanted.key();
         let mut at = 0_u64;
@@ -271,9 +271,9 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Proves chain, blocks and batches of what was written, read back from the disk's cache.
+    /// Verifies the chain, blocks and batches of a downloaded segment by reading it back from the page cache.
     ///
-    /// On a thread of its own: hashing and decompressing use every core that there is.
+    /// Runs on a blocking thread, so that hashing and decompression can use every core.
     async fn verify(&self, row: &ViewRow, file: &File) -> Result<()> {
         let (archive, row) = (self.archive, row.clone());
         let source = DiskSource { name: row.key().to_string(), file: Arc::clone(file) };

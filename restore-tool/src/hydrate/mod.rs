@@ -1,15 +1,15 @@
-//! A branch whose history is brought to a data directory as well.
+//! Creates a branch and downloads its history into a data directory.
 //!
-//! The steps, each safe to repeat after a crash at any point:
+//! Each step is safe to repeat after a crash at any point:
 //!
-//! 1. `restore.json` is written: from then on the directory does not start ([`duramen_wal::datadir`]).
-//! 2. The branch is created with one PUT, which protects what it reaches, and taken with another: nobody else restores to it.
-//!    Then the floor is looked at, once.
-//! 3. The segments that the cut needs, and the snapshots it begins with, are downloaded, verified and renamed into
-//!    `hydrated/<key>`, where the archive reader finds them under the keys that they have in the archive.
-//! 4. What the archive's manifests say of them is summed up in `outline/`: a node reads them also while the archive is away.
-//! 5. `node.json` binds the directory to the branch, with a cluster id of its own.
-//! 6. The activation marker makes it startable.
+//! 1. `restore.json` is written. From then on, no node starts on the directory ([`duramen_wal::datadir`]).
+//! 2. One PUT creates the branch, which protects the objects that it references from expiry. A second PUT claims the branch, so that no
+//!    other restore can use it. Then the retention horizon is checked, once.
+//! 3. The segments that the restore position needs, and the snapshots that replay starts from, are downloaded, verified and renamed to
+//!    `hydrated/<key>`. The archive reader finds them there under their archive keys.
+//! 4. Their manifests are summarised in `outline/`, so that a node can read them while the archive is unreachable.
+//! 5. `node.json` binds the directory to the branch, with a new cluster id.
+//! 6. The activation marker allows a node to start.
 
 mod dry_run;
 mod fetch;
@@ -30,30 +30,30 @@ use crate::continuation::name;
 use crate::expiry::{self, Guard};
 use crate::{Error, Observer, Plan, Position, Reach, Result, Target, branch, plan, salvage};
 
-/// The most downloads that run at once, each of which holds up to about 12 MiB; and the most shards that are verified at once.
+/// The limit on concurrent downloads, each of which holds up to about 12 MiB, and on concurrently verified shards.
 pub const MAX_PARALLELISM: usize = 16;
 
-/// How a directory is hydrated.
+/// Options for [`hydrate`].
 #[derive(Debug, Clone)]
 pub struct HydrateOptions {
-    /// The node that the directory will be of.
+    /// The node that will run on the directory.
     pub node: NodeId,
-    /// The branch to create; made of the parent's name and the instant where it is `None`. A branch of that name that
-    /// begins at this very cut and that nobody writes yet is taken.
+    /// The branch to create. If `None`, the name is derived from the parent's name and the restore time. An existing branch of that name is
+    /// reused if it starts at the same position and has no owner yet.
     pub branch: Option<BranchName>,
-    /// Whether it is a copy, to look at or to practise on: then the name that is made for the branch begins with `copy-`, and
-    /// [`meant`](crate::meant()) never takes it for where the history went on.
+    /// Whether the restore is a copy for inspection or a drill. The default name of a copy starts with `copy-`, and
+    /// [`meant`](crate::meant()) never treats a copy as a successor.
     pub copy: bool,
     /// How many objects are downloaded at once, 1 to [`MAX_PARALLELISM`].
     pub parallelism: usize,
-    /// Who creates the branch, for people.
+    /// A human-readable description of the branch's creator.
     pub creator: String,
-    /// Say what would be done, and write nothing: whatever the restore refuses is refused.
+    /// Report what would be done, and write nothing. A dry run applies the same checks as a real restore.
     pub dry_run: bool,
     pub observer: Observer,
     /// The disk that the directory is on.
     pub disk: Arc<dyn Disk>,
-    /// Where the disk is waited for.
+    /// Where blocking disk operations run.
     pub blocking: Blocking,
 }
 
@@ -74,22 +74,22 @@ impl HydrateOptions {
     }
 }
 
-/// What was brought into a directory.
+/// The result of a restore into a directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct HydrateReport {
     pub branch: BranchName,
     pub plan: Plan,
-    /// Whether nothing was written.
+    /// Whether this was a dry run, which wrote nothing.
     pub dry_run: bool,
-    /// Objects that this run downloaded, and those that an earlier run had. Of a dry run: that it would download.
+    /// The objects that this run downloaded, or would download in a dry run. `present` counts those from an earlier run.
     pub fetched: Reach,
     pub present: Reach,
-    /// Whether an earlier run had begun.
+    /// Whether this run resumed an earlier one.
     pub resumed: bool,
     pub note: Option<String>,
 }
 
-/// What `restore.json` keeps of a restore, to go on where it stopped.
+/// The state that `restore.json` stores so that an interrupted restore can resume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Details {
@@ -97,11 +97,12 @@ pub(crate) struct Details {
     pub parent: BranchName,
     pub branch: BranchName,
     pub node: NodeId,
-    /// Chosen once: the owner of the new branch.
+    /// The owner of the new branch. It is chosen once and reused on resume.
     pub cluster: ClusterId,
     pub started: HybridTime,
     pub plan: Plan,
-    /// The floor had not passed the cut when the branch was there: expiry knows of it.
+    /// Whether the retention horizon was checked after the branch was created, and had not passed the restore position. From then on,
+    /// expiry is certain to see the branch.
     #[serde(default)]
     pub looked: bool,
     /// Set if the restore is a step of a salvage, which only `salvage` may finish. Releases without `salvage` reject the field.
@@ -111,10 +112,11 @@ pub(crate) struct Details {
 
 /// Restores `parent` at `target` into the directory `to`, as a new branch that a node can be started on.
 ///
-/// `to` is new, empty, or holds the beginning of this very restore, which is then finished. On `Ok` everything is durable
-/// and verified, and a node starts there. Until then the directory does not start and says why. Dropping the future, or
-/// killing the process, is safe at any moment: calling again goes on, and fetches nothing twice that had arrived.
-/// Memory: about 12 MiB for each download at once.
+/// `to` must be new or empty, or hold an interrupted run of this same restore, which is then finished. On `Ok` everything is durable and
+/// verified, and a node can start on the directory. Until then a node fails to start there and says why.
+///
+/// Dropping the future or killing the process is safe at any moment: another call resumes, and doesn't download completed objects again.
+/// Uses about 12 MiB of memory per concurrent download.
 pub async fn hydrate(
     store: &Store,
     parent: &BranchName,
@@ -126,7 +128,7 @@ pub async fn hydrate(
         if options.dry_run {
             return dry_run::of_new(store, parent, target, to, options).await;
         }
-        // Nothing is made there before it can say that a restore has begun: until then it is as empty as it was.
+        // Nothing is created in the directory before `restore.json` can be written, so an earlier failure leaves it empty.
         let restore = async {
             let (view, mut details) = choose(store, parent, target, options).await?;
             let dir = begin(&view, &mut details, to, options).await?;
@@ -138,7 +140,7 @@ pub async fn hydrate(
     let dir = open(&options.disk, to)?;
     if let Some(restore) = dir.restore()? {
         let details = details_of(&dir, &restore)?;
-        // Whoever goes on with a copy after a loss would find it left out of account after the next.
+        // Don't resume a copy as a real restore: after the next loss, the successor rule would ignore that branch.
         let other_name = match &options.branch {
             Some(name) => *name != details.branch,
             None => options.copy != Branch::is_copy(&details.branch),
@@ -176,7 +178,7 @@ pub async fn resume(store: &Store, to: &Path, options: &HydrateOptions) -> Resul
     go_on(store, &dir, details, options).await
 }
 
-/// The branch that is being restored to `to`, if a restore was begun there and has not finished; makes nothing there.
+/// The source branch of the restore that was begun in `to`, if there is one. Creates nothing in the directory.
 pub fn begun(to: &Path, options: &HydrateOptions) -> Result<Option<BranchName>> {
     if !check_empty(&options.disk, to)? {
         return Ok(None);
@@ -186,7 +188,7 @@ pub fn begun(to: &Path, options: &HydrateOptions) -> Result<Option<BranchName>> 
     Ok(Some(details_of(&dir, &restore)?.parent))
 }
 
-/// Finishes a restore that was begun, or says what that would be.
+/// Finishes an interrupted restore or, in a dry run, reports what remains.
 async fn go_on(
     store: &Store,
     dir: &DataDir,
@@ -197,7 +199,7 @@ async fn go_on(
         true => dry_run::of_begun(store, dir, details, options).await,
         false => {
             identity(store, dir, &details).await?;
-            // Only the branch itself keeps its cut once the floor has passed that.
+            // Once the retention horizon has passed the restore position, only the new branch retains it.
             let held = if details.looked { &details.branch } else { &details.parent }.clone();
             let resumed = true;
             holding(store, &held, dir.root(), finish(store, dir, details, resumed, options)).await
@@ -218,8 +220,7 @@ async fn holding(
     report.map(|report| HydrateReport { note: expiry::both(report.note, note), ..report })
 }
 
-/// Refuses a directory that is a node's or has other things in it, before anything is written there; gives whether a restore has
-/// begun there.
+/// Fails if the directory belongs to a node or contains other files. Returns whether a restore has begun in it. Writes nothing.
 pub(crate) fn check_empty(disk: &Arc<dyn Disk>, to: &Path) -> Result<bool> {
     let unreadable = |path: &Path, source| {
         let path = path.to_owned();
@@ -239,9 +240,9 @@ pub(crate) fn check_empty(disk: &Arc<dyn Disk>, to: &Path) -> Result<bool> {
         return Err(Error::NotEmpty { dir: to.to_owned(), found: datadir::NODE.to_owned() });
     }
     let mut others = datadir::others_in(&**disk, to).map_err(|source| unreadable(to, source))?;
-    // So the runbook has the files of a lost node moved aside.
+    // The runbook tells operators to move a lost node's files aside under such names.
     others.retain(|name| !name.starts_with("lost."));
-    // Without a description this is the remains of something else.
+    // WAL files without `node.json` are left over from something else.
     let log = names(&to.join("wal"))?.into_iter().next().map(|name| format!("wal/{name}"));
     match others.into_iter().next().or(log) {
         Some(found) => Err(Error::NotEmpty { dir: to.to_owned(), found }),
@@ -249,7 +250,7 @@ pub(crate) fn check_empty(disk: &Arc<dyn Disk>, to: &Path) -> Result<bool> {
     }
 }
 
-/// Opens the directory whether or not a restore has finished there; makes it if it isn't there.
+/// Opens the directory even if a restore into it is unfinished. Creates it if it doesn't exist.
 pub(crate) fn open(disk: &Arc<dyn Disk>, to: &Path) -> Result<DataDir> {
     DataDir::open_unfinished(Arc::clone(disk), to).map_err(|error| match error {
         datadir::Error::Io { action: action @ "create", path, source } => {
@@ -289,7 +290,7 @@ fn details_of(dir: &DataDir, restore: &RestoreDescription) -> Result<Details> {
     }
 }
 
-/// Writes down what is chosen, and creates the branch: the beginning of a restore.
+/// Starts a restore: records its parameters in `restore.json` and creates the branch.
 pub(crate) async fn begin(
     view: &BranchView,
     details: &mut Details,
@@ -301,7 +302,7 @@ pub(crate) async fn begin(
         note(&dir, store, details, "nothing is downloaded yet".to_owned())?;
         duramen_failpoint::reached(Point::HydrateNoted);
         match create_branch(store, view, details, &options.creator).await {
-            // Another restore to this instant took the name meanwhile.
+            // A concurrent restore to the same point in time took the name.
             Err(Error::Archive(duramen_archive::Error::BranchExists { .. })) if options.branch.is_none() => {
                 details.branch = free_name(store, &details.parent, details.plan.time, options.copy).await?;
             }
@@ -310,7 +311,7 @@ pub(crate) async fn begin(
     }
 }
 
-/// Chooses the cut and the names, which may be taken by nobody else; writes nothing.
+/// Chooses the restore position, an available branch name and the cluster id. Writes nothing.
 async fn choose(
     store: &Store,
     parent: &BranchName,
@@ -344,14 +345,14 @@ pub(crate) async fn name(view: &BranchView, plan: Plan, options: &HydrateOptions
         looked: false,
         salvage: None,
     };
-    // A name that is taken is refused before anything is written.
+    // Reject a name that is taken before anything is written.
     if let Some(found) = Branch::open_if_present(store, &details.branch).await? {
         check_same(store, &found, view.branch(), &details).await?;
     }
     Ok(details)
 }
 
-/// The first of the default names that is free: several directories may be restored from one instant.
+/// The first default name that is free. Several directories may be restored to the same point in time.
 async fn free_name(store: &Store, parent: &BranchName, time: HybridTime, copy: bool) -> Result<BranchName> {
     let mut number = 1_u32;
     loop {
@@ -368,7 +369,7 @@ async fn create_branch(store: &Store, view: &BranchView, details: &Details, crea
     take_branch(store, details).await
 }
 
-/// Makes the branch the new cluster's own, before anything is downloaded: of two restores to one branch the second is refused.
+/// Claims the branch for the new cluster before anything is downloaded, so that the second of two restores to one branch fails early.
 async fn take_branch(store: &Store, details: &Details) -> Result<()> {
     match Owner::claim(store, &details.branch, details.cluster).await {
         Ok(_) => Ok(()),
@@ -379,7 +380,7 @@ async fn take_branch(store: &Store, details: &Details) -> Result<()> {
     }
 }
 
-/// An existing branch is taken if it begins at the same cut and belongs to nobody else.
+/// Fails unless the existing branch can be reused: it starts at the same position and no other cluster owns it.
 async fn check_same(store: &Store, found: &Branch, parent: &Branch, details: &Details) -> Result<()> {
     let owner = Owner::read(store, &details.branch).await?;
     let ours = owner.is_none_or(|owner| owner.cluster == details.cluster);
@@ -390,7 +391,7 @@ async fn check_same(store: &Store, found: &Branch, parent: &Branch, details: &De
     Err(duramen_archive::Error::BranchExists { url, branch }.into())
 }
 
-/// Goes through all steps after the first; each finds what an earlier run did.
+/// Runs every step after the first. Each step skips the work that an earlier run completed.
 fn finish<'a>(
     store: &'a Store,
     dir: &'a DataDir,
@@ -410,7 +411,7 @@ fn finish<'a>(
 
 /// A restore that lacks only `node.json` and the activation marker.
 pub(crate) struct Downloaded {
-    /// What `node.json` is to say.
+    /// The content to write to `node.json`.
     pub node: NodeDescription,
     pub note: Option<String>,
     fetched: fetch::Fetched,
@@ -453,13 +454,13 @@ pub(crate) fn download<'a>(
     })
 }
 
-/// Of a restore that ran through at the first attempt.
+/// Builds the report for a restore that completed in its first run.
 fn report(details: Details, fetched: fetch::Fetched) -> HydrateReport {
     let (Details { branch, plan, .. }, fetch::Fetched { fetched, present }) = (details, fetched);
     HydrateReport { branch, plan, dry_run: false, fetched, present, resumed: false, note: None }
 }
 
-/// The archive's identity, which must be the one that the restore began with.
+/// Reads the archive's identity, and fails if the restore began with a different archive.
 async fn identity(store: &Store, dir: &DataDir, details: &Details) -> Result<Identity> {
     let identity = Identity::open(store).await?;
     if identity.archive == details.archive {
@@ -469,7 +470,8 @@ async fn identity(store: &Store, dir: &DataDir, details: &Details) -> Result<Ide
     Err(Error::OtherArchive { dir, url, expected: details.archive, found: identity.archive })
 }
 
-/// The branch may be missing where the first run was interrupted just before its PUT: the plan is then checked again.
+/// Creates and claims the branch if the first run was interrupted before doing so. If the branch is missing, the plan is checked again
+/// first.
 async fn ensure_branch(store: &Store, details: &Details, options: &HydrateOptions) -> Result<()> {
     let parent = Branch::open(store, &details.parent).await?;
     if let Some(found) = Branch::open_if_present(store, &details.branch).await? {
@@ -481,7 +483,7 @@ async fn ensure_branch(store: &Store, details: &Details, options: &HydrateOption
     create_branch(store, &view, details, &options.creator).await
 }
 
-/// Writes down how far the restore is.
+/// Records the restore's progress in `restore.json`.
 pub(crate) fn note(dir: &DataDir, store: &Store, details: &Details, progress: String) -> Result<()> {
     let json = serde_json::to_value(details).expect("the details of a restore have only text keys");
     let progress = match details.salvage {

@@ -1,4 +1,4 @@
-//! What can be restored all the same where something that a target needs is missing or damaged.
+//! Finds the latest point in time that can still be restored if an object that the target needs is missing or corrupt.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use crate::expiry::Notes;
 use crate::object::named;
 use crate::{Error, Result, Target};
 
-/// How many damaged objects are gone round: each costs a look at the whole archive.
+/// The limit on corrupt objects to work around. Each one costs a scan of the whole archive.
 const MOST_DAMAGED: usize = 4;
 
-/// Whether every shard's history can be read to its end, for targets that depend on where that is; `closed` is of the same view.
+/// Fails unless every shard's history is readable to its end, which targets such as `Latest` depend on. `closed` must be of the same view.
 pub(crate) async fn check(view: &BranchView, closed: &ClosedTimes) -> Result<()> {
     for shard in view.shard_ids() {
         let end = view.shard(shard).await?.tip().end;
@@ -32,18 +32,19 @@ pub(crate) async fn check(view: &BranchView, closed: &ClosedTimes) -> Result<()>
     Ok(())
 }
 
-/// An error that speaks of damage, with what was done until then, and the latest instant that can be restored all the same; any
-/// other as it is.
+/// Wraps a corruption error with `done`, which describes the work done so far, and with the latest point in time that can still be
+/// restored. Returns any other error unchanged.
 pub(crate) async fn explained(view: &BranchView, error: Error, done: &'static str) -> Error {
     if !error.is_damage() || matches!(error, Error::NotWhole { .. }) {
         return error;
     }
-    // Whatever keeps it from being found: what is wrong is known, and is what has to be said.
+    // If the search fails, the original error must still be reported.
     let whole = latest(view, &error).await.ok().flatten();
     Error::NotWhole { cause: Box::new(error), done, whole }
 }
 
-/// The latest instant for which everything is there. It was planned, so a restore to it succeeds as far as the sizes of objects tell.
+/// The latest point in time for which every object is present. The result has been planned, so a restore to it succeeds as far as object
+/// sizes can show.
 async fn latest(view: &BranchView, error: &Error) -> Result<Option<HybridTime>> {
     let closed = ClosedTimes::of(view).await?.latest();
     let mut damaged: BTreeSet<String> = object(error).into_iter().collect();
@@ -56,7 +57,7 @@ async fn latest(view: &BranchView, error: &Error) -> Result<Option<HybridTime>> 
         }
         match Box::pin(plan_here(view, &Target::Time(time))).await {
             Ok(_) => return Ok(Some(time)),
-            // Something else that is damaged: once more, without it.
+            // Another object is corrupt: try again without it.
             Err(error) if object(&error).is_some_and(|object| damaged.insert(object)) => {}
             Err(_) => return Ok(None),
         }
@@ -64,7 +65,7 @@ async fn latest(view: &BranchView, error: &Error) -> Result<Option<HybridTime>> 
     Ok(None)
 }
 
-/// The first segment of a shard that is lost, of another size than it should be, or known to be damaged.
+/// The first segment of a shard that is missing, has the wrong size, or is known to be corrupt.
 async fn first_lacking(
     view: &BranchView,
     shard: ShardId,
@@ -82,7 +83,7 @@ async fn first_lacking(
     Ok(None)
 }
 
-/// The object that an error speaks of.
+/// The key of the object that an error refers to.
 fn object(error: &Error) -> Option<String> {
     match error {
         Error::Archive(error) | Error::Segment(SegmentError::Store(error)) => named(error),

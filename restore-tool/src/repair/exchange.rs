@@ -1,4 +1,4 @@
-//! The steps that put the new log in the damaged one's place, and the note from which a repair goes on after a crash.
+//! Replaces the corrupt WAL with the new one, and keeps the record in `restore.json` from which a repair resumes after a crash.
 
 use std::path::{Path, PathBuf};
 
@@ -15,13 +15,13 @@ use crate::{Error, Result};
 const RESTORE: &str = "restore.json";
 const ACTIVATED: &str = "activated.json";
 
-/// What `restore.json` keeps of a repair.
+/// The state that `restore.json` stores for a repair.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Repair {
-    /// The name that the damaged log gets.
+    /// The directory name that the corrupt WAL is moved to.
     pub aside: String,
-    /// What `restore.json` said before, of a restore that had been finished.
+    /// The previous content of `restore.json`, if a finished restore had left one.
     pub before: Option<RestoreDescription>,
     pub shards: Vec<RepairedShard>,
     pub gone: Vec<Gone>,
@@ -41,18 +41,18 @@ struct Details {
     repair: Repair,
 }
 
-/// The repair whose note this is, if it is one's.
+/// The repair that `note` records, if it records one.
 pub(super) fn noted(note: &RestoreDescription) -> Option<Repair> {
     serde_json::from_value::<Details>(note.details.clone()).ok().map(|details| details.repair)
 }
 
-/// What the directory's note said before it became the note of a repair.
+/// The content that `restore.json` had before a repair replaced it.
 pub(crate) fn note_before(note: &RestoreDescription) -> Option<RestoreDescription> {
     noted(note)?.before
 }
 
 impl Repair {
-    /// Of a dry run, where the damaged log was not moved aside.
+    /// Builds the report. `moved_aside` is `None` for a dry run.
     pub(super) fn report(self, moved_aside: Option<PathBuf>) -> RepairReport {
         let Self { shards, gone, damage, removed, left, unread, notes, .. } = self;
         RepairReport {
@@ -70,7 +70,7 @@ impl Repair {
     }
 }
 
-/// Step 2: notes the repair, so that the directory does not start half repaired.
+/// Step 2: records the repair, so that no node starts on a half-repaired directory.
 pub(super) fn begin(dir: &DataDir, store: &Store, branch: &BranchName, repair: &Repair) -> Result<()> {
     let details = serde_json::json!({ "repair": repair });
     let note = RestoreDescription {
@@ -99,7 +99,7 @@ pub(super) fn finish(dir: &DataDir, repair: Repair) -> Result<RepairReport> {
         duramen_failpoint::reached(Point::RepairAside);
     }
     if is_there(&staged) {
-        // Opening the directory may have made an empty one: that is replaced.
+        // Opening the data directory may have created an empty `wal/`, which this replaces.
         renamed(&staged, durable::move_dir(disk, &staged, &wal))?;
         duramen_failpoint::reached(Point::RepairReplaced);
     }
@@ -116,8 +116,8 @@ pub(super) fn finish(dir: &DataDir, repair: Repair) -> Result<RepairReport> {
     duramen_failpoint::reached(Point::RepairCleared);
     match &repair.before {
         Some(before) => {
-            // The restore itself had been finished; its instant is of no use to anybody. First, because its note without the
-            // marker is that of a restore that was interrupted.
+            // The original restore had finished, and nothing uses its activation time. Write the marker first: after a crash, the old
+            // `restore.json` without the marker would look like an interrupted restore.
             dir.activate(HybridTime::ZERO)?;
             write_note(dir, before)?;
         }

@@ -1,4 +1,4 @@
-//! What a restore downloaded, and what has become of it on this disk since.
+//! Detects and removes corrupt files among those that a restore downloaded.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use super::{RepairOptions, is_of};
 use crate::Error;
 use crate::object::StoreSource;
 
-/// The files of `hydrated/` that are not what their names say any more, and why; reads every byte.
+/// Returns the files in `hydrated/` that no longer match their keys, each with the reason. Reads every byte.
 ///
-/// A node does not look for another copy of what it has here, so such a file keeps what it held from being read.
+/// A node doesn't fall back to the archive if it has a local copy, so such a file makes its data unreadable.
 pub async fn damaged(hydrated: &Path, archive: ArchiveId) -> std::io::Result<Vec<(PathBuf, String)>> {
     let mut damaged = Vec::new();
     let mut folders = vec![hydrated.to_owned()];
@@ -48,7 +48,7 @@ pub async fn damaged(hydrated: &Path, archive: ArchiveId) -> std::io::Result<Vec
     Ok(damaged)
 }
 
-/// Whether `source` holds the segment or the snapshot that the key is of, wholly; reads every byte.
+/// Checks that `source` is the complete segment or snapshot that `key` names. Reads every byte.
 async fn check(
     source: Arc<dyn RangeSource>,
     length: u64,
@@ -74,13 +74,13 @@ async fn check(
     }
 }
 
-/// Whether the archive has the object, whole.
+/// Checks that the archive has an intact copy of the object.
 async fn check_archived(store: &Store, key: &ObjectKey, archive: ArchiveId) -> Result<(), String> {
     let length = store.size(key).await.map_err(|error| error.to_string())?;
     check(Arc::new(StoreSource::new(store, key.clone())), length, key, archive).await
 }
 
-/// What a restore downloaded and this disk has damaged since.
+/// The corrupt files found in `hydrated/`, and what was done with them.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
     pub damage: Vec<String>,
@@ -89,8 +89,8 @@ pub(super) struct Copies {
     pub notes: Vec<String>,
 }
 
-/// Removes the damaged copies of what the archive has undamaged: it is read from there then. Any other copy stays, because it may
-/// be the last of what it still holds.
+/// Removes each corrupt local copy that is intact in the archive, so that the node reads it from there. Other corrupt copies stay, because
+/// they may be the last source of their readable parts.
 pub(super) async fn restored_again(
     store: &Store,
     dir: &DataDir,

@@ -1,4 +1,4 @@
-//! Writes the new log: what is archived counts as purged, and the kept entries follow.
+//! Writes the new WAL: archived entries are marked as purged, and the kept local entries follow.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,7 +13,7 @@ use super::salvage::Salvaged;
 use crate::Result;
 use crate::new_wal::NewWal;
 
-/// Writes the log of `kept` (for each shard the archived point and the end) into `staged`; durable when it returns.
+/// Writes the new WAL into `staged`, and makes it durable. `kept` has each shard's archived point and the end of its kept entries.
 #[expect(
     clippy::too_many_arguments,
     reason = "everything that a log is made with, handed to a thread of its own"
@@ -42,7 +42,7 @@ pub(super) fn write(
     let mut next: BTreeMap<ShardId, Index> =
         kept.iter().map(|(shard, (point, _))| (*shard, point.end)).collect();
     let mut moved = true;
-    // Entries that the log moved forward may stand behind later ones: then the next sweep finds those.
+    // Entries that the WAL copied forward may come after their successors. The next sweep then picks up those successors.
     while moved && kept.iter().any(|(shard, (_, end))| next.get(shard).is_some_and(|at| at < end)) {
         moved = sweep(&*disk, damaged, &log, salvaged, kept, &mut next)?;
     }
@@ -56,7 +56,7 @@ pub(super) fn write(
     log.finish()
 }
 
-/// Copies what comes next of each shard, as far as it is met in write order; whether anything was.
+/// Scans the corrupt WAL in write order, and copies each entry that is next for its shard. Returns whether any entry was copied.
 fn sweep(
     disk: &dyn Disk,
     damaged: &Path,

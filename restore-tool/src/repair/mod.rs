@@ -1,14 +1,14 @@
-//! A damaged node's directory, put together again from the archive and every valid local frame beyond it.
+//! Rebuilds a node's corrupt data directory from the archive and every valid local frame beyond it.
 //!
-//! Nothing is deleted but what can be rebuilt (checkpoints, index files); the damaged log is moved aside. The steps:
+//! Only files that can be rebuilt are deleted, such as checkpoints and index files. The corrupt WAL is moved aside. The steps are:
 //!
-//! 1. The new log is written whole, into `wal.repair/`.
-//! 2. `restore.json` notes the repair, and the activation marker goes: from then on the directory does not start.
-//! 3. `wal/` is moved aside, `wal.repair/` takes its place.
+//! 1. The complete new WAL is written to `wal.repair/`.
+//! 2. `restore.json` records the repair, and the activation marker is removed. From then on, no node starts on the directory.
+//! 3. `wal/` is moved aside, and `wal.repair/` takes its place.
 //! 4. Checkpoints and index files are removed.
-//! 5. What step 2 changed is put back: the directory starts again.
+//! 5. Step 2 is undone, so that a node can start again.
 //!
-//! Each is safe to repeat: after a crash the repair is run again and goes on.
+//! Each step is safe to repeat: after a crash, running the repair again resumes it.
 
 mod exchange;
 pub(crate) mod hydrated;
@@ -35,10 +35,10 @@ use crate::{Error, Result, new_wal, plan};
 
 const STAGED: &str = "wal.repair";
 
-/// How a directory is repaired.
+/// Options for [`repair`].
 #[derive(Debug, Clone)]
 pub struct RepairOptions {
-    /// Say what would be done, and change nothing.
+    /// Report what would be done, and change nothing.
     pub dry_run: bool,
     /// The disk that the directory is on.
     pub disk: Arc<dyn Disk>,
@@ -50,11 +50,11 @@ impl Default for RepairOptions {
     }
 }
 
-/// Repairs the data directory `data` of a stopped node, if its log is damaged.
+/// Repairs the data directory `data` of a stopped node, if its WAL or its downloaded files are corrupt.
 ///
-/// The node, once started, rebuilds its checkpoints from the archive and the new log. Local entries beyond the archive
-/// are kept as far as they follow it without a gap, their heads replayed over the archived state; what is known to be
-/// missing is in the report. Memory: the heads of the entries that are not archived.
+/// On its next start, the node rebuilds its checkpoints from the archive and the new WAL. Local entries beyond the archive are kept as long
+/// as they follow it without a gap and their heads replay over the archived state. The report lists the entries known to be lost. Holds the
+/// heads of all unarchived entries in memory.
 pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Result<RepairReport> {
     let disk = &options.disk;
     let refuse = |reason: String| Error::NotRepairable { dir: data.to_owned(), reason };
@@ -82,7 +82,7 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
             }
             return exchange::finish(&dir, repair);
         }
-        // It had hardly begun, or was done but for its note, and the node may have run since.
+        // The earlier repair had either just begun or finished except for restoring `restore.json`. The node may have run since.
         before = repair.before;
         if let Some(before) = before.as_ref().filter(|_| !options.dry_run) {
             exchange::write_note(&dir, before)?;
@@ -157,8 +157,8 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
     if options.dry_run {
         return Ok(repair.report(None));
     }
-    // The tick behind a closed time is not archived: if it was in what is lost here, a clock that is behind would stamp
-    // what comes next with a time for which the archive says that nothing more comes.
+    // The tick that backs a closed timestamp is not archived, and may be among the lost entries. A lagging clock could then stamp new
+    // entries with a time that the archive has already declared closed.
     if let Some(closed) = Closed::last_of(&view, node.node).await? {
         dir.stamp_after(closed)?;
     }
@@ -167,7 +167,7 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
     let write = move || {
         let written = log::write(Arc::clone(&with), &wal, &staged, node, clock, random, &salvaged, &kept);
         if written.is_err() {
-            // It may be its own space that was missing. What stays is removed by the next repair.
+            // The disk may be full, so free the partial WAL's space. The next repair removes anything that remains.
             let _ = new_wal::clear(&*with, &staged);
         }
         written
@@ -177,7 +177,7 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
     exchange::finish(&dir, repair)
 }
 
-/// The branch that the directory's cluster writes, after making sure that this archive is its own.
+/// Returns the branch that the directory's cluster writes, after checking that the archive and the branch belong to that cluster.
 async fn whose(store: &Store, node: &NodeDescription, data: &Path) -> Result<BranchName> {
     let refuse = |reason: String| Error::NotRepairable { dir: data.to_owned(), reason };
     let (Some(archive), Some(branch)) = (node.archive, &node.branch) else {
@@ -197,7 +197,7 @@ async fn whose(store: &Store, node: &NodeDescription, data: &Path) -> Result<Bra
     }
 }
 
-/// Makes sure that the store holds the directory's archive.
+/// Fails unless the store holds the directory's archive.
 async fn is_of(store: &Store, expected: ArchiveId, dir: &Path) -> Result<()> {
     let found = Identity::open(store).await?.archive;
     if found == expected {
@@ -206,7 +206,7 @@ async fn is_of(store: &Store, expected: ArchiveId, dir: &Path) -> Result<()> {
     Err(Error::OtherArchive { dir: dir.to_owned(), url: Arc::clone(store.url()), expected, found })
 }
 
-/// Where each shard's archive ends, and the state there.
+/// The end of each shard's archived history, and the state at that point.
 async fn archived(view: &BranchView) -> Result<BTreeMap<ShardId, (HistoryPoint, ShardState)>> {
     let history = plan::history(view);
     let mut archived = BTreeMap::new();
@@ -218,8 +218,8 @@ async fn archived(view: &BranchView) -> Result<BTreeMap<ShardId, (HistoryPoint, 
     Ok(archived)
 }
 
-/// Why the log is not the archived one, if it isn't: the last entry that both have tells. What follows it here would continue a
-/// history that it is not of, and what precedes it would be lost unnoticed.
+/// Checks whether the local WAL has diverged from the archive by comparing the last entry that both have, and returns the reason if so.
+/// Repairing a diverged WAL would append its later entries to a different history, and silently lose its earlier ones.
 async fn is_another(view: &BranchView, salvaged: &Salvaged) -> Result<Option<String>> {
     let history = plan::history(view);
     for shard in view.shard_ids() {
@@ -230,7 +230,7 @@ async fn is_another(view: &BranchView, salvaged: &Salvaged) -> Result<Option<Str
             Ok::<_, HistoryError>(reader.entry_page(reader.index().entry_page_of(id.index)).await?)
         };
         let page = match page.await {
-            // It says nothing of the log here.
+            // A corrupt segment is no evidence about the local WAL.
             Err(error) if error.is_damage() => continue,
             page => page?,
         };
@@ -247,7 +247,8 @@ async fn is_another(view: &BranchView, salvaged: &Salvaged) -> Result<Option<Str
 }
 
 impl Repair {
-    /// How far the local entries of a shard can be kept: as far as they continue the archived state.
+    /// Keeps a shard's local entries as long as they apply to the archived state, and records the rest as lost. Returns the end of the kept
+    /// entries.
     fn decide(
         &mut self,
         shard: ShardId,

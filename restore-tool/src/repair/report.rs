@@ -1,4 +1,4 @@
-//! What a repair says of itself.
+//! The report of a repair.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -8,32 +8,31 @@ use serde::{Deserialize, Serialize};
 
 use super::salvage::Salvaged;
 
-/// What was repaired, and what is gone.
+/// What a repair fixed, and what was lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RepairReport {
-    /// What was damaged, file by file.
+    /// The corruption that was found, file by file.
     pub damage: Vec<String>,
-    /// Whether nothing was; then nothing was done.
+    /// Whether no corruption was found, in which case nothing was done.
     pub sound: bool,
-    /// Whether nothing was changed, and this is what would be.
+    /// Whether this was a dry run, which only reports what would change.
     pub dry_run: bool,
-    /// Damaged files below `hydrated/` that were removed, or would be: the node reads what they held from the archive.
+    /// Corrupt files in `hydrated/` that were removed, or would be. The node reads their data from the archive instead.
     pub removed: Vec<PathBuf>,
-    /// Those that stay as they are, because the archive's copy can't be had, or is damaged too.
+    /// Corrupt files in `hydrated/` that were kept, because the archive's copy is unavailable or also corrupt.
     pub left: Vec<PathBuf>,
     pub shards: Vec<RepairedShard>,
-    /// Entries that were there once, and are neither in the archive nor in a valid frame.
+    /// Entries that once existed, and are neither in the archive nor recoverable from the WAL.
     pub gone: Vec<Gone>,
-    /// The newest file of the log, if it could not be read: entries that only it had are lost, and nobody knows which.
+    /// The newest WAL file, if it was unreadable. Any entries that only it held are lost, and can't be identified.
     pub unread: Option<PathBuf>,
     pub notes: Vec<String>,
-    /// Where the damaged log is now.
+    /// The directory that the corrupt WAL was moved to.
     pub moved_aside: Option<PathBuf>,
 }
 
 impl RepairReport {
-    /// Whether everything is there again that users are known to have put there; entries of which nothing is known may
-    /// have been theirs.
+    /// Whether all user data was recovered. A lost entry with unknown content counts as user data.
     pub fn lost_nothing(&self) -> bool {
         self.unread.is_none() && self.left.is_empty() && self.gone.iter().all(Gone::is_nothing)
     }
@@ -43,27 +42,27 @@ impl RepairReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairedShard {
     pub shard: ShardId,
-    /// Everything before this index is in the archive.
+    /// Every entry before this index is in the archive.
     pub archived: Index,
-    /// How many local entries follow.
+    /// The number of local entries kept after `archived`.
     pub kept: u64,
     /// The end of the log.
     pub end: Index,
 }
 
-/// Entries that are lost.
+/// A range of lost entries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gone {
     pub shard: ShardId,
     pub first: Index,
     pub end: Index,
-    /// Records in those of the entries that could still be read, but don't follow the log any more.
+    /// The number of records in entries that were still readable but no longer continue the log.
     #[serde(default)]
     pub records: u64,
-    /// Other changes in those, like a trim or a cursor's move.
+    /// The number of other changes in those entries, such as trims and cursor commits.
     #[serde(default)]
     pub changes: u64,
-    /// Entries of which nothing is known.
+    /// The number of entries whose content is unknown.
     #[serde(default)]
     pub unknown: u64,
     pub reason: String,
@@ -73,7 +72,7 @@ impl Gone {
     pub(super) fn new(shard: ShardId, entries: Range<Index>, reason: String, salvaged: &Salvaged) -> Self {
         let heads = salvaged.heads(shard, entries.clone()).filter_map(|head| EntryHead::decode(head).ok());
         let Range { start: first, end } = entries;
-        // A record may say that there were more than can be gone through one by one.
+        // A WAL record may claim a range that is too large to iterate, so count down from its length.
         let mut gone = Self { shard, first, end, records: 0, changes: 0, unknown: end.since(first), reason };
         for head in heads {
             gone.unknown -= 1;
@@ -91,7 +90,7 @@ impl Gone {
         gone
     }
 
-    /// Whether users miss nothing of it: a shard without work has entries of its own all the same.
+    /// Whether no user data was lost. Even an idle shard writes internal entries.
     pub fn is_nothing(&self) -> bool {
         self.records == 0 && self.changes == 0 && self.unknown == 0
     }

@@ -1,4 +1,4 @@
-//! What the valid frames of a damaged log hold, shard by shard.
+//! Collects the contents of the valid frames of a corrupt WAL, shard by shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,7 +10,7 @@ use duramen_wal::{Disk, Record};
 
 use crate::Result;
 
-/// What was found beyond the archive.
+/// The WAL contents that were found beyond the archive.
 #[derive(Debug, Default)]
 pub(super) struct Salvaged {
     shards: BTreeMap<ShardId, Shard>,
@@ -19,18 +19,18 @@ pub(super) struct Salvaged {
 
 #[derive(Debug, Default)]
 struct Shard {
-    /// The last entry that is archived, whole.
+    /// The last entry that is also in the archive, with its full payload.
     shared: Option<(EntryId, Bytes)>,
-    /// The entries that are not archived, as the records leave them.
+    /// The term and head of each unarchived entry, after applying truncations and overwrites.
     entries: BTreeMap<Index, (Term, Bytes)>,
     vote: Option<Bytes>,
     committed: Option<EntryId>,
-    /// No entry is known that has this index or a later one.
+    /// The index after the last entry that is known to have existed.
     end: Index,
     displaced: BTreeSet<EntryId>,
 }
 
-/// Reads every valid frame in write order; of entries, those from the shard's archived end on, without their batches.
+/// Reads every valid frame in write order. For entries beyond a shard's archived end, keeps the heads but not the batches.
 pub(super) fn salvage(disk: &dyn Disk, wal: &Path, archived: &BTreeMap<ShardId, Index>) -> Result<Salvaged> {
     let mut found = Salvaged::default();
     duramen_wal::salvage(disk, wal, &mut |_, _, record| {
@@ -54,7 +54,7 @@ impl Salvaged {
                     }
                     return;
                 }
-                // The log moves old entries forward unchanged: those take nothing's place.
+                // The WAL copies old entries forward unchanged. Such a copy doesn't overwrite anything.
                 if log.entries.get(&id.index).is_some_and(|(term, _)| *term == id.term) {
                     return;
                 }
@@ -89,13 +89,13 @@ impl Salvaged {
         }
     }
 
-    /// Takes note that a shard had entries up to `end`.
+    /// Records that a shard had entries up to `end`.
     pub(super) fn known(&mut self, shard: ShardId, end: Index) {
         let log = self.shards.entry(shard).or_default();
         log.end = log.end.max(end);
     }
 
-    /// The last entry that was found of those that the archive has too.
+    /// The last local entry that the archive also has.
     pub(super) fn shared(&self, shard: ShardId) -> Option<(EntryId, Entry)> {
         let (id, payload) = self.shards.get(&shard)?.shared.as_ref()?;
         Some((*id, Entry::decode(payload.clone()).ok()?))
@@ -106,13 +106,13 @@ impl Salvaged {
         Some((EntryId { index, term: *term }, head))
     }
 
-    /// The heads of those entries of a range that were found.
+    /// The heads of the entries that were found in `range`.
     pub(super) fn heads(&self, shard: ShardId, range: Range<Index>) -> impl Iterator<Item = &Bytes> {
         let entries = self.shards.get(&shard).map(|log| log.entries.range(range));
         entries.into_iter().flatten().map(|(_, (_, head))| head)
     }
 
-    /// The end of what is known to have been there.
+    /// The end of the entries that are known to have existed.
     pub(super) fn end_of(&self, shard: ShardId) -> Index {
         let log = self.shards.get(&shard);
         let committed = log.and_then(|log| log.committed).map_or(Index::ZERO, |id| id.index.next());
@@ -127,7 +127,7 @@ impl Salvaged {
         self.shards.get(&shard)?.committed
     }
 
-    /// What a person should know.
+    /// Notes for the repair report.
     pub(super) fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         for (shard, log) in &self.shards {

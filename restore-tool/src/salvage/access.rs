@@ -33,7 +33,7 @@ struct Restrictions {
     limits: BTreeMap<TenantName, BTreeMap<String, Limit>>,
 }
 
-/// Of two values of one limit, the later counts.
+/// One value of a limit. If two survivors differ, the later value wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Limit {
     time: HybridTime,

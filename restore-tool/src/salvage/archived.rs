@@ -106,8 +106,8 @@ async fn divergence(history: &History, rows: &ShardView, replica: &Replica) -> R
     Ok(divergence)
 }
 
-/// The page of the entry table that holds `index`. Empty if its segment has expired or is damaged, which fails the restore later if
-/// the segment is needed.
+/// The page of the entry table that holds `index`. Empty if its segment has expired or is corrupt, which fails the restore later if the
+/// segment is needed.
 async fn entry_page(history: &History, rows: &ShardView, index: Index) -> Result<Vec<EntryRow>> {
     let Some(row) = rows.containing(index).await? else { return Ok(Vec::new()) };
     let page = async {

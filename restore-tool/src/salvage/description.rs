@@ -1,4 +1,4 @@
-//! Whose directory a survivor is: from its `node.json`, or from its other files if that one is missing or corrupt.
+//! Identifies a survivor from its `node.json`, or from its other files if `node.json` is missing or corrupt.
 
 use std::path::Path;
 
@@ -59,7 +59,7 @@ impl Description {
                 ("the file is missing".to_owned(), SalvageError::NotADataDirectory { dir: dir.to_owned() })
             }
         };
-        // Only a directory that has had peers is a member's for certain.
+        // Only a directory that has had peers certainly belonged to a cluster member.
         let file = peers.filter(|file| !file.peers.is_empty()).ok_or(error)?;
         let positions = file.peers.iter().map(|peer| peer.kept.len()).max().unwrap_or_default();
         let node = NodeDescription {

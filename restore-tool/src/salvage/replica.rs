@@ -1,6 +1,6 @@
 //! One survivor's log of one shard, rebuilt from the valid records of its WAL. No I/O.
 //!
-//! Damage can hide any record, so the log may have gaps, and may still hold entries whose truncation was lost.
+//! Corruption can hide any record, so the log may have gaps, and may still hold entries whose truncation was lost.
 
 use std::collections::BTreeMap;
 

@@ -59,9 +59,9 @@ pub struct SalvagedShard {
     pub records_beyond_archive: u64,
     /// How many of those no survivor knew to be committed. They may have been acknowledged.
     pub records_uncommitted: u64,
-    /// Records that a survivor holds and that are not kept, because another leader replaced them or because they follow damage.
+    /// Records that a survivor holds and that are not kept, because another leader replaced them or because they follow corruption.
     pub records_left_out: u64,
-    /// Entries after `end` that are known to have existed, and that are damaged or follow damage.
+    /// Entries after `end` that are known to have existed, and that are corrupt or follow corruption.
     pub missing_entries: u64,
     /// Every record acknowledged with `quorum` up to this time is kept. Later ones may be lost.
     pub complete_through: HybridTime,

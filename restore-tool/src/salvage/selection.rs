@@ -66,7 +66,7 @@ pub(super) struct Selection {
     pub complete_through: HybridTime,
     /// Records that a survivor holds and that are not chosen.
     pub records_left_out: u64,
-    /// Entries after `end` that existed and may have been acknowledged, but are damaged or follow damage.
+    /// Entries after `end` that existed and may have been acknowledged, but are corrupt or follow corruption.
     pub missing_entries: u64,
 }
 
@@ -122,7 +122,7 @@ fn stale_from(base: &Base, replicas: &[&Replica], survivor: usize) -> Result<Ind
         if let Some(index) = divergence.committed {
             return Err(Conflict { index, survivor, other: None });
         }
-        // Committed entries can follow stale ones if damage hides the truncation.
+        // Committed entries can follow stale ones if corruption hides the truncation.
         if !own.get(&base.point.end).is_some_and(|slot| slot.is_committed) {
             return Ok(base.point.end);
         }

@@ -183,7 +183,7 @@ impl Survivor {
         Ok(Self { dir: dir.to_owned(), description, damage, replicas, segments, _lock: lock })
     }
 
-    /// Reads every valid record of the WAL, including those after damage. Returns the highest shard that has a record.
+    /// Reads every valid record of the WAL, including those after corruption. Returns the highest shard that has a record.
     fn read(&mut self, disk: &dyn Disk, archived: &BTreeMap<ShardId, Index>) -> crate::Result<u16> {
         let archived = |shard| archived.get(&ShardId::new(shard)).copied().unwrap_or_default();
         self.replicas =

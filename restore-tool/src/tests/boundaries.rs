@@ -1,4 +1,4 @@
-//! `branch` and `hydrate` at the very instants of entries and of closed times, a microsecond before, and one after.
+//! `branch` and `hydrate` at the exact times of entries and closed timestamps, and one microsecond before and after.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::{
     BranchOptions, Error, ExportFormat, HydrateOptions, Observer, Streams, Target, branch, export, hydrate,
 };
 
-/// What becomes of a target.
+/// The expected result for a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     BeforeWindow,
@@ -20,7 +20,7 @@ enum Outcome {
     NotClosed,
 }
 
-/// The records of a branch at its end, in the order of streams and offsets.
+/// The records of a branch at its end, sorted by stream and offset.
 async fn records(world: &World, of: &str) -> Vec<(String, u64, String)> {
     let mut out = Vec::new();
     let (jsonl, observer) = (ExportFormat::Jsonl, Observer::default());
@@ -37,7 +37,7 @@ async fn records(world: &World, of: &str) -> Vec<(String, u64, String)> {
     records
 }
 
-/// The archived segments below a hydrated directory.
+/// The keys of the segments in a hydrated directory.
 fn segments(dir: &Path) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for shard in 0..=SHARDS {
@@ -91,7 +91,7 @@ async fn check(world: &World, time: HybridTime, outcome: Outcome, number: usize)
     let reached = before.iter().filter_map(|key| match key {
         ObjectKey::Segment { shard, first, .. } => {
             let end = world.expected(usize::from(shard.get()), time).end;
-            // The meta shard has no records: a snapshot stands for all before it.
+            // The meta shard has no records, so a snapshot replaces all segments before it.
             let is_summed_up = shard.get() == 0 && before.iter().any(|other| {
                 matches!(other, ObjectKey::Snapshot { shard: of, index, .. } if of == shard && first < index && *index <= end)
             });
@@ -109,7 +109,7 @@ async fn a_restore_to_the_very_instant_of_an_entry_or_a_closed_time_has_what_was
     let first = timed.clone().map(|logged| logged.time).min().unwrap();
     let last_record = world.records.last().unwrap().time;
     let mut instants = vec![first, last_record, latest];
-    // Each round closes at the first tick, that of shard 0; the last one is in the name of the closed object.
+    // Each archive cycle's recovery point is its first tick, on shard 0. Its last tick is in the key of the closed-timestamp object.
     for shard in [ShardId::META, ShardId::new(SHARDS)] {
         let ticks = world.logs[usize::from(shard.get())].iter();
         instants.extend(

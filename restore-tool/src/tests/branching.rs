@@ -33,7 +33,7 @@ async fn branching_writes_one_object_and_can_be_repeated() {
 async fn a_branch_of_a_branch_is_cut_in_whichever_part_the_instant_lies() {
     let (mut world, latest) = World::filled().await;
     let options = BranchOptions::default();
-    // In the middle of a segment, while the parent goes on.
+    // Fork in the middle of a segment, while the parent keeps writing.
     let middle = world.logs[1][4].time;
     branch(&world.store, &name("main"), Some(&name("one")), &Target::Time(middle), &options).await.unwrap();
     world.append("a", &["later"]);
@@ -47,7 +47,7 @@ async fn a_branch_of_a_branch_is_cut_in_whichever_part_the_instant_lies() {
     one.close().await;
     one.advance(1);
     let view = BranchView::open(&world.store, &name("one")).await.unwrap();
-    // Instants that the parent lived through after the cut: the branch had nothing then.
+    // The parent has entries at these times after the fork, but the branch has none.
     let lived = world.logs.iter().flatten().map(|logged| logged.time);
     for time in lived.filter(|time| (middle..=latest).contains(time)) {
         let between = crate::plan(&view, &Target::Time(time)).await.unwrap();

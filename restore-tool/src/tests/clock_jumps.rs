@@ -54,7 +54,7 @@ impl Log {
         self.directory.path().join(key.to_string())
     }
 
-    /// The archive as a machine sees it whose clock shows `now`.
+    /// Opens the archive from a machine whose clock shows `now`.
     async fn view(&self, now: HybridTime) -> BranchView {
         let store =
             Store::in_directory(self.directory.path().to_owned(), TestClock::at(now), Random::from_seed(8));

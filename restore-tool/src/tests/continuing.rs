@@ -1,4 +1,4 @@
-//! Which branch is meant where none is named, on small archives: after losses, drills and mishaps.
+//! The successor rule on small archives, after losses, drills and incidents.
 
 use duramen_archive::ObjectKey;
 use duramen_types::{BranchName, ClusterId, HybridTime, NodeId};
@@ -6,7 +6,7 @@ use duramen_types::{BranchName, ClusterId, HybridTime, NodeId};
 use super::world::*;
 use crate::{BranchOptions, HydrateOptions, Meant, Target, begun, branch, hydrate, meant};
 
-/// A node that goes on from `parent` on a branch with this name, or with one that is made for it.
+/// Starts a node on a new branch of `parent`, with the given name or a default one.
 async fn restored(parent: &World, target: Target, named: Option<&str>) -> World {
     let from = parent.view.branch().name.clone();
     let named = named.map(name);
@@ -22,14 +22,14 @@ impl World {
         self.view.branch().name.clone()
     }
 
-    /// Takes a record, and a round archives it.
+    /// Appends a record and runs an archive cycle.
     async fn write(&mut self) -> HybridTime {
         self.append("a", &["more"]);
         self.advance(1_000);
         self.close().await
     }
 
-    /// Starts, and takes nothing.
+    /// Starts the node without appending any records.
     async fn start(&mut self) {
         for shard in 0..=SHARDS {
             self.blank(shard);
@@ -41,7 +41,7 @@ impl World {
         meant(&self.store, &name(from)).await.unwrap()
     }
 
-    /// What a command from `from` on works on, which must be clear.
+    /// The successor of `from`. Asserts that it is unambiguous and that the listing agrees.
     async fn goes_on(&self, from: &str) -> BranchName {
         let meant = self.meant(from).await;
         assert_eq!(meant.open, []);
@@ -56,7 +56,7 @@ impl World {
         meant.branch
     }
 
-    /// The branches that come into question, each with its records since they parted.
+    /// The candidates for the successor of `from`, each with its number of records since the fork.
     async fn asks(&self, from: &str) -> Vec<(BranchName, u64)> {
         let meant = self.meant(from).await;
         assert!(
@@ -71,7 +71,7 @@ impl World {
 async fn the_same_command_restores_what_was_written_last_however_often_the_disk_is_lost() {
     let (mut main, _) = World::filled().await;
     assert_eq!(main.goes_on("main").await, name("main"));
-    // Killed under load: what waited for the archive is there, and behind the instant that is proven complete.
+    // Simulates a kill under load: a record acknowledged as archived is in the archive, but after the recovery point.
     main.append("a", &["acknowledged as archived"]);
     for shard in 0..=SHARDS {
         main.archive(shard, false).await;
@@ -118,7 +118,7 @@ async fn a_drill_that_took_records_beside_the_node_makes_it_ask() {
     let listed = listing.branches.iter().find(|listed| listed.name == name("main")).unwrap();
     assert_eq!(listed.unclear, [name("main"), drill.name()]);
     assert_eq!((listed.has_user_entries, listed.is_copy), (Some(true), false));
-    // A second loss after the drill: the node's continuation is named, not the branch that it left.
+    // A loss after the drill: the lost node's successor becomes a further candidate.
     let mut next = restored(&main, Target::Latest, None).await;
     next.write().await;
     let mut expected = [(name("main"), 1), (drill.name(), 2), (next.name(), 2)];
@@ -148,12 +148,12 @@ async fn nobody_goes_on_with_a_copy() {
     let from = name("main");
     let made = hydrate(&main.store, &from, &Target::Latest, directory.path(), &options).await.unwrap().branch;
     assert!(made.as_str().starts_with("copy-main-20"), "{made}");
-    // Beside a node that takes nothing meanwhile.
+    // A drill, while the original node accepts no writes.
     let mut drill = restored(&main, Target::Latest, Some("copy-by-hand")).await;
     drill.write().await;
     assert_eq!(main.goes_on("main").await, name("main"));
     assert_eq!(main.goes_on("copy-by-hand").await, name("copy-by-hand"));
-    // Somebody took it for good all the same, and lost it.
+    // The copy was used in production anyway, and then lost.
     let mut promoted = restored(&drill, Target::Latest, None).await;
     promoted.write().await;
     assert!(promoted.name().as_str().starts_with("by-hand-20"), "{}", promoted.name());
@@ -201,7 +201,7 @@ async fn what_can_t_be_read_may_be_meant() {
     main.replace(&key, None).await;
     assert_eq!(main.meant("main").await.open.len(), 2, "nor is it forgotten when its description is lost");
     main.replace(&key, Some(whole)).await;
-    // Its history instead of its description.
+    // Corrupt the branch's history instead of its description.
     let is_manifest =
         |key: &ObjectKey| matches!(key, ObjectKey::Manifest { branch, .. } if *branch == first.name());
     for key in main.keys().await.iter().filter(|key| is_manifest(key)) {
@@ -231,7 +231,7 @@ async fn a_restore_that_was_begun_knows_its_parent_and_whether_it_is_a_copy() {
     assert!(!to.exists(), "it only looks");
     let key = main.keys().await.into_iter().rfind(|key| matches!(key, ObjectKey::Segment { .. })).unwrap();
     let whole = main.read(&key).await;
-    // In a block of records, which only the download reads.
+    // Corrupt a block of records, which only the download reads.
     let mut damaged = whole.to_vec();
     damaged[100] ^= 1;
     main.replace(&key, Some(damaged.into())).await;
@@ -239,7 +239,7 @@ async fn a_restore_that_was_begun_knows_its_parent_and_whether_it_is_a_copy() {
     hydrate(&main.store, &from, &Target::Latest, &to, &options).await.unwrap_err();
     hydrate(&main.store, &from, &Target::Latest, &copy, &of_copy).await.unwrap_err();
     main.replace(&key, Some(whole)).await;
-    // Meanwhile somebody goes on elsewhere.
+    // Meanwhile another node continues on a different branch.
     restored(&main, Target::Latest, Some("elsewhere")).await.write().await;
     assert_eq!(begun(&to, &options).unwrap(), Some(from.clone()));
     for (to, wrong, right) in [(&to, &of_copy, &options), (&copy, &options, &of_copy)] {

@@ -20,7 +20,8 @@ fn folder(key: &ObjectKey) -> String {
     key.to_string().rsplit_once('/').map_or_else(String::new, |(folder, _)| folder.to_owned())
 }
 
-/// An archive with objects of every kind, and several of most: a branch of another cluster, two holds, verdicts on both branches.
+/// An archive with objects of every kind, and several of most kinds: it has a branch of another cluster, two holds, and verification
+/// reports for both branches.
 async fn everything() -> World {
     let (mut world, latest) = World::filled().await;
     let (main, options) = (name("main"), BranchOptions::default());
@@ -47,7 +48,7 @@ async fn everything() -> World {
     world
 }
 
-/// What is found on each branch, or why it can't be looked at.
+/// The findings of each branch, or the error that prevented its verification.
 async fn found(world: &World, depth: Depth) -> Vec<String> {
     let options = VerifyOptions { record: false, ..VerifyOptions::new(depth) };
     let mut found = Vec::new();
@@ -65,24 +66,24 @@ async fn found(world: &World, depth: Depth) -> Vec<String> {
 
 fn names(found: &[String], key: &ObjectKey) -> bool {
     let text = key.to_string();
-    // A branch that is known from everything else is not unknown.
+    // A branch that other objects refer to must not be reported as unknown.
     let is_known = !found.iter().any(|found| found.contains("has no branch"));
     is_known
         && found.iter().any(|found| match key {
-            // Without these there is nothing to look at.
+            // Without the identity, verification can't start.
             ObjectKey::Archive => found.contains(&text) || found.contains("there is no archive"),
             _ => found.contains(&text),
         })
 }
 
-/// Whether anything that is there speaks of the object, if it is gone.
+/// Whether another object would reveal the deletion of this one.
 fn leaves_a_trace(key: &ObjectKey, keys: &[ObjectKey]) -> bool {
     match key {
-        // Nothing was written after the last that could speak of it.
+        // Only a later report can refer to a verification report.
         ObjectKey::Verdict { .. } => {
             keys.iter().any(|other| folder(other) == folder(key) && other.to_string() > key.to_string())
         }
-        // One that is gone was released.
+        // A missing hold looks like a released one.
         ObjectKey::Hold { .. } => false,
         _ => true,
     }
@@ -129,7 +130,7 @@ async fn every_altered_truncated_swapped_or_dropped_object_is_named() {
         check("with a line feed more".to_owned(), Some([&good[..], b"\n"].concat().into())).await;
         let twins: Vec<_> = keys.iter().filter(|other| kind(other) == kind(key) && *other != key).collect();
         assert!(!twins.is_empty() || *key == ObjectKey::Archive, "{key} is the only one of its kind");
-        // Those next to it, and one from the other end.
+        // The first three objects of the same kind, and the last one.
         for twin in twins.iter().take(3).chain(twins.iter().skip(3).last()) {
             check(format!("replaced by {twin}"), Some(world.read(twin).await)).await;
         }
@@ -173,7 +174,7 @@ async fn a_verdict_is_recorded_and_lets_the_next_run_skip() {
     assert!(second.is_clean() && second.verdict.bytes < first.verdict.bytes);
     let (key, _) = Verdict::each(&world.store).await.unwrap().pop().unwrap();
     assert_eq!(key, second.verdict.key());
-    // What is new is looked at.
+    // New objects are verified.
     world.append("a", &["new"]);
     world.close().await;
     let key = world.keys().await.into_iter().rfind(|key| matches!(key, ObjectKey::Segment { .. })).unwrap();
@@ -182,7 +183,7 @@ async fn a_verdict_is_recorded_and_lets_the_next_run_skip() {
     world.replace(&key, Some(bad.into())).await;
     let third = verify(&world.store, &name("main"), &since).await.unwrap();
     assert!(third.verdict.findings.iter().any(|finding| finding.key == key.to_string()), "{third:?}");
-    // Also where an earlier verdict covers the damage: it stays found until it is mended.
+    // Corruption in a range that an earlier report covers is reported again until it is fixed.
     let old = world.keys().await.into_iter().find(|key| matches!(key, ObjectKey::Segment { .. })).unwrap();
     let (good, mut bad) = (world.read(&old).await, world.read(&old).await.to_vec());
     bad[40] ^= 1;
@@ -195,7 +196,7 @@ async fn a_verdict_is_recorded_and_lets_the_next_run_skip() {
     world.replace(&old, Some(good)).await;
 }
 
-/// A verified archive to which entries were added since, without a snapshot; and the snapshot that a verification of those begins with.
+/// A verified archive that has since gained entries but no snapshot, and the snapshot from which an incremental verification starts.
 async fn grown() -> (World, ObjectKey) {
     let (mut world, _) = World::filled().await;
     assert!(verify(&world.store, &name("main"), &VerifyOptions::new(Depth::Full)).await.unwrap().is_clean());

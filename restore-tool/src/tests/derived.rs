@@ -1,4 +1,4 @@
-//! What only sums up others is damaged: the history is had without it, and the damage is found.
+//! Corruption of derived objects, which only summarise other objects: the history stays readable, and `verify` reports the corruption.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -69,7 +69,7 @@ async fn a_restore_takes_an_earlier_snapshot_or_none_for_a_damaged_one() {
     let keys = world.keys().await;
     let [one, two, three] =
         [0, 1, 2].map(|shard| keys.iter().filter(|key| of(shard)(key)).collect::<Vec<_>>());
-    // Of the first shard the newest is gone or altered, of the second all are.
+    // Corrupt the newest snapshot of the first shard, and make both snapshots of the second shard unusable.
     world.damage(one[1]).await;
     world.damage(two[0]).await;
     world.replace(two[1], None).await;

@@ -13,7 +13,7 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 
-/// The first read of one object is not answered.
+/// Wraps a store so that the first read of one object times out.
 #[derive(Debug)]
 pub(super) struct FailsOnce {
     pub objects: Arc<dyn ObjectStore>,

@@ -15,7 +15,7 @@ fn options() -> HydrateOptions {
     HydrateOptions { parallelism: 1, ..HydrateOptions::new(NodeId::new(3)) }
 }
 
-/// Every segment with records is in the directory, byte for byte.
+/// Asserts that the directory holds an exact copy of every data shard's segments, and is bound to the archive.
 async fn check(world: &World, dir: &Path) {
     let mut count = 0;
     for key in world.keys().await {
@@ -60,7 +60,7 @@ async fn a_branch_is_restored_to_one_directory() {
     let error = hydrate(&world.store, &name("main"), &Target::Latest, &second, &named).await.unwrap_err();
     assert!(error.to_string().contains("branch restored exists already"), "{error}");
     assert!(!second.exists(), "nothing was begun there");
-    // Without a name each gets a branch of its own, also where they begin together.
+    // Without a name, each restore gets its own branch, even if they start concurrently.
     let begin = |to: &str| {
         let (store, to) = (world.store.clone(), dir.path().join(to));
         async move { hydrate(&store, &name("main"), &Target::Latest, &to, &options()).await.unwrap().branch }
@@ -72,7 +72,7 @@ async fn a_branch_is_restored_to_one_directory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_that_is_killed_at_any_object_is_finished_by_running_it_again() {
     let (world, _) = World::filled().await;
-    // 14 objects of one piece each: two steps for every one of them, and the plan.
+    // One progress step for the plan, and two for each of the 14 objects, which fit in one chunk each.
     for steps in 1..=29 {
         let dir = tempfile::tempdir().unwrap();
         let to = dir.path().join("data");
@@ -90,7 +90,7 @@ async fn a_restore_that_is_killed_at_any_object_is_finished_by_running_it_again(
             let interrupted = HydrateOptions { branch: Some(named), ..interrupted };
             async move { hydrate(&store, &name("main"), &Target::Latest, &to, &interrupted).await }
         };
-        // On a runtime of its own, whose end waits for what it still does on the disk: nothing of a killed process goes on.
+        // Use a separate runtime, whose shutdown waits for its disk operations. As with a killed process, nothing keeps running afterwards.
         tokio::task::block_in_place(|| {
             let process = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             process.block_on(async {

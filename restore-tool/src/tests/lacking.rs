@@ -1,4 +1,4 @@
-//! Archives without something that a restore needs: it says what is missing, and what can be restored all the same.
+//! Archives that lack a needed object: the error names the object and the latest point in time that can still be restored.
 
 use duramen_archive::{BranchView, ObjectKey};
 use duramen_types::{HybridTime, NodeId};
@@ -21,7 +21,7 @@ async fn exported(world: &World, target: &Target) -> Result<usize> {
     Ok(String::from_utf8(out).unwrap().lines().count())
 }
 
-/// What each command says of a target that can't be restored.
+/// The error of each command for a target that can't be restored.
 async fn refused(world: &World, target: &Target) -> Vec<Error> {
     let (store, main) = (&world.store, name("main"));
     let dir = tempfile::tempdir().unwrap();
@@ -37,7 +37,8 @@ async fn refused(world: &World, target: &Target) -> Vec<Error> {
     refused
 }
 
-/// All say that it is damage, name the object and an instant, and that instant is restored whole, and is the latest.
+/// Asserts that every error reports corruption and names the object and the same fallback time. That time must restore completely, and be
+/// the latest that does.
 async fn check(world: &World, errors: &[Error], key: &ObjectKey) -> HybridTime {
     let mut instants = Vec::new();
     for error in errors {
@@ -66,7 +67,7 @@ async fn a_missing_manifest_is_named_by_every_command_and_hides_nothing_before_i
         let folder = format!("main/shard-{shard:04}/manifest/");
         let manifests: Vec<_> =
             world.keys().await.into_iter().filter(|key| key.to_string().starts_with(&folder)).collect();
-        // The first four are in a checkpoint, and nothing follows the last.
+        // A checkpoint covers the first four manifests, and no later manifest would reveal the loss of the last.
         assert_eq!(manifests.len(), 7);
         for key in &manifests[4..6] {
             let good = world.read(key).await;
@@ -90,7 +91,7 @@ async fn without_a_segment_an_instant_before_it_is_named() {
     let segments: Vec<_> =
         world.keys().await.into_iter().filter(|key| matches!(key, ObjectKey::Segment { .. })).collect();
     assert_eq!(segments.len(), 15);
-    // Before the first of a shard there is nothing, and the meta shard needs none before its snapshot.
+    // Skip each shard's first segment, because nothing before it can be restored, and the meta shard's segments before its snapshot.
     for key in segments.chunks(5).flat_map(|shard| &shard[1..]).skip(3) {
         let good = world.read(key).await;
         for bad in [None, Some(good.slice(..good.len() / 2))] {
@@ -100,7 +101,7 @@ async fn without_a_segment_an_instant_before_it_is_named() {
         }
         world.replace(key, Some(good)).await;
     }
-    // The newest of the shards that are closed last are read while a cut is chosen: then every command says it.
+    // The newest segments of the data shards are read while the restore position is chosen, so every command reports them.
     for key in segments.chunks(5).skip(1).filter_map(<[_]>::last) {
         let good = world.read(key).await;
         world.replace(key, None).await;

@@ -1,4 +1,4 @@
-//! Objects that say what is not so, with right checksums: `verify` holds each against the others, and names the one that is wrong.
+//! Objects with false content and valid checksums: `verify` compares each with the others, and reports the wrong one.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ fn crc(bytes: &[u8]) -> u32 {
     crc.sum()
 }
 
-/// A JSON object whose body has `to` in place of `from`.
+/// Replaces `from` with `to` in a JSON object's body, and recomputes its checksum.
 fn reworded(object: &Bytes, from: &str, to: &str) -> Bytes {
     let text = std::str::from_utf8(object).unwrap();
     let (head, body) = text.split_once("\"body\":").unwrap();
@@ -26,7 +26,7 @@ fn reworded(object: &Bytes, from: &str, to: &str) -> Bytes {
     format!("{format},\"crc32\":\"{:08x}\",\"body\":{body}}}\n", crc(body.as_bytes())).into()
 }
 
-/// A manifest that says another number, below 128 both.
+/// Changes the number inside a manifest. Both the old and the new number must be below 128.
 fn renumbered(manifest: &Bytes, number: u8) -> Bytes {
     let mut forged = manifest[..manifest.len() - 4].to_vec();
     assert_eq!(forged[16], 0x08, "the number is the first field");
@@ -36,7 +36,7 @@ fn renumbered(manifest: &Bytes, number: u8) -> Bytes {
     forged.into()
 }
 
-/// The keys that are found, and everything that is said of them.
+/// The keys with findings, and the text of all findings.
 async fn found(world: &World, branch: &str, depth: Depth) -> (BTreeSet<String>, String) {
     let options = VerifyOptions { record: false, ..VerifyOptions::new(depth) };
     let findings = verify(&world.store, &name(branch), &options).await.unwrap().verdict.findings;
@@ -44,7 +44,7 @@ async fn found(world: &World, branch: &str, depth: Depth) -> (BTreeSet<String>, 
     (findings.into_iter().map(|finding| finding.key).collect(), said)
 }
 
-/// Both depths name this object and no other.
+/// Asserts that both depths report this object and no other.
 async fn names_only(world: &World, branch: &str, key: &ObjectKey, what: &str) {
     for depth in [Depth::Quick, Depth::Full] {
         let (keys, said) = found(world, branch, depth).await;
@@ -85,7 +85,7 @@ async fn an_identity_with_another_number_of_shards_is_named() {
         world.replace(&ObjectKey::Archive, Some(forged)).await;
         names_only(&world, "main", &ObjectKey::Archive, what).await;
     }
-    // Where nothing was closed the streams tell.
+    // Without closed timestamps, the placement of the streams reveals the wrong count.
     for key in world.keys().await {
         if matches!(key, ObjectKey::Closed { .. }) {
             world.replace(&key, None).await;
@@ -130,7 +130,7 @@ async fn closed_objects_that_say_more_than_the_history_are_named() {
     for (forged, what) in [
         (all(&|shard| world.end(shard), hour), "which has not come yet"),
         (all(&|_| Index::new(1), last), "has nothing until"),
-        // All but the last entry that users caused.
+        // Omit the last user entry.
         (all(&|shard| world.states[shard].user_end().previous().unwrap_or_default(), last), "is not later"),
     ] {
         let key = forged.key(&name("main"));

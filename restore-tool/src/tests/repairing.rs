@@ -23,7 +23,7 @@ fn open(dir: &Path, clock: &Arc<TestClock>) -> Wal {
         .0
 }
 
-/// A node's directory whose log holds everything, one frame for each entry.
+/// Creates a node's directory whose WAL holds every entry, each in its own frame.
 fn node(world: &World, root: &Path) {
     node_with(world, root, |wal| {
         for (shard, log) in (0..).map(ShardId::new).zip(&world.logs) {
@@ -37,7 +37,7 @@ fn node(world: &World, root: &Path) {
     });
 }
 
-/// A node's directory with the log that `write` makes.
+/// Creates a node's directory with the WAL that `write` produces.
 fn node_with(world: &World, root: &Path, write: impl FnOnce(&Wal)) {
     let dir = DataDir::open(Arc::new(RealDisk), root).unwrap();
     dir.bind(&NodeDescription {
@@ -157,7 +157,7 @@ async fn what_is_gone_beyond_the_archive_is_said_exactly() {
 async fn an_entry_that_shares_its_frame_with_a_damaged_one_is_kept() {
     let world = world().await;
     let dir = tempfile::tempdir().unwrap();
-    // An archived entry of one shard and one of the other that is only here.
+    // One frame holds an archived entry of shard 1 and an unarchived entry of shard 2.
     let (one, other) = (&world.logs[1], &world.logs[2]);
     let (archived, local) = (2, world.archived[2]);
     node_with(&world, dir.path(), |wal| {
@@ -190,7 +190,7 @@ async fn an_entry_that_shares_its_frame_with_a_damaged_one_is_kept() {
     assert_eq!(open(&opened.wal(), &world.clock).log_state(ShardId::new(2)).end, world.end(2));
 }
 
-/// Puts a copy of an archived segment into the directory, with a bit turned near its end.
+/// Copies an archived segment into the directory, with a bit flipped near its end.
 async fn damaged_copy(world: &World, root: &Path) -> (ObjectKey, PathBuf) {
     let keys = world.keys().await;
     let key = keys.into_iter().find(|key| matches!(key, ObjectKey::Segment { .. })).unwrap();
@@ -229,7 +229,7 @@ async fn a_log_that_went_another_way_than_its_archive_is_not_repaired() {
     let dir = tempfile::tempdir().unwrap();
     let last = world.archived[1] - 1;
     let theirs = world.logs[1][last].clone();
-    // In the same term, and as readable as ever.
+    // A valid entry in the same term, but with different content.
     let head = EntryHead { time: theirs.time.next(), body: EntryBody::Tick };
     world.logs[1][last].entry = Entry::with_batches(head, &[]);
     node(&world, dir.path());

@@ -1,4 +1,4 @@
-//! A small archive, made through the archive's own writers, and the log that it was made of.
+//! Test fixture: a small archive written by the archive crate's own writers, and a model of the log that it came from.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(super) const SHARDS: u16 = 2;
 /// The time of the first entry, in microseconds.
 pub(super) const START: u64 = 1_763_735_399_000_000;
 
-/// A clock that stands still until it is moved.
+/// A clock that only advances on request.
 #[derive(Debug)]
 pub(super) struct TestClock(AtomicU64);
 
@@ -58,7 +58,7 @@ pub(super) struct Logged {
     pub time: HybridTime,
     pub entry: Entry,
     pub outcomes: Vec<BatchOutcome>,
-    /// The point after it.
+    /// The history point after the entry.
     pub after: HistoryPoint,
 }
 
@@ -71,7 +71,7 @@ pub(super) struct Modelled {
     pub value: String,
 }
 
-/// A cluster's logs on one branch, and what of them is archived.
+/// A cluster's logs on one branch, and how much of them is archived.
 pub(super) struct World {
     pub store: Store,
     pub clock: Arc<TestClock>,
@@ -96,7 +96,7 @@ impl World {
         Self::on(store, clock, "main", ClusterId::from_bytes([1; 16])).await
     }
 
-    /// Goes on where the branch begins.
+    /// Claims an existing branch and continues its history.
     pub(super) async fn on(store: Store, clock: Arc<TestClock>, branch: &str, cluster: ClusterId) -> Self {
         let options = LogOptions { checkpoint_every: 4, rows_per_page: 2 };
         Owner::claim(&store, &name(branch), cluster).await.unwrap();
@@ -179,12 +179,12 @@ impl World {
         self.push(usize::from(shard), EntryBody::Blank, &[]);
     }
 
-    /// Archives what a shard has, as one segment, with a snapshot after it where asked.
+    /// Archives a shard's pending entries as one segment, followed by a snapshot if `snapshot` is set.
     pub(super) async fn archive(&mut self, shard: u16, snapshot: bool) {
         self.archive_as(shard, snapshot, |_| {}).await;
     }
 
-    /// The same, by a writer whose manifest says of the segment what `lie` makes of it.
+    /// Like `archive`, but lets `lie` alter the segment's manifest row.
     pub(super) async fn archive_as(&mut self, shard: u16, snapshot: bool, lie: impl Fn(&mut SegmentRow)) {
         let at = usize::from(shard);
         let shard = ShardId::new(shard);
@@ -227,7 +227,7 @@ impl World {
         }
     }
 
-    /// A round: every shard gets a tick, everything is archived, and one closed object says so.
+    /// Runs an archive cycle: ticks and archives every shard, then writes one closed-timestamp object. Returns the recovery point.
     pub(super) async fn close(&mut self) -> HybridTime {
         let mut closed = Vec::new();
         for shard in 0..=SHARDS {
@@ -243,7 +243,7 @@ impl World {
         latest
     }
 
-    /// A history with everything in it: several segments, snapshots, checkpoints and pages; gives the closed time.
+    /// A history with several segments, snapshots, checkpoints and pages. Also returns its recovery point.
     pub(super) async fn filled() -> (Self, HybridTime) {
         let mut world = Self::new().await;
         for shard in 0..=SHARDS {
@@ -268,7 +268,7 @@ impl World {
         (world, latest)
     }
 
-    /// What the cut at `time` must be.
+    /// The expected restore position of a shard at `time`.
     pub(super) fn expected(&self, shard: usize, time: HybridTime) -> HistoryPoint {
         let last = self.logs[shard].iter().take_while(|logged| logged.time <= time).last();
         last.map_or_else(
@@ -293,7 +293,7 @@ impl World {
         }
     }
 
-    /// Turns a bit in the middle of an object.
+    /// Flips a bit in the middle of an object.
     pub(super) async fn damage(&self, key: &ObjectKey) {
         let mut bytes = self.read(key).await.to_vec();
         let middle = bytes.len() / 2;

@@ -1,14 +1,14 @@
-//! What an earlier verdict proved of a shard: a verification that goes on from it asks for nothing before.
+//! The part of a shard that an earlier report verified. An incremental verification skips it.
 
 use duramen_archive::{ObjectKey, Verdict};
 use duramen_types::{ChainValue, Index, ManifestNumber, ShardId};
 
-/// One shard as an earlier verification left it.
+/// The end of one shard at the time of an earlier verification.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Verified {
     pub end: Index,
     pub chain: ChainValue,
-    /// The newest manifest and checkpoint then; verdicts of version 1 name none.
+    /// The newest manifest and checkpoint at that time. Reports of version 1 name neither.
     pub manifest: Option<ManifestNumber>,
     pub checkpoint: Option<ManifestNumber>,
 }

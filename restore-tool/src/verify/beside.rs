@@ -1,4 +1,4 @@
-//! Holds and verdicts: what stands beside the histories, and what no history needs.
+//! Verifies the archive-wide objects: holds, branch descriptions and verification reports.
 
 use duramen_archive::{Branch, Hold, ObjectKey, Verdict, paths};
 use futures::TryStreamExt as _;
@@ -6,10 +6,10 @@ use futures::TryStreamExt as _;
 use super::Context;
 use crate::Result;
 
-/// What to do with one that is damaged.
+/// The hint for a corrupt hold or report.
 const MEND: &str = "no history needs it: put it back, or delete it";
 
-/// Every hold can be read, and is under its own key.
+/// Checks that every hold is readable and stored under its own key.
 pub(super) async fn holds(context: &Context) -> Result<()> {
     for (key, hold) in Hold::each(&context.store).await? {
         context.looked_at(0);
@@ -20,7 +20,7 @@ pub(super) async fn holds(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// The description of every branch can be read, and is under its own key: others may descend from this one.
+/// Checks that every branch description is readable and stored under its own key. Any of them may belong to a descendant of this branch.
 pub(super) async fn branches(context: &Context) -> Result<()> {
     let keys: Vec<ObjectKey> = context
         .store
@@ -31,7 +31,7 @@ pub(super) async fn branches(context: &Context) -> Result<()> {
     for key in keys {
         context.newest.see(&key);
         let ObjectKey::Branch(name) = &key else { continue };
-        // The line of this one is looked at anyway.
+        // The verified branch itself is checked later, with its ancestry.
         if *name != context.branch
             && context.absorb(&key, Branch::open(&context.store, name).await)?.is_some()
         {
@@ -41,7 +41,7 @@ pub(super) async fn branches(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// The verdicts on the branch, oldest first, and whether every verdict of the archive could be read.
+/// Returns the branch's earlier reports, oldest first, and whether every report in the archive was readable.
 pub(super) async fn verdicts(context: &Context) -> Result<(Vec<Verdict>, bool)> {
     let (mut verdicts, mut all) = (Vec::new(), true);
     for (key, verdict) in Verdict::each(&context.store).await? {

@@ -1,4 +1,5 @@
-//! The closed objects of a branch: each readable and under its own key, none lost, and none that says more than the history does.
+//! Verifies a branch's closed-timestamp objects: each is readable and stored under its own key, none is missing, and none contradicts the
+//! history.
 
 use std::collections::VecDeque;
 
@@ -11,13 +12,14 @@ use super::Context;
 use super::said::Said;
 use crate::Result;
 
-/// How many of the newest a quick verification reads, and among how many keys a previous one is looked for before the store is asked.
+/// How many of the newest objects a quick verification reads. Also how many recent keys are searched for a predecessor before querying the
+/// store.
 const NEWEST: usize = 256;
 const AT_ONCE: usize = 8;
 
 pub(super) async fn verify(context: &mut Context, view: &BranchView) -> Result<()> {
     let mut walk = Walk { said: Said::new(context, view).await?, recent: VecDeque::new() };
-    // What an earlier verdict names was the newest then, and all before it was looked at.
+    // The earlier report names the newest object at its time, and covers all objects before that one.
     let known =
         context.base.iter().flat_map(|verdict| &verdict.newest).filter_map(|key| ObjectKey::parse(key));
     let known = known.filter(|key| matches!(key, ObjectKey::Closed { .. })).max_by_key(ToString::to_string);
@@ -68,7 +70,7 @@ pub(super) async fn verify(context: &mut Context, view: &BranchView) -> Result<(
 
 struct Walk {
     said: Said,
-    /// Those that were there last.
+    /// The time and node of the most recently seen objects.
     recent: VecDeque<(HybridTime, NodeId)>,
 }
 
@@ -93,7 +95,7 @@ impl Walk {
         Ok(())
     }
 
-    /// The object that this one names as its node's previous one is there.
+    /// Checks that the object's predecessor from the same node exists.
     async fn previous(&self, context: &Context, key: &ObjectKey, found: &Closed) -> Result<()> {
         let Some(time) = found.previous.filter(|time| !self.recent.contains(&(*time, found.node))) else {
             return Ok(());
@@ -110,7 +112,7 @@ impl Walk {
     }
 }
 
-/// Remembers the largest end that is claimed of each shard.
+/// Records the largest end that any closed-timestamp object claims for each shard.
 fn claim(context: &mut Context, key: &ObjectKey, found: &Closed) {
     for item in &found.shards {
         let claim = context.closed_claims.entry(item.shard).or_insert((Index::ZERO, String::new()));

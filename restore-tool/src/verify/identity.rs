@@ -1,4 +1,4 @@
-//! `archive.json` against the objects beside it: whose archive this is, and how many shards it has.
+//! Checks the archive id and shard count in `archive.json` against the other objects.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use super::Context;
 use crate::Result;
 use crate::object::{StoreSource, open_segment};
 
-/// Compares the archive's id with the first segment of each shard. Where all are of one other archive, the file is what is wrong, and
-/// the rest is looked at as what it is.
+/// Compares the archive id with the first segment of each shard. If all readable segments belong to one other archive, reports
+/// `archive.json` as wrong, and verifies the remaining objects against the segments' archive id.
 pub(super) async fn settle(context: &mut Context, view: &BranchView) -> Result<()> {
     let mut others = Vec::new();
     for shard in view.shard_ids() {
@@ -22,7 +22,7 @@ pub(super) async fn settle(context: &mut Context, view: &BranchView) -> Result<(
             Ok(_) => return Ok(()),
             Err(SegmentError::Swapped { field: "archive", found, .. }) => others.push(found),
             Err(error) if error.is_retryable() => return Err(error.into()),
-            // Damaged: found later, and no witness.
+            // A corrupt segment is reported later, and is no evidence here.
             Err(_) => {}
         }
     }
@@ -39,7 +39,7 @@ pub(super) async fn settle(context: &mut Context, view: &BranchView) -> Result<(
     Ok(())
 }
 
-/// Each stream is in the shard that the number of shards gives it.
+/// Checks that each stream is in the shard that the shard count assigns it to.
 pub(super) fn check_shards(context: &Context, state: &ShardState) {
     let (shards, shard) = (context.identity.shards, state.shard());
     let misplaced =

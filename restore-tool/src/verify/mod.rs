@@ -1,10 +1,11 @@
-//! Proves an archive: everything that a branch's history consists of, its ancestors' parts included.
+//! Verifies every object in a branch's history, including the parts inherited from its ancestors.
 //!
-//! The manifests themselves drive it, number by number from the first, so that one damaged object does not hide what
-//! is wrong with the others. What was found is written into the archive as a verdict.
+//! Verification walks the manifests in order from the first, so that one corrupt object does not hide problems in others. The findings are
+//! written to the archive as a verification report ([`Verdict`]).
 //!
-//! What nothing else speaks of (the newest manifests, checkpoints and closed objects, and verdicts themselves) a verdict names, so
-//! that the next verification misses it (`newest`). A hold that is gone was released, as far as an archive can tell.
+//! Some objects are referenced by no other object: the newest manifests, checkpoints and closed-timestamp objects, and the reports
+//! themselves. A report lists them, so that the next verification notices their loss (see `newest`). A missing hold can't be distinguished
+//! from a released one.
 
 mod base;
 mod beside;
@@ -36,50 +37,50 @@ use crate::object::named;
 use crate::{Error, MAX_PARALLELISM, Observer, Result, Step, expiry};
 use newest::Newest;
 
-/// How an archive is verified.
+/// Options for [`verify`].
 #[derive(Debug, Clone)]
 pub struct VerifyOptions {
-    /// [`Depth::Quick`]: manifests, checkpoints, pages, closed objects, and the entry tables of all segments, which
-    /// prove the history chain. Anything deeper: every byte of every object, and the state that it adds up to.
+    /// [`Depth::Quick`] checks manifests, checkpoints, pages, closed-timestamp objects, and the entry tables of all segments, which verify
+    /// the history chain. Any greater depth checks every byte of every object, and the state that replaying produces.
     pub depth: Depth,
-    /// Skip what the newest clean verdict of at least this depth covers: it costs what is new. Nothing is skipped after one that found
-    /// damage.
+    /// Skip what the newest clean report of at least this depth covers, so that the cost depends only on new data. Nothing is skipped after
+    /// a report that found corruption.
     pub since: bool,
     /// How many shards are verified at once, 1 to [`MAX_PARALLELISM`]; each holds up to about 70 MiB.
     pub parallelism: usize,
-    /// Whether the verdict is written into the archive.
+    /// Whether the report is written to the archive.
     pub record: bool,
     pub observer: Observer,
 }
 
 impl VerifyOptions {
-    /// The defaults at a depth.
+    /// The default options for `depth`.
     pub fn new(depth: Depth) -> Self {
         Self { depth, since: false, parallelism: 2, record: true, observer: Observer::default() }
     }
 }
 
-/// How often everything is looked at, where what is found differs from look to look.
+/// The limit on verification passes if the findings differ from pass to pass.
 const MOST_LOOKS: usize = 4;
 
-/// How a verification came out.
+/// The result of a verification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct VerifyReport {
     pub verdict: Verdict,
-    /// The earlier verdict that it went on from.
+    /// The id of the earlier report that this verification continued from.
     pub since: Option<Uuid>,
-    /// Where the verdict was written.
+    /// The key under which the report was written.
     pub recorded: Option<String>,
 }
 
 impl VerifyReport {
-    /// Whether nothing was found wrong.
+    /// Whether there are no findings.
     pub fn is_clean(&self) -> bool {
         self.verdict.is_clean()
     }
 }
 
-/// What all shards share.
+/// The state of one verification pass, shared by all shards.
 pub(crate) struct Context {
     pub store: Store,
     pub identity: Identity,
@@ -87,13 +88,14 @@ pub(crate) struct Context {
     pub owner: Option<Owner>,
     pub floor: Option<Floor>,
     pub options: VerifyOptions,
-    /// The clean verdict that this verification goes on from.
+    /// The clean report that this verification continues from.
     pub base: Option<Verdict>,
-    /// The furthest end that an earlier verdict saw, and its key.
+    /// For each shard, the largest end that an earlier report saw, and that report's key.
     pub verdict_claims: BTreeMap<ShardId, (Index, String)>,
-    /// The furthest end that a closed object speaks of, and its key; it may be ahead of the archive for a while.
+    /// For each shard, the largest end that a closed-timestamp object claims, and that object's key. It may be briefly ahead of the
+    /// manifests.
     pub closed_claims: BTreeMap<ShardId, (Index, String)>,
-    /// What earlier verdicts know to be there, and what this one will.
+    /// The unreferenced objects that earlier reports list, and those that this report will list.
     pub newest: Newest,
     found: Mutex<BTreeSet<(String, String)>>,
     objects: AtomicU64,
@@ -113,13 +115,13 @@ impl Context {
         self.found.lock().iter().map(|(key, _)| key.clone()).collect()
     }
 
-    /// Finds what earlier verdicts saw and is gone; comes last.
+    /// Reports objects that earlier reports listed and that are now missing. Must run after everything else.
     async fn find_missing(&self) -> Result<()> {
         let mut found = self.keys_found();
         found.extend(self.floor.iter().flat_map(|floor| floor.lost.iter().cloned()));
         for (name, verdict) in self.newest.missing() {
             let Some(key) = ObjectKey::parse(&name).filter(|_| !found.contains(&name)) else { continue };
-            // A listing may be behind.
+            // The listing may have been stale, so check the object directly.
             match self.store.size(&key).await {
                 Ok(_) => {}
                 Err(duramen_archive::Error::Missing(_)) => {
@@ -137,7 +139,7 @@ impl Context {
         self.options.observer.tell(Step::Done { objects: 1, bytes });
     }
 
-    /// Takes an error for a finding if it speaks of damage; any other ends the verification.
+    /// Turns an error that indicates corruption or an unsupported format into a finding. Any other error aborts the verification.
     pub(crate) fn absorb<T>(&self, key: &ObjectKey, result: duramen_archive::Result<T>) -> Result<Option<T>> {
         match result {
             Ok(value) => Ok(Some(value)),
@@ -171,13 +173,13 @@ impl Context {
         }
     }
 
-    /// Decodes an object by its kind; what is wrong with it is found.
+    /// Unwraps the result of decoding an object, and turns an error into a finding.
     pub(crate) fn decoded<T>(&self, key: &ObjectKey, result: Result<T, FormatError>) -> Option<T> {
         result.map_err(|error| self.find(key, plain(&self.store.unreadable(key, error)))).ok()
     }
 }
 
-/// An error's own reason, without the key and the archive that a finding names anyway.
+/// Describes an error without its key and archive URL, which are clear from the finding.
 fn plain(error: &duramen_archive::Error) -> String {
     use duramen_archive::Error as E;
     match error {
@@ -191,15 +193,14 @@ fn plain(error: &duramen_archive::Error) -> String {
     }
 }
 
-/// Verifies `branch` with its ancestors, and records a verdict in the archive.
+/// Verifies `branch` and its ancestors, and stores a report in the archive.
 ///
-/// Damage is no error: it is in the report, each finding with the object that it concerns. An error means that the
-/// archive could not be looked at, or has no such branch, and no trace of one. Reads only, but for the verdict and a hold; safe while
-/// nodes write.
+/// Corruption is not an error: the report lists each finding with the object that it concerns. An error means that the archive could not be
+/// read, or has neither the branch nor any evidence of it. Writes only the report and a hold, and is safe while nodes are writing.
 ///
-/// What is found is looked at again, because it may have been altered on the way here. Two looks that find the same settle it, and so
-/// does one that finds nothing; only that one makes a clean verdict. After four that differ the findings are what all of them have in
-/// common, and if there is no such thing the outcome is [`Error::Inconclusive`].
+/// A pass with findings is repeated, because data may have been corrupted in transit. Verification ends when two passes have the same
+/// findings, or when a pass has none, which is the only way to a clean report. After four differing passes, the report lists the objects
+/// that all passes flagged. If there are none, the result is [`Error::Inconclusive`].
 pub async fn verify(store: &Store, branch: &BranchName, options: &VerifyOptions) -> Result<VerifyReport> {
     let verify = settle(store, branch, options);
     if options.record { expiry::reading(store, branch, "being verified", verify).await } else { verify.await }
@@ -235,7 +236,7 @@ fn settle<'a>(
     })
 }
 
-/// Looks at everything once; gives what was found, and the verdict that it went on from.
+/// Runs one verification pass. Returns its context with the findings, the verified shards, and the id of the report that it continued from.
 async fn look(
     store: &Store,
     branch: &BranchName,
@@ -261,8 +262,8 @@ async fn look(
     beside::holds(&context).await?;
     beside::branches(&context).await?;
     let (earlier, all) = beside::verdicts(&context).await?;
-    // What a later one found must be looked at again until it is mended: then nothing is skipped. One that can't be read may
-    // have found anything.
+    // If a later report has findings, nothing is skipped, so that they are rechecked until they are fixed. An unreadable report may have
+    // had findings, so it has the same effect.
     let since = earlier
         .iter()
         .rev()
@@ -297,7 +298,7 @@ async fn look(
     Ok((context, shards, since))
 }
 
-/// The line of branches; `None` where it can't be opened, which is found then.
+/// Opens the branch and its ancestors. If one is missing or corrupt, records a finding and returns `None`.
 async fn open(context: &Context) -> Result<Option<BranchView>> {
     let key = ObjectKey::Branch(context.branch.clone());
     let own = match Branch::open(&context.store, &context.branch).await {
@@ -329,7 +330,7 @@ async fn verify_shards(context: &Arc<Context>, view: &BranchView) -> Result<Vec<
     let tasks = view.shard_ids().map(|shard| {
         let (context, view) = (Arc::clone(context), view.clone());
         async move {
-            // A task of its own: hashing and decompressing use every core that there is.
+            // Spawn a task, so that hashing and decompression can use every core.
             let task = tokio::spawn(async move { part::verify_shard(&context, &view, shard).await });
             task.await.map_err(|error| Error::Interrupted(error.to_string()))?
         }
@@ -343,7 +344,7 @@ async fn verify_shards(context: &Arc<Context>, view: &BranchView) -> Result<Vec<
     Ok(shards)
 }
 
-/// What verdicts saw of each shard: what was there once must be there still.
+/// The largest end that any report saw for each shard. The history must still reach that far.
 fn claims(verdicts: &[Verdict]) -> BTreeMap<ShardId, (Index, String)> {
     let mut claims: BTreeMap<ShardId, (Index, String)> = BTreeMap::new();
     for verdict in verdicts {

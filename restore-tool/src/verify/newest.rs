@@ -1,7 +1,7 @@
-//! The objects that nothing else in an archive speaks of: a verdict names them, and the next verification misses what is gone.
+//! Tracks the objects that no other object references. A report lists them, so that the next verification notices their loss.
 //!
-//! These are the newest manifest and checkpoint of each shard, the newest closed object of each node, and the verdicts that no
-//! other verdict names; and every branch, of which nothing speaks that does not descend from it.
+//! They are the newest manifest and checkpoint of each shard, the newest closed-timestamp object of each node, and the reports that no
+//! other report lists. Every branch description is listed too, because only a branch's descendants reference it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,18 +14,18 @@ pub(crate) struct Newest(Mutex<Seen>);
 
 #[derive(Debug, Default)]
 struct Seen {
-    /// By what it is the newest of.
+    /// The newest key of each series, such as one shard's manifests.
     newest: BTreeMap<String, String>,
-    /// Verdicts, and branches: of these there is no newest.
+    /// The keys of reports and branches, which form no series.
     others: BTreeSet<String>,
-    /// What verdicts name, each with a verdict that does.
+    /// The keys that earlier reports list, each with the key of one such report.
     expected: BTreeMap<String, String>,
-    /// What was found wrong before.
+    /// The keys that earlier reports had findings for.
     reported: BTreeSet<String>,
 }
 
 impl Newest {
-    /// Notes that an object of the branch, a verdict, or any branch is there.
+    /// Records that an object exists: an object of the verified branch, a report, or any branch description.
     pub(crate) fn see(&self, key: &ObjectKey) {
         let text = key.to_string();
         let mut seen = self.0.lock();
@@ -41,13 +41,13 @@ impl Newest {
         };
         seen.expected.remove(&text);
         let newest = seen.newest.entry(of).or_default();
-        // Times and numbers in keys have a fixed width: the order of keys is theirs.
+        // Times and numbers in keys have a fixed width, so keys sort in the same order.
         if text > *newest {
             *newest = text;
         }
     }
 
-    /// Takes what a verdict knows: of other branches only what it says of verdicts and branches.
+    /// Expects the objects that a report lists. From another branch's report, takes only the reports and branch descriptions.
     pub(crate) fn expect(&self, verdict: &Verdict, branch: &BranchName) {
         let mut seen = self.0.lock();
         seen.reported.extend(verdict.findings.iter().map(|finding| finding.key.clone()));
@@ -58,22 +58,22 @@ impl Newest {
         }
     }
 
-    /// Leaves to a clean verdict what older ones know of the branch's own objects: it looked for them.
+    /// Stops expecting the branch's own objects that only reports older than this clean one list, because this one checked them.
     pub(crate) fn go_on_from(&self, verdict: &Verdict) {
         let verdict = verdict.key().to_string();
         // Times in keys have a fixed width.
         self.0.lock().expected.retain(|key, by| *by >= verdict || is_of_all(key));
     }
 
-    /// What a verdict that is written now names.
+    /// The keys for the new report to list.
     pub(crate) fn keys(&self) -> Vec<String> {
         let seen = self.0.lock();
         let unnamed = |key: &&String| !key.starts_with(paths::VERDICTS) || !seen.expected.contains_key(*key);
         seen.newest.values().chain(seen.others.iter().filter(unnamed)).cloned().collect()
     }
 
-    /// What should be there and was not seen, each with the verdict that names it; to be asked when everything was seen. Verdicts that an earlier one found wrong are not among
-    /// them: they may be deleted.
+    /// The expected objects that were not seen, each with the report that lists it. Call this after all objects have been seen. Reports
+    /// that an earlier verification flagged are excluded, because the operator may delete them.
     pub(crate) fn missing(&self) -> Vec<(String, String)> {
         let seen = self.0.lock();
         let is_excused = |key: &String| {
@@ -84,7 +84,7 @@ impl Newest {
     }
 }
 
-/// What every verdict may speak of, whichever branch it is about.
+/// Whether the key is of an archive-wide object, which a report on any branch may list.
 fn is_of_all(key: &str) -> bool {
     key.starts_with(paths::VERDICTS) || key.starts_with(paths::BRANCHES)
 }

@@ -1,4 +1,4 @@
-//! One shard: every member of the line with the part that the branch has of it, oldest first.
+//! Verifies one shard: the inherited part of each ancestor, oldest first, and then the branch itself.
 
 mod checkpoints;
 mod expired;
@@ -26,7 +26,7 @@ use crate::expiry::Notes;
 use crate::{Result, plan, point};
 use checkpoints::Checkpoints;
 
-/// The largest manifest, page or checkpoint that is read.
+/// The size limit for a manifest, page or checkpoint.
 const MAX_META: u64 = 64 << 20;
 
 pub(super) async fn verify_shard(
@@ -37,8 +37,8 @@ pub(super) async fn verify_shard(
     let since = context.base.as_ref().and_then(|base| Verified::of(base, shard));
     let own = ObjectKey::Manifest { branch: context.branch.clone(), shard, number: ManifestNumber::ZERO };
     let rows = context.absorb(&own, view.readable(shard).await)?;
-    // Where the state to go on from can't be had, something is wrong with what was verified before: then nothing is skipped, and
-    // it is found.
+    // If the state to continue from can't be loaded, previously verified data has become corrupt. Verify the shard from the start, so that
+    // the corruption is found.
     let (since, state) = match (since, &rows) {
         (since, _) if !context.is_full() => (since, None),
         (Some(since), Some(rows)) => match state_before(&plan::history(view), rows, since.end).await {
@@ -54,7 +54,7 @@ pub(super) async fn verify_shard(
         shard,
         since,
         replay: Replay::new(state),
-        // Readers begin with a checkpoint.
+        // Readers start from a checkpoint.
         logged: rows.clone().map(|rows| rows.cursor(since.map_or(Index::ZERO, |since| since.end), None)),
         rows,
         tip: HistoryPoint::genesis(shard),
@@ -81,7 +81,7 @@ pub(super) async fn verify_shard(
     Ok(VerifiedShard { shard, first: Index::ZERO, end: walk.tip.end, chain: walk.tip.chain })
 }
 
-/// The state before `end` from the very snapshot that is nearest: a damaged one is an error.
+/// Loads the state before `end` from the nearest snapshot. Fails if that snapshot is corrupt, instead of using an earlier one.
 async fn state_before(history: &History, rows: &ShardView, end: Index) -> Result<ShardState, HistoryError> {
     let mut state = match rows.snapshot_at(end).await? {
         Some(snapshot) => history.snapshot(&snapshot).await?,
@@ -95,24 +95,24 @@ struct Walk<'a> {
     context: &'a Context,
     view: &'a BranchView,
     shard: ShardId,
-    /// What was verified earlier, and is skipped.
+    /// The previously verified prefix, which is skipped.
     since: Option<Verified>,
     replay: Replay,
-    /// What readers see, who begin with a checkpoint: must be the same as what the manifests say.
+    /// The rows as readers see them, starting from a checkpoint. They must match the manifests.
     rows: Option<ShardView>,
-    /// The next of these rows.
+    /// The cursor over `rows`, which advances with the manifests.
     logged: Option<ViewCursor>,
     tip: HistoryPoint,
-    /// Whether everything up to the tip was there.
+    /// Whether the history has no gap before the tip.
     whole: bool,
-    /// `None` once one of them was found damaged.
+    /// The shard's expiry records, or `None` once one of them was found corrupt.
     notes: Option<Notes>,
-    /// What the floor keeps; found when the first expired segment is met.
+    /// The segments that the retention horizon retains. Computed at the first expired segment.
     needs: Option<Needs>,
 }
 
 impl Walk<'_> {
-    /// Verifies what the branch has of `branch`: everything, or the rows that begin before `end`.
+    /// Verifies the part of `branch` that the history includes: the rows that begin before `end`, or all of them if `end` is `None`.
     async fn member(&mut self, branch: &Branch, end: Option<Index>) -> Result<()> {
         let context = self.context;
         let since = self.since.filter(|_| end.is_none());
@@ -171,21 +171,21 @@ impl Walk<'_> {
                 self.whole = false;
             }
             Some(_) => {}
-            // Behind a manifest that can't be read, the next is not known.
+            // After an unreadable manifest, the end of the history is unknown.
             None if self.whole => self.lost_end(branch, next).await?,
             None => {}
         }
         Ok(())
     }
 
-    /// Begins with the branch's first manifest, where its parent was cut.
+    /// Starts at the branch's first manifest, and checks its fork point against the parent's history.
     async fn begin(&mut self, branch: &Branch) -> Result<()> {
         let start = branch.start(self.shard).unwrap_or(self.tip);
         if let (Some(cut), Some(rows)) = (&branch.cut, &self.rows)
             && self.whole
         {
             let key = ObjectKey::Branch(branch.name.clone());
-            // Damage in what the point lies in is found there.
+            // Corruption in the segment that contains the fork point is reported when that segment is verified.
             let found = match point::behind_entry(self.view, rows, start.end).await {
                 Err(error) if !error.is_damage() => return Err(error),
                 found => found.ok(),
@@ -203,8 +203,8 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Goes on behind the last manifest of an earlier verification, and gives its number; `None` where that is not there as it was: then the branch is looked
-    /// at from its beginning.
+    /// Resumes after the last manifest of an earlier verification, and returns its number. Returns `None` if that manifest is missing or
+    /// has changed, in which case the branch is verified from its start.
     async fn go_on(&mut self, branch: &Branch, since: Verified) -> Result<Option<ManifestNumber>> {
         let Some(number) = since.manifest else { return Ok(None) };
         let key = self.manifest_key(branch, number);
@@ -222,7 +222,7 @@ impl Walk<'_> {
         Ok(Some(number))
     }
 
-    /// Segments that end here or before were verified earlier.
+    /// Segments that end at or before this index were verified earlier.
     fn skip(&self) -> Index {
         self.since.map_or(Index::ZERO, |since| since.end)
     }
@@ -231,7 +231,7 @@ impl Walk<'_> {
         ObjectKey::Manifest { branch: branch.name.clone(), shard: self.shard, number }
     }
 
-    /// An object of the branch itself is there; those of its ancestors are their verdicts' business.
+    /// Records that an object of the verified branch exists. The objects of its ancestors are tracked by their own reports.
     fn see(&self, branch: &Branch, key: &ObjectKey) {
         if branch.name == self.context.branch {
             self.context.newest.see(key);
@@ -260,7 +260,7 @@ impl Walk<'_> {
                         &key,
                         format!("cluster {found} committed it, the branch belongs to {expected}"),
                     );
-                    // Which of the two was replaced nothing tells.
+                    // Either object may be the one that was replaced, so report both.
                     let problem =
                         format!("it says cluster {expected}, and cluster {found} committed manifests");
                     context.find(ObjectKey::Owner(branch.name.clone()), problem);
@@ -279,7 +279,7 @@ impl Walk<'_> {
             );
             context.find(&key, reason);
         }
-        // After a gap the manifest itself says where it goes on.
+        // After a gap, resume at the position that the manifest states.
         self.tip = HistoryPoint { end: manifest.previous_end, chain: manifest.previous_chain, ..self.tip };
         self.whole = true;
         if let Some(checkpoint) = manifest.checkpoint

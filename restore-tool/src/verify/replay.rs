@@ -1,4 +1,4 @@
-//! The state that the verified entries add up to, compared with what segments and snapshots say of it.
+//! Replays the verified entries, so that segments and snapshots can be compared with the resulting state.
 
 use std::ops::Range;
 
@@ -6,7 +6,7 @@ use duramen_archive::{EntryRow, Fate, SegmentError, SegmentReader};
 use duramen_state::ShardState;
 use duramen_types::Index;
 
-/// A state that follows the verified history. It is lost where the history is damaged, and found again at a snapshot.
+/// The state at the end of the verified history. It is lost at any corruption, and recovered at the next snapshot.
 #[derive(Debug)]
 pub(super) struct Replay(Option<ShardState>);
 
@@ -24,12 +24,12 @@ impl Replay {
         self.0.as_ref().filter(|state| state.end() == end)
     }
 
-    /// Goes on from a snapshot where the state was lost.
+    /// Resumes from a snapshot if the state was lost.
     pub(super) fn find(&mut self, state: ShardState) {
         self.0.get_or_insert(state);
     }
 
-    /// Applies the visible entries of a segment; `Err` says which of them is not what the history makes of it.
+    /// Applies the visible entries of a segment. The inner `Err` describes the first entry that disagrees with the replay.
     pub(super) async fn apply(
         &mut self,
         reader: &SegmentReader,

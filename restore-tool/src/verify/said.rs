@@ -1,4 +1,4 @@
-//! What closed objects say of the shards, held against what is archived of them.
+//! Checks the claims of closed-timestamp objects against the archived entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use super::Context;
 use crate::Result;
 use crate::object::{StoreSource, open_segment};
 
-/// By how much the clock of a node that closes shards may have been ahead of its last entries.
+/// How far a closed timestamp in the future may be ahead of the last archived entry, to allow for clock skew.
 const CLOCK_AHEAD: Duration = Duration::from_secs(600);
 
 pub(super) struct Said {
     shards: BTreeMap<ShardId, ShardView>,
-    /// The last item on each shard that counts: readers rest on these.
+    /// For each shard, the newest claim that the archived history reaches. Readers rely on these claims.
     newest: BTreeMap<ShardId, (ClosedShard, ObjectKey)>,
-    /// The last object of each node, and the highest shard in it.
+    /// The newest object of each node, and the highest shard in it.
     named: BTreeMap<NodeId, (ObjectKey, ShardId)>,
 }
 
@@ -35,7 +35,7 @@ impl Said {
         Ok(Self { shards, newest: BTreeMap::new(), named: BTreeMap::new() })
     }
 
-    /// Takes an object that is later than all before it; what whole segments contradict is found.
+    /// Adds an object that is later than all earlier ones, and reports its claims that a whole segment contradicts.
     pub(super) async fn take(&mut self, context: &Context, key: &ObjectKey, found: Closed) -> Result<()> {
         if let Some(highest) = found.shards.iter().map(|item| item.shard).max() {
             self.named.insert(found.node, (key.clone(), highest));
@@ -46,7 +46,7 @@ impl Said {
             };
             let mut cursor = rows.cursor(item.end, None);
             while let Some(Some(row)) = context.absorb(key, cursor.next().await)? {
-                // The user entries of a clipped segment may lie behind the cut.
+                // The user entries of a clipped segment may lie after the fork point.
                 if row.row.first < item.end || row.is_clipped() || !row.row.has_user_entries {
                     continue;
                 }
@@ -65,7 +65,7 @@ impl Said {
         Ok(())
     }
 
-    /// Holds the newest word on each shard against the entries themselves, and the number of shards against `archive.json`.
+    /// Checks the newest claim of each shard against the individual entries, and the shard count against `archive.json`.
     pub(super) async fn finish(self, context: &Context, view: &BranchView) -> Result<()> {
         for (shard, (item, key)) in &self.newest {
             let Some(rows) = self.shards.get(shard) else { continue };
@@ -90,7 +90,8 @@ impl Said {
         Ok(())
     }
 
-    /// A user entry at or behind the item's end that is not later than it says, in the segments that only the entries can tell of.
+    /// Finds a user entry at or after the claim's end whose time is not later than the closed timestamp. Reads the entry tables of the
+    /// segments that could hold one.
     async fn late_entry(
         &self,
         context: &Context,
@@ -112,7 +113,7 @@ impl Said {
         Ok(None)
     }
 
-    /// A node names every shard in each of its closed objects.
+    /// Checks the shard count, which works because a node lists every shard in each of its closed-timestamp objects.
     fn count_shards(&self, context: &Context) {
         let shards = context.identity.shards;
         let Some((key, highest)) = self.named.values().max_by_key(|(_, highest)| *highest) else { return };
@@ -140,7 +141,7 @@ async fn in_segment(context: &Context, row: &ViewRow, item: &ClosedShard) -> Res
         Ok::<_, SegmentError>(None)
     };
     match found.await {
-        // Whether it should be there, the walk through its shard says.
+        // The segment may have expired. The verification of its shard decides whether it should exist.
         Err(SegmentError::Store(error)) if error.is_missing() && context.floor.is_some() => Ok(None),
         found => Ok(context.absorb_segment(&row.key(), found)?.flatten()),
     }

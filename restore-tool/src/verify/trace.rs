@@ -1,4 +1,4 @@
-//! What an archive still says of a branch whose description is gone: then it was lost, and the name is no mistake.
+//! Finds evidence of a branch whose description is missing, to distinguish a lost branch from a mistyped name.
 
 use duramen_archive::{Branch, ObjectKey, paths};
 use futures::TryStreamExt as _;
@@ -6,7 +6,7 @@ use futures::TryStreamExt as _;
 use super::Context;
 use crate::Result;
 
-/// What speaks of the branch, if anything does: an object of its own, a verdict, or a branch that descends from it.
+/// Describes the evidence that the branch existed, if there is any: one of its objects, a report that lists it, or a descendant.
 pub(super) async fn of(context: &Context) -> Result<Option<String>> {
     let (store, branch) = (&context.store, &context.branch);
     let mut own = store.list(&paths::branch_prefix(branch), None);

@@ -1,4 +1,4 @@
-//! Checkpoints and their pages: readers begin with them, so they must say the same as the manifests.
+//! Verifies manifest checkpoints and their pages. Readers start from them, so they must agree with the manifests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +10,11 @@ use futures::TryStreamExt as _;
 use super::Walk;
 use crate::Result;
 
-/// The checkpoints of a shard that are there.
+/// The checkpoints that exist for a shard.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     found: BTreeSet<ManifestNumber>,
-    /// Those up to this one were verified earlier.
+    /// The checkpoints up to this number were verified earlier.
     verified: Option<ManifestNumber>,
 }
 
@@ -29,7 +29,7 @@ impl Checkpoints {
 }
 
 impl Walk<'_> {
-    /// Every checkpoint reads, and every page that one refers to; of those that follow `verified`.
+    /// Checks that every checkpoint after `verified` is readable, along with the pages that it references.
     pub(super) async fn checkpoints(
         &self,
         branch: &Branch,
@@ -67,7 +67,7 @@ impl Walk<'_> {
         ObjectKey::Checkpoint { branch: branch.name.clone(), shard: self.shard, number }
     }
 
-    /// The pages that a checkpoint refers to, none where it can't be read.
+    /// The pages that a checkpoint references. Empty if the checkpoint is unreadable.
     async fn referred(
         &self,
         branch: &Branch,
@@ -81,7 +81,7 @@ impl Walk<'_> {
         Ok(pages)
     }
 
-    /// Every page that is there reads, and those that checkpoints refer to are there.
+    /// Checks that every existing page is readable, and that every referenced page exists.
     async fn every_page(
         &self,
         branch: &Branch,
@@ -103,7 +103,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// The page reads, and has the name that its content gives it.
+    /// Checks that the page is readable and that its id matches the hash of its content.
     async fn page(&self, branch: &Branch, id: SegmentId) -> Result<()> {
         let key = ObjectKey::Page { branch: branch.name.clone(), shard: self.shard, id };
         let named = |bytes: &Bytes| {
@@ -120,7 +120,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Readers begin with the newest checkpoint: it and its pages must say the same as the manifests.
+    /// Checks that readers see the same row as the manifests state. Readers start from the newest checkpoint and its pages.
     pub(super) async fn compare_logged(&mut self, row: &ViewRow) -> Result<()> {
         let Some(cursor) = &mut self.logged else { return Ok(()) };
         let key = ObjectKey::Checkpoint {

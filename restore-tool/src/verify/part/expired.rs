@@ -1,4 +1,4 @@
-//! Segments that are left out, because expiry may have deleted them.
+//! Skips segments that expiry may have deleted.
 
 use duramen_archive::ViewRow;
 
@@ -6,7 +6,7 @@ use super::Walk;
 use crate::{Result, plan};
 
 impl Walk<'_> {
-    /// Whether the segment is noted as expired. One that a kept instant needs is verified whatever a note says.
+    /// Whether the segment is recorded as expired. A segment that the retention window needs is verified even if it is recorded as expired.
     pub(super) async fn has_expired(&mut self, row: &ViewRow) -> Result<bool> {
         let (context, Some(notes)) = (self.context, &mut self.notes) else { return Ok(false) };
         let is_noted = context.absorb(&row.key(), notes.have(&context.store, row).await)?;

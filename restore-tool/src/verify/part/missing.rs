@@ -1,4 +1,4 @@
-//! Manifests that are missing: between others, and at the end, where nothing but other objects speaks of them.
+//! Detects missing manifests, both between existing ones and at the end, where only other objects can reveal the loss.
 
 use duramen_archive::{Branch, Manifest, uncommitted};
 use duramen_types::ManifestNumber;
@@ -6,11 +6,11 @@ use duramen_types::ManifestNumber;
 use super::Walk;
 use crate::Result;
 
-/// How many numbers of missing manifests are named one by one.
+/// The limit on missing manifests that are reported individually for one gap.
 const NAMED_MISSING: u64 = 16;
 
 impl Walk<'_> {
-    /// Why an object under a later number than the next is no sign of missing manifests; `None` where it is.
+    /// Explains why a manifest stored under a number after `next` is a stray object. Returns `None` if it does indicate missing manifests.
     pub(super) fn stray(
         &self,
         next: ManifestNumber,
@@ -32,7 +32,7 @@ impl Walk<'_> {
         })
     }
 
-    /// Finds the manifests between `next` and `found`, which is there.
+    /// Reports the manifests in `next..found` as missing.
     pub(super) fn missing(&mut self, branch: &Branch, next: ManifestNumber, found: ManifestNumber) {
         let count = found.since(next);
         for ahead in 0..count.min(NAMED_MISSING) {
@@ -46,7 +46,8 @@ impl Walk<'_> {
         }
     }
 
-    /// The newest manifests leave no later one that misses them: what else speaks of them is asked.
+    /// Detects the loss of the newest manifests. No later manifest reveals it, so this consults earlier reports and closed-timestamp
+    /// objects.
     pub(super) async fn lost_end(&mut self, branch: &Branch, next: ManifestNumber) -> Result<()> {
         let context = self.context;
         let key = self.manifest_key(branch, next);

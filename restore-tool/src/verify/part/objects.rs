@@ -1,4 +1,4 @@
-//! What a segment and a snapshot hold, against what the manifest says of them.
+//! Verifies the content of segments and snapshots against their manifests.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use super::Walk;
 use crate::Result;
 use crate::object::{StoreSource, open_segment};
 
-/// Larger segments are read in pieces, twice: for their hash and for their content.
+/// Larger segments are read in chunks, twice: once for their hash and once for their content.
 const IN_MEMORY: u64 = 64 << 20;
 const PIECE: u64 = 8 << 20;
 
 impl Walk<'_> {
-    /// Verifies one segment, and what the manifest says of it; whether nothing is wrong with it.
+    /// Verifies one segment and its manifest row. Returns whether the segment is intact.
     pub(super) async fn segment(
         &mut self,
         key: &ObjectKey,
@@ -69,7 +69,7 @@ impl Walk<'_> {
         }
     }
 
-    /// A source of the object's bytes, and the hash of all of them.
+    /// Returns a source of the object's bytes, and the hash of the whole object.
     async fn load(
         &self,
         key: &ObjectKey,
@@ -99,7 +99,7 @@ impl Walk<'_> {
         Ok(Some((Arc::new(source), Hash::from_bytes(hasher.finalize().into()))))
     }
 
-    /// Verifies one snapshot, against the replayed state where that is at hand.
+    /// Verifies one snapshot, and compares it with the replayed state if that is available.
     pub(super) async fn snapshot(
         &mut self,
         branch: &Branch,

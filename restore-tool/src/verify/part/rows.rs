@@ -1,4 +1,4 @@
-//! What manifests and pages say of a segment, against the segment: what readers go by, who look no further where it is wrong.
+//! Checks a segment's row in manifests and pages against the segment itself. Readers trust the row, and would not notice a wrong one.
 
 use duramen_archive::{ObjectKey, SegmentError, SegmentReader, ViewRow, paths::ShardFolder};
 use duramen_types::StreamId;
@@ -6,7 +6,7 @@ use duramen_types::StreamId;
 use super::Walk;
 
 impl Walk<'_> {
-    /// Readers pass over segments that have nothing of a stream: they must find this one for each of its streams.
+    /// Checks that the stream filters match every stream in the segment, because readers skip segments that the filters exclude.
     pub(super) async fn filters(
         &self,
         reader: &SegmentReader,
@@ -40,7 +40,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Whether who reads the stream from here on finds the segment.
+    /// Whether a reader of the stream that starts at this segment finds it.
     async fn is_found(&self, row: &ViewRow, stream: StreamId) -> Result<bool, SegmentError> {
         let Some(rows) = self.rows.as_ref().filter(|rows| row.visible.end <= rows.tip().end) else {
             return Ok(true);
@@ -49,7 +49,7 @@ impl Walk<'_> {
         Ok(found.is_some_and(|found| found.row.id == row.row.id))
     }
 
-    /// The rest of what the row says of the entries, which were just replayed.
+    /// Checks the row's last term and user-entry flag against the entries that were just replayed.
     pub(super) fn entries(&self, row: &ViewRow, manifest: &ObjectKey) {
         let Some(state) = self.replay.at(row.row.end) else { return };
         let term = state.applied().map(|id| id.term).unwrap_or_default();
