@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 
 use crate::continuation::name;
-use crate::expiry::{self, Guard};
+use crate::expiry::{self, HoldGuard};
 use crate::{Error, Plan, Result, Target, plan};
 
 /// Options for [`branch()`].
@@ -62,21 +62,21 @@ pub async fn branch_and_parent(
     if options.dry_run {
         let view = BranchView::open(store, parent).await?;
         let plan = plan::cut_to_start(&view, target).await?;
-        let branch = named(store, &view, name, &plan).await?;
+        let branch = choose_name(store, &view, name, &plan).await?;
         return Ok((BranchReport { branch, plan, created: false, note: None }, view));
     }
-    let guard = Guard::place(store, parent, "a branch is being created").await?;
+    let guard = HoldGuard::place(store, parent, "a branch is being created").await?;
     let made = async {
         let view = BranchView::open(store, parent).await?;
         let plan = plan::cut_to_start(&view, target).await?;
         let (branch, created) = create(store, &view, name, &plan, &options.creator).await?;
-        let floor = expiry::look(store, view.branch(), &plan).await?;
+        let floor = expiry::check_plan(store, view.branch(), &plan).await?;
         let note = expiry::note_on_copy(floor.as_ref(), &branch);
         Ok::<_, Error>((BranchReport { branch: branch.name, plan, created, note }, view))
     };
     let made = made.await;
     let note = guard.release().await;
-    made.map(|(report, view)| (BranchReport { note: expiry::both(report.note, note), ..report }, view))
+    made.map(|(report, view)| (BranchReport { note: expiry::join_notes(report.note, note), ..report }, view))
 }
 
 /// Writes the branch for `plan` unless the same branch already exists. Returns the branch and whether this call wrote it.
@@ -88,7 +88,7 @@ pub(crate) fn create<'a>(
     creator: &'a str,
 ) -> BoxFuture<'a, Result<(Branch, bool)>> {
     Box::pin(async move {
-        let name = named(store, view, name, plan).await?;
+        let name = choose_name(store, view, name, plan).await?;
         let branch = Branch::child(store, view.branch(), name.clone(), plan.cut(), creator)?;
         duramen_failpoint::reached(Point::BranchPlanned);
         match branch.create(store).await {
@@ -98,7 +98,7 @@ pub(crate) fn create<'a>(
             }
             Err(error @ duramen_archive::Error::BranchExists { .. }) => {
                 let found = Branch::open(store, &name).await?;
-                if is_same(&found, view.branch(), &plan.cut()) {
+                if is_same_fork(&found, view.branch(), &plan.cut()) {
                     Ok((found, false))
                 } else {
                     Err(error.into())
@@ -110,12 +110,12 @@ pub(crate) fn create<'a>(
 }
 
 /// Whether `found` is the result of branching `parent` at `cut`.
-pub(crate) fn is_same(found: &Branch, parent: &Branch, cut: &Cut) -> bool {
+pub(crate) fn is_same_fork(found: &Branch, parent: &Branch, cut: &Cut) -> bool {
     found.cut.as_ref() == Some(cut) && found.ancestry.last().is_some_and(|last| last.branch == parent.name)
 }
 
 /// Returns the given name, or else the first default name that no different branch uses.
-async fn named(
+async fn choose_name(
     store: &Store,
     parent: &BranchView,
     name: Option<&BranchName>,
@@ -129,7 +129,7 @@ async fn named(
         let is_copy = false;
         let name = name::numbered(&parent.branch().name, plan.time, is_copy, number);
         match Branch::open_if_present(store, &name).await? {
-            Some(other) if !is_same(&other, parent.branch(), &plan.cut()) => {
+            Some(other) if !is_same_fork(&other, parent.branch(), &plan.cut()) => {
                 number = number.saturating_add(1)
             }
             _ => return Ok(name),

@@ -12,11 +12,11 @@ use crate::object::{StoreSource, open_segment};
 use crate::{Plan, Result, plan};
 
 /// How many shards are read concurrently.
-const SHARDS_AT_ONCE: usize = 8;
+const SHARD_CONCURRENCY: usize = 8;
 /// The limit on segments that a listing replays after a shard's snapshot. A busy node has hundreds.
-const MOST_REPLAYED: usize = 32;
+const MAX_REPLAYED_SEGMENTS: usize = 32;
 /// The number of segments after which counting of later changes stops.
-const MOST_COUNTED: u64 = 10_000;
+const MAX_COUNTED_SEGMENTS: u64 = 10_000;
 
 /// Totals over the streams of a history.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
@@ -58,7 +58,10 @@ pub async fn content(view: &BranchView, plan: &Plan) -> Result<Content> {
         let rows = view.readable(planned.shard).await?;
         Ok(Content::of(&plan::history(view).state_at(&rows, planned.cut.end).await?))
     });
-    shards.buffered(SHARDS_AT_ONCE).try_fold(Content::default(), async |sum, next| Ok(sum.plus(next))).await
+    shards
+        .buffered(SHARD_CONCURRENCY)
+        .try_fold(Content::default(), async |sum, next| Ok(sum.plus(next)))
+        .await
 }
 
 /// Counts the content of a branch at its end. A shard with many segments since its last snapshot is counted at that snapshot instead.
@@ -67,18 +70,21 @@ pub(crate) async fn at_end(view: &BranchView) -> Result<Content> {
         let rows = view.readable(shard).await?;
         let (history, end) = (plan::history(view), rows.tip().end);
         let mut state = history.nearest_state(&rows, end).await?;
-        if state.end() > Index::ZERO && is_long(&rows, state.end()).await? {
+        if state.end() > Index::ZERO && exceeds_replay_limit(&rows, state.end()).await? {
             return Ok(Content { as_of: Some(state.time()), ..Content::of(&state) });
         }
         history.advance(&rows, &mut state, end).await?;
         Ok(Content::of(&state))
     });
-    shards.buffered(SHARDS_AT_ONCE).try_fold(Content::default(), async |sum, next| Ok(sum.plus(next))).await
+    shards
+        .buffered(SHARD_CONCURRENCY)
+        .try_fold(Content::default(), async |sum, next| Ok(sum.plus(next)))
+        .await
 }
 
-async fn is_long(rows: &ShardView, from: Index) -> Result<bool> {
+async fn exceeds_replay_limit(rows: &ShardView, from: Index) -> Result<bool> {
     let mut cursor = rows.cursor(from, None);
-    for _ in 0..MOST_REPLAYED {
+    for _ in 0..MAX_REPLAYED_SEGMENTS {
         if cursor.next().await?.is_none() {
             return Ok(false);
         }
@@ -121,7 +127,7 @@ pub(crate) async fn later(view: &BranchView, from: &[Index]) -> Result<Later> {
                 .await?;
             }
             segments = segments.saturating_add(1);
-            if segments >= MOST_COUNTED {
+            if segments >= MAX_COUNTED_SEGMENTS {
                 later.or_more = true;
                 return Ok(later);
             }

@@ -81,7 +81,7 @@ pub enum Error {
     #[error(
         "the target has expired on branch {branch} of {url}: {}. Expired segments stay for a week, and \
          --ignore-floor restores from those that are there",
-        what_is_kept(*.earliest)
+        describe_retention(*.earliest)
     )]
     Expired { url: Arc<str>, branch: BranchName, earliest: Option<HybridTime> },
     #[error(
@@ -93,7 +93,7 @@ pub enum Error {
     #[error(
         "branch {branch} of {url} has no restore point {name}; it has {}. A new one is known once it is \
          archived",
-        listed(.known)
+        join_truncated(.known)
     )]
     UnknownRestorePoint {
         url: Arc<str>,
@@ -109,11 +109,11 @@ pub enum Error {
     Gap { branch: BranchName, shard: ShardId, reason: String },
     #[error(
         "the archive {url} lacks objects that the target needs: {}; put them back from a copy",
-        listed(.missing)
+        join_truncated(.missing)
     )]
     MissingObjects { url: Arc<str>, missing: Vec<String> },
     /// An object that the target needs is missing or corrupt.
-    #[error("{cause}. {done}; {}", instead(*.whole))]
+    #[error("{cause}. {done}; {}", suggest_target(*.whole))]
     NotWhole {
         cause: Box<Self>,
         /// Describes the work that was done before the failure.
@@ -129,7 +129,7 @@ pub enum Error {
         "what is wrong with branch {branch} of {url} is another thing at each look, so it can't be told \
          whether anything is: {}. Something alters what is read on the way here: verify it again, from \
          another machine or by another way if this comes back",
-        listed(.found)
+        join_truncated(.found)
     )]
     Inconclusive { url: Arc<str>, branch: BranchName, found: Vec<String> },
     #[error("{dir} is not empty: it has {found:?}; restore into an empty directory")]
@@ -243,20 +243,20 @@ impl From<HistoryError> for Error {
 }
 
 /// Joins the first few items of a list, and states how many were omitted.
-fn listed<T: ToString>(items: &[T]) -> String {
-    const SHOWN: usize = 10;
+fn join_truncated<T: ToString>(items: &[T]) -> String {
+    const MAX_LISTED_ITEMS: usize = 10;
     if items.is_empty() {
         return "none".to_owned();
     }
-    let shown = items.iter().take(SHOWN).map(T::to_string).collect::<Vec<_>>().join(", ");
-    match items.len().saturating_sub(SHOWN) {
+    let shown = items.iter().take(MAX_LISTED_ITEMS).map(T::to_string).collect::<Vec<_>>().join(", ");
+    match items.len().saturating_sub(MAX_LISTED_ITEMS) {
         0 => shown,
         more => format!("{shown} and {more} more"),
     }
 }
 
 /// Suggests an alternative to a target that can't be restored.
-fn instead(whole: Option<HybridTime>) -> String {
+fn suggest_target(whole: Option<HybridTime>) -> String {
     match whole.map(when::format) {
         Some(whole) => {
             format!("the latest instant that can be restored without it is {whole}: `--target-time {whole}`")
@@ -267,7 +267,7 @@ fn instead(whole: Option<HybridTime>) -> String {
     }
 }
 
-fn what_is_kept(earliest: Option<HybridTime>) -> String {
+fn describe_retention(earliest: Option<HybridTime>) -> String {
     match earliest.map(when::format) {
         Some(earliest) => format!("the earliest is {earliest}"),
         None => "the branch is a copy that has lapsed".to_owned(),

@@ -15,11 +15,11 @@ use uuid::Uuid;
 use crate::{Error, Plan, Result};
 
 /// How long a hold lasts without renewal, and how often it is renewed.
-const HOLD: Duration = Duration::from_secs(6 * 3600);
-const RENEWAL: Duration = Duration::from_secs(3600);
+const HOLD_DURATION: Duration = Duration::from_secs(6 * 3600);
+const HOLD_RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Fails unless the newest retention horizon retains the plan's restore position on `branch`. Returns that horizon, if there is one.
-pub(crate) async fn look(store: &Store, branch: &Branch, plan: &Plan) -> Result<Option<Floor>> {
+pub(crate) async fn check_plan(store: &Store, branch: &Branch, plan: &Plan) -> Result<Option<Floor>> {
     check(store, branch, |kept| kept.covers(plan.shards.iter().map(|planned| planned.cut.end))).await
 }
 
@@ -51,16 +51,16 @@ pub(crate) fn note_on_copy(floor: Option<&Floor>, branch: &Branch) -> Option<Str
     Some(format!("the archive keeps this copy until {until}, and longer if a node writes to it"))
 }
 
-pub(crate) fn both(one: Option<String>, other: Option<String>) -> Option<String> {
+pub(crate) fn join_notes(one: Option<String>, other: Option<String>) -> Option<String> {
     one.into_iter().chain(other).reduce(|one, other| format!("{one}; {other}"))
 }
 
 /// Caches the expiry records of one shard while its rows are scanned.
 #[derive(Default)]
-pub(crate) struct Notes(Option<Expired>);
+pub(crate) struct ExpiryRecords(Option<Expired>);
 
-impl Notes {
-    pub(crate) async fn have(&mut self, store: &Store, row: &ViewRow) -> duramen_archive::Result<bool> {
+impl ExpiryRecords {
+    pub(crate) async fn is_expired(&mut self, store: &Store, row: &ViewRow) -> duramen_archive::Result<bool> {
         let note = match self.0.take().filter(|note| note.branch == row.branch) {
             Some(note) => note,
             None => Expired::of(store, &row.branch, row.shard).await?,
@@ -70,25 +70,25 @@ impl Notes {
 }
 
 /// A hold on a branch, which is renewed until the guard is released or dropped.
-pub(crate) struct Guard {
+pub(crate) struct HoldGuard {
     store: Store,
     id: Uuid,
     /// Renewal runs in its own task, because an export blocks while nobody reads its output.
     renewing: JoinSet<()>,
 }
 
-impl Guard {
+impl HoldGuard {
     pub(crate) async fn place(store: &Store, branch: &BranchName, reason: &str) -> Result<Self> {
         // Don't place a hold on a branch that doesn't exist.
         Branch::open(store, branch).await?;
-        let hold = Hold::place(store, branch, reason, HOLD).await?;
+        let hold = Hold::place(store, branch, reason, HOLD_DURATION).await?;
         duramen_failpoint::reached(Point::BranchHeld);
         let mut guard = Self { store: store.clone(), id: hold.id, renewing: JoinSet::new() };
         let store = store.clone();
         guard.renewing.spawn(async move {
             loop {
-                tokio::time::sleep(RENEWAL).await;
-                if let Err(error) = hold.renew(&store, HOLD).await {
+                tokio::time::sleep(HOLD_RENEWAL_INTERVAL).await;
+                if let Err(error) = hold.renew(&store, HOLD_DURATION).await {
                     tracing::warn!(%error, "the hold could not be renewed; it is tried again in an hour");
                 }
             }
@@ -100,13 +100,13 @@ impl Guard {
     pub(crate) async fn release(mut self) -> Option<String> {
         self.renewing.shutdown().await;
         let error = Hold::release(&self.store, self.id).await.err()?;
-        let deadline = when::format(self.store.clock().now().after(HOLD));
+        let deadline = when::format(self.store.clock().now().after(HOLD_DURATION));
         Some(format!("hold {} could not be removed ({error}); it lapses by itself by {deadline}", self.id))
     }
 }
 
 /// Runs `read` under a hold if the archive has a retention horizon. If the hold can't be written, reads without it.
-pub(crate) async fn reading<T>(
+pub(crate) async fn read_under_hold<T>(
     store: &Store,
     branch: &BranchName,
     reason: &str,
@@ -118,7 +118,7 @@ pub(crate) async fn reading<T>(
         Ok(None) | Err(_) => return read.await,
         Ok(Some(_)) => {}
     }
-    let guard = Guard::place(store, branch, reason).await;
+    let guard = HoldGuard::place(store, branch, reason).await;
     if let Some(error) = guard.as_ref().err().filter(|error| !error.is_not_found()) {
         tracing::warn!(%error, "reading without a hold: if it takes more than a week, expiry may make it fail");
     }

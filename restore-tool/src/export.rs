@@ -86,7 +86,7 @@ pub async fn export_with(
     out: &mut (dyn Write + Send),
 ) -> Result<ExportReport> {
     let export = Box::pin(write(store, branch, target, streams, options, out));
-    expiry::reading(store, branch, "being exported", export).await
+    expiry::read_under_hold(store, branch, "being exported", export).await
 }
 
 async fn write(
@@ -108,7 +108,7 @@ async fn write(
         view: &view,
         with_names: !matches!(streams, Streams::One { .. }),
         observer: &options.observer,
-        left: options.limit.unwrap_or(u64::MAX),
+        remaining: options.limit.unwrap_or(u64::MAX),
         report: ExportReport { branch: branch.clone(), time: plan.time, streams: 0, records: 0 },
     };
     if let (Streams::Tenant(tenant), Some(meta)) = (streams, plan.shards.first()) {
@@ -117,7 +117,7 @@ async fn write(
     let mut out = Output::new(out, options.format);
     for planned in plan.shards.iter().filter(|planned| only.is_none_or(|only| only == planned.shard)) {
         if let Err(error) = export.shard(planned.shard, planned.cut.end, streams, &mut out).await {
-            return Err(plan::explained(&view, error, "What was exported is only a beginning").await);
+            return Err(plan::with_fallback(&view, error, "What was exported is only a beginning").await);
         }
     }
     out.finish().map_err(Error::Output)?;
@@ -159,7 +159,7 @@ struct Export<'a> {
     with_names: bool,
     observer: &'a Observer,
     /// How many records may still be written.
-    left: u64,
+    remaining: u64,
     report: ExportReport,
 }
 
@@ -171,7 +171,7 @@ impl Export<'_> {
         wanted: &Streams,
         out: &mut Output<'_>,
     ) -> Result<()> {
-        if self.left == 0 {
+        if self.remaining == 0 {
             return Ok(());
         }
         let rows = self.view.readable(shard).await?;
@@ -237,26 +237,26 @@ impl Export<'_> {
         stream: &Stream,
         out: &mut Output<'_>,
     ) -> Result<()> {
-        if self.left == 0 {
+        if self.remaining == 0 {
             return Ok(());
         }
         let prefix = if self.with_names {
             format!(
                 "{{\"tenant\":{},\"stream\":{},",
-                text(stream.tenant.as_str()),
-                text(stream.name.as_str())
+                json_string(stream.tenant.as_str()),
+                json_string(stream.name.as_str())
             )
         } else {
             "{".to_owned()
         };
         let range = stream.trimmed..stream.next;
         let mut reader = self.history.stream(rows, id, range.clone());
-        while self.left > 0
+        while self.remaining > 0
             && let Some(found) = reader.next().await?
         {
             self.batch(&prefix, stream, found.base, &found.batch, &range, out)?;
         }
-        if self.left > 0 && reader.position() < range.end {
+        if self.remaining > 0 && reader.position() < range.end {
             return Err(Error::Batch {
                 stream: stream.name.to_string(),
                 offset: reader.position().get(),
@@ -290,7 +290,7 @@ impl Export<'_> {
             if !range.contains(&record.offset) {
                 continue;
             }
-            if count == self.left {
+            if count == self.remaining {
                 break;
             }
             lines.extend_from_slice(prefix.as_bytes());
@@ -302,13 +302,13 @@ impl Export<'_> {
         }
         out.write(&lines).map_err(Error::Output)?;
         self.report.records = self.report.records.saturating_add(count);
-        self.left = self.left.saturating_sub(count);
+        self.remaining = self.remaining.saturating_sub(count);
         let bytes = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
         self.observer.tell(Step::Done { objects: 0, bytes });
         Ok(())
     }
 }
 
-fn text(name: &str) -> String {
+fn json_string(name: &str) -> String {
     serde_json::to_string(name).expect("a text serialises to JSON without fail")
 }

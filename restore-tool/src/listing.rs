@@ -6,7 +6,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::Serialize;
 
 use crate::continuation::read;
-use crate::continuation::rule::{Archived, Branches, Known};
+use crate::continuation::rule::{ArchiveProgress, BranchFacts, BranchGraph};
 use crate::{Content, Error, Result, content, expiry, plan};
 
 /// The contents of an archive.
@@ -97,7 +97,7 @@ impl Listing {
 pub async fn list(store: &Store) -> Result<Listing> {
     let archive = Identity::open(store).await?;
     let names = Branch::list(store).await?;
-    let mut known = Branches { unreadable: read::lost(store, &names).await?, ..Branches::default() };
+    let mut known = BranchGraph { unreadable: read::lost(store, &names).await?, ..BranchGraph::default() };
     let floor = Floor::look(store).await?;
     let listed: Vec<_> = stream::iter(names)
         .map(|name| list_branch(store, name, floor.as_ref()))
@@ -106,7 +106,7 @@ pub async fn list(store: &Store) -> Result<Listing> {
         .await?;
     let gone = |(name, problem): (&BranchName, &String)| BranchListing {
         problems: vec![problem.clone()],
-        ..BranchListing::unread(name.clone())
+        ..BranchListing::empty(name.clone())
     };
     let mut branches: Vec<_> = known.unreadable.iter().map(gone).collect();
     for (listing, found) in listed {
@@ -118,10 +118,10 @@ pub async fn list(store: &Store) -> Result<Listing> {
     }
     branches.sort_by(|a, b| a.name.cmp(&b.name));
     for listing in &mut branches {
-        let ruling = known.rule(&listing.name);
-        listing.unclear = ruling.open;
+        let resolution = known.rule(&listing.name);
+        listing.unclear = resolution.open;
         listing.went_on_as =
-            Some(ruling.branch).filter(|branch| listing.unclear.is_empty() && *branch != listing.name);
+            Some(resolution.branch).filter(|branch| listing.unclear.is_empty() && *branch != listing.name);
     }
     Ok(Listing { url: store.url().to_string(), archive, branches })
 }
@@ -131,8 +131,8 @@ async fn list_branch(
     store: &Store,
     name: BranchName,
     floor: Option<&Floor>,
-) -> Result<(BranchListing, Option<Known>)> {
-    let mut listing = BranchListing::unread(name);
+) -> Result<(BranchListing, Option<BranchFacts>)> {
+    let mut listing = BranchListing::empty(name);
     let branch = match Branch::open(store, &listing.name).await {
         Ok(branch) => branch,
         Err(error) if error.is_retryable() => return Err(error.into()),
@@ -153,7 +153,7 @@ async fn list_branch(
     };
     let archived = match opened.await {
         Ok((view, closed)) => {
-            let archived = Archived::of(&view, closed.latest()).await;
+            let archived = ArchiveProgress::of(&view, closed.latest()).await;
             if let Err(error) = &archived
                 && error.is_retryable()
             {
@@ -174,14 +174,14 @@ async fn list_branch(
             Err(error.to_string())
         }
     };
-    let known = Known::new(&branch, archived);
+    let known = BranchFacts::new(&branch, archived);
     listing.begins = branch.cut.map(|cut| cut.time);
     (listing.ancestry, listing.creator, listing.created) = (branch.ancestry, branch.creator, branch.created);
     Ok((listing, Some(known)))
 }
 
 impl BranchListing {
-    fn unread(name: BranchName) -> Self {
+    fn empty(name: BranchName) -> Self {
         Self {
             is_copy: Branch::is_copy(&name),
             name,

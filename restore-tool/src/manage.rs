@@ -14,7 +14,7 @@ use crate::object::StoreSource;
 use crate::{Error, Result};
 
 /// The size limit for an object that is read in full to be shown.
-const MAX_SHOWN: u64 = 256 << 20;
+const MAX_SHOWN_BYTES: u64 = 256 << 20;
 
 /// Decodes the object at `key` as JSON. For a segment, returns its trailer.
 pub async fn show(store: &Store, key: &str) -> Result<Value> {
@@ -32,7 +32,7 @@ pub async fn show(store: &Store, key: &str) -> Result<Value> {
         };
         return show_segment(store, &parsed, length, &segment).await;
     }
-    let bytes = store.get(&parsed, MAX_SHOWN).await?;
+    let bytes = store.get(&parsed, MAX_SHOWN_BYTES).await?;
     Ok(describe(&parsed, &bytes).map_err(|error| store.unreadable(&parsed, error))?)
 }
 

@@ -74,7 +74,7 @@ impl RangeSource for DiskSource {
 }
 
 /// The key of the object that an archive error refers to.
-pub(crate) fn named(error: &duramen_archive::Error) -> Option<String> {
+pub(crate) fn object_key_of(error: &duramen_archive::Error) -> Option<String> {
     use duramen_archive::Error as E;
     match error {
         E::Missing(at) | E::AlteredInStore(at) | E::WrongSize { at, .. } | E::TooLarge { at, .. } => {

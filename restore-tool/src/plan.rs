@@ -1,6 +1,6 @@
 //! Plans a restore: finds each shard's restore position and the objects that it needs, and checks that they are present.
 
-mod whole;
+mod fallback;
 
 use std::sync::Arc;
 
@@ -14,16 +14,16 @@ use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 
-use crate::expiry::Notes;
+use crate::expiry::ExpiryRecords;
 use crate::point::NextEntry;
 use crate::{Error, Position, Result, Target, clock_jump, expiry, point};
 
-pub(crate) use whole::{check as check_whole, explained};
+pub(crate) use fallback::{check_readable_to_end, with_fallback};
 
 /// The outcome that the error of a failed plan states.
 const NOTHING_DONE: &str = "Nothing was restored";
 /// How many shards are read concurrently.
-pub(crate) const SHARDS_AT_ONCE: usize = 8;
+pub(crate) const SHARD_CONCURRENCY: usize = 8;
 /// Enough for the few blocks that a plan reads.
 const CACHE_BYTES: usize = 8 << 20;
 
@@ -101,67 +101,67 @@ impl Plan {
 /// error names the cause and, for a gap or a missing object, the latest point in time that can still be restored. Costs the requests of
 /// [`History::needs`] for each shard, and one listing page per 1,000 segments.
 pub async fn plan(view: &BranchView, target: &Target) -> Result<Plan> {
-    match plan_here(view, target).await {
-        Err(error) => Err(explained(view, error, NOTHING_DONE).await),
+    match plan_without_fallback(view, target).await {
+        Err(error) => Err(with_fallback(view, error, NOTHING_DONE).await),
         planned => planned,
     }
 }
 
 /// Like [`plan`], but doesn't check or count the needed objects. Costs a few requests per shard, regardless of the length of the history.
 pub(crate) async fn cut(view: &BranchView, target: &Target) -> Result<Plan> {
-    match cut_here(view, target).await {
-        Err(error) => Err(explained(view, error, NOTHING_DONE).await),
+    match cut_without_fallback(view, target).await {
+        Err(error) => Err(with_fallback(view, error, NOTHING_DONE).await),
         cut => cut,
     }
 }
 
-async fn plan_here(view: &BranchView, target: &Target) -> Result<Plan> {
-    let mut plan = cut_here(view, target).await?;
+async fn plan_without_fallback(view: &BranchView, target: &Target) -> Result<Plan> {
+    let mut plan = cut_without_fallback(view, target).await?;
     let shards = stream::iter(plan.shards.clone())
         .map(|planned| async move {
             let reach = reach(view, planned.shard, planned.cut.end).await?;
             Ok::<_, Error>(PlannedShard { reach: Some(reach), ..planned })
         })
-        .buffered(SHARDS_AT_ONCE);
+        .buffered(SHARD_CONCURRENCY);
     plan.shards = shards.try_collect().await?;
     let sum = |sum: Reach, planned: &PlannedShard| sum.plus(planned.reach.unwrap_or_default());
     plan.reach = Some(plan.shards.iter().fold(Reach::default(), sum));
     Ok(plan)
 }
 
-fn cut_here<'a>(view: &'a BranchView, target: &'a Target) -> BoxFuture<'a, Result<Plan>> {
+fn cut_without_fallback<'a>(view: &'a BranchView, target: &'a Target) -> BoxFuture<'a, Result<Plan>> {
     Box::pin(async move {
         let closed = ClosedTimes::of(view).await?;
         let resolved = resolve(view, target, &closed).await?;
         let shards = stream::iter(view.shard_ids())
             .map(|shard| plan_shard(view, shard, &resolved, &closed))
-            .buffered(SHARDS_AT_ONCE);
+            .buffered(SHARD_CONCURRENCY);
         let shards: Result<Vec<ShardCut>> = shards.try_collect().await;
         if shards.as_ref().err().is_none_or(Error::is_damage) {
             expiry::check(view.store(), view.branch(), |kept| match (&shards, &resolved) {
                 (Ok(shards), _) => kept.covers(shards.iter().map(|shard| shard.planned.cut.end)),
                 // The segment that contains the restore position may have expired.
-                (Err(_), Resolved::Time(time)) => kept.time <= *time,
-                (Err(_), Resolved::Position(position)) => {
+                (Err(_), ResolvedTarget::Time(time)) => kept.time <= *time,
+                (Err(_), ResolvedTarget::Position(position)) => {
                     kept.covers(position.shards.values().map(|at| at.end))
                 }
-                (Err(_), Resolved::Ends) => true,
+                (Err(_), ResolvedTarget::Ends) => true,
             })
             .await?;
         }
         let shards = shards?;
         let latest = shards.iter().map(|shard| shard.planned.cut.time).max().unwrap_or_default();
         let (time, consistent) = match &resolved {
-            Resolved::Time(time) => (*time, true),
+            ResolvedTarget::Time(time) => (*time, true),
             // No earlier than any included entry, so that new entries are later than all of them.
-            Resolved::Position(position) => (position.time.unwrap_or_default().max(latest), false),
-            Resolved::Ends => (latest, false),
+            ResolvedTarget::Position(position) => (position.time.unwrap_or_default().max(latest), false),
+            ResolvedTarget::Ends => (latest, false),
         };
         let first = shards.iter().filter_map(|shard| shard.first).min();
         if let (true, Some(first)) = (consistent, first)
             && time < first
         {
-            let (url, branch) = place(view);
+            let (url, branch) = url_and_branch(view);
             return Err(Error::BeforeWindow { url, branch, asked: time, first });
         }
         // Restore points and the latest closed timestamp are times of the log, and are exact whatever its clock did.
@@ -169,7 +169,7 @@ fn cut_here<'a>(view: &'a BranchView, target: &'a Target) -> BoxFuture<'a, Resul
             let points = shards.iter().map(|shard| (shard.planned.shard, shard.planned.cut)).collect();
             let next: Vec<_> = shards.iter().filter_map(|shard| shard.next.clone()).collect();
             if let Some(jump) = clock_jump::find(view, asked, &closed, &points, &next).await? {
-                let (url, branch) = place(view);
+                let (url, branch) = url_and_branch(view);
                 return Err(Error::NotClosed { url, branch, asked, closed: jump.before, shard: jump.shard });
             }
         }
@@ -188,30 +188,34 @@ fn cut_here<'a>(view: &'a BranchView, target: &'a Target) -> BoxFuture<'a, Resul
 }
 
 /// A target after restore point names and `Latest` have been resolved to a time.
-enum Resolved<'a> {
+enum ResolvedTarget<'a> {
     Time(HybridTime),
     Position(&'a Position),
     Ends,
 }
 
-async fn resolve<'a>(view: &BranchView, target: &'a Target, closed: &ClosedTimes) -> Result<Resolved<'a>> {
+async fn resolve<'a>(
+    view: &BranchView,
+    target: &'a Target,
+    closed: &ClosedTimes,
+) -> Result<ResolvedTarget<'a>> {
     let time = match target {
         Target::Time(time) => *time,
         Target::Name(name) => restore_point(view, name).await?,
         Target::Latest => {
-            whole::check(view, closed).await?;
+            check_readable_to_end(view, closed).await?;
             closed.latest()
         }
         Target::LatestPerShard => {
-            whole::check(view, closed).await?;
-            return Ok(Resolved::Ends);
+            check_readable_to_end(view, closed).await?;
+            return Ok(ResolvedTarget::Ends);
         }
         Target::Position(position) => {
             check_position(view, position)?;
-            return Ok(Resolved::Position(position));
+            return Ok(ResolvedTarget::Position(position));
         }
     };
-    let (url, branch) = place(view);
+    let (url, branch) = url_and_branch(view);
     let shard = closed.slowest().unwrap_or_default();
     let now = view.store().clock().now();
     if time > now && time > closed.latest() {
@@ -219,7 +223,7 @@ async fn resolve<'a>(view: &BranchView, target: &'a Target, closed: &ClosedTimes
     }
     if time > closed.latest() || closed.latest() == HybridTime::ZERO {
         // The objects that would cover a later time may be missing. If so, report that instead.
-        whole::check(view, closed).await?;
+        check_readable_to_end(view, closed).await?;
     }
     if closed.latest() == HybridTime::ZERO {
         return Err(Error::NothingClosed { url, branch, shard });
@@ -227,7 +231,7 @@ async fn resolve<'a>(view: &BranchView, target: &'a Target, closed: &ClosedTimes
     if time > closed.latest() {
         return Err(Error::NotClosed { url, branch, asked: time, closed: closed.latest(), shard });
     }
-    Ok(Resolved::Time(time))
+    Ok(ResolvedTarget::Time(time))
 }
 
 fn check_position(view: &BranchView, position: &Position) -> Result<()> {
@@ -251,7 +255,7 @@ async fn restore_point(view: &BranchView, name: &RestorePointName) -> Result<Hyb
     let meta = view.shard(ShardId::META).await?;
     let state = history(view).state_at(&meta, meta.tip().end).await?;
     state.restore_point(name).ok_or_else(|| {
-        let (url, branch) = place(view);
+        let (url, branch) = url_and_branch(view);
         let known = state.restore_points().map(|(name, _)| name.clone()).collect();
         Error::UnknownRestorePoint { url, branch, name: name.clone(), known }
     })
@@ -275,15 +279,15 @@ struct ShardCut {
 async fn plan_shard(
     view: &BranchView,
     shard: ShardId,
-    resolved: &Resolved<'_>,
+    resolved: &ResolvedTarget<'_>,
     closed: &ClosedTimes,
 ) -> Result<ShardCut> {
     let rows = view.readable(shard).await?;
     let first = first_time(view, &rows).await?;
     let (cut, next) = match resolved {
-        Resolved::Time(time) => point::around(view, &rows, *time).await?,
-        Resolved::Ends => (rows.tip(), None),
-        Resolved::Position(position) => {
+        ResolvedTarget::Time(time) => point::around(view, &rows, *time).await?,
+        ResolvedTarget::Ends => (rows.tip(), None),
+        ResolvedTarget::Position(position) => {
             let wanted = position.shards.get(&shard).copied();
             let Some(wanted) = wanted else {
                 return Err(Error::Position { reason: format!("it says nothing of shard {shard}") });
@@ -327,9 +331,9 @@ pub(crate) async fn cut_to_start(view: &BranchView, target: &Target) -> Result<P
         needs.replayed = snapshot.map_or(Index::ZERO, |snapshot| snapshot.row.index);
         segments(view.store(), &rows, needs, end).await
     });
-    match replayed.buffered(SHARDS_AT_ONCE).try_collect::<Vec<_>>().await {
+    match replayed.buffered(SHARD_CONCURRENCY).try_collect::<Vec<_>>().await {
         Ok(_) => Ok(plan),
-        Err(error) => Err(explained(view, error, NOTHING_DONE).await),
+        Err(error) => Err(with_fallback(view, error, NOTHING_DONE).await),
     }
 }
 
@@ -363,7 +367,7 @@ fn reach(view: &BranchView, shard: ShardId, end: Index) -> BoxFuture<'_, Result<
 async fn segments(store: &Store, rows: &ShardView, needs: Needs, end: Index) -> Result<Reach> {
     let (mut reach, mut missing, mut expired) = (Reach::default(), Vec::new(), Vec::new());
     let mut cursor = rows.cursor(needs.start(), None);
-    let (mut present, mut notes) = (Present::new(store), Notes::default());
+    let (mut present, mut notes) = (Present::new(store), ExpiryRecords::default());
     while let Some(row) = cursor.next().await?.filter(|row| row.visible.start < end) {
         if !needs.has(&row) {
             continue;
@@ -372,7 +376,7 @@ async fn segments(store: &Store, rows: &ShardView, needs: Needs, end: Index) -> 
         match present.size_of(&row).await? {
             Some(bytes) if bytes == row.row.bytes => {}
             Some(bytes) => missing.push(format!("{key} ({bytes} bytes instead of {})", row.row.bytes)),
-            None if notes.have(store, &row).await? => expired.push(format!("{key} (expired)")),
+            None if notes.is_expired(store, &row).await? => expired.push(format!("{key} (expired)")),
             None => missing.push(key.to_string()),
         }
         reach.segments = reach.segments.saturating_add(1);
@@ -388,6 +392,6 @@ async fn segments(store: &Store, rows: &ShardView, needs: Needs, end: Index) -> 
     }
 }
 
-fn place(view: &BranchView) -> (Arc<str>, BranchName) {
+fn url_and_branch(view: &BranchView) -> (Arc<str>, BranchName) {
     (Arc::clone(view.store().url()), view.branch().name.clone())
 }

@@ -56,11 +56,15 @@ pub(crate) async fn around(
 /// The point before `index`, which must not exceed the end of the archived entries.
 pub(crate) async fn at_index(view: &BranchView, shard: &ShardView, index: Index) -> Result<HistoryPoint> {
     let tip = shard.tip();
-    if index == tip.end { Ok(tip) } else { behind_entry(view, shard, index).await }
+    if index == tip.end { Ok(tip) } else { from_preceding_entry(view, shard, index).await }
 }
 
 /// The point before `index`, derived from the preceding entry. At the start of a branch, this doesn't trust the branch's own description.
-pub(crate) async fn behind_entry(view: &BranchView, shard: &ShardView, index: Index) -> Result<HistoryPoint> {
+pub(crate) async fn from_preceding_entry(
+    view: &BranchView,
+    shard: &ShardView,
+    index: Index,
+) -> Result<HistoryPoint> {
     let Some(last) = index.previous() else { return Ok(HistoryPoint::genesis(shard.shard())) };
     let Some(row) = shard.containing(last).await? else {
         if let Some(obstacle) = shard.obstacle() {

@@ -36,7 +36,7 @@ use self::copy::Tails;
 use self::error::Result;
 use self::selection::Base;
 use self::survivor::Survivors;
-use crate::expiry::Guard;
+use crate::expiry::HoldGuard;
 use crate::hydrate::{self, Details};
 use crate::{Error, HydrateOptions};
 
@@ -112,7 +112,8 @@ pub async fn salvage(
     if options.restore.dry_run {
         return run.await;
     }
-    let hold = Guard::place(store, &binding.branch, &format!("being salvaged to {}", to.display())).await?;
+    let hold =
+        HoldGuard::place(store, &binding.branch, &format!("being salvaged to {}", to.display())).await?;
     let report = run.await;
     let note = hold.release().await;
     report.map(|mut report| {

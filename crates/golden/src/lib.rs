@@ -31,7 +31,7 @@ use std::path::PathBuf;
 pub use memory::{Counting, peak_of};
 
 /// Bytes that any decode may allocate regardless of its input: error messages, small tables and codec state.
-const ALLOWANCE: usize = 256 << 10;
+const BASE_MEMORY_ALLOWANCE: usize = 256 << 10;
 
 /// A crate's directory of golden files. Create it with [`golden!`].
 #[derive(Debug, Clone, Copy)]
@@ -80,8 +80,8 @@ impl Golden {
                 "the encoder gives other bytes than {}, from byte {at} on:\ncommitted {}\nencoded   {}\nA format that \
                  changes needs a new version",
                 self.path(name).display(),
-                around(&committed, at),
-                around(encoded, at),
+                hex_at(&committed, at),
+                hex_at(encoded, at),
             );
         }
         committed
@@ -94,7 +94,7 @@ fn first_difference(one: &[u8], other: &[u8]) -> Option<usize> {
 }
 
 /// Formats up to 16 bytes starting at `at` as hexadecimal.
-fn around(bytes: &[u8], at: usize) -> String {
+fn hex_at(bytes: &[u8], at: usize) -> String {
     let mut shown = String::new();
     for byte in bytes.iter().skip(at).take(16) {
         let _ = write!(shown, "{byte:02x} ");
@@ -110,9 +110,9 @@ where
     T: PartialEq + Debug,
     E: Debug,
 {
-    let (value, limit) = undamaged(bytes, &decode);
+    let (value, limit) = decode_intact(bytes, &decode);
     for_each_damage(bytes, |damaged, what| {
-        if let Some(found) = bounded(damaged, limit, what, &decode) {
+        if let Some(found) = decode_within_limit(damaged, limit, what, &decode) {
             assert_eq!(found, value, "{what} gives another value");
         }
     });
@@ -129,24 +129,24 @@ pub fn assert_total_behind_checksums<T, E>(
 ) where
     E: Debug,
 {
-    let (_, limit) = undamaged(bytes, &decode);
+    let (_, limit) = decode_intact(bytes, &decode);
     for_each_damage(bytes, |damaged, what| {
         let mut mended = damaged.to_vec();
         mend(&mut mended);
-        drop(bounded(&mended, limit, what, &decode));
+        drop(decode_within_limit(&mended, limit, what, &decode));
     });
 }
 
 /// Decodes the intact bytes. Returns the value and the memory limit for decoding corrupt variants of them.
 #[track_caller]
-fn undamaged<T, E: Debug>(bytes: &[u8], decode: &impl Fn(&[u8]) -> Result<T, E>) -> (T, usize) {
+fn decode_intact<T, E: Debug>(bytes: &[u8], decode: &impl Fn(&[u8]) -> Result<T, E>) -> (T, usize) {
     let (value, peak) = peak_of(|| decode(bytes));
     let value = value.unwrap_or_else(|error| panic!("the undamaged bytes can't be decoded: {error:?}"));
-    (value, peak.saturating_mul(4).saturating_add(ALLOWANCE))
+    (value, peak.saturating_mul(4).saturating_add(BASE_MEMORY_ALLOWANCE))
 }
 
 #[track_caller]
-fn bounded<T, E>(
+fn decode_within_limit<T, E>(
     bytes: &[u8],
     limit: usize,
     what: &str,
@@ -161,12 +161,12 @@ fn bounded<T, E>(
 ///
 /// Long runs of zeros are padding, so only every 64th byte in them is tested.
 pub fn for_each_damage(bytes: &[u8], mut check: impl FnMut(&[u8], &str)) {
-    let places = places(bytes);
-    for len in &places {
+    let offsets_to_corrupt = offsets_to_corrupt(bytes);
+    for len in &offsets_to_corrupt {
         check(bytes.get(..*len).unwrap_or_default(), &format!("cut to {len} bytes"));
     }
     let mut flipped = bytes.to_vec();
-    for at in places {
+    for at in offsets_to_corrupt {
         for bit in 0..8 {
             flip(&mut flipped, at, bit);
             check(&flipped, &format!("bit {bit} of byte {at} flipped"));
@@ -175,7 +175,7 @@ pub fn for_each_damage(bytes: &[u8], mut check: impl FnMut(&[u8], &str)) {
     }
 }
 
-fn places(bytes: &[u8]) -> Vec<usize> {
+fn offsets_to_corrupt(bytes: &[u8]) -> Vec<usize> {
     let is_padding = |at: usize| {
         let near = bytes.get(at.saturating_sub(64)..at.saturating_add(65).min(bytes.len()));
         near.is_some_and(|near| near.iter().all(|byte| *byte == 0))

@@ -7,8 +7,8 @@ use std::cell::Cell;
 
 thread_local! {
     /// Bytes that this thread has allocated and not freed. Memory that another thread frees stays counted.
-    static LIVE: Cell<isize> = const { Cell::new(0) };
-    static PEAK: Cell<isize> = const { Cell::new(0) };
+    static LIVE_BYTES: Cell<isize> = const { Cell::new(0) };
+    static PEAK_BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
 /// The system allocator, with per-thread byte counters. It does not see allocations made by C libraries.
@@ -16,9 +16,9 @@ thread_local! {
 pub struct Counting;
 
 fn count(bytes: isize) {
-    let live = LIVE.get().saturating_add(bytes);
-    LIVE.set(live);
-    PEAK.set(PEAK.get().max(live));
+    let live = LIVE_BYTES.get().saturating_add(bytes);
+    LIVE_BYTES.set(live);
+    PEAK_BYTES.set(PEAK_BYTES.get().max(live));
 }
 
 fn signed(size: usize) -> isize {
@@ -59,13 +59,13 @@ unsafe impl GlobalAlloc for Counting {
 ///
 /// Panics if [`Counting`] is not the global allocator.
 pub fn peak_of<T>(run: impl FnOnce() -> T) -> (T, usize) {
-    let before = LIVE.get();
+    let before = LIVE_BYTES.get();
     drop(std::hint::black_box(Box::new(0_u64)));
-    PEAK.set(before);
+    PEAK_BYTES.set(before);
     drop(std::hint::black_box(Box::new(0_u64)));
-    assert!(PEAK.get() > before, "make duramen_golden::Counting the global allocator of this test");
-    PEAK.set(before);
+    assert!(PEAK_BYTES.get() > before, "make duramen_golden::Counting the global allocator of this test");
+    PEAK_BYTES.set(before);
     let result = run();
-    let peak = PEAK.get().saturating_sub(before);
+    let peak = PEAK_BYTES.get().saturating_sub(before);
     (result, usize::try_from(peak).unwrap_or_default())
 }

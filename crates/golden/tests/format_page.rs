@@ -38,7 +38,7 @@ fn parse(line: &str) -> (usize, Vec<u8>) {
 }
 
 #[test]
-fn the_worked_examples_are_the_golden_files() {
+fn worked_examples_match_golden_files() {
     let mut found = BTreeSet::new();
     for (file, lines) in examples() {
         let golden = std::fs::read(root().join(&file)).unwrap_or_else(|error| panic!("{file}: {error}"));
@@ -74,7 +74,7 @@ fn the_worked_examples_are_the_golden_files() {
 }
 
 #[test]
-fn a_reader_written_from_the_page_reads_every_golden_file() {
+fn python_reader_reads_every_golden_file() {
     let script = root().join("tests/format/reader.py");
     let python = Command::new("python3").arg(&script).arg(root()).output();
     let output = match python {
@@ -94,7 +94,7 @@ fn a_reader_written_from_the_page_reads_every_golden_file() {
 
 /// The Python reader must detect corruption; otherwise its success on the golden files would show nothing.
 #[test]
-fn the_second_reader_refuses_altered_files() {
+fn python_reader_rejects_altered_files() {
     if Command::new("python3").arg("--version").output().is_err() {
         println!("SKIPPED: python3 can't be run");
         return;

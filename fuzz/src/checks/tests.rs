@@ -33,7 +33,7 @@ fn comes_from_decoders(said: &BTreeSet<String>, decoders: &[&str]) {
 }
 
 #[test]
-fn a_mended_segment_is_read_to_its_batches() {
+fn segment_with_fixed_checksums_reaches_batch_decoder() {
     let places = Format::Segment.places(SEGMENT);
     let said = said(SEGMENT, &places, |mut bytes| {
         Format::Segment.mend(&mut bytes);
@@ -54,7 +54,7 @@ fn a_mended_segment_is_read_to_its_batches() {
 }
 
 #[test]
-fn a_mended_snapshot_is_read_to_its_state() {
+fn snapshot_with_fixed_checksums_reaches_state_decoder() {
     let key = ObjectKey::parse("main/shard-0001/snapshots/00000000000000000014").expect("a key");
     let places = Format::Bare.places(SNAPSHOT);
     let said = said(SNAPSHOT, &places, |mut bytes| {
@@ -65,7 +65,7 @@ fn a_mended_snapshot_is_read_to_its_state() {
 }
 
 #[test]
-fn a_mended_log_is_read_to_its_records() {
+fn wal_with_fixed_checksums_reaches_record_decoder() {
     let places = Format::Wal.places(LOG);
     let said = said(LOG, &places, |bytes| {
         let mut bytes = laid_out(&bytes);
@@ -78,7 +78,7 @@ fn a_mended_log_is_read_to_its_records() {
 }
 
 #[test]
-fn a_log_needs_no_zeros_between_its_parts() {
+fn wal_layout_restores_omitted_padding() {
     assert!(laid_out(LOG) == LOG);
     let runs = LOG.chunk_by(|one, next| one == next);
     let parts: Vec<u8> = runs.flat_map(|run| &run[..run.len().min(32)]).copied().collect();

@@ -34,52 +34,52 @@ Times are RFC 3339 with a zone (2026-11-21T14:29:59Z), relative to now (-15m, -1
 )]
 pub(crate) struct Cli {
     #[command(flatten)]
-    pub common: Common,
+    pub common: CommonArgs,
     #[command(subcommand)]
     pub command: Command,
 }
 
 /// Help headings, which are listed after the command's own options.
-const STORE: &str = "Archive";
-const TARGET: &str = "Where to stop";
+const ARCHIVE_HEADING: &str = "Archive";
+const TARGET_HEADING: &str = "Where to stop";
 /// The display order of options that several commands share, which puts them last.
-const LAST: usize = 900;
+const SHARED_OPTION_ORDER: usize = 900;
 
 /// How the archive is reached, and how results are shown.
 #[derive(Debug, Args)]
-pub(crate) struct Common {
+pub(crate) struct CommonArgs {
     /// The archive: s3://bucket/prefix, gs://…, az://…, file:///directory
-    #[arg(long, global = true, help_heading = STORE, value_name = "URL", env = "DURAMEN_ARCHIVE")]
+    #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_name = "URL", env = "DURAMEN_ARCHIVE")]
     pub archive: Option<String>,
     /// The server of an S3-compatible store
-    #[arg(long, global = true, help_heading = STORE, value_name = "URL")]
+    #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_name = "URL")]
     pub endpoint: Option<String>,
     /// The bucket is part of the path, not of the host name
-    #[arg(long, global = true, help_heading = STORE, value_name = "BOOL")]
+    #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_name = "BOOL")]
     pub path_style: Option<bool>,
     /// The region of an S3 bucket
-    #[arg(long, global = true, help_heading = STORE)]
+    #[arg(long, global = true, help_heading = ARCHIVE_HEADING)]
     pub region: Option<String>,
     /// An endpoint on another machine may be spoken to without TLS
-    #[arg(long, global = true, help_heading = STORE)]
+    #[arg(long, global = true, help_heading = ARCHIVE_HEADING)]
     pub allow_http: bool,
     /// S3 requests go unsigned, for a public bucket
-    #[arg(long, global = true, help_heading = STORE)]
+    #[arg(long, global = true, help_heading = ARCHIVE_HEADING)]
     pub anonymous: bool,
     /// The checksum that S3 verifies on arrival
-    #[arg(long, global = true, help_heading = STORE, value_enum)]
+    #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_enum)]
     pub checksum: Option<ChecksumArg>,
     /// How many seconds one request may take, beside one for each MiB
-    #[arg(long, global = true, help_heading = STORE, value_name = "SECONDS")]
+    #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_name = "SECONDS")]
     pub request_timeout: Option<u64>,
     /// How often a request is tried [default: 6; branch, hydrate, verify, export, repair and salvage wait 10 minutes for the store]
-    #[arg(long, global = true, help_heading = STORE, value_name = "N")]
+    #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_name = "N")]
     pub attempts: Option<u32>,
     /// Try an instant that has expired: it works while its segments are there, or once they are put back
-    #[arg(long, global = true, help_heading = STORE)]
+    #[arg(long, global = true, help_heading = ARCHIVE_HEADING)]
     pub ignore_floor: bool,
     /// Print JSON instead of tables and sentences
-    #[arg(long, global = true, display_order = LAST)]
+    #[arg(long, global = true, display_order = SHARED_OPTION_ORDER)]
     pub json: bool,
 }
 
@@ -87,16 +87,16 @@ pub(crate) struct Common {
 #[derive(Debug)]
 pub(crate) struct BranchArg {
     pub branch: BranchName,
-    pub named: Named,
+    pub source: BranchSource,
 }
 
 /// Where the branch name came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Named {
+pub(crate) enum BranchSource {
     /// `--branch`: use exactly this branch.
-    Typed,
+    Flag,
     /// `DURAMEN_BRANCH`: start at this branch and follow its successors.
-    Surroundings,
+    Environment,
     /// Neither was given: start at `main`.
     Default,
 }
@@ -126,12 +126,12 @@ impl Args for BranchArg {
 
 impl FromArgMatches for BranchArg {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let named = match matches.value_source("branch") {
-            Some(ValueSource::CommandLine) => Named::Typed,
-            Some(ValueSource::EnvVariable) => Named::Surroundings,
-            _ => Named::Default,
+        let source = match matches.value_source("branch") {
+            Some(ValueSource::CommandLine) => BranchSource::Flag,
+            Some(ValueSource::EnvVariable) => BranchSource::Environment,
+            _ => BranchSource::Default,
         };
-        Ok(Self { branch: BranchValue::from_arg_matches(matches)?.branch, named })
+        Ok(Self { branch: BranchValue::from_arg_matches(matches)?.branch, source })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -148,9 +148,9 @@ pub(crate) enum ChecksumArg {
 }
 
 /// How long a long-running command waits for an unreachable store. It may run unattended, and a failure means starting over.
-const PATIENCE: Duration = Duration::from_secs(600);
+const LONG_COMMAND_STORE_WAIT: Duration = Duration::from_secs(600);
 
-impl Common {
+impl CommonArgs {
     /// The store options for `command`.
     pub(crate) fn store_options(&self, command: &Command) -> StoreOptions {
         let defaults = StoreOptions::default();
@@ -169,7 +169,7 @@ impl Common {
             request_timeout: self.request_timeout.map_or(defaults.request_timeout, Duration::from_secs),
             attempts: self.attempts.unwrap_or(defaults.attempts),
             patience: match self.attempts {
-                None if command.is_long() => PATIENCE,
+                None if command.is_long_running() => LONG_COMMAND_STORE_WAIT,
                 _ => defaults.patience,
             },
             ..defaults
@@ -182,7 +182,7 @@ pub(crate) enum Command {
     /// Lists branches, recovery windows and named restore points
     List {
         #[command(flatten)]
-        shown: Shown,
+        verbosity: Verbosity,
     },
     /// Says what a restore would do, and whether all that it needs is there
     Plan {
@@ -191,7 +191,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         target: TargetArgs,
         #[command(flatten)]
-        shown: Shown,
+        verbosity: Verbosity,
     },
     /// Creates a branch at an instant of --branch; copies nothing
     Branch {
@@ -205,7 +205,7 @@ pub(crate) enum Command {
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
-        shown: Shown,
+        verbosity: Verbosity,
     },
     /// Creates a branch and downloads its history into a data directory; run again to go on after an interruption
     Hydrate {
@@ -232,7 +232,7 @@ pub(crate) enum Command {
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
-        shown: Shown,
+        verbosity: Verbosity,
     },
     /// Proves the archive, and records the verdict in it
     Verify {
@@ -309,7 +309,7 @@ pub(crate) enum Command {
 
 impl Command {
     /// Whether a failure partway through would waste a lot of work.
-    const fn is_long(&self) -> bool {
+    const fn is_long_running(&self) -> bool {
         matches!(
             self,
             Self::Branch { .. }
@@ -324,9 +324,9 @@ impl Command {
 
 /// How much people are shown.
 #[derive(Debug, Clone, Copy, Default, Args)]
-pub(crate) struct Shown {
+pub(crate) struct Verbosity {
     /// Show each shard too
-    #[arg(long, short, display_order = LAST)]
+    #[arg(long, short, display_order = SHARED_OPTION_ORDER)]
     pub verbose: bool,
 }
 
@@ -358,18 +358,18 @@ pub(crate) fn parallelism() -> RangedU64ValueParser<usize> {
 #[group(multiple = false)]
 pub(crate) struct TargetArgs {
     /// With everything up to this instant: RFC 3339 with a zone, relative such as -15m, or microseconds since 1970
-    #[arg(long, help_heading = TARGET, value_name = "TIME", allow_hyphen_values = true)]
+    #[arg(long, help_heading = TARGET_HEADING, value_name = "TIME", allow_hyphen_values = true)]
     pub target_time: Option<String>,
     /// At these positions: `shard:index` for every shard, a plan's JSON, or @FILE with either
-    #[arg(long, help_heading = TARGET, value_name = "POSITION")]
+    #[arg(long, help_heading = TARGET_HEADING, value_name = "POSITION")]
     pub target_position: Option<String>,
     /// At a named restore point
-    #[arg(long, help_heading = TARGET, value_name = "NAME")]
+    #[arg(long, help_heading = TARGET_HEADING, value_name = "NAME")]
     pub target_name: Option<RestorePointName>,
     /// At the latest instant through which every shard is proven complete
-    #[arg(long, help_heading = TARGET)]
+    #[arg(long, help_heading = TARGET_HEADING)]
     pub latest: bool,
     /// At the end of each shard on its own: more than --latest, and not causal between shards
-    #[arg(long, help_heading = TARGET)]
+    #[arg(long, help_heading = TARGET_HEADING)]
     pub latest_per_shard: bool,
 }

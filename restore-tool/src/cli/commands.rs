@@ -14,12 +14,12 @@ use duramen_restore::{
 use duramen_text::when;
 use duramen_types::{BranchName, Clock, HybridTime, SystemClock, TenantName, counted};
 
-use super::args::{Cli, Command, Common, FormatArg, HoldCommand, Shown, TargetArgs};
-use super::print::Gives;
+use super::args::{Cli, Command, CommonArgs, FormatArg, HoldCommand, TargetArgs, Verbosity};
+use super::print::PlanDetails;
 use super::progress::Progress;
-use super::{EXIT_FAILED, Failure, Outcome, print, salvage, which};
+use super::{CommandError, CommandOutcome, EXIT_FAILED, branch_selection, print, salvage};
 
-type Result<T = Outcome> = std::result::Result<T, Failure>;
+type Result<T = CommandOutcome> = std::result::Result<T, CommandError>;
 
 pub(crate) async fn run(cli: Cli) -> Result {
     let Cli { common, command } = cli;
@@ -27,7 +27,7 @@ pub(crate) async fn run(cli: Cli) -> Result {
         let mut script = Vec::new();
         clap_complete::generate(shell, &mut Cli::command(), "duramen-restore", &mut script);
         print::out(&String::from_utf8_lossy(&script))?;
-        return Ok(Outcome::Done);
+        return Ok(CommandOutcome::Done);
     }
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let mut store = None;
@@ -40,69 +40,74 @@ pub(crate) async fn run(cli: Cli) -> Result {
     if let Command::Salvage(args) = &command {
         return salvage::run(args, &common, store.as_ref(), clock).await;
     }
-    let store =
-        store.ok_or_else(|| Failure::usage("which archive? give --archive URL, or set DURAMEN_ARCHIVE"))?;
+    let store = store
+        .ok_or_else(|| CommandError::usage("which archive? give --archive URL, or set DURAMEN_ARCHIVE"))?;
     match on_archive(store.clone(), common, command, clock.now()).await {
-        Err(Failure::Restore(error)) => Err(explain_clock_jump(&store, error).await),
+        Err(CommandError::Restore(error)) => Err(explain_clock_jump(&store, error).await),
         outcome => outcome,
     }
 }
 
 /// Replaces the error for a target that isn't closed with one that describes the clock jump, if a jump is the reason.
-async fn explain_clock_jump(store: &Store, error: Error) -> Failure {
+async fn explain_clock_jump(store: &Store, error: Error) -> CommandError {
     if let Error::NotClosed { branch, asked, .. } = &error
         && let Ok(view) = BranchView::open(store, branch).await
         && let Ok(Some(jump)) = duramen_restore::clock_jump(&view, *asked).await
     {
-        return Failure::ClockJump(*asked, jump);
+        return CommandError::ClockJump(*asked, jump);
     }
-    Failure::Restore(error)
+    CommandError::Restore(error)
 }
 
 /// Runs a command that needs an archive.
-async fn on_archive(store: Store, common: Common, command: Command, now: HybridTime) -> Result {
+async fn on_archive(store: Store, common: CommonArgs, command: Command, now: HybridTime) -> Result {
     match command {
-        Command::List { shown } => {
+        Command::List { verbosity } => {
             let listing = duramen_restore::list(&store).await?;
-            print::show(&common, &listing, || print::listing(&listing, shown))?;
-            Ok(Outcome::Done)
+            print::show(&common, &listing, || print::listing(&listing, verbosity))?;
+            Ok(CommandOutcome::Done)
         }
-        Command::Plan { on, target, shown } => {
-            let target = wanted(&target, now)?;
+        Command::Plan { on, target, verbosity } => {
+            let target = required_target(&target, now)?;
             let is_quiet = false;
-            let branch = which::likely(&store, &on, "planning", is_quiet).await?;
+            let branch = branch_selection::for_read(&store, &on, "planning", is_quiet).await?;
             let view = BranchView::open(&store, &branch).await?;
             let plan = duramen_restore::plan(&view, &target).await?;
-            let gives = gives(&view, &common, &plan, shown).await;
-            print::show(&common, &plan, || print::plan(&plan, &gives))?;
-            Ok(Outcome::Done)
+            let details = details(&view, &common, &plan, verbosity).await;
+            print::show(&common, &plan, || print::plan(&plan, &details))?;
+            Ok(CommandOutcome::Done)
         }
-        Command::Branch { on, name, target, dry_run, shown } => {
-            let target = wanted(&target, now)?;
+        Command::Branch { on, name, target, dry_run, verbosity } => {
+            let target = required_target(&target, now)?;
             let options = BranchOptions { dry_run, ..BranchOptions::default() };
-            let parent = which::sure(&store, &on, "branching").await?;
+            let parent = branch_selection::for_write(&store, &on, "branching").await?;
             let name = name.as_ref();
             let (report, view) =
                 duramen_restore::branch_and_parent(&store, &parent, name, &target, &options).await?;
-            let mut gives =
-                Gives { shown, left_out: left_out(&view, &common, &report.plan).await, content: None };
+            let mut details = PlanDetails {
+                verbosity,
+                left_out: left_out(&view, &common, &report.plan).await,
+                content: None,
+            };
             // Branching is fast regardless of the data size. Counting the content is not, so do it only on request.
-            if shown.verbose {
-                gives.content = duramen_restore::content(&view, &report.plan).await.ok();
+            if verbosity.verbose {
+                details.content = duramen_restore::content(&view, &report.plan).await.ok();
             }
             print::show(&common, &report, || {
-                print::branch(&report, &gives, &archive(&common, &report.plan), dry_run)
+                print::branch(&report, &details, &archive(&common, &report.plan), dry_run)
             })?;
-            Ok(Outcome::Done)
+            Ok(CommandOutcome::Done)
         }
-        Command::Hydrate { on, to, target, node_id, new_branch, copy, parallelism, dry_run, shown } => {
+        Command::Hydrate { on, to, target, node_id, new_branch, copy, parallelism, dry_run, verbosity } => {
             let mut options = HydrateOptions::new(node_id);
             options.branch = new_branch;
             options.copy = copy;
             options.parallelism = parallelism.unwrap_or(options.parallelism);
             options.dry_run = dry_run;
-            let from = match chosen(&target, now)? {
-                Some(target) => Some((which::hydrated(&store, &on, &to, &options).await?, target)),
+            let from = match optional_target(&target, now)? {
+                Some(target) => {
+                    Some((branch_selection::for_hydrate(&store, &on, &to, &options).await?, target))
+                }
                 None => None,
             };
             let progress = Progress::new("downloading");
@@ -114,17 +119,17 @@ async fn on_archive(store: Store, common: Common, command: Command, now: HybridT
                 None => duramen_restore::resume(&store, &to, &options).await?,
             };
             drop(progress);
-            let gives = match BranchView::open(&store, &report.plan.branch).await {
-                Ok(view) => gives(&view, &common, &report.plan, shown).await,
-                Err(_) => Gives { shown, ..Gives::default() },
+            let details = match BranchView::open(&store, &report.plan.branch).await {
+                Ok(view) => details(&view, &common, &report.plan, verbosity).await,
+                Err(_) => PlanDetails { verbosity, ..PlanDetails::default() },
             };
             print::show(&common, &report, || {
-                print::hydrated(&report, &gives, &archive(&common, &report.plan), &to)
+                print::hydrated(&report, &details, &archive(&common, &report.plan), &to)
             })?;
-            Ok(Outcome::Done)
+            Ok(CommandOutcome::Done)
         }
         Command::Verify { on, quick: _, full, since, parallelism, dry_run } => {
-            let branches = which::all(&store, &on, "verifying").await?;
+            let branches = branch_selection::candidates(&store, &on, "verifying").await?;
             let progress = Progress::new("verifying");
             let mut options = VerifyOptions::new(if full { Depth::Full } else { Depth::Quick });
             options.since = since;
@@ -138,10 +143,10 @@ async fn on_archive(store: Store, common: Common, command: Command, now: HybridT
             drop(progress);
             let is_clean = reports.iter().all(VerifyReport::is_clean);
             print::verified(&common, &reports)?;
-            Ok(if is_clean { Outcome::Done } else { Outcome::Damage })
+            Ok(if is_clean { CommandOutcome::Done } else { CommandOutcome::Damage })
         }
         Command::Export { on, stream, all: _, tenant, limit, format, output, target } => {
-            let target = chosen(&target, now)?.unwrap_or(Target::Latest);
+            let target = optional_target(&target, now)?.unwrap_or(Target::Latest);
             let streams = match (stream, tenant) {
                 (Some(stream), tenant) => {
                     Streams::One { tenant: tenant.unwrap_or_else(default_tenant), stream }
@@ -151,7 +156,7 @@ async fn on_archive(store: Store, common: Common, command: Command, now: HybridT
             };
             // Standard error carries the JSON report in this case, and the report names the branch.
             let is_quiet = common.json && output.is_none();
-            let branch = which::likely(&store, &on, "exporting", is_quiet).await?;
+            let branch = branch_selection::for_read(&store, &on, "exporting", is_quiet).await?;
             let asked = Export {
                 branch: &branch,
                 target: &target,
@@ -165,15 +170,15 @@ async fn on_archive(store: Store, common: Common, command: Command, now: HybridT
         Command::Show { key } => {
             let value = duramen_restore::show(&store, &key).await?;
             print::json(&value)?;
-            Ok(Outcome::Done)
+            Ok(CommandOutcome::Done)
         }
         Command::Check => {
             let checked = duramen_restore::check(&store).await?;
             print::show(&common, &checked, || print::checked(&checked))?;
             if checked.passed() {
-                Ok(Outcome::Done)
+                Ok(CommandOutcome::Done)
             } else {
-                Err(Failure::Other(
+                Err(CommandError::Other(
                     EXIT_FAILED,
                     "the store did not pass: an archive can't be kept there until what failed above is mended"
                         .to_owned(),
@@ -183,35 +188,35 @@ async fn on_archive(store: Store, common: Common, command: Command, now: HybridT
         Command::Hold { command: HoldCommand::List } => {
             let holds = duramen_restore::holds(&store).await?;
             print::show(&common, &holds, || print::holds(&holds, now))?;
-            Ok(Outcome::Done)
+            Ok(CommandOutcome::Done)
         }
         Command::Hold { command: HoldCommand::Release { id } } => {
             duramen_restore::release_hold(&store, &id).await?;
             print::show(&common, &serde_json::json!({ "released": id }), || {
                 format!("hold {id} is released\n")
             })?;
-            Ok(Outcome::Done)
+            Ok(CommandOutcome::Done)
         }
         // These need no archive, and are handled by `run`.
-        Command::Completions { .. } | Command::Salvage(_) => Ok(Outcome::Done),
+        Command::Completions { .. } | Command::Salvage(_) => Ok(CommandOutcome::Done),
         Command::Repair { data, dry_run } => {
             let options = RepairOptions { dry_run, ..RepairOptions::default() };
             let report = duramen_restore::repair(&store, &data, &options).await?;
             print::show(&common, &report, || print::repaired(&report))?;
-            Ok(if report.lost_nothing() { Outcome::Done } else { Outcome::Damage })
+            Ok(if report.lost_nothing() { CommandOutcome::Done } else { CommandOutcome::Damage })
         }
     }
 }
 
 /// Collects the details that text output shows with a plan. JSON output skips them. Errors are ignored, because the command itself has
 /// already succeeded.
-async fn gives(view: &BranchView, common: &Common, plan: &Plan, shown: Shown) -> Gives {
+async fn details(view: &BranchView, common: &CommonArgs, plan: &Plan, verbosity: Verbosity) -> PlanDetails {
     let content = if common.json { None } else { duramen_restore::content(view, plan).await.ok() };
-    Gives { content, left_out: left_out(view, common, plan).await, shown }
+    PlanDetails { content, left_out: left_out(view, common, plan).await, verbosity }
 }
 
 /// The archived changes that a `--latest` plan leaves out, if there are any.
-async fn left_out(view: &BranchView, common: &Common, plan: &Plan) -> Option<Later> {
+async fn left_out(view: &BranchView, common: &CommonArgs, plan: &Plan) -> Option<Later> {
     if common.json || !matches!(plan.target, Target::Latest) {
         return None;
     }
@@ -220,7 +225,7 @@ async fn left_out(view: &BranchView, common: &Common, plan: &Plan) -> Option<Lat
 }
 
 /// The archive URL to print in a suggested command: as it was given, including its options.
-pub(crate) fn archive(common: &Common, plan: &Plan) -> String {
+pub(crate) fn archive(common: &CommonArgs, plan: &Plan) -> String {
     match &common.archive {
         // Quote a URL with a query for the shell. Don't repeat a URL that may contain a password.
         Some(url) if url.contains('?') && !url.contains(['@', '\'']) => format!("'{url}'"),
@@ -234,24 +239,25 @@ fn default_tenant() -> TenantName {
 }
 
 /// Parses the target, and fails if none was given.
-fn wanted(args: &TargetArgs, now: HybridTime) -> Result<Target> {
-    chosen(args, now)?.ok_or_else(|| {
+fn required_target(args: &TargetArgs, now: HybridTime) -> Result<Target> {
+    optional_target(args, now)?.ok_or_else(|| {
         let hint = "where to stop? give --target-time, --target-position, --target-name, --latest or \
                     --latest-per-shard";
-        Failure::usage(hint)
+        CommandError::usage(hint)
     })
 }
 
-fn chosen(args: &TargetArgs, now: HybridTime) -> Result<Option<Target>> {
+fn optional_target(args: &TargetArgs, now: HybridTime) -> Result<Option<Target>> {
     if let Some(text) = &args.target_time {
         let time =
-            when::parse(text, now).map_err(|error| Failure::usage(format!("--target-time: {error}")))?;
+            when::parse(text, now).map_err(|error| CommandError::usage(format!("--target-time: {error}")))?;
         return Ok(Some(Target::Time(time)));
     }
     if let Some(text) = &args.target_position {
         let read = text.strip_prefix('@').map(|file| {
-            duramen_text::encoding::read(Path::new(file))
-                .map_err(|error| Failure::usage(format!("--target-position: {file} can't be read: {error}")))
+            duramen_text::encoding::read(Path::new(file)).map_err(|error| {
+                CommandError::usage(format!("--target-position: {file} can't be read: {error}"))
+            })
         });
         let text = read.unwrap_or_else(|| Ok(text.clone()))?;
         let position: Position = text.parse()?;
@@ -300,7 +306,7 @@ async fn export(store: &Store, export: Export<'_>, as_json: bool) -> Result {
     let report = match done.await {
         // The reader of the pipe has closed it and needs no more records.
         Err(Error::Output(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => {
-            return Ok(Outcome::Done);
+            return Ok(CommandOutcome::Done);
         }
         Ok(report) => report,
         Err(error) => {
@@ -321,5 +327,5 @@ async fn export(store: &Store, export: Export<'_>, as_json: bool) -> Result {
             eprintln!("{} of {} as of {at}", counted(records, "record"), counted(streams, "stream"));
         }
     }
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }

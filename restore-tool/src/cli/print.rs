@@ -14,8 +14,8 @@ use duramen_types::access::redacted_archive;
 use duramen_types::{HybridTime, ShardId, counted};
 use serde::Serialize;
 
-use super::args::{Common, Shown};
-use super::{EXIT_FAILED, Failure};
+use super::args::{CommonArgs, Verbosity};
+use super::{CommandError, EXIT_FAILED};
 
 /// Appends a formatted line to a `String`.
 macro_rules! line {
@@ -27,23 +27,23 @@ pub(super) use line;
 
 /// Prints `value` as JSON if `--json` was given, and otherwise the result of `text`.
 pub(crate) fn show(
-    common: &Common,
+    common: &CommonArgs,
     value: &impl Serialize,
     text: impl FnOnce() -> String,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     if common.json { json(value) } else { out(&text()) }
 }
 
-pub(crate) fn json(value: &impl Serialize) -> Result<(), Failure> {
+pub(crate) fn json(value: &impl Serialize) -> Result<(), CommandError> {
     let text = serde_json::to_string_pretty(value).expect("reports serialise to JSON without fail");
     out(&format!("{text}\n"))
 }
 
 /// Prints to standard output. A closed pipe, as with `head`, is not an error.
-pub(crate) fn out(text: &str) -> Result<(), Failure> {
+pub(crate) fn out(text: &str) -> Result<(), CommandError> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Failure::Other(EXIT_FAILED, format!("the output can't be written: {error}")))
+            Err(CommandError::Other(EXIT_FAILED, format!("the output can't be written: {error}")))
         }
         _ => Ok(()),
     }
@@ -53,19 +53,19 @@ fn size(bytes: u64) -> String {
     indicatif::BinaryBytes(bytes).to_string()
 }
 
-fn instant(time: Option<HybridTime>) -> String {
+fn timestamp(time: Option<HybridTime>) -> String {
     time.filter(|time| *time > HybridTime::ZERO).map_or_else(|| "-".to_owned(), when::format)
 }
 
-pub(crate) fn listing(listing: &Listing, shown: Shown) -> String {
+pub(crate) fn listing(listing: &Listing, verbosity: Verbosity) -> String {
     let mut text = String::new();
     let shards = counted(listing.archive.shards, "data shard");
     line!(text, "archive {} at {}, {shards}", listing.archive.archive, listing.url);
     for branch in &listing.branches {
         line!(text, "\nbranch {}", branch.name);
         one_branch(&mut text, branch);
-        if shown.verbose {
-            inside(&mut text, branch);
+        if verbosity.verbose {
+            branch_internals(&mut text, branch);
         }
         for problem in &branch.problems {
             line!(text, "  problem    {problem}");
@@ -76,7 +76,7 @@ pub(crate) fn listing(listing: &Listing, shown: Shown) -> String {
 
 fn one_branch(text: &mut String, branch: &BranchListing) {
     if let Some(parent) = branch.ancestry.last() {
-        line!(text, "  from       {} at {}", parent.branch, instant(branch.begins));
+        line!(text, "  from       {} at {}", parent.branch, timestamp(branch.begins));
     }
     if branch.is_copy {
         line!(text, "  copy       no command takes it for where the log went on");
@@ -85,7 +85,7 @@ fn one_branch(text: &mut String, branch: &BranchListing) {
         return line!(text, "  lapsed     expiry keeps nothing for it");
     }
     if branch.kept_until.is_some() {
-        line!(text, "  kept       until {}, and longer if a node writes to it", instant(branch.kept_until));
+        line!(text, "  kept       until {}, and longer if a node writes to it", timestamp(branch.kept_until));
     }
     if let Some(later) = &branch.went_on_as {
         line!(text, "  went on    as {later}");
@@ -94,9 +94,9 @@ fn one_branch(text: &mut String, branch: &BranchListing) {
         let names = branch.unclear.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         line!(text, "  unclear    which one went on: {names}");
     }
-    line!(text, "  window     {} .. {}", instant(branch.earliest), instant(Some(branch.latest)));
+    line!(text, "  window     {} .. {}", timestamp(branch.earliest), timestamp(Some(branch.latest)));
     if let Some(content) = &branch.content {
-        line!(text, "  holds      {}", holds_what(content));
+        line!(text, "  holds      {}", content_summary(content));
     }
     for point in &branch.restore_points {
         let expired = if Some(point.time) < branch.earliest { ", expired" } else { "" };
@@ -105,7 +105,7 @@ fn one_branch(text: &mut String, branch: &BranchListing) {
 }
 
 /// Appends the details that `--verbose` shows: the owner and each shard's recovery window.
-fn inside(text: &mut String, branch: &BranchListing) {
+fn branch_internals(text: &mut String, branch: &BranchListing) {
     match &branch.owner {
         Some(owner) => line!(text, "  owner      cluster {}", owner.cluster),
         None => line!(text, "  owner      nobody yet"),
@@ -116,8 +116,8 @@ fn inside(text: &mut String, branch: &BranchListing) {
             text,
             "  {:<10} {} .. {}, entries to {}, last snapshot at {snapshots}",
             shard(window.shard),
-            instant(window.first),
-            instant(Some(window.closed)),
+            timestamp(window.first),
+            timestamp(Some(window.closed)),
             window.end,
         );
     }
@@ -128,7 +128,7 @@ fn shard(shard: ShardId) -> String {
     if shard == ShardId::META { "shard meta".to_owned() } else { format!("shard {shard}") }
 }
 
-fn holds_what(content: &Content) -> String {
+fn content_summary(content: &Content) -> String {
     let (streams, records) = (counted(content.streams, "stream"), counted(content.records, "record"));
     let as_of = content.as_of.map(|time| format!(" at {}", when::format(time))).unwrap_or_default();
     format!("{streams}, {records}, {}{as_of}", size(content.bytes))
@@ -156,26 +156,26 @@ pub(crate) fn clock_jump(target: HybridTime, jump: &ClockJump) -> String {
 
 /// Details that text output shows with a plan.
 #[derive(Default)]
-pub(crate) struct Gives {
+pub(crate) struct PlanDetails {
     pub content: Option<Content>,
     /// Archived changes after the latest recovery point, which `--latest` leaves out.
     pub left_out: Option<Later>,
-    pub shown: Shown,
+    pub verbosity: Verbosity,
 }
 
-pub(crate) fn plan(plan: &Plan, gives: &Gives) -> String {
+pub(crate) fn plan(plan: &Plan, details: &PlanDetails) -> String {
     let mut text = String::new();
     line!(text, "branch {} of {} at {}", plan.branch, plan.url, plan.at);
     if !plan.consistent {
         line!(text, "  the shards are cut each at a position of its own: not causal between shards");
     }
-    if let Some(content) = &gives.content {
-        line!(text, "  holds      {}", holds_what(content));
+    if let Some(content) = &details.content {
+        line!(text, "  holds      {}", content_summary(content));
     }
     if let Some(all) = plan.reach {
         line!(text, "  needs      {}: all of it is there", reach(all));
     }
-    if let Some(later) = &gives.left_out {
+    if let Some(later) = &details.left_out {
         let more = if later.or_more { "more than " } else { "" };
         let what = match later.records {
             0 => counted(later.changes, "change"),
@@ -186,10 +186,10 @@ pub(crate) fn plan(plan: &Plan, gives: &Gives) -> String {
             "  left out   {more}{what} of the last moments, not proven complete on all shards: --latest-per-shard takes everything"
         );
     }
-    if gives.shown.verbose {
+    if details.verbosity.verbose {
         for planned in &plan.shards {
             let behind = planned.archived.since(planned.cut.end);
-            let what = planned.reach.map(|found| format!(", {}", reach(found))).unwrap_or_default();
+            let what = planned.reach.map(|needed| format!(", {}", reach(needed))).unwrap_or_default();
             line!(
                 text,
                 "  {:<10} before index {}, {} after it{what}",
@@ -202,8 +202,8 @@ pub(crate) fn plan(plan: &Plan, gives: &Gives) -> String {
     text
 }
 
-pub(crate) fn branch(report: &BranchReport, gives: &Gives, archive: &str, dry_run: bool) -> String {
-    let mut text = plan(&report.plan, gives);
+pub(crate) fn branch(report: &BranchReport, details: &PlanDetails, archive: &str, dry_run: bool) -> String {
+    let mut text = plan(&report.plan, details);
     let (name, archive) = (&report.branch, redacted_archive(archive));
     match (dry_run, report.created) {
         (true, _) => line!(text, "nothing was written; the branch would be {name}"),
@@ -219,8 +219,8 @@ pub(crate) fn branch(report: &BranchReport, gives: &Gives, archive: &str, dry_ru
     text
 }
 
-pub(crate) fn hydrated(report: &HydrateReport, gives: &Gives, archive: &str, to: &Path) -> String {
-    let mut text = plan(&report.plan, gives);
+pub(crate) fn hydrated(report: &HydrateReport, details: &PlanDetails, archive: &str, to: &Path) -> String {
+    let mut text = plan(&report.plan, details);
     let (name, to, archive) = (&report.branch, to.display(), redacted_archive(archive));
     let (fetched, present) = (reach(report.fetched), reach(report.present));
     let had = |word: &str| match report.present.objects() {
@@ -245,7 +245,7 @@ pub(crate) fn hydrated(report: &HydrateReport, gives: &Gives, archive: &str, to:
 }
 
 /// Prints the verification report of each branch. JSON output is the first report, with the rest nested under `others`.
-pub(crate) fn verified(common: &Common, reports: &[VerifyReport]) -> Result<(), Failure> {
+pub(crate) fn verified(common: &CommonArgs, reports: &[VerifyReport]) -> Result<(), CommandError> {
     #[derive(Serialize)]
     struct Verified<'a> {
         #[serde(flatten)]
@@ -254,11 +254,11 @@ pub(crate) fn verified(common: &Common, reports: &[VerifyReport]) -> Result<(), 
     }
     match reports.split_first() {
         Some((first, others)) if common.json => json(&Verified { first, others }),
-        _ => out(&reports.iter().map(found).collect::<String>()),
+        _ => out(&reports.iter().map(verify_report).collect::<String>()),
     }
 }
 
-fn found(report: &VerifyReport) -> String {
+fn verify_report(report: &VerifyReport) -> String {
     let mut text = String::new();
     let verdict = &report.verdict;
     for finding in &verdict.findings {

@@ -11,7 +11,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use parking_lot::Mutex;
 
 /// How often a plain line is printed.
-const LINE_EVERY: Duration = Duration::from_secs(5);
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Shows the progress of one command on standard error. Dropping it clears the bar.
 pub(crate) struct Progress {
@@ -48,12 +48,12 @@ impl Progress {
 
     fn lines(what: &'static str) -> Self {
         let clock = SystemClock::new();
-        let lines = Arc::new(Mutex::new(Lines::default()));
+        let lines = Arc::new(Mutex::new(LineProgress::default()));
         let observer = Observer::new(move |step| {
             let mut lines = lines.lock();
             lines.take(step);
             let now = clock.monotonic();
-            if now.saturating_sub(lines.printed) >= LINE_EVERY {
+            if now.saturating_sub(lines.printed) >= LINE_INTERVAL {
                 lines.printed = now;
                 eprintln!("{what}: {}", lines.text(now));
             }
@@ -75,14 +75,14 @@ fn style(template: &str) -> ProgressStyle {
 }
 
 #[derive(Default)]
-struct Lines {
+struct LineProgress {
     total: Option<(u64, u64)>,
     objects: u64,
     bytes: u64,
     printed: Duration,
 }
 
-impl Lines {
+impl LineProgress {
     fn take(&mut self, step: Step) {
         match step {
             Step::Planned { objects, bytes } => self.total = Some((objects, bytes)),

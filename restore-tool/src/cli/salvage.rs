@@ -11,10 +11,10 @@ use duramen_text::when;
 use duramen_types::access::redacted_archive;
 use duramen_types::{BranchName, Clock, HybridTime, NodeId, counted};
 
-use super::args::{Common, parallelism};
+use super::args::{CommonArgs, parallelism};
 use super::print::{self, line};
 use super::progress::Progress;
-use super::{EXIT_FAILED, EXIT_USAGE, Failure, Outcome, commands};
+use super::{CommandError, CommandOutcome, EXIT_FAILED, EXIT_USAGE, commands};
 
 pub(crate) const HELP: &str = "\
 Power off the lost nodes, stop the survivors, and bring their directories to one machine. The survivors and their branch are only
@@ -52,10 +52,10 @@ pub(crate) struct SalvageArgs {
 
 pub(crate) async fn run(
     args: &SalvageArgs,
-    common: &Common,
+    common: &CommonArgs,
     store: Option<&Store>,
     clock: Arc<dyn Clock>,
-) -> Result<Outcome, Failure> {
+) -> Result<CommandOutcome, CommandError> {
     let progress = Progress::new("downloading");
     let defaults = HydrateOptions::new(args.node_id);
     let restore = HydrateOptions {
@@ -70,14 +70,16 @@ pub(crate) async fn run(
     let salvaged = duramen_restore::salvage(store, &args.from, &args.to, &options).await;
     drop(progress);
     let report = salvaged.map_err(|error| match error {
-        SalvageError::Restore(error) => Failure::Restore(error),
-        error => Failure::Other(if error.is_usage() { EXIT_USAGE } else { EXIT_FAILED }, error.to_string()),
+        SalvageError::Restore(error) => CommandError::Restore(error),
+        error => {
+            CommandError::Other(if error.is_usage() { EXIT_USAGE } else { EXIT_FAILED }, error.to_string())
+        }
     })?;
     print::show(common, &report, || text(&report, args, common))?;
-    Ok(if report.is_complete() { Outcome::Done } else { Outcome::Damage })
+    Ok(if report.is_complete() { CommandOutcome::Done } else { CommandOutcome::Damage })
 }
 
-fn text(report: &SalvageReport, args: &SalvageArgs, common: &Common) -> String {
+fn text(report: &SalvageReport, args: &SalvageArgs, common: &CommonArgs) -> String {
     let mut text = String::new();
     for survivor in &report.survivors {
         if survivor.fenced.is_some() {

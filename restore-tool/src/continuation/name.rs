@@ -5,10 +5,10 @@ use duramen_text::when;
 use duramen_types::{BranchName, HybridTime};
 
 /// The maximum length of a branch name.
-const LONGEST: usize = 63;
+const MAX_NAME_LEN: usize = 63;
 
 /// Whether the name ends in a timestamp, as default names do.
-pub(crate) fn has_instant(name: &BranchName) -> bool {
+pub(crate) fn has_timestamp(name: &BranchName) -> bool {
     base(name.as_str()).len() < name.as_str().len()
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn numbered(parent: &BranchName, time: HybridTime, copy: bool, number
     // A branch of a copy is not itself a copy, so it doesn't inherit the prefix.
     let parent = base(parent.strip_prefix(Branch::COPY).filter(|rest| !rest.is_empty()).unwrap_or(parent));
     let kind = if copy { Branch::COPY } else { "" };
-    let room = LONGEST.saturating_sub(kind.len()).saturating_sub(end.len()).saturating_sub(1);
+    let room = MAX_NAME_LEN.saturating_sub(kind.len()).saturating_sub(end.len()).saturating_sub(1);
     let parent: String = parent.chars().take(room).collect();
     BranchName::parse(&format!("{kind}{parent}-{end}"))
         .expect("a branch name, digits and hyphens make a branch name")
@@ -43,16 +43,16 @@ pub(crate) fn numbered(parent: &BranchName, time: HybridTime, copy: bool, number
 /// Strips all trailing timestamps from the name, unless that would leave it empty.
 fn base(name: &str) -> &str {
     let mut name = name;
-    while let Some(shorter) = without_instant(name).filter(|rest| !rest.is_empty()) {
+    while let Some(shorter) = strip_timestamp(name).filter(|rest| !rest.is_empty()) {
         name = shorter;
     }
     name
 }
 
 /// Strips one trailing timestamp such as `-20261121t142959`, along with the optional fraction and number after it.
-fn without_instant(name: &str) -> Option<&str> {
+fn strip_timestamp(name: &str) -> Option<&str> {
     let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-    let is_instant = |part: &str| {
+    let is_timestamp = |part: &str| {
         part.len() == 15
             && part
                 .split_once('t')
@@ -61,7 +61,7 @@ fn without_instant(name: &str) -> Option<&str> {
     let mut rest = name;
     for _ in 0..3 {
         let (before, part) = rest.rsplit_once('-')?;
-        if is_instant(part) {
+        if is_timestamp(part) {
             return Some(before);
         }
         if !is_number(part) {

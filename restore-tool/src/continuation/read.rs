@@ -10,24 +10,24 @@ use duramen_types::{BranchName, HybridTime};
 use futures::stream::{self, StreamExt, TryStreamExt};
 
 use super::name;
-use super::rule::{Archived, Branches, Fork, Known};
+use super::rule::{ArchiveProgress, BranchFacts, BranchGraph, Fork};
 use crate::Result;
 use crate::content::each_entry;
 
 /// How many branches, or shards of one branch, are read concurrently.
-const AT_ONCE: usize = 8;
+const READ_CONCURRENCY: usize = 8;
 /// Increasingly long intervals in which to search for the last user entry, until one is found.
-const LOOK_BACK: [Duration; 3] =
+const LOOKBACK_INTERVALS: [Duration; 3] =
     [Duration::from_secs(600), Duration::from_secs(24 * 3600), Duration::from_secs(32 * 24 * 3600)];
 
 /// Reads every descendant of `from` except copies. Also reads `from` itself if a descendant could be its successor.
-pub(super) async fn after(store: &Store, from: &BranchName) -> Result<Branches> {
+pub(super) async fn after(store: &Store, from: &BranchName) -> Result<BranchGraph> {
     let names = Branch::list(store).await?;
-    let mut branches = Branches { unreadable: lost(store, &names).await?, ..Branches::default() };
+    let mut branches = BranchGraph { unreadable: lost(store, &names).await?, ..BranchGraph::default() };
     let others: Vec<_> = names.into_iter().filter(|name| name != from && !Branch::is_copy(name)).collect();
     let mut described = BTreeMap::new();
     let read = |name: BranchName| async move { (Branch::open_if_present(store, &name).await, name) };
-    let mut read = stream::iter(others).map(read).buffered(AT_ONCE);
+    let mut read = stream::iter(others).map(read).buffered(READ_CONCURRENCY);
     while let Some((found, name)) = read.next().await {
         match found {
             Ok(Some(branch)) => drop(described.insert(name, branch)),
@@ -36,27 +36,30 @@ pub(super) async fn after(store: &Store, from: &BranchName) -> Result<Branches> 
             Err(error) => drop(branches.unreadable.insert(name, error.to_string())),
         }
     }
-    let mut line = BTreeSet::from([from.clone()]);
+    let mut generation = BTreeSet::from([from.clone()]);
     let mut wanted = Vec::new();
     loop {
         let is_next = |_: &BranchName, branch: &mut Branch| {
-            branch.ancestry.last().is_some_and(|parent| line.contains(&parent.branch))
+            branch.ancestry.last().is_some_and(|parent| generation.contains(&parent.branch))
         };
         let next: Vec<_> = described.extract_if(.., is_next).collect();
         if next.is_empty() {
             break;
         }
-        line = next.iter().map(|(name, _)| name.clone()).collect();
+        generation = next.iter().map(|(name, _)| name.clone()).collect();
         wanted.extend(next.into_iter().map(|(_, branch)| branch));
     }
     if wanted.is_empty() {
         return Ok(branches);
     }
-    branches.known =
-        stream::iter(wanted).map(|branch| known(store, branch)).buffered(AT_ONCE).try_collect().await?;
+    branches.known = stream::iter(wanted)
+        .map(|branch| known(store, branch))
+        .buffered(READ_CONCURRENCY)
+        .try_collect()
+        .await?;
     // The progress of `from` only matters if a descendant has user writes or was created by a restore.
-    let matters = |(name, known): (&BranchName, &Known)| {
-        name::has_instant(name) || known.archived.as_ref().is_ok_and(|archived| archived.is_used)
+    let matters = |(name, known): (&BranchName, &BranchFacts)| {
+        name::has_timestamp(name) || known.archived.as_ref().is_ok_and(|archived| archived.is_used)
     };
     if branches.known.iter().any(matters)
         // If `from` is unreadable, the command itself reports that.
@@ -67,12 +70,12 @@ pub(super) async fn after(store: &Store, from: &BranchName) -> Result<Branches> 
     Ok(branches)
 }
 
-async fn known(store: &Store, branch: Branch) -> Result<(BranchName, Known)> {
+async fn known(store: &Store, branch: Branch) -> Result<(BranchName, BranchFacts)> {
     let archived = match archived(store, &branch.name).await {
         Err(error) if error.is_retryable() => return Err(error),
         archived => archived.map_err(|error| error.to_string()),
     };
-    Ok((branch.name.clone(), Known::new(&branch, archived)))
+    Ok((branch.name.clone(), BranchFacts::new(&branch, archived)))
 }
 
 /// Finds the branches whose description objects are missing, each with an error message.
@@ -82,28 +85,28 @@ pub(crate) async fn lost(store: &Store, known: &[BranchName]) -> Result<BTreeMap
         // Without permission to list them, no missing branch can be detected.
         lost => lost.unwrap_or_default(),
     };
-    let told = |name: BranchName| {
+    let with_message = |name: BranchName| {
         let key = ObjectKey::Branch(name.clone());
         (name, format!("{key} is missing, and somebody wrote to the branch: put it back from a copy"))
     };
-    Ok(lost.into_iter().map(told).collect())
+    Ok(lost.into_iter().map(with_message).collect())
 }
 
-async fn archived(store: &Store, branch: &BranchName) -> Result<Archived> {
+async fn archived(store: &Store, branch: &BranchName) -> Result<ArchiveProgress> {
     // Most branches that were created by name or only inspected have never been written, so no further reads are needed.
     if !Branch::is_written(store, branch).await? {
-        return Ok(Archived::default());
+        return Ok(ArchiveProgress::default());
     }
     let view = BranchView::open(store, branch).await?;
     // Loading a shard's manifest log takes one request per manifest since its last checkpoint.
     let logs = stream::iter(view.shard_ids()).map(|shard| view.log(shard));
-    logs.buffered(AT_ONCE).try_for_each(async |_| Ok(())).await?;
+    logs.buffered(READ_CONCURRENCY).try_for_each(async |_| Ok(())).await?;
     let latest = ClosedTimes::of(&view).await?.latest();
-    Archived::of(&view, latest).await
+    ArchiveProgress::of(&view, latest).await
 }
 
-impl Known {
-    pub(crate) fn new(branch: &Branch, archived: Result<Archived, String>) -> Self {
+impl BranchFacts {
+    pub(crate) fn new(branch: &Branch, archived: Result<ArchiveProgress, String>) -> Self {
         let fork = branch.cut.as_ref().zip(branch.ancestry.last()).map(|(cut, parent)| Fork {
             parent: parent.branch.clone(),
             time: cut.time,
@@ -113,7 +116,7 @@ impl Known {
     }
 }
 
-impl Archived {
+impl ArchiveProgress {
     /// Reads the progress of `view`, whose recovery point is `latest`.
     pub(crate) async fn of(view: &BranchView, latest: HybridTime) -> Result<Self> {
         let (mut last, mut ends) = (HybridTime::ZERO, Vec::new());
@@ -134,7 +137,7 @@ async fn last_used(view: &BranchView) -> Result<Vec<ViewRow>> {
         logs.push((shard, view.log(shard).await?.rows()));
     }
     let anchor = logs.iter().map(|(_, rows)| rows.tip().time).max().unwrap_or_default();
-    for look_back in LOOK_BACK.map(Some).into_iter().chain([None]) {
+    for look_back in LOOKBACK_INTERVALS.map(Some).into_iter().chain([None]) {
         let after = look_back.map_or(HybridTime::ZERO, |by| anchor.before(by));
         let mut found = Vec::new();
         for (shard, rows) in &logs {

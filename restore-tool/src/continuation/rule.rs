@@ -9,21 +9,21 @@ use super::name;
 
 /// The input of the rule: the relevant branches of an archive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Branches {
-    pub known: BTreeMap<BranchName, Known>,
+pub(crate) struct BranchGraph {
+    pub known: BTreeMap<BranchName, BranchFacts>,
     /// Branches whose descriptions are unreadable, with the error. Their fork points are unknown.
     pub unreadable: BTreeMap<BranchName, String>,
 }
 
 /// The facts about one branch that the rule needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Known {
+pub(crate) struct BranchFacts {
     /// Where the branch forked from its parent, or `None` for a root branch.
     pub fork: Option<Fork>,
     /// When the branch was created, by its creator's wall clock.
     pub created: HybridTime,
     /// The branch's archive progress, or the error from reading it.
-    pub archived: Result<Archived, String>,
+    pub archived: Result<ArchiveProgress, String>,
 }
 
 /// The point at which a branch forked from its parent.
@@ -37,7 +37,7 @@ pub(crate) struct Fork {
 
 /// How far a branch is archived.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Archived {
+pub(crate) struct ArchiveProgress {
     /// The recovery point, which `--latest` restores to.
     pub latest: HybridTime,
     /// The time of the last entry of any kind.
@@ -48,7 +48,7 @@ pub(crate) struct Archived {
     pub is_used: bool,
 }
 
-impl Archived {
+impl ArchiveProgress {
     /// Whether nothing is archived after the fork point.
     fn ends_at(&self, fork: &Fork) -> bool {
         self.ends.len() == fork.ends.len() && self.ends.iter().zip(&fork.ends).all(|(end, cut)| end <= cut)
@@ -57,24 +57,24 @@ impl Archived {
 
 /// The result of the rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Ruling {
+pub(crate) struct Resolution {
     /// The successor. If that is ambiguous, the last branch that certainly contains all of the starting branch's data.
     pub branch: BranchName,
     /// The candidates, with `branch` first. Empty if the successor is unambiguous.
     pub open: Vec<BranchName>,
     /// The earliest point at which a candidate forked from `branch`, if known.
-    pub since: Option<Since>,
+    pub since: Option<CommonPrefix>,
 }
 
 /// The end of the history that all candidates share.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Since {
+pub(crate) struct CommonPrefix {
     pub time: HybridTime,
     /// The end index for each shard.
     pub ends: Vec<Index>,
 }
 
-impl Since {
+impl CommonPrefix {
     fn earliest(since: Option<Self>, fork: &Fork) -> Option<Self> {
         let Some(since) = since else { return Some(Self { time: fork.time, ends: fork.ends.clone() }) };
         let ends = since.ends.iter().zip(&fork.ends).map(|(one, other)| *one.min(other));
@@ -82,42 +82,46 @@ impl Since {
     }
 }
 
-impl Branches {
+impl BranchGraph {
     /// Follows the chain of successors that starts at `from`.
     ///
     /// A child is the successor of its parent if it is the only child in use and a restore after a loss created it. Such a child has a name
     /// that ends in a timestamp and contains everything up to the parent's recovery point, and the parent accepted nothing after the child
     /// was created. Copies are ignored. If any other child is in use, or may be, the result is ambiguous and the user has to choose.
-    pub(crate) fn rule(&self, from: &BranchName) -> Ruling {
-        let mut ruling = self.follow(from, from);
+    pub(crate) fn rule(&self, from: &BranchName) -> Resolution {
+        let mut resolution = self.follow(from, from);
         let unreadable = self.unreadable.keys().filter(|name| *name != from && !Branch::is_copy(name));
         let unreadable: Vec<_> = unreadable.cloned().collect();
-        if !unreadable.is_empty() && ruling.open.is_empty() {
-            ruling.open.push(ruling.branch.clone());
+        if !unreadable.is_empty() && resolution.open.is_empty() {
+            resolution.open.push(resolution.branch.clone());
         }
-        ruling.open.extend(unreadable);
-        ruling
+        resolution.open.extend(unreadable);
+        resolution
     }
 
     /// Follows successors from `start`, which is `root` or one of its descendants. `root` is never treated as a child, so a cyclic ancestry
     /// can't cause a loop.
-    fn follow(&self, root: &BranchName, start: &BranchName) -> Ruling {
+    fn follow(&self, root: &BranchName, start: &BranchName) -> Resolution {
         let mut branch = start;
         loop {
             let used: Vec<_> =
                 self.children(root, branch).filter(|child| self.is_used(root, child)).collect();
             match used.as_slice() {
-                [] => return Ruling { branch: branch.clone(), open: Vec::new(), since: None },
-                [child] if self.went_on(branch, child) => branch = child,
+                [] => return Resolution { branch: branch.clone(), open: Vec::new(), since: None },
+                [child] if self.is_successor(branch, child) => branch = child,
                 _ => {
                     let forks = used.iter().filter_map(|child| self.known.get(*child)?.fork.as_ref());
-                    let since = forks.fold(None, Since::earliest);
+                    let since = forks.fold(None, CommonPrefix::earliest);
                     let mut open = vec![branch.clone()];
                     for child in used {
-                        let ruling = self.follow(root, child);
-                        open.extend(if ruling.open.is_empty() { vec![ruling.branch] } else { ruling.open });
+                        let resolution = self.follow(root, child);
+                        open.extend(if resolution.open.is_empty() {
+                            vec![resolution.branch]
+                        } else {
+                            resolution.open
+                        });
                     }
-                    return Ruling { branch: branch.clone(), open, since };
+                    return Resolution { branch: branch.clone(), open, since };
                 }
             }
         }
@@ -129,7 +133,8 @@ impl Branches {
         root: &'a BranchName,
         parent: &'a BranchName,
     ) -> impl Iterator<Item = &'a BranchName> {
-        let is_child = move |known: &Known| known.fork.as_ref().is_some_and(|fork| fork.parent == *parent);
+        let is_child =
+            move |known: &BranchFacts| known.fork.as_ref().is_some_and(|fork| fork.parent == *parent);
         let names = self.known.iter().filter(move |(_, known)| is_child(known)).map(|(name, _)| name);
         names.filter(move |name| *name != root && !Branch::is_copy(name))
     }
@@ -141,7 +146,7 @@ impl Branches {
     }
 
     /// Whether `child` was created by a restore after a loss and contains everything that `parent` has.
-    fn went_on(&self, parent: &BranchName, child: &BranchName) -> bool {
+    fn is_successor(&self, parent: &BranchName, child: &BranchName) -> bool {
         let (Some(parent), Some(known)) = (self.known.get(parent), self.known.get(child)) else {
             return false;
         };
@@ -151,7 +156,7 @@ impl Branches {
         // A lost node leaves an entry or two archived after the fork point. A node that is still running archives entries that are newer
         // than the child.
         let is_whole = parent.latest <= fork.time && parent.last <= known.created;
-        name::has_instant(child) && (is_whole || parent.ends_at(fork))
+        name::has_timestamp(child) && (is_whole || parent.ends_at(fork))
     }
 
     /// The children that were forked from an earlier point of `branch` after it had stopped, and that have no user writes yet. Restoring

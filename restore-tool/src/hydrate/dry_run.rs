@@ -8,11 +8,11 @@ use duramen_types::BranchName;
 use duramen_wal::datadir::{self, DataDir};
 use duramen_wal::{Disk, durable};
 
-use super::{Details, HydrateOptions, HydrateReport, check_same, choose, fetch, identity, report};
+use super::{Details, HydrateOptions, HydrateReport, check_reusable, choose, fetch, identity, report};
 use crate::{Position, Result, Target, plan};
 
 /// Dry run of a restore into a new or empty directory.
-pub(super) async fn of_new(
+pub(super) async fn new_restore(
     store: &Store,
     parent: &BranchName,
     target: &Target,
@@ -26,7 +26,7 @@ pub(super) async fn of_new(
 }
 
 /// Dry run of resuming an interrupted restore.
-pub(super) async fn of_begun(
+pub(super) async fn resumed_restore(
     store: &Store,
     dir: &DataDir,
     details: Details,
@@ -36,7 +36,7 @@ pub(super) async fn of_begun(
     let parent = BranchView::open(store, &details.parent).await?;
     let view = match Branch::open_if_present(store, &details.branch).await? {
         Some(found) => {
-            check_same(store, &found, parent.branch(), &details).await?;
+            check_reusable(store, &found, parent.branch(), &details).await?;
             BranchView::open(store, &details.branch).await?
         }
         // The restore was interrupted before it created the branch. Up to the restore position, the branch will equal its parent.

@@ -21,29 +21,29 @@ use crate::object::{DiskSource, open_segment};
 use crate::{Error, Plan, Reach, Result, Step, plan};
 
 /// The bytes fetched by one request.
-const PIECE: u64 = 8 << 20;
+const DOWNLOAD_CHUNK_BYTES: u64 = 8 << 20;
 /// The bytes written by one system call. Writing a whole download chunk at once makes the kernel allocate and zero large blocks of memory,
 /// which on a virtual machine took longer than the rest of the restore.
-const WRITE: usize = 128 << 10;
+const WRITE_CHUNK_BYTES: usize = 128 << 10;
 /// The size limit for a metadata object that is copied into the outline.
-const MAX_COPY: u64 = 64 << 20;
+const MAX_METADATA_BYTES: u64 = 64 << 20;
 /// How often the progress in `restore.json` is updated.
-const NOTE_EVERY: Duration = Duration::from_secs(2);
+const PROGRESS_SAVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Totals of the objects that were downloaded and of those that were already present.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Fetched {
+pub(super) struct FetchTotals {
     pub fetched: Reach,
     pub present: Reach,
 }
 
 /// An object that the restore needs.
-enum Wanted {
+enum NeededObject {
     Segment(ViewRow),
     Snapshot(ViewSnapshot),
 }
 
-impl Wanted {
+impl NeededObject {
     fn key(&self) -> ObjectKey {
         match self {
             Self::Segment(row) => row.key(),
@@ -73,10 +73,10 @@ pub(super) async fn fetch(
     dir: &DataDir,
     details: &Details,
     options: &HydrateOptions,
-) -> Result<Fetched> {
+) -> Result<FetchTotals> {
     let total = details.plan.reach.unwrap_or_default();
     options.observer.tell(Step::Planned { objects: total.objects(), bytes: total.bytes });
-    let work = Work {
+    let downloader = Downloader {
         store: view.store().clone(),
         archive: view.identity().archive,
         disk: Arc::clone(dir.disk()),
@@ -84,13 +84,13 @@ pub(super) async fn fetch(
         options,
         dir,
         details,
-        progress: Mutex::new((Fetched::default(), view.store().clock().monotonic())),
-        kept: Mutex::default(),
+        progress: Mutex::new((FetchTotals::default(), view.store().clock().monotonic())),
+        synced_dirs: Mutex::default(),
     };
     let wanted = wanted(view, &details.plan).await?;
     let parallelism = options.parallelism.clamp(1, MAX_PARALLELISM);
-    wanted.try_for_each_concurrent(parallelism, |wanted| work.bring(wanted)).await?;
-    let (fetched, _) = work.progress.into_inner();
+    wanted.try_for_each_concurrent(parallelism, |wanted| downloader.ensure_present(wanted)).await?;
+    let (fetched, _) = downloader.progress.into_inner();
     Ok(fetched)
 }
 
@@ -98,7 +98,7 @@ pub(super) async fn fetch(
 pub(super) async fn outline(view: &BranchView, dir: &DataDir, options: &HydrateOptions) -> Result<()> {
     let Outline { mut objects, copies } = view.outline().await?;
     for key in copies {
-        match view.store().get(&key, MAX_COPY).await {
+        match view.store().get(&key, MAX_METADATA_BYTES).await {
             Ok(bytes) => objects.push((key, bytes)),
             // The manifests hold the same information, but only the archive has all of them.
             Err(error) if error.is_damage() => {
@@ -127,8 +127,8 @@ pub(super) async fn count(
     options: &HydrateOptions,
     hydrated: &Path,
     plan: &Plan,
-) -> Result<Fetched> {
-    let mut counted = Fetched::default();
+) -> Result<FetchTotals> {
+    let mut counted = FetchTotals::default();
     let mut wanted = std::pin::pin!(wanted(view, plan).await?);
     while let Some(wanted) = wanted.try_next().await? {
         let path = hydrated.join(wanted.key().to_string());
@@ -140,10 +140,10 @@ pub(super) async fn count(
 }
 
 /// The objects that the plan needs, shard by shard.
-async fn wanted(view: &BranchView, plan: &Plan) -> Result<impl futures::Stream<Item = Result<Wanted>>> {
+async fn wanted(view: &BranchView, plan: &Plan) -> Result<impl futures::Stream<Item = Result<NeededObject>>> {
     let shards =
         stream::iter(plan.shards.clone()).map(|planned| objects(view, planned.shard, planned.cut.end));
-    let shards: Vec<_> = shards.buffered(plan::SHARDS_AT_ONCE).try_collect().await?;
+    let shards: Vec<_> = shards.buffered(plan::SHARD_CONCURRENCY).try_collect().await?;
     Ok(stream::iter(shards).flatten())
 }
 
@@ -152,19 +152,20 @@ async fn objects(
     view: &BranchView,
     shard: ShardId,
     end: Index,
-) -> Result<BoxStream<'static, Result<Wanted>>> {
+) -> Result<BoxStream<'static, Result<NeededObject>>> {
     let rows = view.readable(shard).await?;
     let needs = plan::history(view).needs(&rows, end).await?;
     // Replay starts at this snapshot. Any later snapshot before `end` is corrupt.
-    let snapshot = rows.snapshot_at(needs.replayed).await?.map(|snapshot| Ok(Wanted::Snapshot(snapshot)));
+    let snapshot =
+        rows.snapshot_at(needs.replayed).await?.map(|snapshot| Ok(NeededObject::Snapshot(snapshot)));
     let segments = stream::try_unfold(rows.cursor(needs.start(), None), move |mut cursor| async move {
         Ok(cursor.next().await?.filter(|row| row.visible.start < end).map(|row| (row, cursor)))
     });
     let needed = segments.try_filter(move |row| std::future::ready(needs.has(row)));
-    Ok(stream::iter(snapshot).chain(needed.map_ok(Wanted::Segment)).boxed())
+    Ok(stream::iter(snapshot).chain(needed.map_ok(NeededObject::Segment)).boxed())
 }
 
-struct Work<'a> {
+struct Downloader<'a> {
     store: Store,
     archive: ArchiveId,
     disk: Arc<dyn Disk>,
@@ -172,24 +173,24 @@ struct Work<'a> {
     options: &'a HydrateOptions,
     dir: &'a DataDir,
     details: &'a Details,
-    progress: Mutex<(Fetched, Duration)>,
+    progress: Mutex<(FetchTotals, Duration)>,
     /// Directories that have been synced, so that the files found in them are durable.
-    kept: Mutex<BTreeSet<PathBuf>>,
+    synced_dirs: Mutex<BTreeSet<PathBuf>>,
 }
 
-impl Work<'_> {
+impl Downloader<'_> {
     /// Downloads the object unless it is already present. A file gets its final name only once it is complete and verified.
-    async fn bring(&self, wanted: Wanted) -> Result<()> {
+    async fn ensure_present(&self, wanted: NeededObject) -> Result<()> {
         let wanted = &wanted;
         let path = self.hydrated.join(wanted.key().to_string());
         if is_present(self.options.blocking, &self.disk, &path, wanted.bytes()).await? {
-            self.keep(&path).await?;
+            self.sync_ancestors(&path).await?;
             self.options.observer.tell(Step::Done { objects: 1, bytes: wanted.bytes() });
             let was_fetched = false;
             return self.count(wanted, was_fetched).await;
         }
         let staged = self.stage(&path).await?;
-        if let Err(error) = self.fill(wanted, staged.file()).await {
+        if let Err(error) = self.download_and_verify(wanted, staged.file()).await {
             if error.is_damage() {
                 self.blocking(&path, "remove", move || staged.discard()).await?;
             }
@@ -204,14 +205,14 @@ impl Work<'_> {
     }
 
     /// Downloads the object into `file` and verifies it against its manifest.
-    async fn fill(&self, wanted: &Wanted, file: &File) -> Result<()> {
+    async fn download_and_verify(&self, wanted: &NeededObject, file: &File) -> Result<()> {
         match wanted {
             // The part checksums and the history chain cover every byte, so a hash of the whole segment would be redundant.
-            Wanted::Segment(row) => {
+            NeededObject::Segment(row) => {
                 self.download(wanted, file, |_| {}).await?;
                 self.verify(row, file).await
             }
-            Wanted::Snapshot(snapshot) => {
+            NeededObject::Snapshot(snapshot) => {
                 let mut hasher = blake3::Hasher::new();
                 self.download(wanted, file, |piece| {
                     hasher.update(piece);
@@ -231,9 +232,9 @@ impl Work<'_> {
     }
 
     /// Makes a file from an earlier attempt survive a power cut. That attempt may have been killed between a rename and its fsync.
-    async fn keep(&self, path: &Path) -> Result<()> {
+    async fn sync_ancestors(&self, path: &Path) -> Result<()> {
         for folder in path.ancestors().skip(1).take_while(|folder| folder.starts_with(&self.hydrated)) {
-            if self.kept.lock().await.insert(folder.to_owned()) {
+            if self.synced_dirs.lock().await.insert(folder.to_owned()) {
                 let (disk, at) = (Arc::clone(&self.disk), folder.to_owned());
                 self.blocking(folder, "fsync", move || disk.sync_dir(&at)).await?;
             }
@@ -253,11 +254,11 @@ impl Work<'_> {
     }
 
     /// Downloads the object into `file` in chunks, and passes the bytes to `seen` before writing them.
-    async fn download(&self, wanted: &Wanted, file: &File, mut seen: impl FnMut(&[u8])) -> Result<()> {
+    async fn download(&self, wanted: &NeededObject, file: &File, mut seen: impl FnMut(&[u8])) -> Result<()> {
         let key = wanted.key();
         let mut at = 0_u64;
         while at < wanted.bytes() {
-            let end = wanted.bytes().min(at.saturating_add(PIECE));
+            let end = wanted.bytes().min(at.saturating_add(DOWNLOAD_CHUNK_BYTES));
             let pieces = self.store.get_pieces(&key, at..end).await?;
             pieces.iter().for_each(|piece| seen(piece));
             let (file, length) = (Arc::clone(file), end.saturating_sub(at));
@@ -293,13 +294,13 @@ impl Work<'_> {
         blocking(self.options.blocking, path, action, run).await
     }
 
-    async fn count(&self, wanted: &Wanted, fetched: bool) -> Result<()> {
+    async fn count(&self, wanted: &NeededObject, fetched: bool) -> Result<()> {
         let mut progress = self.progress.lock().await;
         let (done, noted) = &mut *progress;
         let side = if fetched { &mut done.fetched } else { &mut done.present };
         *side = side.plus(wanted.reach());
         let now = self.store.clock().monotonic();
-        if now.saturating_sub(*noted) < NOTE_EVERY {
+        if now.saturating_sub(*noted) < PROGRESS_SAVE_INTERVAL {
             return Ok(());
         }
         *noted = now;
@@ -325,7 +326,7 @@ async fn is_present(on: Blocking, disk: &Arc<dyn Disk>, path: &Path, bytes: u64)
 }
 
 fn write_in_parts(file: &File, pieces: &[Bytes], mut at: u64) -> std::io::Result<()> {
-    for part in pieces.iter().flat_map(|piece| piece.chunks(WRITE)) {
+    for part in pieces.iter().flat_map(|piece| piece.chunks(WRITE_CHUNK_BYTES)) {
         file.write_all_at(part, at)?;
         at += part.len() as u64;
     }

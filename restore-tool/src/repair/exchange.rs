@@ -9,16 +9,16 @@ use duramen_wal::datadir::{DataDir, FORMAT_VERSION, RestoreDescription};
 use duramen_wal::durable;
 use serde::{Deserialize, Serialize};
 
-use super::{Gone, RepairReport, RepairedShard, STAGED};
+use super::{Gone, RepairReport, RepairedShard, STAGED_WAL_DIR};
 use crate::{Error, Result};
 
-const RESTORE: &str = "restore.json";
-const ACTIVATED: &str = "activated.json";
+const RESTORE_FILE: &str = "restore.json";
+const ACTIVATION_FILE: &str = "activated.json";
 
 /// The state that `restore.json` stores for a repair.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Repair {
+pub(super) struct RepairState {
     /// The directory name that the corrupt WAL is moved to.
     pub aside: String,
     /// The previous content of `restore.json`, if a finished restore had left one.
@@ -38,11 +38,11 @@ pub(super) struct Repair {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Details {
-    repair: Repair,
+    repair: RepairState,
 }
 
 /// The repair that `note` records, if it records one.
-pub(super) fn noted(note: &RestoreDescription) -> Option<Repair> {
+pub(super) fn noted(note: &RestoreDescription) -> Option<RepairState> {
     serde_json::from_value::<Details>(note.details.clone()).ok().map(|details| details.repair)
 }
 
@@ -51,7 +51,7 @@ pub(crate) fn note_before(note: &RestoreDescription) -> Option<RestoreDescriptio
     noted(note)?.before
 }
 
-impl Repair {
+impl RepairState {
     /// Builds the report. `moved_aside` is `None` for a dry run.
     pub(super) fn report(self, moved_aside: Option<PathBuf>) -> RepairReport {
         let Self { shards, gone, damage, removed, left, unread, notes, .. } = self;
@@ -71,7 +71,7 @@ impl Repair {
 }
 
 /// Step 2: records the repair, so that no node starts on a half-repaired directory.
-pub(super) fn begin(dir: &DataDir, store: &Store, branch: &BranchName, repair: &Repair) -> Result<()> {
+pub(super) fn begin(dir: &DataDir, store: &Store, branch: &BranchName, repair: &RepairState) -> Result<()> {
     let details = serde_json::json!({ "repair": repair });
     let note = RestoreDescription {
         format_version: FORMAT_VERSION,
@@ -82,14 +82,14 @@ pub(super) fn begin(dir: &DataDir, store: &Store, branch: &BranchName, repair: &
     };
     write_note(dir, &note)?;
     duramen_failpoint::reached(Point::RepairNoted);
-    remove(dir, &dir.root().join(ACTIVATED))
+    remove(dir, &dir.root().join(ACTIVATION_FILE))
 }
 
 /// Steps 3 to 5.
-pub(super) fn finish(dir: &DataDir, repair: Repair) -> Result<RepairReport> {
+pub(super) fn finish(dir: &DataDir, repair: RepairState) -> Result<RepairReport> {
     let disk = &**dir.disk();
-    remove(dir, &dir.root().join(ACTIVATED))?;
-    let (aside, staged, wal) = (dir.root().join(&repair.aside), dir.root().join(STAGED), dir.wal());
+    remove(dir, &dir.root().join(ACTIVATION_FILE))?;
+    let (aside, staged, wal) = (dir.root().join(&repair.aside), dir.root().join(STAGED_WAL_DIR), dir.wal());
     let is_there = |path: &Path| disk.list(path).is_ok();
     let renamed = |path: &Path, result: std::io::Result<()>| {
         result.map_err(|source| Error::Io { action: "rename", path: path.to_owned(), source })
@@ -121,13 +121,13 @@ pub(super) fn finish(dir: &DataDir, repair: Repair) -> Result<RepairReport> {
             dir.activate(HybridTime::ZERO)?;
             write_note(dir, before)?;
         }
-        None => remove(dir, &dir.root().join(RESTORE))?,
+        None => remove(dir, &dir.root().join(RESTORE_FILE))?,
     }
     Ok(repair.report(Some(aside)))
 }
 
 pub(super) fn write_note(dir: &DataDir, note: &RestoreDescription) -> Result<()> {
-    let path = dir.root().join(RESTORE);
+    let path = dir.root().join(RESTORE_FILE);
     let json = serde_json::to_vec_pretty(note).expect("a note has only text keys");
     durable::write_file(&**dir.disk(), &path, &json).map_err(|source| Error::Io {
         action: "write",

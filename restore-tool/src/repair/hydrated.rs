@@ -10,7 +10,7 @@ use duramen_types::ArchiveId;
 use duramen_wal::datadir::{DataDir, NodeDescription};
 
 use super::exchange::remove;
-use super::{RepairOptions, is_of};
+use super::{RepairOptions, check_archive_id};
 use crate::Error;
 use crate::object::StoreSource;
 
@@ -82,7 +82,7 @@ async fn check_archived(store: &Store, key: &ObjectKey, archive: ArchiveId) -> R
 
 /// The corrupt files found in `hydrated/`, and what was done with them.
 #[derive(Debug, Default)]
-pub(super) struct Copies {
+pub(super) struct CorruptCopies {
     pub damage: Vec<String>,
     pub removed: Vec<PathBuf>,
     pub left: Vec<PathBuf>,
@@ -91,18 +91,18 @@ pub(super) struct Copies {
 
 /// Removes each corrupt local copy that is intact in the archive, so that the node reads it from there. Other corrupt copies stay, because
 /// they may be the last source of their readable parts.
-pub(super) async fn restored_again(
+pub(super) async fn remove_corrupt_copies(
     store: &Store,
     dir: &DataDir,
     node: &NodeDescription,
     options: &RepairOptions,
-) -> crate::Result<Copies> {
-    let mut copies = Copies::default();
+) -> crate::Result<CorruptCopies> {
+    let mut copies = CorruptCopies::default();
     let (folder, Some(archive)) = (dir.hydrated(), node.archive) else { return Ok(copies) };
     let io = |source| Error::Io { action: "read", path: folder.clone(), source };
     let found = damaged(&folder, archive).await.map_err(io)?;
     if !found.is_empty() {
-        is_of(store, archive, dir.root()).await?;
+        check_archive_id(store, archive, dir.root()).await?;
     }
     for (path, problem) in found {
         let key = path.strip_prefix(&folder).ok().and_then(Path::to_str).and_then(ObjectKey::parse);

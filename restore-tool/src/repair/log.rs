@@ -9,7 +9,7 @@ use duramen_archive::{HistoryPoint, Random};
 use duramen_types::{Clock, EntryId, Index, NodeId, ShardId};
 use duramen_wal::{Disk, Record};
 
-use super::salvage::Salvaged;
+use super::salvage::RecoveredWal;
 use crate::Result;
 use crate::new_wal::NewWal;
 
@@ -25,7 +25,7 @@ pub(super) fn write(
     node: NodeId,
     clock: Arc<dyn Clock>,
     random: Random,
-    salvaged: &Salvaged,
+    recovered: &RecoveredWal,
     kept: &BTreeMap<ShardId, (HistoryPoint, Index)>,
 ) -> Result<()> {
     let log = NewWal::create(Arc::clone(&disk), staged, node, clock, random)?;
@@ -34,7 +34,7 @@ pub(super) fn write(
         if let Some(index) = point.end.previous() {
             records.push(Record::Purged { shard: *shard, id: EntryId { index, term: point.term } });
         }
-        records.extend(salvaged.vote(*shard).map(|bytes| Record::Vote { shard: *shard, bytes }));
+        records.extend(recovered.vote(*shard).map(|bytes| Record::Vote { shard: *shard, bytes }));
         if !records.is_empty() {
             log.write(records)?;
         }
@@ -44,11 +44,11 @@ pub(super) fn write(
     let mut moved = true;
     // Entries that the WAL copied forward may come after their successors. The next sweep then picks up those successors.
     while moved && kept.iter().any(|(shard, (_, end))| next.get(shard).is_some_and(|at| at < end)) {
-        moved = sweep(&*disk, damaged, &log, salvaged, kept, &mut next)?;
+        moved = sweep(&*disk, damaged, &log, recovered, kept, &mut next)?;
     }
     for (shard, (_, end)) in kept {
-        if let Some(id) = salvaged.committed(*shard).filter(|id| {
-            id.index < *end && salvaged.entry(*shard, id.index).is_some_and(|(found, _)| found == *id)
+        if let Some(id) = recovered.committed(*shard).filter(|id| {
+            id.index < *end && recovered.entry(*shard, id.index).is_some_and(|(found, _)| found == *id)
         }) {
             log.write(vec![Record::Committed { shard: *shard, id }])?;
         }
@@ -61,7 +61,7 @@ fn sweep(
     disk: &dyn Disk,
     damaged: &Path,
     log: &NewWal,
-    salvaged: &Salvaged,
+    recovered: &RecoveredWal,
     kept: &BTreeMap<ShardId, (HistoryPoint, Index)>,
     next: &mut BTreeMap<ShardId, Index>,
 ) -> Result<bool> {
@@ -72,7 +72,7 @@ fn sweep(
         let wanted = failed.is_none()
             && next.get(&shard) == Some(&id.index)
             && kept.get(&shard).is_some_and(|(_, end)| id.index < *end)
-            && salvaged.entry(shard, id.index).is_some_and(|(found, _)| found == id);
+            && recovered.entry(shard, id.index).is_some_and(|(found, _)| found == id);
         if wanted {
             let payload: Bytes = payload;
             match log.write(vec![Record::Entry { shard, id, payload }]) {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use duramen_types::{EntryBody, EntryHead, Index, ShardId};
 use serde::{Deserialize, Serialize};
 
-use super::salvage::Salvaged;
+use super::salvage::RecoveredWal;
 
 /// What a repair fixed, and what was lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -69,8 +69,13 @@ pub struct Gone {
 }
 
 impl Gone {
-    pub(super) fn new(shard: ShardId, entries: Range<Index>, reason: String, salvaged: &Salvaged) -> Self {
-        let heads = salvaged.heads(shard, entries.clone()).filter_map(|head| EntryHead::decode(head).ok());
+    pub(super) fn new(
+        shard: ShardId,
+        entries: Range<Index>,
+        reason: String,
+        recovered: &RecoveredWal,
+    ) -> Self {
+        let heads = recovered.heads(shard, entries.clone()).filter_map(|head| EntryHead::decode(head).ok());
         let Range { start: first, end } = entries;
         // A WAL record may claim a range that is too large to iterate, so count down from its length.
         let mut gone = Self { shard, first, end, records: 0, changes: 0, unknown: end.since(first), reason };
@@ -101,11 +106,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_lost_entries_than_can_be_counted_are_named_at_once() {
+    fn huge_lost_range_is_counted_without_iterating() {
         let shard = ShardId::new(1);
-        let mut salvaged = Salvaged::default();
-        salvaged.known(shard, Index::new(u64::MAX));
-        let gone = Gone::new(shard, Index::new(7)..salvaged.end_of(shard), "a test".to_owned(), &salvaged);
+        let mut recovered = RecoveredWal::default();
+        recovered.extend_end(shard, Index::new(u64::MAX));
+        let gone = Gone::new(shard, Index::new(7)..recovered.end_of(shard), "a test".to_owned(), &recovered);
         assert_eq!(gone.unknown, u64::MAX - 7);
     }
 }

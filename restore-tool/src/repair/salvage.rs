@@ -12,13 +12,13 @@ use crate::Result;
 
 /// The WAL contents that were found beyond the archive.
 #[derive(Debug, Default)]
-pub(super) struct Salvaged {
-    shards: BTreeMap<ShardId, Shard>,
+pub(super) struct RecoveredWal {
+    shards: BTreeMap<ShardId, RecoveredShard>,
     undecodable: u64,
 }
 
 #[derive(Debug, Default)]
-struct Shard {
+struct RecoveredShard {
     /// The last entry that is also in the archive, with its full payload.
     shared: Option<(EntryId, Bytes)>,
     /// The term and head of each unarchived entry, after applying truncations and overwrites.
@@ -31,8 +31,12 @@ struct Shard {
 }
 
 /// Reads every valid frame in write order. For entries beyond a shard's archived end, keeps the heads but not the batches.
-pub(super) fn salvage(disk: &dyn Disk, wal: &Path, archived: &BTreeMap<ShardId, Index>) -> Result<Salvaged> {
-    let mut found = Salvaged::default();
+pub(super) fn salvage(
+    disk: &dyn Disk,
+    wal: &Path,
+    archived: &BTreeMap<ShardId, Index>,
+) -> Result<RecoveredWal> {
+    let mut found = RecoveredWal::default();
     duramen_wal::salvage(disk, wal, &mut |_, _, record| {
         found.take(record, archived);
         Ok(())
@@ -40,7 +44,7 @@ pub(super) fn salvage(disk: &dyn Disk, wal: &Path, archived: &BTreeMap<ShardId, 
     Ok(found)
 }
 
-impl Salvaged {
+impl RecoveredWal {
     fn take(&mut self, record: Record, archived: &BTreeMap<ShardId, Index>) {
         let shard = record.shard();
         let log = self.shards.entry(shard).or_default();
@@ -90,7 +94,7 @@ impl Salvaged {
     }
 
     /// Records that a shard had entries up to `end`.
-    pub(super) fn known(&mut self, shard: ShardId, end: Index) {
+    pub(super) fn extend_end(&mut self, shard: ShardId, end: Index) {
         let log = self.shards.entry(shard).or_default();
         log.end = log.end.max(end);
     }
@@ -155,14 +159,14 @@ mod tests {
 
     #[test]
     fn entries_copied_forward_keep_their_successors() {
-        let (shard, mut salvaged) = (ShardId::new(1), Salvaged::default());
+        let (shard, mut recovered) = (ShardId::new(1), RecoveredWal::default());
         let blank = Entry::new(EntryHead { time: HybridTime::ZERO, body: EntryBody::Blank });
         // The segment with the originals of 5 and 6 was deleted after the WAL had copied them.
         for index in [7, 5, 6] {
             let id = EntryId { index: Index::new(index), term: Term::new(1) };
             let record = Record::Entry { shard, id, payload: blank.payload().clone() };
-            salvaged.take(record, &BTreeMap::from([(shard, Index::new(5))]));
+            recovered.take(record, &BTreeMap::from([(shard, Index::new(5))]));
         }
-        assert_eq!(salvaged.heads(shard, Index::new(5)..Index::new(8)).count(), 3);
+        assert_eq!(recovered.heads(shard, Index::new(5)..Index::new(8)).count(), 3);
     }
 }

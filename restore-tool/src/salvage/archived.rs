@@ -28,7 +28,7 @@ impl Archive {
             shards.push(view.shard(shard).await?);
         }
         let closed = ClosedTimes::of(&view).await?;
-        plan::check_whole(&view, &closed).await?;
+        plan::check_readable_to_end(&view, &closed).await?;
         Ok(Self { view, shards, closed })
     }
 

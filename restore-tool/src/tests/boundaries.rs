@@ -14,7 +14,7 @@ use crate::{
 
 /// The expected result for a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Outcome {
+enum TargetOutcome {
     BeforeWindow,
     Restored,
     NotClosed,
@@ -49,7 +49,7 @@ fn segments(dir: &Path) -> BTreeSet<String> {
     found
 }
 
-async fn check(world: &World, time: HybridTime, outcome: Outcome, number: usize) {
+async fn check(world: &World, time: HybridTime, outcome: TargetOutcome, number: usize) {
     let what = format!("{time}, {outcome:?}");
     let before = world.keys().await;
     let (branched, hydrated) = (name(&format!("branch-{number}")), name(&format!("hydrate-{number}")));
@@ -60,19 +60,19 @@ async fn check(world: &World, time: HybridTime, outcome: Outcome, number: usize)
     let options = HydrateOptions { branch: Some(hydrated.clone()), ..HydrateOptions::new(NodeId::new(3)) };
     let restored = hydrate(&world.store, &name("main"), &target, dir.path(), &options).await;
     let of = |error: Option<&Error>| match error {
-        None => Outcome::Restored,
-        Some(Error::BeforeWindow { .. }) => Outcome::BeforeWindow,
-        Some(Error::NotClosed { .. }) => Outcome::NotClosed,
+        None => TargetOutcome::Restored,
+        Some(Error::BeforeWindow { .. }) => TargetOutcome::BeforeWindow,
+        Some(Error::NotClosed { .. }) => TargetOutcome::NotClosed,
         Some(error) => panic!("{what}: {error}"),
     };
     assert_eq!(of(made.as_ref().err()), outcome, "branch at {what}");
     assert_eq!(of(restored.as_ref().err()), outcome, "hydrate at {what}");
-    if outcome != Outcome::Restored {
+    if outcome != TargetOutcome::Restored {
         assert_eq!(world.keys().await, before, "{what}: something was written");
         assert!(!dir.path().join("restore.json").exists(), "{what}: a restore was begun");
         return;
     }
-    let stated = |record: &&Modelled| record.time <= time;
+    let stated = |record: &&ModelRecord| record.time <= time;
     let mut expected: Vec<_> = world
         .records
         .iter()
@@ -103,7 +103,7 @@ async fn check(world: &World, time: HybridTime, outcome: Outcome, number: usize)
 }
 
 #[tokio::test]
-async fn a_restore_to_the_very_instant_of_an_entry_or_a_closed_time_has_what_was_there_by_then() {
+async fn restore_is_exact_at_entry_and_closed_timestamps() {
     let (world, latest) = World::filled().await;
     let timed = world.logs.iter().flatten().filter(|logged| logged.time > HybridTime::ZERO);
     let first = timed.clone().map(|logged| logged.time).min().unwrap();
@@ -124,14 +124,14 @@ async fn a_restore_to_the_very_instant_of_an_entry_or_a_closed_time_has_what_was
     let mut seen = Vec::new();
     for (number, time) in around.into_iter().enumerate() {
         let outcome = match time {
-            time if time < first => Outcome::BeforeWindow,
-            time if time > latest => Outcome::NotClosed,
-            _ => Outcome::Restored,
+            time if time < first => TargetOutcome::BeforeWindow,
+            time if time > latest => TargetOutcome::NotClosed,
+            _ => TargetOutcome::Restored,
         };
         check(&world, time, outcome, number).await;
         seen.push(outcome);
     }
     let count = |outcome| seen.iter().filter(|seen| **seen == outcome).count();
-    assert_eq!(count(Outcome::BeforeWindow), 1);
-    assert!(count(Outcome::Restored) > 30 && count(Outcome::NotClosed) >= 4, "{seen:?}");
+    assert_eq!(count(TargetOutcome::BeforeWindow), 1);
+    assert!(count(TargetOutcome::Restored) > 30 && count(TargetOutcome::NotClosed) >= 4, "{seen:?}");
 }

@@ -53,7 +53,7 @@ pub(super) fn tenant() -> TenantName {
 
 /// An entry as it was in the log.
 #[derive(Debug, Clone)]
-pub(super) struct Logged {
+pub(super) struct LogEntry {
     pub id: EntryId,
     pub time: HybridTime,
     pub entry: Entry,
@@ -64,7 +64,7 @@ pub(super) struct Logged {
 
 /// A record of the model.
 #[derive(Debug, Clone)]
-pub(super) struct Modelled {
+pub(super) struct ModelRecord {
     pub time: HybridTime,
     pub stream: StreamName,
     pub offset: Offset,
@@ -77,9 +77,9 @@ pub(super) struct World {
     pub clock: Arc<TestClock>,
     pub view: BranchView,
     pub cluster: ClusterId,
-    pub logs: Vec<Vec<Logged>>,
+    pub logs: Vec<Vec<LogEntry>>,
     pub states: Vec<ShardState>,
-    pub records: Vec<Modelled>,
+    pub records: Vec<ModelRecord>,
     /// For each shard, how many entries are archived.
     pub archived: Vec<usize>,
     term: u64,
@@ -131,7 +131,7 @@ impl World {
         let applied = state.apply(id, entry.head(), &entry.head_bytes()).unwrap();
         let (end, chain, time) = (state.end(), state.chain(), applied.time);
         let after = HistoryPoint { end, chain, term: id.term, time };
-        self.logs[shard].push(Logged { id, time, entry, outcomes: applied.batches.clone(), after });
+        self.logs[shard].push(LogEntry { id, time, entry, outcomes: applied.batches.clone(), after });
         (id, applied.batches)
     }
 
@@ -171,7 +171,12 @@ impl World {
         };
         for (ahead, value) in (0..).zip(values) {
             let (time, offset) = (self.now(), base.plus(ahead));
-            self.records.push(Modelled { time, stream: stream.clone(), offset, value: (*value).to_owned() });
+            self.records.push(ModelRecord {
+                time,
+                stream: stream.clone(),
+                offset,
+                value: (*value).to_owned(),
+            });
         }
     }
 

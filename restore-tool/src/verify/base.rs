@@ -5,7 +5,7 @@ use duramen_types::{ChainValue, Index, ManifestNumber, ShardId};
 
 /// The end of one shard at the time of an earlier verification.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Verified {
+pub(super) struct VerifiedPrefix {
     pub end: Index,
     pub chain: ChainValue,
     /// The newest manifest and checkpoint at that time. Reports of version 1 name neither.
@@ -13,7 +13,7 @@ pub(super) struct Verified {
     pub checkpoint: Option<ManifestNumber>,
 }
 
-impl Verified {
+impl VerifiedPrefix {
     pub(super) fn of(verdict: &Verdict, shard: ShardId) -> Option<Self> {
         let covered = verdict.shards.iter().find(|covered| covered.shard == shard)?;
         let (end, chain) = (covered.end, covered.chain);

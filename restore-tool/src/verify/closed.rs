@@ -8,17 +8,17 @@ use duramen_types::{HybridTime, Index, NodeId};
 use futures::TryStreamExt as _;
 use futures::stream::{self, StreamExt as _};
 
-use super::Context;
-use super::said::Said;
+use super::VerifyContext;
+use super::closed_claims::ClosedClaims;
 use crate::Result;
 
 /// How many of the newest objects a quick verification reads. Also how many recent keys are searched for a predecessor before querying the
 /// store.
-const NEWEST: usize = 256;
-const AT_ONCE: usize = 8;
+const RECENT_OBJECTS: usize = 256;
+const READ_CONCURRENCY: usize = 8;
 
-pub(super) async fn verify(context: &mut Context, view: &BranchView) -> Result<()> {
-    let mut walk = Walk { said: Said::new(context, view).await?, recent: VecDeque::new() };
+pub(super) async fn verify(context: &mut VerifyContext, view: &BranchView) -> Result<()> {
+    let mut walk = ClosedWalk { claims: ClosedClaims::new(context, view).await?, recent: VecDeque::new() };
     // The earlier report names the newest object at its time, and covers all objects before that one.
     let known =
         context.base.iter().flat_map(|verdict| &verdict.newest).filter_map(|key| ObjectKey::parse(key));
@@ -36,7 +36,7 @@ pub(super) async fn verify(context: &mut Context, view: &BranchView) -> Result<(
                 context.newest.see(key);
             }
             newest.push_back(object);
-            if newest.len() > NEWEST {
+            if newest.len() > RECENT_OBJECTS {
                 newest.pop_front();
             }
         }
@@ -55,48 +55,48 @@ pub(super) async fn verify(context: &mut Context, view: &BranchView) -> Result<(
             })
         }
     });
-    let mut read = read.try_buffered(AT_ONCE);
+    let mut read = read.try_buffered(READ_CONCURRENCY);
     while let Some(object) = read.try_next().await? {
         match object {
             Ok((key, found)) => {
                 context.newest.see(&key);
                 walk.object(context, &key, found).await?;
             }
-            Err(path) => context.find(&path, "it is no object of an archive"),
+            Err(path) => context.add_finding(&path, "it is no object of an archive"),
         }
     }
-    walk.said.finish(context, view).await
+    walk.claims.finish(context, view).await
 }
 
-struct Walk {
-    said: Said,
+struct ClosedWalk {
+    claims: ClosedClaims,
     /// The time and node of the most recently seen objects.
     recent: VecDeque<(HybridTime, NodeId)>,
 }
 
-impl Walk {
+impl ClosedWalk {
     async fn object(
         &mut self,
-        context: &mut Context,
+        context: &mut VerifyContext,
         key: &ObjectKey,
         found: duramen_archive::Result<Closed>,
     ) -> Result<()> {
         let ObjectKey::Closed { time, node, .. } = key else { return Ok(()) };
         if let Some(found) = context.absorb(key, found)? {
-            context.looked_at(0);
+            context.count_object(0);
             self.previous(context, key, &found).await?;
             claim(context, key, &found);
-            self.said.take(context, key, found).await?;
+            self.claims.take(context, key, found).await?;
         }
         self.recent.push_back((*time, *node));
-        if self.recent.len() > NEWEST {
+        if self.recent.len() > RECENT_OBJECTS {
             self.recent.pop_front();
         }
         Ok(())
     }
 
     /// Checks that the object's predecessor from the same node exists.
-    async fn previous(&self, context: &Context, key: &ObjectKey, found: &Closed) -> Result<()> {
+    async fn previous(&self, context: &VerifyContext, key: &ObjectKey, found: &Closed) -> Result<()> {
         let Some(time) = found.previous.filter(|time| !self.recent.contains(&(*time, found.node))) else {
             return Ok(());
         };
@@ -104,7 +104,7 @@ impl Walk {
         match context.store.size(&previous).await {
             Ok(_) => Ok(()),
             Err(error) if error.is_missing() => {
-                context.find(&previous, format!("it is missing: {key} was written after it"));
+                context.add_finding(&previous, format!("it is missing: {key} was written after it"));
                 Ok(())
             }
             Err(error) => Err(error.into()),
@@ -113,7 +113,7 @@ impl Walk {
 }
 
 /// Records the largest end that any closed-timestamp object claims for each shard.
-fn claim(context: &mut Context, key: &ObjectKey, found: &Closed) {
+fn claim(context: &mut VerifyContext, key: &ObjectKey, found: &Closed) {
     for item in &found.shards {
         let claim = context.closed_claims.entry(item.shard).or_insert((Index::ZERO, String::new()));
         if item.end > claim.0 {

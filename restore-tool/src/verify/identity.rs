@@ -6,13 +6,13 @@ use duramen_archive::{BranchView, ObjectKey, SegmentError};
 use duramen_state::ShardState;
 use duramen_types::{ArchiveId, Index, shard_of};
 
-use super::Context;
+use super::VerifyContext;
 use crate::Result;
 use crate::object::{StoreSource, open_segment};
 
 /// Compares the archive id with the first segment of each shard. If all readable segments belong to one other archive, reports
 /// `archive.json` as wrong, and verifies the remaining objects against the segments' archive id.
-pub(super) async fn settle(context: &mut Context, view: &BranchView) -> Result<()> {
+pub(super) async fn check_archive_id(context: &mut VerifyContext, view: &BranchView) -> Result<()> {
     let mut others = Vec::new();
     for shard in view.shard_ids() {
         let Ok(rows) = view.readable(shard).await else { continue };
@@ -34,13 +34,13 @@ pub(super) async fn settle(context: &mut Context, view: &BranchView) -> Result<(
     let problem = format!(
         "it is that of archive {own}, and the segments are of archive {found}: put the file of that one back from a copy"
     );
-    context.find(ObjectKey::Archive, problem);
+    context.add_finding(ObjectKey::Archive, problem);
     context.identity.archive = found;
     Ok(())
 }
 
 /// Checks that each stream is in the shard that the shard count assigns it to.
-pub(super) fn check_shards(context: &Context, state: &ShardState) {
+pub(super) fn check_shards(context: &VerifyContext, state: &ShardState) {
     let (shards, shard) = (context.identity.shards, state.shard());
     let misplaced =
         state.streams().find(|(_, stream)| shard_of(&stream.tenant, &stream.name, shards) != shard);
@@ -51,6 +51,6 @@ pub(super) fn check_shards(context: &Context, state: &ShardState) {
              {shard}. Put the file back from a copy",
             stream.tenant, stream.name
         );
-        context.find(ObjectKey::Archive, problem);
+        context.add_finding(ObjectKey::Archive, problem);
     }
 }

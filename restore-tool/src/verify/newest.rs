@@ -10,10 +10,10 @@ use duramen_types::BranchName;
 use parking_lot::Mutex;
 
 #[derive(Debug, Default)]
-pub(crate) struct Newest(Mutex<Seen>);
+pub(crate) struct UnreferencedObjects(Mutex<TrackedKeys>);
 
 #[derive(Debug, Default)]
-struct Seen {
+struct TrackedKeys {
     /// The newest key of each series, such as one shard's manifests.
     newest: BTreeMap<String, String>,
     /// The keys of reports and branches, which form no series.
@@ -24,7 +24,7 @@ struct Seen {
     reported: BTreeSet<String>,
 }
 
-impl Newest {
+impl UnreferencedObjects {
     /// Records that an object exists: an object of the verified branch, a report, or any branch description.
     pub(crate) fn see(&self, key: &ObjectKey) {
         let text = key.to_string();
@@ -52,17 +52,17 @@ impl Newest {
         let mut seen = self.0.lock();
         seen.reported.extend(verdict.findings.iter().map(|finding| finding.key.clone()));
         for key in &verdict.newest {
-            if verdict.branch == *branch || is_of_all(key) {
+            if verdict.branch == *branch || is_archive_wide(key) {
                 seen.expected.insert(key.clone(), verdict.key().to_string());
             }
         }
     }
 
     /// Stops expecting the branch's own objects that only reports older than this clean one list, because this one checked them.
-    pub(crate) fn go_on_from(&self, verdict: &Verdict) {
+    pub(crate) fn resume_from(&self, verdict: &Verdict) {
         let verdict = verdict.key().to_string();
         // Times in keys have a fixed width.
-        self.0.lock().expected.retain(|key, by| *by >= verdict || is_of_all(key));
+        self.0.lock().expected.retain(|key, by| *by >= verdict || is_archive_wide(key));
     }
 
     /// The keys for the new report to list.
@@ -85,6 +85,6 @@ impl Newest {
 }
 
 /// Whether the key is of an archive-wide object, which a report on any branch may list.
-fn is_of_all(key: &str) -> bool {
+fn is_archive_wide(key: &str) -> bool {
     key.starts_with(paths::VERDICTS) || key.starts_with(paths::BRANCHES)
 }

@@ -25,7 +25,7 @@ impl Replay {
     }
 
     /// Resumes from a snapshot if the state was lost.
-    pub(super) fn find(&mut self, state: ShardState) {
+    pub(super) fn resume(&mut self, state: ShardState) {
         self.0.get_or_insert(state);
     }
 

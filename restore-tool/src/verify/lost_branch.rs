@@ -3,11 +3,11 @@
 use duramen_archive::{Branch, ObjectKey, paths};
 use futures::TryStreamExt as _;
 
-use super::Context;
+use super::VerifyContext;
 use crate::Result;
 
 /// Describes the evidence that the branch existed, if there is any: one of its objects, a report that lists it, or a descendant.
-pub(super) async fn of(context: &Context) -> Result<Option<String>> {
+pub(super) async fn evidence(context: &VerifyContext) -> Result<Option<String>> {
     let (store, branch) = (&context.store, &context.branch);
     let mut own = store.list(&paths::branch_prefix(branch), None);
     while let Some(object) = own.try_next().await? {

@@ -3,25 +3,25 @@
 use duramen_archive::{Branch, Hold, ObjectKey, Verdict, paths};
 use futures::TryStreamExt as _;
 
-use super::Context;
+use super::VerifyContext;
 use crate::Result;
 
 /// The hint for a corrupt hold or report.
-const MEND: &str = "no history needs it: put it back, or delete it";
+const FIX_HINT: &str = "no history needs it: put it back, or delete it";
 
 /// Checks that every hold is readable and stored under its own key.
-pub(super) async fn holds(context: &Context) -> Result<()> {
+pub(super) async fn holds(context: &VerifyContext) -> Result<()> {
     for (key, hold) in Hold::each(&context.store).await? {
-        context.looked_at(0);
+        context.count_object(0);
         if context.absorb(&key, hold)?.is_none() {
-            context.find(&key, MEND);
+            context.add_finding(&key, FIX_HINT);
         }
     }
     Ok(())
 }
 
 /// Checks that every branch description is readable and stored under its own key. Any of them may belong to a descendant of this branch.
-pub(super) async fn branches(context: &Context) -> Result<()> {
+pub(super) async fn branches(context: &VerifyContext) -> Result<()> {
     let keys: Vec<ObjectKey> = context
         .store
         .list(paths::BRANCHES, None)
@@ -35,17 +35,17 @@ pub(super) async fn branches(context: &Context) -> Result<()> {
         if *name != context.branch
             && context.absorb(&key, Branch::open(&context.store, name).await)?.is_some()
         {
-            context.looked_at(0);
+            context.count_object(0);
         }
     }
     Ok(())
 }
 
 /// Returns the branch's earlier reports, oldest first, and whether every report in the archive was readable.
-pub(super) async fn verdicts(context: &Context) -> Result<(Vec<Verdict>, bool)> {
+pub(super) async fn verdicts(context: &VerifyContext) -> Result<(Vec<Verdict>, bool)> {
     let (mut verdicts, mut all) = (Vec::new(), true);
     for (key, verdict) in Verdict::each(&context.store).await? {
-        context.looked_at(0);
+        context.count_object(0);
         context.newest.see(&key);
         match context.absorb(&key, verdict)? {
             Some(verdict) => {
@@ -55,7 +55,7 @@ pub(super) async fn verdicts(context: &Context) -> Result<(Vec<Verdict>, bool)> 
                 }
             }
             None => {
-                context.find(&key, MEND);
+                context.add_finding(&key, FIX_HINT);
                 all = false;
             }
         }

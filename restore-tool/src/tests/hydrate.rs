@@ -36,7 +36,7 @@ async fn check(world: &World, dir: &Path) {
 }
 
 #[tokio::test]
-async fn a_hydrated_directory_holds_the_archive_verbatim() {
+async fn hydrate_copies_segments_verbatim() {
     let (world, _) = World::filled().await;
     let dir = tempfile::tempdir().unwrap();
     let to = dir.path().join("data");
@@ -51,14 +51,17 @@ async fn a_hydrated_directory_holds_the_archive_verbatim() {
 }
 
 #[tokio::test]
-async fn a_branch_is_restored_to_one_directory() {
+async fn hydrate_never_shares_a_branch_between_directories() {
     let (world, _) = World::filled().await;
     let dir = tempfile::tempdir().unwrap();
     let (first, second) = (dir.path().join("first"), dir.path().join("second"));
     let named = HydrateOptions { branch: Some(name("restored")), ..options() };
     hydrate(&world.store, &name("main"), &Target::Latest, &first, &named).await.unwrap();
     let error = hydrate(&world.store, &name("main"), &Target::Latest, &second, &named).await.unwrap_err();
-    assert!(error.to_string().contains("branch restored exists already"), "{error}");
+    let Error::Archive(duramen_archive::Error::BranchExists { branch, .. }) = &error else {
+        panic!("{error}")
+    };
+    assert_eq!(*branch, name("restored"));
     assert!(!second.exists(), "nothing was begun there");
     // Without a name, each restore gets its own branch, even if they start concurrently.
     let begin = |to: &str| {
@@ -70,7 +73,7 @@ async fn a_branch_is_restored_to_one_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_that_is_killed_at_any_object_is_finished_by_running_it_again() {
+async fn hydrate_resumes_after_kill_at_any_object() {
     let (world, _) = World::filled().await;
     // One progress step for the plan, and two for each of the 14 objects, which fit in one chunk each.
     for steps in 1..=29 {
@@ -121,22 +124,22 @@ async fn a_restore_that_is_killed_at_any_object_is_finished_by_running_it_again(
 }
 
 #[tokio::test]
-async fn a_directory_of_something_else_is_refused_before_anything_is_written() {
+async fn hydrate_rejects_non_empty_directory_without_writing() {
     let (world, _) = World::filled().await;
     let before = world.keys().await;
     let dir = tempfile::tempdir().unwrap();
     std::fs::File::create(dir.path().join("notes.txt")).unwrap();
     let error =
         hydrate(&world.store, &name("main"), &Target::Latest, dir.path(), &options()).await.unwrap_err();
-    assert!(error.to_string().contains("is not empty: it has \"notes.txt\""), "{error}");
+    assert!(matches!(&error, Error::NotEmpty { found, .. } if found == "notes.txt"), "{error}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     let error = resume(&world.store, &dir.path().join("new"), &options()).await.unwrap_err();
-    assert!(error.to_string().contains("holds no interrupted restore"), "{error}");
+    assert!(matches!(error, Error::NothingToResume { .. }), "{error}");
     assert_eq!(world.keys().await, before);
 }
 
 #[tokio::test]
-async fn another_target_does_not_go_on_with_a_half_restored_directory() {
+async fn interrupted_hydrate_rejects_a_different_target() {
     let (world, _) = World::filled().await;
     let dir = tempfile::tempdir().unwrap();
     let key = world.keys().await.into_iter().rfind(|key| matches!(key, ObjectKey::Segment { .. })).unwrap();

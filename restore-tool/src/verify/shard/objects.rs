@@ -5,15 +5,15 @@ use std::sync::Arc;
 use duramen_archive::{Branch, BytesSource, ObjectKey, Snapshot, SnapshotRow, ViewRow};
 use duramen_types::Hash;
 
-use super::Walk;
+use super::ShardWalk;
 use crate::Result;
 use crate::object::{StoreSource, open_segment};
 
 /// Larger segments are read in chunks, twice: once for their hash and once for their content.
-const IN_MEMORY: u64 = 64 << 20;
-const PIECE: u64 = 8 << 20;
+const MAX_IN_MEMORY_BYTES: u64 = 64 << 20;
+const READ_CHUNK_BYTES: u64 = 8 << 20;
 
-impl Walk<'_> {
+impl ShardWalk<'_> {
     /// Verifies one segment and its manifest row. Returns whether the segment is intact.
     pub(super) async fn segment(
         &mut self,
@@ -36,19 +36,22 @@ impl Walk<'_> {
             return match context.absorb_segment(key, checked.await)? {
                 None => Ok(false),
                 Some(Some(length)) => {
-                    context.find(key, format!("it has {length} bytes where {} were expected", row.row.bytes));
+                    context.add_finding(
+                        key,
+                        format!("it has {length} bytes where {} were expected", row.row.bytes),
+                    );
                     Ok(false)
                 }
                 Some(None) => {
-                    context.looked_at(row.row.bytes);
+                    context.count_object(row.row.bytes);
                     Ok(true)
                 }
             };
         }
         let Some((source, hash)) = self.load(key, row.row.bytes).await? else { return Ok(false) };
-        context.looked_at(row.row.bytes);
+        context.count_object(row.row.bytes);
         if hash != row.row.hash {
-            context.find(key, format!("its hash is {hash}, its manifest says {}", row.row.hash));
+            context.add_finding(key, format!("its hash is {hash}, its manifest says {}", row.row.hash));
         }
         let verified = async {
             let reader = open_segment(source, context.identity.archive, row).await?;
@@ -62,7 +65,7 @@ impl Walk<'_> {
                 Ok(hash == row.row.hash)
             }
             Some(Err(problem)) => {
-                context.find(key, problem);
+                context.add_finding(key, problem);
                 Ok(false)
             }
             None => Ok(false),
@@ -76,11 +79,12 @@ impl Walk<'_> {
         bytes: u64,
     ) -> Result<Option<(Arc<dyn duramen_archive::RangeSource>, Hash)>> {
         let context = self.context;
-        if bytes <= IN_MEMORY {
-            let object = context.store.get(key, IN_MEMORY).await;
+        if bytes <= MAX_IN_MEMORY_BYTES {
+            let object = context.store.get(key, MAX_IN_MEMORY_BYTES).await;
             let Some(object) = context.absorb(key, object)? else { return Ok(None) };
             if u64::try_from(object.len()).ok() != Some(bytes) {
-                context.find(key, format!("it has {} bytes where {bytes} were expected", object.len()));
+                context
+                    .add_finding(key, format!("it has {} bytes where {bytes} were expected", object.len()));
                 return Ok(None);
             }
             let hash = Hash::from_bytes(blake3::hash(&object).into());
@@ -89,7 +93,7 @@ impl Walk<'_> {
         let mut hasher = blake3::Hasher::new();
         let mut at = 0_u64;
         while at < bytes {
-            let end = bytes.min(at.saturating_add(PIECE));
+            let end = bytes.min(at.saturating_add(READ_CHUNK_BYTES));
             let piece = context.store.get_range(key, at..end).await;
             let Some(piece) = context.absorb(key, piece)? else { return Ok(None) };
             hasher.update(&piece);
@@ -113,19 +117,20 @@ impl Walk<'_> {
         }
         if !context.is_full() {
             if let Some(bytes) = context.absorb(&key, context.store.size(&key).await)? {
-                context.looked_at(bytes);
+                context.count_object(bytes);
                 if bytes != row.bytes {
-                    context.find(&key, format!("it has {bytes} bytes where {} were expected", row.bytes));
+                    context
+                        .add_finding(&key, format!("it has {bytes} bytes where {} were expected", row.bytes));
                 }
             }
             return Ok(());
         }
         let bytes = context.store.get(&key, duramen_archive::MAX_PUT_BYTES).await;
         let Some(bytes) = context.absorb(&key, bytes)? else { return Ok(()) };
-        context.looked_at(row.bytes);
+        context.count_object(row.bytes);
         let hash = Hash::from_bytes(blake3::hash(&bytes).into());
         if hash != row.hash || u64::try_from(bytes.len()).ok() != Some(row.bytes) {
-            context.find(&key, format!("its hash is {hash}, its manifest says {}", row.hash));
+            context.add_finding(&key, format!("its hash is {hash}, its manifest says {}", row.hash));
         }
         let decoded = Snapshot::decode(&bytes).and_then(|snapshot| {
             snapshot.check(context.identity.archive, &branch.name, self.shard, row).map(|()| snapshot)
@@ -133,12 +138,15 @@ impl Walk<'_> {
         let Some(snapshot) = context.decoded(&key, decoded.map_err(Into::into)) else { return Ok(()) };
         if snapshot.state.time() != row.time {
             let (time, stated) = (snapshot.state.time(), row.time);
-            context.find(manifest, format!("it says that {key} is of time {stated}, and that is of {time}"));
+            context.add_finding(
+                manifest,
+                format!("it says that {key} is of time {stated}, and that is of {time}"),
+            );
         }
         match self.replay.at(row.index) {
             Some(state) if *state == snapshot.state => {}
-            Some(_) => context.find(&key, "its state is not the one that the history adds up to"),
-            None if self.tip.end == row.index => self.replay.find(snapshot.state),
+            Some(_) => context.add_finding(&key, "its state is not the one that the history adds up to"),
+            None if self.tip.end == row.index => self.replay.resume(snapshot.state),
             None => {}
         }
         Ok(())

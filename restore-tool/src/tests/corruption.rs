@@ -90,7 +90,7 @@ fn leaves_a_trace(key: &ObjectKey, keys: &[ObjectKey]) -> bool {
 }
 
 #[tokio::test]
-async fn every_altered_truncated_swapped_or_dropped_object_is_named() {
+async fn full_verify_reports_every_corrupt_or_missing_object() {
     let world = everything().await;
     assert_eq!(found(&world, Depth::Full).await, Vec::<String>::new());
     let keys = world.keys().await;
@@ -149,7 +149,7 @@ fn kind_of(debug: String) -> String {
 }
 
 #[tokio::test]
-async fn a_quick_look_finds_what_the_structure_shows() {
+async fn quick_verify_reports_every_truncated_object() {
     let world = everything().await;
     assert_eq!(found(&world, Depth::Quick).await, Vec::<String>::new());
     for key in world.keys().await {
@@ -162,7 +162,7 @@ async fn a_quick_look_finds_what_the_structure_shows() {
 }
 
 #[tokio::test]
-async fn a_verdict_is_recorded_and_lets_the_next_run_skip() {
+async fn stored_report_enables_incremental_verify() {
     let (mut world, _) = World::filled().await;
     let options = VerifyOptions::new(Depth::Full);
     let first = verify(&world.store, &name("main"), &options).await.unwrap();
@@ -209,7 +209,7 @@ async fn grown() -> (World, ObjectKey) {
 }
 
 #[tokio::test]
-async fn damage_in_what_was_verified_before_is_found_when_it_is_met() {
+async fn incremental_verify_reports_corrupt_base_snapshot() {
     let (world, snapshot) = grown().await;
     world.damage(&snapshot).await;
     let since = VerifyOptions { since: true, ..VerifyOptions::new(Depth::Full) };
@@ -219,7 +219,7 @@ async fn damage_in_what_was_verified_before_is_found_when_it_is_met() {
 }
 
 #[tokio::test]
-async fn a_store_that_fails_for_a_moment_leaves_no_clean_verdict() {
+async fn transient_store_error_stores_no_report() {
     let (world, snapshot) = grown().await;
     let verdicts = Verdict::each(&world.store).await.unwrap().len();
     let limits = Limits { attempts: 1, ..Limits::default() };
@@ -234,7 +234,7 @@ async fn a_store_that_fails_for_a_moment_leaves_no_clean_verdict() {
 }
 
 #[tokio::test]
-async fn a_damaged_verdict_hides_nothing_and_lets_nothing_be_skipped() {
+async fn corrupt_report_disables_incremental_verify() {
     let world = everything().await;
     let since = VerifyOptions { since: true, record: false, ..VerifyOptions::new(Depth::Full) };
     let clean = verify(&world.store, &name("main"), &since).await.unwrap();
@@ -253,12 +253,12 @@ async fn a_damaged_verdict_hides_nothing_and_lets_nothing_be_skipped() {
         let found = report.verdict.findings.iter().find(|finding| finding.key == key.to_string());
         assert!(found.is_some(), "{key}: {report:?}");
     }
-    let mend = report.verdict.findings.iter().any(|finding| finding.problem.contains("or delete it"));
-    assert!(mend, "{report:?}");
+    let has_hint = report.verdict.findings.iter().any(|finding| finding.problem.contains("or delete it"));
+    assert!(has_hint, "{report:?}");
 }
 
 #[tokio::test]
-async fn the_loss_of_the_newest_manifests_is_noticed_after_a_verification() {
+async fn earlier_report_reveals_loss_of_newest_manifest() {
     let (world, _) = World::filled().await;
     let options = VerifyOptions::new(Depth::Quick);
     verify(&world.store, &name("main"), &options).await.unwrap();

@@ -19,22 +19,22 @@ use duramen_text::when;
 use duramen_types::{Index, ManifestNumber, ShardId};
 use futures::TryStreamExt;
 
-use super::base::Verified;
+use super::base::VerifiedPrefix;
 use super::replay::Replay;
-use super::{Context, identity};
-use crate::expiry::Notes;
+use super::{VerifyContext, identity};
+use crate::expiry::ExpiryRecords;
 use crate::{Result, plan, point};
 use checkpoints::Checkpoints;
 
 /// The size limit for a manifest, page or checkpoint.
-const MAX_META: u64 = 64 << 20;
+const MAX_METADATA_BYTES: u64 = 64 << 20;
 
 pub(super) async fn verify_shard(
-    context: &Context,
+    context: &VerifyContext,
     view: &BranchView,
     shard: ShardId,
 ) -> Result<VerifiedShard> {
-    let since = context.base.as_ref().and_then(|base| Verified::of(base, shard));
+    let since = context.base.as_ref().and_then(|base| VerifiedPrefix::of(base, shard));
     let own = ObjectKey::Manifest { branch: context.branch.clone(), shard, number: ManifestNumber::ZERO };
     let rows = context.absorb(&own, view.readable(shard).await)?;
     // If the state to continue from can't be loaded, previously verified data has become corrupt. Verify the shard from the start, so that
@@ -48,18 +48,20 @@ pub(super) async fn verify_shard(
         },
         _ => (None, Some(ShardState::new(shard))),
     };
-    let mut walk = Walk {
+    let mut walk = ShardWalk {
         context,
         view,
         shard,
         since,
         replay: Replay::new(state),
         // Readers start from a checkpoint.
-        logged: rows.clone().map(|rows| rows.cursor(since.map_or(Index::ZERO, |since| since.end), None)),
+        reader_cursor: rows
+            .clone()
+            .map(|rows| rows.cursor(since.map_or(Index::ZERO, |since| since.end), None)),
         rows,
         tip: HistoryPoint::genesis(shard),
         whole: true,
-        notes: Some(Notes::default()),
+        notes: Some(ExpiryRecords::default()),
         needs: None,
     };
     let ancestry = &view.branch().ancestry;
@@ -91,27 +93,27 @@ async fn state_before(history: &History, rows: &ShardView, end: Index) -> Result
     Ok(state)
 }
 
-struct Walk<'a> {
-    context: &'a Context,
+struct ShardWalk<'a> {
+    context: &'a VerifyContext,
     view: &'a BranchView,
     shard: ShardId,
     /// The previously verified prefix, which is skipped.
-    since: Option<Verified>,
+    since: Option<VerifiedPrefix>,
     replay: Replay,
     /// The rows as readers see them, starting from a checkpoint. They must match the manifests.
     rows: Option<ShardView>,
     /// The cursor over `rows`, which advances with the manifests.
-    logged: Option<ViewCursor>,
+    reader_cursor: Option<ViewCursor>,
     tip: HistoryPoint,
     /// Whether the history has no gap before the tip.
     whole: bool,
     /// The shard's expiry records, or `None` once one of them was found corrupt.
-    notes: Option<Notes>,
+    notes: Option<ExpiryRecords>,
     /// The segments that the retention horizon retains. Computed at the first expired segment.
     needs: Option<Needs>,
 }
 
-impl Walk<'_> {
+impl ShardWalk<'_> {
     /// Verifies the part of `branch` that the history includes: the rows that begin before `end`, or all of them if `end` is `None`.
     async fn member(&mut self, branch: &Branch, end: Option<Index>) -> Result<()> {
         let context = self.context;
@@ -119,7 +121,7 @@ impl Walk<'_> {
         let checkpoints = self.checkpoints(branch, since.and_then(|since| since.checkpoint)).await?;
         let newest = checkpoints.newest();
         let verified = match since {
-            Some(since) => self.go_on(branch, since).await?,
+            Some(since) => self.resume_after(branch, since).await?,
             None => None,
         };
         if verified.is_none() {
@@ -131,13 +133,13 @@ impl Walk<'_> {
         let mut next = verified.map_or(ManifestNumber::ZERO, ManifestNumber::next);
         while let Some(object) = listed.try_next().await? {
             let Some(key @ ObjectKey::Manifest { number, .. }) = object.key else {
-                context.find(&object.path, "it is no object of an archive");
+                context.add_finding(&object.path, "it is no object of an archive");
                 continue;
             };
             let manifest = self.read(&key, Manifest::decode).await?;
             if number > next {
                 if let Some(problem) = self.stray(next, number, manifest.as_ref()) {
-                    context.find(&key, problem);
+                    context.add_finding(&key, problem);
                     continue;
                 }
                 self.missing(branch, next, number);
@@ -164,7 +166,7 @@ impl Walk<'_> {
                     "it is missing: the branch needs the history to index {end}, it ends at {}",
                     self.tip.end
                 );
-                context.find(
+                context.add_finding(
                     self.manifest_key(branch, next.max(newest.map_or(next, ManifestNumber::next))),
                     reason,
                 );
@@ -172,7 +174,7 @@ impl Walk<'_> {
             }
             Some(_) => {}
             // After an unreadable manifest, the end of the history is unknown.
-            None if self.whole => self.lost_end(branch, next).await?,
+            None if self.whole => self.check_lost_tail(branch, next).await?,
             None => {}
         }
         Ok(())
@@ -186,17 +188,20 @@ impl Walk<'_> {
         {
             let key = ObjectKey::Branch(branch.name.clone());
             // Corruption in the segment that contains the fork point is reported when that segment is verified.
-            let found = match point::behind_entry(self.view, rows, start.end).await {
+            let found = match point::from_preceding_entry(self.view, rows, start.end).await {
                 Err(error) if !error.is_damage() => return Err(error),
                 found => found.ok(),
             };
             if found.is_some_and(|found| found != start) {
-                self.context.find(&key, "its cut is not the point that its parent's history has there");
+                self.context
+                    .add_finding(&key, "its cut is not the point that its parent's history has there");
             }
             if cut.time < start.time {
                 let (time, last) = (when::format(cut.time), when::format(start.time));
-                self.context
-                    .find(&key, format!("it says that it was cut at {time}, and it holds entries to {last}"));
+                self.context.add_finding(
+                    &key,
+                    format!("it says that it was cut at {time}, and it holds entries to {last}"),
+                );
             }
         }
         self.tip = start;
@@ -205,14 +210,18 @@ impl Walk<'_> {
 
     /// Resumes after the last manifest of an earlier verification, and returns its number. Returns `None` if that manifest is missing or
     /// has changed, in which case the branch is verified from its start.
-    async fn go_on(&mut self, branch: &Branch, since: Verified) -> Result<Option<ManifestNumber>> {
+    async fn resume_after(
+        &mut self,
+        branch: &Branch,
+        since: VerifiedPrefix,
+    ) -> Result<Option<ManifestNumber>> {
         let Some(number) = since.manifest else { return Ok(None) };
         let key = self.manifest_key(branch, number);
         let Some(manifest) = self.read(&key, Manifest::decode).await? else { return Ok(None) };
         if (manifest.number, manifest.end()) != (number, (since.end, since.chain)) {
             let problem =
                 format!("at index {} the history is not the one that was verified before", since.end);
-            self.context.find(&key, problem);
+            self.context.add_finding(&key, problem);
             return Ok(None);
         }
         self.see(branch, &key);
@@ -249,23 +258,23 @@ impl Walk<'_> {
         let context = self.context;
         let key = self.manifest_key(branch, number);
         if manifest.number != number {
-            context.find(&key, format!("it is manifest {}: it was swapped", manifest.number));
+            context.add_finding(&key, format!("it is manifest {}: it was swapped", manifest.number));
         }
         if branch.name == context.branch {
             match &context.owner {
                 Some(owner) if owner.cluster == manifest.committer.cluster => {}
                 Some(owner) => {
                     let (found, expected) = (manifest.committer.cluster, owner.cluster);
-                    context.find(
+                    context.add_finding(
                         &key,
                         format!("cluster {found} committed it, the branch belongs to {expected}"),
                     );
                     // Either object may be the one that was replaced, so report both.
                     let problem =
                         format!("it says cluster {expected}, and cluster {found} committed manifests");
-                    context.find(ObjectKey::Owner(branch.name.clone()), problem);
+                    context.add_finding(ObjectKey::Owner(branch.name.clone()), problem);
                 }
-                None => context.find(
+                None => context.add_finding(
                     ObjectKey::Owner(branch.name.clone()),
                     "it is missing, and the branch has been written to",
                 ),
@@ -277,7 +286,7 @@ impl Walk<'_> {
                 "it follows index {}, where the history is at {}, or has another chain",
                 manifest.previous_end, self.tip.end
             );
-            context.find(&key, reason);
+            context.add_finding(&key, reason);
         }
         // After a gap, resume at the position that the manifest states.
         self.tip = HistoryPoint { end: manifest.previous_end, chain: manifest.previous_chain, ..self.tip };
@@ -287,7 +296,7 @@ impl Walk<'_> {
         {
             let missing =
                 ObjectKey::Checkpoint { branch: branch.name.clone(), shard: self.shard, number: checkpoint };
-            context.find(missing, format!("it is missing: {key} speaks of it"));
+            context.add_finding(missing, format!("it is missing: {key} speaks of it"));
         }
         for row in &manifest.rows {
             if end.is_some_and(|end| row.first >= end) {
@@ -312,8 +321,10 @@ impl Walk<'_> {
             && row.last_term >= tip.term;
         if !joins {
             let (first, end) = (row.first, row.end);
-            self.context
-                .find(key, format!("its segment {first}..{end} does not join the history at {}", tip.end));
+            self.context.add_finding(
+                key,
+                format!("its segment {first}..{end} does not join the history at {}", tip.end),
+            );
         }
         self.tip = HistoryPoint::after(row);
         if let Some(since) = self.since
@@ -321,7 +332,7 @@ impl Walk<'_> {
             && since.chain != row.chain_after
         {
             let problem = format!("at index {} the history is not the one that was verified before", row.end);
-            self.context.find(key, problem);
+            self.context.add_finding(key, problem);
         }
     }
 
@@ -334,7 +345,7 @@ impl Walk<'_> {
     ) -> Result<()> {
         let visible = row.first..end.map_or(row.end, |end| row.end.min(end));
         let row = ViewRow { shard: self.shard, branch: branch.name.clone(), row: Arc::clone(row), visible };
-        self.compare_logged(&row).await?;
+        self.compare_with_reader(&row).await?;
         if row.row.end <= self.skip() {
             return Ok(());
         }
@@ -350,9 +361,9 @@ impl Walk<'_> {
         key: &ObjectKey,
         decode: impl Fn(&Bytes) -> Result<T, duramen_archive::FormatError>,
     ) -> Result<Option<T>> {
-        let bytes = self.context.store.get(key, MAX_META).await;
+        let bytes = self.context.store.get(key, MAX_METADATA_BYTES).await;
         let Some(bytes) = self.context.absorb(key, bytes)? else { return Ok(None) };
-        self.context.looked_at(u64::try_from(bytes.len()).unwrap_or(u64::MAX));
+        self.context.count_object(u64::try_from(bytes.len()).unwrap_or(u64::MAX));
         Ok(self.context.decoded(key, decode(&bytes)))
     }
 }

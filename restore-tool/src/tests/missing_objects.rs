@@ -22,19 +22,19 @@ async fn exported(world: &World, target: &Target) -> Result<usize> {
 }
 
 /// The error of each command for a target that can't be restored.
-async fn refused(world: &World, target: &Target) -> Vec<Error> {
+async fn command_errors(world: &World, target: &Target) -> Vec<Error> {
     let (store, main) = (&world.store, name("main"));
     let dir = tempfile::tempdir().unwrap();
     let to = dir.path().join("data");
     let options = HydrateOptions { parallelism: 1, ..HydrateOptions::new(NodeId::new(3)) };
-    let refused = vec![
+    let command_errors = vec![
         planned(world, target).await.unwrap_err(),
         branch(store, &main, Some(&name("never")), target, &BranchOptions::default()).await.unwrap_err(),
         hydrate(store, &main, target, &to, &options).await.unwrap_err(),
         exported(world, target).await.unwrap_err(),
     ];
     assert!(!to.exists() && !world.keys().await.contains(&ObjectKey::Branch(name("never"))));
-    refused
+    command_errors
 }
 
 /// Asserts that every error reports corruption and names the object and the same fallback time. That time must restore completely, and be
@@ -61,7 +61,7 @@ async fn check(world: &World, errors: &[Error], key: &ObjectKey) -> HybridTime {
 }
 
 #[tokio::test]
-async fn a_missing_manifest_is_named_by_every_command_and_hides_nothing_before_it() {
+async fn missing_manifest_is_reported_with_fallback_time() {
     let (world, latest) = World::filled().await;
     for shard in 0..=SHARDS {
         let folder = format!("main/shard-{shard:04}/manifest/");
@@ -72,10 +72,10 @@ async fn a_missing_manifest_is_named_by_every_command_and_hides_nothing_before_i
         for key in &manifests[4..6] {
             let good = world.read(key).await;
             world.replace(key, None).await;
-            let whole = check(&world, &refused(&world, &Target::Latest).await, key).await;
+            let whole = check(&world, &command_errors(&world, &Target::Latest).await, key).await;
             assert!(whole < latest);
-            check(&world, &refused(&world, &Target::LatestPerShard).await, key).await;
-            check(&world, &refused(&world, &Target::Time(latest)).await, key).await;
+            check(&world, &command_errors(&world, &Target::LatestPerShard).await, key).await;
+            check(&world, &command_errors(&world, &Target::Time(latest)).await, key).await;
             let listed = list(&world.store).await.unwrap().branches.remove(0);
             assert_eq!(listed.latest, whole);
             assert!(listed.problems.iter().any(|problem| problem.contains(&key.to_string())), "{listed:?}");
@@ -86,7 +86,7 @@ async fn a_missing_manifest_is_named_by_every_command_and_hides_nothing_before_i
 }
 
 #[tokio::test]
-async fn without_a_segment_an_instant_before_it_is_named() {
+async fn missing_segment_is_reported_with_fallback_time() {
     let (world, _) = World::filled().await;
     let segments: Vec<_> =
         world.keys().await.into_iter().filter(|key| matches!(key, ObjectKey::Segment { .. })).collect();
@@ -105,13 +105,13 @@ async fn without_a_segment_an_instant_before_it_is_named() {
     for key in segments.chunks(5).skip(1).filter_map(<[_]>::last) {
         let good = world.read(key).await;
         world.replace(key, None).await;
-        check(&world, &refused(&world, &Target::Latest).await, key).await;
+        check(&world, &command_errors(&world, &Target::Latest).await, key).await;
         world.replace(key, Some(good)).await;
     }
 }
 
 #[tokio::test]
-async fn a_branch_whose_description_is_gone_is_listed_with_what_to_do() {
+async fn list_reports_missing_branch_description() {
     let (world, _) = World::filled().await;
     world.replace(&ObjectKey::Branch(name("main")), None).await;
     let listed = list(&world.store).await.unwrap().branches;

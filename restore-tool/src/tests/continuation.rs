@@ -4,7 +4,7 @@ use duramen_archive::ObjectKey;
 use duramen_types::{BranchName, ClusterId, HybridTime, NodeId};
 
 use super::world::*;
-use crate::{BranchOptions, HydrateOptions, Meant, Target, begun, branch, hydrate, meant};
+use crate::{BranchOptions, Error, HydrateOptions, Meant, Target, begun, branch, hydrate, meant};
 
 /// Starts a node on a new branch of `parent`, with the given name or a default one.
 async fn restored(parent: &World, target: Target, named: Option<&str>) -> World {
@@ -42,7 +42,7 @@ impl World {
     }
 
     /// The successor of `from`. Asserts that it is unambiguous and that the listing agrees.
-    async fn goes_on(&self, from: &str) -> BranchName {
+    async fn successor(&self, from: &str) -> BranchName {
         let meant = self.meant(from).await;
         assert_eq!(meant.open, []);
         let listing = crate::list(&self.store).await.unwrap();
@@ -57,7 +57,7 @@ impl World {
     }
 
     /// The candidates for the successor of `from`, each with its number of records since the fork.
-    async fn asks(&self, from: &str) -> Vec<(BranchName, u64)> {
+    async fn candidates(&self, from: &str) -> Vec<(BranchName, u64)> {
         let meant = self.meant(from).await;
         assert!(
             meant.open.iter().all(|open| open.problem.is_none() && open.last_record.is_some()),
@@ -68,9 +68,9 @@ impl World {
 }
 
 #[tokio::test]
-async fn the_same_command_restores_what_was_written_last_however_often_the_disk_is_lost() {
+async fn default_branch_follows_repeated_restores() {
     let (mut main, _) = World::filled().await;
-    assert_eq!(main.goes_on("main").await, name("main"));
+    assert_eq!(main.successor("main").await, name("main"));
     // Simulates a kill under load: a record acknowledged as archived is in the archive, but after the recovery point.
     main.append("a", &["acknowledged as archived"]);
     for shard in 0..=SHARDS {
@@ -78,42 +78,42 @@ async fn the_same_command_restores_what_was_written_last_however_often_the_disk_
     }
     let mut first = restored(&main, Target::Latest, None).await;
     first.start().await;
-    assert_eq!(main.goes_on("main").await, name("main"), "nothing was written to the first one yet");
+    assert_eq!(main.successor("main").await, name("main"), "nothing was written to the first one yet");
     let written = first.write().await;
     let mut second = restored(&first, Target::Latest, None).await;
-    assert_eq!(second.goes_on("main").await, first.name());
+    assert_eq!(second.successor("main").await, first.name());
     let told = second.meant("main").await.last_record.unwrap();
     assert!(told < written && told > first.view.branch().created, "the record's own time, not the round's");
     second.write().await;
     let mut third = restored(&second, Target::LatestPerShard, None).await;
     third.write().await;
     for from in ["main", first.name().as_str(), second.name().as_str(), third.name().as_str()] {
-        assert_eq!(third.goes_on(from).await, third.name());
+        assert_eq!(third.successor(from).await, third.name());
     }
     assert_eq!(third.name().as_str().matches('t').count(), 1, "only one instant: {}", third.name());
 }
 
 #[tokio::test]
-async fn one_that_was_lost_before_it_was_written_to_leads_to_the_one_that_was() {
+async fn default_branch_follows_through_unwritten_branch() {
     let (main, _) = World::filled().await;
     let mut first = restored(&main, Target::Latest, None).await;
     first.start().await;
     let mut second = restored(&first, Target::Latest, None).await;
     second.write().await;
-    assert_eq!(second.goes_on("main").await, second.name());
+    assert_eq!(second.successor("main").await, second.name());
 }
 
 #[tokio::test]
-async fn a_drill_that_took_records_beside_the_node_makes_it_ask() {
+async fn drill_with_writes_makes_default_branch_ambiguous() {
     let (mut main, _) = World::filled().await;
     let mut drill = restored(&main, Target::Latest, None).await;
     drill.start().await;
     main.write().await;
     assert_eq!(main.meant("main").await, Meant { unused: vec![], ..main.meant("main").await });
-    assert_eq!(main.goes_on("main").await, name("main"));
+    assert_eq!(main.successor("main").await, name("main"));
     drill.write().await;
     drill.write().await;
-    assert_eq!(main.asks("main").await, [(name("main"), 1), (drill.name(), 2)]);
+    assert_eq!(main.candidates("main").await, [(name("main"), 1), (drill.name(), 2)]);
     let listing = crate::list(&main.store).await.unwrap();
     let listed = listing.branches.iter().find(|listed| listed.name == name("main")).unwrap();
     assert_eq!(listed.unclear, [name("main"), drill.name()]);
@@ -123,25 +123,25 @@ async fn a_drill_that_took_records_beside_the_node_makes_it_ask() {
     next.write().await;
     let mut expected = [(name("main"), 1), (drill.name(), 2), (next.name(), 2)];
     expected[1..].sort();
-    assert_eq!(main.asks("main").await, expected);
-    assert_eq!(main.goes_on(next.name().as_str()).await, next.name());
+    assert_eq!(main.candidates("main").await, expected);
+    assert_eq!(main.successor(next.name().as_str()).await, next.name());
 }
 
 #[tokio::test]
-async fn a_node_that_goes_on_is_seen_though_one_of_its_shards_can_t_be_archived() {
+async fn live_parent_is_detected_from_one_archived_shard() {
     let (mut main, _) = World::filled().await;
     let mut drill = restored(&main, Target::Latest, None).await;
     drill.write().await;
-    assert_eq!(main.goes_on("main").await, drill.name(), "as after a loss: the archive looks the same");
+    assert_eq!(main.successor("main").await, drill.name(), "as after a loss: the archive looks the same");
     main.append("a", &["later"]);
     let shard =
         main.logs.iter().position(|log| log.last().is_some_and(|last| last.time == main.now())).unwrap();
     main.archive(u16::try_from(shard).unwrap(), false).await;
-    assert_eq!(main.asks("main").await, [(name("main"), 1), (drill.name(), 1)]);
+    assert_eq!(main.candidates("main").await, [(name("main"), 1), (drill.name(), 1)]);
 }
 
 #[tokio::test]
-async fn nobody_goes_on_with_a_copy() {
+async fn default_branch_skips_copy_branches() {
     let (main, _) = World::filled().await;
     let directory = tempfile::tempdir().unwrap();
     let options = HydrateOptions { copy: true, ..HydrateOptions::new(NodeId::new(1)) };
@@ -151,44 +151,47 @@ async fn nobody_goes_on_with_a_copy() {
     // A drill, while the original node accepts no writes.
     let mut drill = restored(&main, Target::Latest, Some("copy-by-hand")).await;
     drill.write().await;
-    assert_eq!(main.goes_on("main").await, name("main"));
-    assert_eq!(main.goes_on("copy-by-hand").await, name("copy-by-hand"));
+    assert_eq!(main.successor("main").await, name("main"));
+    assert_eq!(main.successor("copy-by-hand").await, name("copy-by-hand"));
     // The copy was used in production anyway, and then lost.
     let mut promoted = restored(&drill, Target::Latest, None).await;
     promoted.write().await;
     assert!(promoted.name().as_str().starts_with("by-hand-20"), "{}", promoted.name());
-    assert_eq!(main.goes_on("copy-by-hand").await, promoted.name());
-    assert_eq!(main.goes_on("main").await, name("main"));
+    assert_eq!(main.successor("copy-by-hand").await, promoted.name());
+    assert_eq!(main.successor("main").await, name("main"));
 }
 
 #[tokio::test]
-async fn a_branch_that_a_person_named_may_be_anything() {
+async fn user_named_branch_with_writes_is_ambiguous() {
     let (main, latest) = World::filled().await;
     let mut named = restored(&main, Target::Latest, Some("before-the-mishap")).await;
-    assert_eq!(main.goes_on("main").await, name("main"));
+    assert_eq!(main.successor("main").await, name("main"));
     named.write().await;
-    assert_eq!(main.asks("main").await, [(name("main"), 0), (named.name(), 1)]);
+    assert_eq!(main.candidates("main").await, [(name("main"), 0), (named.name(), 1)]);
     assert_eq!(main.meant("main").await.open[0].since, Some(latest));
 }
 
 #[tokio::test]
-async fn a_restore_to_an_earlier_instant_left_something_out() {
+async fn restore_to_earlier_time_is_not_a_successor() {
     let (main, _) = World::filled().await;
     let earlier = main.logs[1][4].time;
     let mut back = restored(&main, Target::Time(earlier), None).await;
     back.start().await;
-    assert_eq!(main.goes_on("main").await, name("main"), "with the mishap");
+    assert_eq!(main.successor("main").await, name("main"), "with the mishap");
     let unused = main.meant("main").await.unused;
     assert_eq!(unused.len(), 1);
     assert_eq!((&unused[0].branch, unused[0].begins), (&back.name(), earlier));
     back.write().await;
     let left_out = main.records.iter().filter(|record| record.time > earlier).count();
-    assert_eq!(main.asks("main").await, [(name("main"), u64::try_from(left_out).unwrap()), (back.name(), 1)]);
-    assert_eq!(main.goes_on(back.name().as_str()).await, back.name(), "as DURAMEN_BRANCH says it");
+    assert_eq!(
+        main.candidates("main").await,
+        [(name("main"), u64::try_from(left_out).unwrap()), (back.name(), 1)]
+    );
+    assert_eq!(main.successor(back.name().as_str()).await, back.name(), "as DURAMEN_BRANCH says it");
 }
 
 #[tokio::test]
-async fn what_can_t_be_read_may_be_meant() {
+async fn unreadable_branch_is_a_candidate() {
     let (main, _) = World::filled().await;
     let mut first = restored(&main, Target::Latest, None).await;
     first.write().await;
@@ -213,7 +216,7 @@ async fn what_can_t_be_read_may_be_meant() {
 }
 
 #[tokio::test]
-async fn a_branch_that_is_not_there_is_for_the_command_to_tell() {
+async fn unknown_branch_resolves_to_itself() {
     let (main, _) = World::filled().await;
     restored(&main, Target::Latest, None).await.write().await;
     assert_eq!(main.meant("mian").await.branch, name("mian"));
@@ -221,7 +224,7 @@ async fn a_branch_that_is_not_there_is_for_the_command_to_tell() {
 }
 
 #[tokio::test]
-async fn a_restore_that_was_begun_knows_its_parent_and_whether_it_is_a_copy() {
+async fn interrupted_restore_remembers_parent_and_copy_flag() {
     let (main, _) = World::filled().await;
     let directory = tempfile::tempdir().unwrap();
     let (to, copy) = (directory.path().join("data"), directory.path().join("copy"));
@@ -244,9 +247,9 @@ async fn a_restore_that_was_begun_knows_its_parent_and_whether_it_is_a_copy() {
     assert_eq!(begun(&to, &options).unwrap(), Some(from.clone()));
     for (to, wrong, right) in [(&to, &of_copy, &options), (&copy, &options, &of_copy)] {
         let error = hydrate(&main.store, &from, &Target::Latest, to, wrong).await.unwrap_err();
-        assert!(error.to_string().contains("the beginning of another restore"), "{error}");
+        assert!(matches!(error, Error::OtherRestore { .. }), "{error}");
         let report = hydrate(&main.store, &from, &Target::Latest, to, right).await.unwrap();
         assert!(report.resumed);
     }
-    assert!(begun(&to, &options).unwrap_err().to_string().contains("is restored already"));
+    assert!(matches!(begun(&to, &options), Err(Error::AlreadyRestored { .. })));
 }

@@ -31,7 +31,7 @@ fn snapshots(dir: &Path) -> BTreeSet<String> {
 }
 
 #[tokio::test]
-async fn every_record_is_exported_without_any_one_object_that_sums_up_others() {
+async fn export_survives_corruption_of_any_derived_object() {
     let (world, _) = World::filled().await;
     let targets = [Target::Latest, Target::LatestPerShard];
     let whole = [exported(&world, &targets[0]).await, exported(&world, &targets[1]).await];
@@ -60,7 +60,7 @@ async fn every_record_is_exported_without_any_one_object_that_sums_up_others() {
 }
 
 #[tokio::test]
-async fn a_restore_takes_an_earlier_snapshot_or_none_for_a_damaged_one() {
+async fn hydrate_falls_back_from_corrupt_snapshots() {
     let (world, _) = World::filled().await;
     let of = |shard: u16| {
         let folder = format!("main/shard-{shard:04}/snapshots/");

@@ -8,139 +8,148 @@ use duramen_restore::{Candidate, HydrateOptions, Meant, meant};
 use duramen_text::when;
 use duramen_types::{BranchName, HybridTime};
 
-use super::Failure;
-use super::args::{BranchArg, Named};
+use super::CommandError;
+use super::args::{BranchArg, BranchSource};
 
 /// Selects the branch for a command that writes. If the choice is ambiguous, fails with the list of candidates before anything is done.
-pub(crate) async fn sure(store: &Store, on: &BranchArg, doing: &str) -> Result<BranchName, Failure> {
-    if on.named == Named::Typed {
+pub(crate) async fn for_write(
+    store: &Store,
+    on: &BranchArg,
+    action: &str,
+) -> Result<BranchName, CommandError> {
+    if on.source == BranchSource::Flag {
         return Ok(on.branch.clone());
     }
     let meant = meant(store, &on.branch).await?;
-    can_answer(&meant)?;
+    ensure_readable_candidate(&meant)?;
     if !meant.open.is_empty() {
-        return Err(Failure::WhichBranch(Box::new(meant), on.named));
+        return Err(CommandError::AmbiguousBranch(Box::new(meant), on.source));
     }
-    tell(&meant, doing);
+    print_notes(&meant, action);
     Ok(meant.branch)
 }
 
 /// Selects the source branch for `hydrate`. A restore already begun in `to` keeps its source, whatever has been written to other branches
 /// since.
-pub(crate) async fn hydrated(
+pub(crate) async fn for_hydrate(
     store: &Store,
     on: &BranchArg,
     to: &Path,
     options: &HydrateOptions,
-) -> Result<BranchName, Failure> {
-    if on.named != Named::Typed
+) -> Result<BranchName, CommandError> {
+    if on.source != BranchSource::Flag
         && let Some(parent) = duramen_restore::begun(to, options)?
     {
         return Ok(parent);
     }
-    sure(store, on, "restoring").await
+    for_write(store, on, "restoring").await
 }
 
 /// Selects the branch for a read-only command. If the choice is ambiguous, warns and uses the last branch that certainly contains all of
 /// the starting branch's data. Prints nothing if `is_quiet` is set.
-pub(crate) async fn likely(
+pub(crate) async fn for_read(
     store: &Store,
     on: &BranchArg,
-    doing: &str,
+    action: &str,
     is_quiet: bool,
-) -> Result<BranchName, Failure> {
-    if on.named == Named::Typed {
+) -> Result<BranchName, CommandError> {
+    if on.source == BranchSource::Flag {
         return Ok(on.branch.clone());
     }
     let meant = meant(store, &on.branch).await?;
-    can_answer(&meant)?;
+    ensure_readable_candidate(&meant)?;
     match meant.open.is_empty() {
         _ if is_quiet => {}
-        true => tell(&meant, doing),
+        true => print_notes(&meant, action),
         false => {
-            let (which, branch) = (which(&meant, on.named), &meant.branch);
-            eprintln!("warning: {which}This is about {branch}. For another one, add its line.");
+            let (candidate_list, branch) = (candidate_list(&meant, on.source), &meant.branch);
+            eprintln!("warning: {candidate_list}This is about {branch}. For another one, add its line.");
         }
     }
     Ok(meant.branch)
 }
 
 /// Returns every candidate branch.
-pub(crate) async fn all(store: &Store, on: &BranchArg, doing: &str) -> Result<Vec<BranchName>, Failure> {
-    if on.named == Named::Typed {
+pub(crate) async fn candidates(
+    store: &Store,
+    on: &BranchArg,
+    action: &str,
+) -> Result<Vec<BranchName>, CommandError> {
+    if on.source == BranchSource::Flag {
         return Ok(vec![on.branch.clone()]);
     }
     let meant = meant(store, &on.branch).await?;
     if meant.open.is_empty() {
-        tell(&meant, doing);
+        print_notes(&meant, action);
         return Ok(vec![meant.branch]);
     }
     Ok(meant.open.into_iter().map(|candidate| candidate.branch).collect())
 }
 
 /// Fails if no candidate is readable. Asking the user to choose would be pointless, so the corruption is reported instead.
-fn can_answer(meant: &Meant) -> Result<(), Failure> {
+fn ensure_readable_candidate(meant: &Meant) -> Result<(), CommandError> {
     let problems: Vec<_> = meant.open.iter().filter_map(|candidate| candidate.problem.as_deref()).collect();
     match problems.first() {
-        Some(first) if problems.len() == meant.open.len() => {
-            Err(Failure::Other(super::EXIT_DAMAGE, format!("no branch of this archive can be read: {first}")))
-        }
+        Some(first) if problems.len() == meant.open.len() => Err(CommandError::Other(
+            super::EXIT_DAMAGE,
+            format!("no branch of this archive can be read: {first}"),
+        )),
         _ => Ok(()),
     }
 }
 
 /// Prints notes about the successor that was selected, and about unused branches that the user may have meant.
-fn tell(meant: &Meant, doing: &str) {
+fn print_notes(meant: &Meant, action: &str) {
     let Meant { from, branch, .. } = meant;
     if branch != from {
-        let last = meant.last_record.map(|last| format!(", last record {}", second(last)));
+        let last = meant.last_record.map(|last| format!(", last record {}", format_seconds(last)));
         let last = last.unwrap_or_default();
         eprintln!(
-            "note: {from} went on as {branch}{last}: {doing} that one. For {from} as it was left: --branch {from}"
+            "note: {from} went on as {branch}{last}: {action} that one. For {from} as it was left: --branch {from}"
         );
     }
     for unused in &meant.unused {
-        let (other, at) = (&unused.branch, second(unused.begins));
+        let (other, at) = (&unused.branch, format_seconds(unused.begins));
         eprintln!(
-            "note: {other} was made of {branch} as it was at {at}, and nobody has written there yet: {doing} {branch} with all \
+            "note: {other} was made of {branch} as it was at {at}, and nobody has written there yet: {action} {branch} with all \
              that came later. For the other one: --branch {other}"
         );
     }
 }
 
 /// The error message that asks the user to choose, with one `--branch` line per candidate.
-pub(crate) fn question(meant: &Meant, named: Named) -> String {
+pub(crate) fn question(meant: &Meant, source: BranchSource) -> String {
     format!(
         "{}Nothing was changed. Add the line of the node that was lost. (A copy for a drill: hydrate it with --copy, and nobody is \
          asked.)",
-        which(meant, named)
+        candidate_list(meant, source)
     )
 }
 
-fn which(meant: &Meant, named: Named) -> String {
+fn candidate_list(meant: &Meant, source: BranchSource) -> String {
     let from = &meant.branch;
-    let named = match named {
-        Named::Surroundings => format!("--branch isn't given, DURAMEN_BRANCH names {}", meant.from),
-        Named::Typed | Named::Default => "None is named".to_owned(),
+    let source = match source {
+        BranchSource::Environment => format!("--branch isn't given, DURAMEN_BRANCH names {}", meant.from),
+        BranchSource::Flag | BranchSource::Default => "None is named".to_owned(),
     };
-    let mut text = format!("which branch? {named}, and more than one went on from {from}:\n");
+    let mut text = format!("which branch? {source}, and more than one went on from {from}:\n");
     let width = meant.open.iter().map(|candidate| candidate.branch.as_str().len()).max().unwrap_or_default();
     for candidate in &meant.open {
         let Candidate { branch, .. } = candidate;
-        writeln!(text, "  --branch {:width$}   {}", branch.as_str(), described(candidate))
+        writeln!(text, "  --branch {:width$}   {}", branch.as_str(), describe_candidate(candidate))
             .expect("writing to a String can't fail");
     }
     text
 }
 
-fn described(candidate: &Candidate) -> String {
+fn describe_candidate(candidate: &Candidate) -> String {
     if let Some(problem) = &candidate.problem {
         return format!("can't be read: {problem}");
     }
     let Some(last) = candidate.last_record else { return "no records of its own".to_owned() };
-    let last = second(last);
+    let last = format_seconds(last);
     let Some(since) = candidate.since else { return format!("last record {last}") };
-    let since = second(since);
+    let since = format_seconds(since);
     // Omit the date if both times are on the same day.
     let since = match (last.split_once('T'), since.split_once('T')) {
         (Some((day, _)), Some((same, time))) if day == same => time.trim_end_matches('Z'),
@@ -151,7 +160,7 @@ fn described(candidate: &Candidate) -> String {
 }
 
 /// Formats a timestamp, truncated to whole seconds.
-fn second(time: HybridTime) -> String {
+fn format_seconds(time: HybridTime) -> String {
     let micros = time.as_micros();
     when::format(HybridTime::from_micros(micros.saturating_sub(micros % 1_000_000)))
 }

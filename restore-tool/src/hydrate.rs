@@ -27,7 +27,7 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use crate::continuation::name;
-use crate::expiry::{self, Guard};
+use crate::expiry::{self, HoldGuard};
 use crate::{Error, Observer, Plan, Position, Reach, Result, Target, branch, plan, salvage};
 
 /// The limit on concurrent downloads, each of which holds up to about 12 MiB, and on concurrently verified shards.
@@ -126,7 +126,7 @@ pub async fn hydrate(
 ) -> Result<HydrateReport> {
     if !check_empty(&options.disk, to)? {
         if options.dry_run {
-            return dry_run::of_new(store, parent, target, to, options).await;
+            return dry_run::new_restore(store, parent, target, to, options).await;
         }
         // Nothing is created in the directory before `restore.json` can be written, so an earlier failure leaves it empty.
         let restore = async {
@@ -135,7 +135,7 @@ pub async fn hydrate(
             let resumed = false;
             finish(store, &dir, details, resumed, options).await
         };
-        return holding(store, parent, to, restore).await;
+        return restore_under_hold(store, parent, to, restore).await;
     }
     let dir = open(&options.disk, to)?;
     if let Some(restore) = dir.restore()? {
@@ -156,7 +156,7 @@ pub async fn hydrate(
             );
             return Err(Error::OtherRestore { dir: to.to_owned(), started });
         }
-        return go_on(store, &dir, details, options).await;
+        return resume_from(store, &dir, details, options).await;
     }
     let found = match dir.node()? {
         Some(node) => format!("node.json of node {}", node.node),
@@ -175,7 +175,7 @@ pub async fn resume(store: &Store, to: &Path, options: &HydrateOptions) -> Resul
     let dir = open(&options.disk, to)?;
     let restore = dir.restore()?.ok_or_else(nothing)?;
     let details = details_of(&dir, &restore)?;
-    go_on(store, &dir, details, options).await
+    resume_from(store, &dir, details, options).await
 }
 
 /// The source branch of the restore that was begun in `to`, if there is one. Creates nothing in the directory.
@@ -189,35 +189,35 @@ pub fn begun(to: &Path, options: &HydrateOptions) -> Result<Option<BranchName>> 
 }
 
 /// Finishes an interrupted restore or, in a dry run, reports what remains.
-async fn go_on(
+async fn resume_from(
     store: &Store,
     dir: &DataDir,
     details: Details,
     options: &HydrateOptions,
 ) -> Result<HydrateReport> {
     match options.dry_run {
-        true => dry_run::of_begun(store, dir, details, options).await,
+        true => dry_run::resumed_restore(store, dir, details, options).await,
         false => {
             identity(store, dir, &details).await?;
             // Once the retention horizon has passed the restore position, only the new branch retains it.
             let held = if details.looked { &details.branch } else { &details.parent }.clone();
             let resumed = true;
-            holding(store, &held, dir.root(), finish(store, dir, details, resumed, options)).await
+            restore_under_hold(store, &held, dir.root(), finish(store, dir, details, resumed, options)).await
         }
     }
 }
 
 /// Restores under a hold on `branch`.
-async fn holding(
+async fn restore_under_hold(
     store: &Store,
     branch: &BranchName,
     to: &Path,
     restore: impl Future<Output = Result<HydrateReport>>,
 ) -> Result<HydrateReport> {
-    let guard = Guard::place(store, branch, &format!("being restored to {}", to.display())).await?;
+    let guard = HoldGuard::place(store, branch, &format!("being restored to {}", to.display())).await?;
     let report = Box::pin(restore).await;
     let note = guard.release().await;
-    report.map(|report| HydrateReport { note: expiry::both(report.note, note), ..report })
+    report.map(|report| HydrateReport { note: expiry::join_notes(report.note, note), ..report })
 }
 
 /// Fails if the directory belongs to a node or contains other files. Returns whether a restore has begun in it. Writes nothing.
@@ -347,7 +347,7 @@ pub(crate) async fn name(view: &BranchView, plan: Plan, options: &HydrateOptions
     };
     // Reject a name that is taken before anything is written.
     if let Some(found) = Branch::open_if_present(store, &details.branch).await? {
-        check_same(store, &found, view.branch(), &details).await?;
+        check_reusable(store, &found, view.branch(), &details).await?;
     }
     Ok(details)
 }
@@ -366,11 +366,11 @@ async fn free_name(store: &Store, parent: &BranchName, time: HybridTime, copy: b
 
 async fn create_branch(store: &Store, view: &BranchView, details: &Details, creator: &str) -> Result<()> {
     branch::create(store, view, Some(&details.branch), &details.plan, creator).await?;
-    take_branch(store, details).await
+    claim_branch(store, details).await
 }
 
 /// Claims the branch for the new cluster before anything is downloaded, so that the second of two restores to one branch fails early.
-async fn take_branch(store: &Store, details: &Details) -> Result<()> {
+async fn claim_branch(store: &Store, details: &Details) -> Result<()> {
     match Owner::claim(store, &details.branch, details.cluster).await {
         Ok(_) => Ok(()),
         Err(duramen_archive::Error::Owned { url, branch, .. }) => {
@@ -381,10 +381,10 @@ async fn take_branch(store: &Store, details: &Details) -> Result<()> {
 }
 
 /// Fails unless the existing branch can be reused: it starts at the same position and no other cluster owns it.
-async fn check_same(store: &Store, found: &Branch, parent: &Branch, details: &Details) -> Result<()> {
+async fn check_reusable(store: &Store, found: &Branch, parent: &Branch, details: &Details) -> Result<()> {
     let owner = Owner::read(store, &details.branch).await?;
     let ours = owner.is_none_or(|owner| owner.cluster == details.cluster);
-    if ours && branch::is_same(found, parent, &details.plan.cut()) {
+    if ours && branch::is_same_fork(found, parent, &details.plan.cut()) {
         return Ok(());
     }
     let (url, branch) = (Arc::clone(store.url()), details.branch.clone());
@@ -414,7 +414,7 @@ pub(crate) struct Downloaded {
     /// The content to write to `node.json`.
     pub node: NodeDescription,
     pub note: Option<String>,
-    fetched: fetch::Fetched,
+    fetched: fetch::FetchTotals,
 }
 
 /// Steps 2 to 4.
@@ -433,7 +433,7 @@ pub(crate) fn download<'a>(
         let view = BranchView::open(store, &details.branch).await?;
         // Expiry never deletes a branch's own restore position, unless the branch is a copy.
         let parent = view.line().find(|branch| branch.name == details.parent && !details.looked);
-        let floor = expiry::look(store, parent.unwrap_or(view.branch()), &details.plan).await?;
+        let floor = expiry::check_plan(store, parent.unwrap_or(view.branch()), &details.plan).await?;
         if !std::mem::replace(&mut details.looked, true) {
             note(dir, store, details, "nothing is downloaded yet".to_owned())?;
         }
@@ -455,8 +455,8 @@ pub(crate) fn download<'a>(
 }
 
 /// Builds the report for a restore that completed in its first run.
-fn report(details: Details, fetched: fetch::Fetched) -> HydrateReport {
-    let (Details { branch, plan, .. }, fetch::Fetched { fetched, present }) = (details, fetched);
+fn report(details: Details, fetched: fetch::FetchTotals) -> HydrateReport {
+    let (Details { branch, plan, .. }, fetch::FetchTotals { fetched, present }) = (details, fetched);
     HydrateReport { branch, plan, dry_run: false, fetched, present, resumed: false, note: None }
 }
 
@@ -475,8 +475,8 @@ async fn identity(store: &Store, dir: &DataDir, details: &Details) -> Result<Ide
 async fn ensure_branch(store: &Store, details: &Details, options: &HydrateOptions) -> Result<()> {
     let parent = Branch::open(store, &details.parent).await?;
     if let Some(found) = Branch::open_if_present(store, &details.branch).await? {
-        check_same(store, &found, &parent, details).await?;
-        return take_branch(store, details).await;
+        check_reusable(store, &found, &parent, details).await?;
+        return claim_branch(store, details).await;
     }
     let view = BranchView::open(store, &details.parent).await?;
     plan(&view, &Target::Position(Position::from(&details.plan))).await?;

@@ -2,14 +2,14 @@
 
 use duramen_archive::ViewRow;
 
-use super::Walk;
+use super::ShardWalk;
 use crate::{Result, plan};
 
-impl Walk<'_> {
+impl ShardWalk<'_> {
     /// Whether the segment is recorded as expired. A segment that the retention window needs is verified even if it is recorded as expired.
     pub(super) async fn has_expired(&mut self, row: &ViewRow) -> Result<bool> {
         let (context, Some(notes)) = (self.context, &mut self.notes) else { return Ok(false) };
-        let is_noted = context.absorb(&row.key(), notes.have(&context.store, row).await)?;
+        let is_noted = context.absorb(&row.key(), notes.is_expired(&context.store, row).await)?;
         if is_noted.is_none() {
             self.notes = None;
         }

@@ -8,7 +8,7 @@ use duramen_wal::datadir::{DataDir, FORMAT_VERSION, NodeDescription};
 use duramen_wal::{Progress, RealDisk, Record, Wal, WalOptions};
 
 use super::world::*;
-use crate::{RepairOptions, repair};
+use crate::{Error, RepairOptions, repair};
 
 fn open(dir: &Path, clock: &Arc<TestClock>) -> Wal {
     let options = WalOptions {
@@ -88,7 +88,7 @@ async fn world() -> World {
 }
 
 #[tokio::test]
-async fn damage_below_the_archived_end_costs_nothing() {
+async fn corruption_in_archived_entries_loses_no_data() {
     let world = world().await;
     let dir = tempfile::tempdir().unwrap();
     node(&world, dir.path());
@@ -122,7 +122,7 @@ async fn damage_below_the_archived_end_costs_nothing() {
 }
 
 #[tokio::test]
-async fn what_was_closed_stays_closed_though_its_tick_is_lost() {
+async fn repair_preserves_closed_timestamp_without_its_tick() {
     let world = world().await;
     let closed = Closed::last_of(&world.view, NodeId::new(1)).await.unwrap().unwrap();
     let dir = tempfile::tempdir().unwrap();
@@ -137,7 +137,7 @@ async fn what_was_closed_stays_closed_though_its_tick_is_lost() {
 }
 
 #[tokio::test]
-async fn what_is_gone_beyond_the_archive_is_said_exactly() {
+async fn repair_reports_exact_range_of_lost_entries() {
     let world = world().await;
     let dir = tempfile::tempdir().unwrap();
     node(&world, dir.path());
@@ -154,14 +154,14 @@ async fn what_is_gone_beyond_the_archive_is_said_exactly() {
 }
 
 #[tokio::test]
-async fn an_entry_that_shares_its_frame_with_a_damaged_one_is_kept() {
+async fn repair_keeps_intact_entry_in_corrupt_frame() {
     let world = world().await;
     let dir = tempfile::tempdir().unwrap();
     // One frame holds an archived entry of shard 1 and an unarchived entry of shard 2.
     let (one, other) = (&world.logs[1], &world.logs[2]);
     let (archived, local) = (2, world.archived[2]);
     node_with(&world, dir.path(), |wal| {
-        let entry = |shard, at: usize, log: &[Logged]| Record::Entry {
+        let entry = |shard, at: usize, log: &[LogEntry]| Record::Entry {
             shard: ShardId::new(shard),
             id: log[at].id,
             payload: log[at].entry.payload().clone(),
@@ -204,7 +204,7 @@ async fn damaged_copy(world: &World, root: &Path) -> (ObjectKey, PathBuf) {
 }
 
 #[tokio::test]
-async fn a_damaged_copy_gives_way_only_to_an_undamaged_one() {
+async fn corrupt_local_copy_is_removed_only_if_archive_is_intact() {
     let world = world().await;
     let dir = tempfile::tempdir().unwrap();
     node(&world, dir.path());
@@ -224,7 +224,7 @@ async fn a_damaged_copy_gives_way_only_to_an_undamaged_one() {
 }
 
 #[tokio::test]
-async fn a_log_that_went_another_way_than_its_archive_is_not_repaired() {
+async fn repair_rejects_wal_that_diverged_from_archive() {
     let mut world = world().await;
     let dir = tempfile::tempdir().unwrap();
     let last = world.archived[1] - 1;
@@ -241,7 +241,7 @@ async fn a_log_that_went_another_way_than_its_archive_is_not_repaired() {
 }
 
 #[tokio::test]
-async fn a_directory_of_another_cluster_is_not_repaired() {
+async fn repair_rejects_directory_of_another_cluster() {
     let mut world = world().await;
     let dir = tempfile::tempdir().unwrap();
     world.cluster = duramen_types::ClusterId::from_bytes([5; 16]);
@@ -251,5 +251,5 @@ async fn a_directory_of_another_cluster_is_not_repaired() {
     assert!(error.to_string().contains("branch main is written by cluster"), "{error}");
     let error =
         repair(&world.store, &dir.path().join("nowhere"), &RepairOptions::default()).await.unwrap_err();
-    assert!(error.to_string().contains("cannot list"), "{error}");
+    assert!(matches!(error, Error::Io { action: "list", .. }), "{error}");
 }

@@ -3,9 +3,9 @@
 use duramen_archive::{ObjectKey, SegmentError, SegmentReader, ViewRow, paths::ShardFolder};
 use duramen_types::StreamId;
 
-use super::Walk;
+use super::ShardWalk;
 
-impl Walk<'_> {
+impl ShardWalk<'_> {
     /// Checks that the stream filters match every stream in the segment, because readers skip segments that the filters exclude.
     pub(super) async fn filters(
         &self,
@@ -27,12 +27,12 @@ impl Walk<'_> {
                     )
                 };
                 if !row.row.streams.may_contain(stream.into()) {
-                    self.context.find(manifest, problem("it says"));
+                    self.context.add_finding(manifest, problem("it says"));
                     return Ok(());
                 }
                 if !self.is_found(row, stream).await? {
                     let folder = ShardFolder::Checkpoint.prefix(&row.branch, self.shard);
-                    self.context.find(folder, problem("the newest checkpoint says"));
+                    self.context.add_finding(folder, problem("the newest checkpoint says"));
                     return Ok(());
                 }
             }
@@ -55,7 +55,7 @@ impl Walk<'_> {
         let term = state.applied().map(|id| id.term).unwrap_or_default();
         if (state.user_end() > row.row.first, term) != (row.row.has_user_entries, row.row.last_term) {
             let problem = format!("what it says of the entries of {} is not so", row.key());
-            self.context.find(manifest, problem);
+            self.context.add_finding(manifest, problem);
         }
     }
 }

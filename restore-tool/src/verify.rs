@@ -8,14 +8,14 @@
 //! from a released one.
 
 mod base;
-mod beside;
 mod closed;
+mod closed_claims;
+mod global_objects;
 mod identity;
+mod lost_branch;
 mod newest;
-mod part;
 mod replay;
-mod said;
-mod trace;
+mod shard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,9 +33,9 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use uuid::Uuid;
 
-use crate::object::named;
+use crate::object::object_key_of;
 use crate::{Error, MAX_PARALLELISM, Observer, Result, Step, expiry};
-use newest::Newest;
+use newest::UnreferencedObjects;
 
 /// Options for [`verify`].
 #[derive(Debug, Clone)]
@@ -61,7 +61,7 @@ impl VerifyOptions {
 }
 
 /// The limit on verification passes if the findings differ from pass to pass.
-const MOST_LOOKS: usize = 4;
+const MAX_PASSES: usize = 4;
 
 /// The result of a verification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -81,7 +81,7 @@ impl VerifyReport {
 }
 
 /// The state of one verification pass, shared by all shards.
-pub(crate) struct Context {
+pub(crate) struct VerifyContext {
     pub store: Store,
     pub identity: Identity,
     pub branch: BranchName,
@@ -96,18 +96,18 @@ pub(crate) struct Context {
     /// manifests.
     pub closed_claims: BTreeMap<ShardId, (Index, String)>,
     /// The unreferenced objects that earlier reports list, and those that this report will list.
-    pub newest: Newest,
+    pub newest: UnreferencedObjects,
     found: Mutex<BTreeSet<(String, String)>>,
     objects: AtomicU64,
     bytes: AtomicU64,
 }
 
-impl Context {
+impl VerifyContext {
     pub(crate) fn is_full(&self) -> bool {
         self.options.depth > Depth::Quick
     }
 
-    pub(crate) fn find(&self, key: impl ToString, problem: impl Into<String>) {
+    pub(crate) fn add_finding(&self, key: impl ToString, problem: impl Into<String>) {
         self.found.lock().insert((key.to_string(), problem.into()));
     }
 
@@ -125,7 +125,7 @@ impl Context {
             match self.store.size(&key).await {
                 Ok(_) => {}
                 Err(duramen_archive::Error::Missing(_)) => {
-                    self.find(name, format!("it is missing: {verdict} saw it"));
+                    self.add_finding(name, format!("it is missing: {verdict} saw it"));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -133,7 +133,7 @@ impl Context {
         Ok(())
     }
 
-    pub(crate) fn looked_at(&self, bytes: u64) {
+    pub(crate) fn count_object(&self, bytes: u64) {
         self.objects.fetch_add(1, Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.options.observer.tell(Step::Done { objects: 1, bytes });
@@ -150,7 +150,10 @@ impl Context {
                         duramen_archive::Error::NotSupported { .. } | duramen_archive::Error::Newer { .. }
                     ) =>
             {
-                self.find(named(&error).unwrap_or_else(|| key.to_string()), plain(&error));
+                self.add_finding(
+                    object_key_of(&error).unwrap_or_else(|| key.to_string()),
+                    describe_error(&error),
+                );
                 Ok(None)
             }
             Err(error) => Err(error.into()),
@@ -167,7 +170,7 @@ impl Context {
             Err(SegmentError::Store(error)) => self.absorb(key, Err(error)),
             Err(error @ SegmentError::Interrupted { .. }) => Err(error.into()),
             Err(error) => {
-                self.find(key, error.to_string());
+                self.add_finding(key, error.to_string());
                 Ok(None)
             }
         }
@@ -175,12 +178,12 @@ impl Context {
 
     /// Unwraps the result of decoding an object, and turns an error into a finding.
     pub(crate) fn decoded<T>(&self, key: &ObjectKey, result: Result<T, FormatError>) -> Option<T> {
-        result.map_err(|error| self.find(key, plain(&self.store.unreadable(key, error)))).ok()
+        result.map_err(|error| self.add_finding(key, describe_error(&self.store.unreadable(key, error)))).ok()
     }
 }
 
 /// Describes an error without its key and archive URL, which are clear from the finding.
-fn plain(error: &duramen_archive::Error) -> String {
+fn describe_error(error: &duramen_archive::Error) -> String {
     use duramen_archive::Error as E;
     match error {
         E::Missing(_) => "it is missing".to_owned(),
@@ -202,32 +205,36 @@ fn plain(error: &duramen_archive::Error) -> String {
 /// findings, or when a pass has none, which is the only way to a clean report. After four differing passes, the report lists the objects
 /// that all passes flagged. If there are none, the result is [`Error::Inconclusive`].
 pub async fn verify(store: &Store, branch: &BranchName, options: &VerifyOptions) -> Result<VerifyReport> {
-    let verify = settle(store, branch, options);
-    if options.record { expiry::reading(store, branch, "being verified", verify).await } else { verify.await }
+    let verify = verify_until_stable(store, branch, options);
+    if options.record {
+        expiry::read_under_hold(store, branch, "being verified", verify).await
+    } else {
+        verify.await
+    }
 }
 
-fn settle<'a>(
+fn verify_until_stable<'a>(
     store: &'a Store,
     branch: &'a BranchName,
     options: &'a VerifyOptions,
 ) -> BoxFuture<'a, Result<VerifyReport>> {
     Box::pin(async move {
         let start = store.clock().monotonic();
-        let mut looks = Vec::new();
+        let mut passes = Vec::new();
         loop {
-            let (context, shards, since) = look(store, branch, options).await?;
+            let (context, shards, since) = run_pass(store, branch, options).await?;
             let found = context.found.lock().clone();
-            if found.is_empty() || looks.contains(&found) {
+            if found.is_empty() || passes.contains(&found) {
                 return report(&context, shards, since, start).await;
             }
-            looks.push(found);
-            if looks.len() < MOST_LOOKS {
+            passes.push(found);
+            if passes.len() < MAX_PASSES {
                 continue;
             }
-            let in_all = |key: &String| looks.iter().all(|look| look.iter().any(|(found, _)| found == key));
+            let in_all = |key: &String| passes.iter().all(|pass| pass.iter().any(|(found, _)| found == key));
             context.found.lock().retain(|(key, _)| in_all(key));
             if context.found.lock().is_empty() {
-                let found: BTreeSet<_> = looks.into_iter().flatten().map(|(key, _)| key).collect();
+                let found: BTreeSet<_> = passes.into_iter().flatten().map(|(key, _)| key).collect();
                 let (url, branch) = (Arc::clone(store.url()), branch.clone());
                 return Err(Error::Inconclusive { url, branch, found: found.into_iter().collect() });
             }
@@ -237,13 +244,13 @@ fn settle<'a>(
 }
 
 /// Runs one verification pass. Returns its context with the findings, the verified shards, and the id of the report that it continued from.
-async fn look(
+async fn run_pass(
     store: &Store,
     branch: &BranchName,
     options: &VerifyOptions,
-) -> Result<(Arc<Context>, Vec<VerifiedShard>, Option<Uuid>)> {
+) -> Result<(Arc<VerifyContext>, Vec<VerifiedShard>, Option<Uuid>)> {
     let identity = Identity::open(store).await?;
-    let mut context = Context {
+    let mut context = VerifyContext {
         store: store.clone(),
         identity,
         branch: branch.clone(),
@@ -253,15 +260,15 @@ async fn look(
         base: None,
         verdict_claims: BTreeMap::new(),
         closed_claims: BTreeMap::new(),
-        newest: Newest::default(),
+        newest: UnreferencedObjects::default(),
         found: Mutex::default(),
         objects: AtomicU64::new(0),
         bytes: AtomicU64::new(0),
     };
     context.floor = context.absorb(&ObjectKey::Archive, Floor::newest(store).await)?.flatten();
-    beside::holds(&context).await?;
-    beside::branches(&context).await?;
-    let (earlier, all) = beside::verdicts(&context).await?;
+    global_objects::holds(&context).await?;
+    global_objects::branches(&context).await?;
+    let (earlier, all) = global_objects::verdicts(&context).await?;
     // If a later report has findings, nothing is skipped, so that they are rechecked until they are fixed. An unreadable report may have
     // had findings, so it has the same effect.
     let since = earlier
@@ -271,9 +278,9 @@ async fn look(
         .find(|verdict| options.since && verdict.depth >= options.depth.min(Depth::Full))
         .cloned();
     if let Some(base) = &since {
-        context.newest.go_on_from(base);
+        context.newest.resume_from(base);
     }
-    context.verdict_claims = claims(&earlier);
+    context.verdict_claims = verdict_claims(&earlier);
     context.base = since;
     let view = open(&context).await?;
     if let Some(view) = &view {
@@ -282,7 +289,7 @@ async fn look(
         }
         let key = ObjectKey::Owner(branch.clone());
         context.owner = context.absorb(&key, Owner::read(store, branch).await)?.flatten();
-        identity::settle(&mut context, view).await?;
+        identity::check_archive_id(&mut context, view).await?;
         closed::verify(&mut context, view).await?;
     }
     let since = context.base.as_ref().map(|verdict| verdict.id);
@@ -299,12 +306,12 @@ async fn look(
 }
 
 /// Opens the branch and its ancestors. If one is missing or corrupt, records a finding and returns `None`.
-async fn open(context: &Context) -> Result<Option<BranchView>> {
+async fn open(context: &VerifyContext) -> Result<Option<BranchView>> {
     let key = ObjectKey::Branch(context.branch.clone());
     let own = match Branch::open(&context.store, &context.branch).await {
         Err(error @ duramen_archive::Error::UnknownBranch { .. }) => {
-            let Some(trace) = trace::of(context).await? else { return Err(error.into()) };
-            context.find(&key, format!("it is missing: {trace}; put it back from a copy"));
+            let Some(trace) = lost_branch::evidence(context).await? else { return Err(error.into()) };
+            context.add_finding(&key, format!("it is missing: {trace}; put it back from a copy"));
             return Ok(None);
         }
         opened => opened,
@@ -314,24 +321,24 @@ async fn open(context: &Context) -> Result<Option<BranchView>> {
         let key = ObjectKey::Branch(ancestor.branch.clone());
         let found = context.absorb(&key, Branch::open_if_present(&context.store, &ancestor.branch).await)?;
         match found {
-            Some(Some(_)) => context.looked_at(0),
+            Some(Some(_)) => context.count_object(0),
             Some(None) => {
-                context.find(&key, format!("it is missing, and branch {} descends from it", own.name));
+                context.add_finding(&key, format!("it is missing, and branch {} descends from it", own.name));
                 return Ok(None);
             }
             None => return Ok(None),
         }
     }
-    context.looked_at(0);
+    context.count_object(0);
     context.absorb(&key, BranchView::open(&context.store, &context.branch).await)
 }
 
-async fn verify_shards(context: &Arc<Context>, view: &BranchView) -> Result<Vec<VerifiedShard>> {
+async fn verify_shards(context: &Arc<VerifyContext>, view: &BranchView) -> Result<Vec<VerifiedShard>> {
     let tasks = view.shard_ids().map(|shard| {
         let (context, view) = (Arc::clone(context), view.clone());
         async move {
             // Spawn a task, so that hashing and decompression can use every core.
-            let task = tokio::spawn(async move { part::verify_shard(&context, &view, shard).await });
+            let task = tokio::spawn(async move { shard::verify_shard(&context, &view, shard).await });
             task.await.map_err(|error| Error::Interrupted(error.to_string()))?
         }
     });
@@ -345,7 +352,7 @@ async fn verify_shards(context: &Arc<Context>, view: &BranchView) -> Result<Vec<
 }
 
 /// The largest end that any report saw for each shard. The history must still reach that far.
-fn claims(verdicts: &[Verdict]) -> BTreeMap<ShardId, (Index, String)> {
+fn verdict_claims(verdicts: &[Verdict]) -> BTreeMap<ShardId, (Index, String)> {
     let mut claims: BTreeMap<ShardId, (Index, String)> = BTreeMap::new();
     for verdict in verdicts {
         for shard in &verdict.shards {
@@ -359,7 +366,7 @@ fn claims(verdicts: &[Verdict]) -> BTreeMap<ShardId, (Index, String)> {
 }
 
 async fn report(
-    context: &Context,
+    context: &VerifyContext,
     shards: Vec<VerifiedShard>,
     since: Option<Uuid>,
     start: std::time::Duration,

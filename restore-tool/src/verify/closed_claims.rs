@@ -8,23 +8,23 @@ use duramen_archive::{BranchView, Closed, ClosedShard, ObjectKey, SegmentError, 
 use duramen_text::when;
 use duramen_types::{EntryId, HybridTime, NodeId, ShardId};
 
-use super::Context;
+use super::VerifyContext;
 use crate::Result;
 use crate::object::{StoreSource, open_segment};
 
 /// How far a closed timestamp in the future may be ahead of the last archived entry, to allow for clock skew.
-const CLOCK_AHEAD: Duration = Duration::from_secs(600);
+const MAX_CLOCK_LEAD: Duration = Duration::from_secs(600);
 
-pub(super) struct Said {
+pub(super) struct ClosedClaims {
     shards: BTreeMap<ShardId, ShardView>,
     /// For each shard, the newest claim that the archived history reaches. Readers rely on these claims.
     newest: BTreeMap<ShardId, (ClosedShard, ObjectKey)>,
     /// The newest object of each node, and the highest shard in it.
-    named: BTreeMap<NodeId, (ObjectKey, ShardId)>,
+    last_by_node: BTreeMap<NodeId, (ObjectKey, ShardId)>,
 }
 
-impl Said {
-    pub(super) async fn new(context: &Context, view: &BranchView) -> Result<Self> {
+impl ClosedClaims {
+    pub(super) async fn new(context: &VerifyContext, view: &BranchView) -> Result<Self> {
         let mut shards = BTreeMap::new();
         for shard in view.shard_ids() {
             let key = ObjectKey::Branch(context.branch.clone());
@@ -32,13 +32,18 @@ impl Said {
                 shards.insert(shard, rows);
             }
         }
-        Ok(Self { shards, newest: BTreeMap::new(), named: BTreeMap::new() })
+        Ok(Self { shards, newest: BTreeMap::new(), last_by_node: BTreeMap::new() })
     }
 
     /// Adds an object that is later than all earlier ones, and reports its claims that a whole segment contradicts.
-    pub(super) async fn take(&mut self, context: &Context, key: &ObjectKey, found: Closed) -> Result<()> {
+    pub(super) async fn take(
+        &mut self,
+        context: &VerifyContext,
+        key: &ObjectKey,
+        found: Closed,
+    ) -> Result<()> {
         if let Some(highest) = found.shards.iter().map(|item| item.shard).max() {
-            self.named.insert(found.node, (key.clone(), highest));
+            self.last_by_node.insert(found.node, (key.clone(), highest));
         }
         for item in found.shards {
             let Some(rows) = self.shards.get(&item.shard).filter(|rows| item.end <= rows.tip().end) else {
@@ -66,7 +71,7 @@ impl Said {
     }
 
     /// Checks the newest claim of each shard against the individual entries, and the shard count against `archive.json`.
-    pub(super) async fn finish(self, context: &Context, view: &BranchView) -> Result<()> {
+    pub(super) async fn finish(self, context: &VerifyContext, view: &BranchView) -> Result<()> {
         for (shard, (item, key)) in &self.newest {
             let Some(rows) = self.shards.get(shard) else { continue };
             if let Some(id) = self.late_entry(context, rows, item).await? {
@@ -76,14 +81,14 @@ impl Said {
         let last = self.shards.values().map(|rows| rows.tip().time).max().unwrap_or_default();
         let now = view.store().clock().now();
         for (item, key) in self.newest.values() {
-            if item.closed > now && item.closed > last.after(CLOCK_AHEAD) {
+            if item.closed > now && item.closed > last.after(MAX_CLOCK_LEAD) {
                 let (closed, last) = (when::format(item.closed), when::format(last));
                 let problem = format!(
                     "it says that shard {} is complete through {closed}, which has not come yet: the last archived entry is \
                      of {last}",
                     item.shard
                 );
-                context.find(key, problem);
+                context.add_finding(key, problem);
             }
         }
         self.count_shards(context);
@@ -94,7 +99,7 @@ impl Said {
     /// segments that could hold one.
     async fn late_entry(
         &self,
-        context: &Context,
+        context: &VerifyContext,
         rows: &ShardView,
         item: &ClosedShard,
     ) -> Result<Option<EntryId>> {
@@ -114,19 +119,21 @@ impl Said {
     }
 
     /// Checks the shard count, which works because a node lists every shard in each of its closed-timestamp objects.
-    fn count_shards(&self, context: &Context) {
+    fn count_shards(&self, context: &VerifyContext) {
         let shards = context.identity.shards;
-        let Some((key, highest)) = self.named.values().max_by_key(|(_, highest)| *highest) else { return };
+        let Some((key, highest)) = self.last_by_node.values().max_by_key(|(_, highest)| *highest) else {
+            return;
+        };
         if highest.get() != shards {
             let problem = format!(
                 "it says that the archive has the shards 0 to {shards}, and {key} closes 0 to {highest}: put the file back from a copy"
             );
-            context.find(ObjectKey::Archive, problem);
+            context.add_finding(ObjectKey::Archive, problem);
         }
     }
 }
 
-async fn in_segment(context: &Context, row: &ViewRow, item: &ClosedShard) -> Result<Option<EntryId>> {
+async fn in_segment(context: &VerifyContext, row: &ViewRow, item: &ClosedShard) -> Result<Option<EntryId>> {
     let found = async {
         let source = Arc::new(StoreSource::new(&context.store, row.key()));
         let reader = open_segment(source, context.identity.archive, row).await?;
@@ -147,7 +154,7 @@ async fn in_segment(context: &Context, row: &ViewRow, item: &ClosedShard) -> Res
     }
 }
 
-fn contradicted(context: &Context, key: &ObjectKey, item: &ClosedShard, why: &str) {
+fn contradicted(context: &VerifyContext, key: &ObjectKey, item: &ClosedShard, why: &str) {
     let closed: HybridTime = item.closed;
     let problem = format!(
         "it says that shard {} has nothing until {} from index {} on, and {why}",
@@ -155,5 +162,5 @@ fn contradicted(context: &Context, key: &ObjectKey, item: &ClosedShard, why: &st
         when::format(closed),
         item.end
     );
-    context.find(key, problem);
+    context.add_finding(key, problem);
 }

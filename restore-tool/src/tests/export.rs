@@ -4,7 +4,7 @@ use duramen_types::{ControlOp, HybridTime, Offset, StreamName};
 use serde_json::Value;
 
 use super::world::*;
-use crate::{ExportFormat, Observer, Streams, Target, export};
+use crate::{Error, ExportFormat, Observer, Streams, Target, export};
 
 fn one(stream: &str) -> Streams {
     Streams::One { tenant: tenant(), stream: StreamName::parse(stream).unwrap() }
@@ -23,13 +23,13 @@ async fn lines(world: &World, time: HybridTime, streams: &Streams) -> Vec<Value>
 }
 
 #[tokio::test]
-async fn an_export_is_what_the_model_has_at_that_instant() {
+async fn export_matches_model_at_each_point_in_time() {
     let (world, latest) = World::filled().await;
     let times: Vec<_> =
         world.logs[1].iter().map(|logged| logged.time).filter(|time| *time <= latest).collect();
     for time in times.into_iter().skip(4).step_by(3) {
         for stream in ["a", "b", "c", "d"] {
-            let stated = |record: &&Modelled| record.time <= time && record.stream.as_str() == stream;
+            let stated = |record: &&ModelRecord| record.time <= time && record.stream.as_str() == stream;
             let expected: Vec<_> =
                 world.records.iter().filter(stated).map(|r| (r.offset.get(), r.value.clone())).collect();
             let found = lines(&world, time, &one(stream)).await;
@@ -46,7 +46,7 @@ async fn an_export_is_what_the_model_has_at_that_instant() {
 }
 
 #[tokio::test]
-async fn what_was_trimmed_or_deleted_then_is_left_out() {
+async fn export_omits_trimmed_records_and_deleted_streams() {
     let mut world = World::new().await;
     let (shard, id) = world.create("a");
     world.append("a", &["0", "1", "2"]);
@@ -65,13 +65,14 @@ async fn what_was_trimmed_or_deleted_then_is_left_out() {
         export(&world.store, &main, &target, &one("a"), ExportFormat::Jsonl, &mut out, &observer).await;
     let error = gone.unwrap_err();
     assert!(
-        error.is_not_found() && error.to_string().contains("stream \"default/a\" does not exist"),
+        error.is_not_found()
+            && matches!(&error, Error::UnknownStream { what: "stream", name, .. } if name == "default/a"),
         "{error}"
     );
 }
 
 #[tokio::test]
-async fn a_compressed_export_holds_the_same_lines() {
+async fn gzip_export_matches_plain_export() {
     let (world, _) = World::filled().await;
     let mut outs = [Vec::new(), Vec::new()];
     for (out, format) in outs.iter_mut().zip([ExportFormat::Jsonl, ExportFormat::JsonlGz]) {

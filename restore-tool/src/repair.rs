@@ -29,11 +29,11 @@ use duramen_wal::{Disk, RealDisk, inspect};
 pub(crate) use self::exchange::note_before;
 pub use self::report::{Gone, RepairReport, RepairedShard};
 
-use self::exchange::Repair;
-use self::salvage::Salvaged;
+use self::exchange::RepairState;
+use self::salvage::RecoveredWal;
 use crate::{Error, Result, new_wal, plan};
 
-const STAGED: &str = "wal.repair";
+const STAGED_WAL_DIR: &str = "wal.repair";
 
 /// Options for [`repair`].
 #[derive(Debug, Clone)]
@@ -57,17 +57,17 @@ impl Default for RepairOptions {
 /// heads of all unarchived entries in memory.
 pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Result<RepairReport> {
     let disk = &options.disk;
-    let refuse = |reason: String| Error::NotRepairable { dir: data.to_owned(), reason };
+    let reject = |reason: String| Error::NotRepairable { dir: data.to_owned(), reason };
     // Opening would create it.
     disk.list(data).map_err(|source| Error::Io { action: "list", path: data.to_owned(), source })?;
     let dir = DataDir::open_unfinished(Arc::clone(disk), data)?;
     let Some(node) = dir.node()? else {
-        return Err(refuse(
+        return Err(reject(
             "it belongs to no node (there is no node.json): fill it with `duramen-restore hydrate`".into(),
         ));
     };
     if dir.is_member()? {
-        return Err(refuse(format!(
+        return Err(reject(format!(
             "it belongs to a cluster, and may hold the only copy of some records, so keep it. If a majority of the nodes is \
              intact, replace this node (runbook, \"Cluster node replaced\"). Otherwise rebuild the cluster with \
              `duramen-restore salvage --from {} --to NEW`",
@@ -89,14 +89,14 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
         }
     }
     if before.is_some() && !dir.is_activated()? {
-        return Err(refuse(
+        return Err(reject(
             "a restore into it was interrupted: run `duramen-restore hydrate --to` again".into(),
         ));
     }
-    let copies = hydrated::restored_again(store, &dir, &node, options).await?;
+    let copies = hydrated::remove_corrupt_copies(store, &dir, &node, options).await?;
     let found = inspect(&**disk, &dir.wal())?;
     if found.segments.is_empty() && disk.list(&dir.checkpoint()).is_ok_and(|files| !files.is_empty()) {
-        return Err(refuse(
+        return Err(reject(
             "its log is gone, and there is nothing to repair: put the files of `wal` back, if they \
              are anywhere. Else `duramen-restore hydrate --to ANOTHER --latest` rebuilds the node in \
              another directory, with all that is archived"
@@ -105,7 +105,7 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
     }
     if found.is_sound() {
         if copies.damage.is_empty() {
-            whose(store, &node, data).await?;
+            owned_branch(store, &node, data).await?;
         }
         return Ok(RepairReport {
             sound: copies.damage.is_empty(),
@@ -120,7 +120,7 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
             moved_aside: None,
         });
     }
-    let branch = whose(store, &node, data).await?;
+    let branch = owned_branch(store, &node, data).await?;
     let damage = found
         .damage
         .iter()
@@ -130,15 +130,15 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
     let archived = archived(&view).await?;
     let ends = archived.iter().map(|(shard, (point, _))| (*shard, point.end)).collect();
     let (wal, with) = (dir.wal(), Arc::clone(disk));
-    let salvaged = tokio::task::spawn_blocking(move || salvage::salvage(&*with, &wal, &ends)).await;
-    let mut salvaged = salvaged.map_err(|error| Error::Interrupted(error.to_string()))??;
-    if let Some(reason) = is_another(&view, &salvaged).await? {
-        return Err(refuse(reason));
+    let recovered = tokio::task::spawn_blocking(move || salvage::salvage(&*with, &wal, &ends)).await;
+    let mut recovered = recovered.map_err(|error| Error::Interrupted(error.to_string()))??;
+    if let Some(reason) = find_divergence(&view, &recovered).await? {
+        return Err(reject(reason));
     }
     for (shard, state) in &found.shards {
-        salvaged.known(*shard, state.end);
+        recovered.extend_end(*shard, state.end);
     }
-    let mut repair = Repair {
+    let mut repair = RepairState {
         aside: format!("wal.damaged-{}", store.clock().now()),
         before,
         shards: vec![],
@@ -147,11 +147,11 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
         removed: copies.removed,
         left: copies.left,
         unread: found.unread,
-        notes: copies.notes.into_iter().chain(salvaged.notes()).collect(),
+        notes: copies.notes.into_iter().chain(recovered.notes()).collect(),
     };
     let mut kept = BTreeMap::new();
     for (shard, (point, state)) in archived {
-        let end = repair.decide(shard, point, state, &salvaged);
+        let end = repair.decide(shard, point, state, &recovered);
         kept.insert(shard, (point, end));
     }
     if options.dry_run {
@@ -162,10 +162,11 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
     if let Some(closed) = Closed::last_of(&view, node.node).await? {
         dir.stamp_after(closed)?;
     }
-    let (staged, clock, random) = (data.join(STAGED), Arc::clone(store.clock()), store.random().clone());
+    let (staged, clock, random) =
+        (data.join(STAGED_WAL_DIR), Arc::clone(store.clock()), store.random().clone());
     let (wal, with, node) = (dir.wal(), Arc::clone(disk), node.node);
     let write = move || {
-        let written = log::write(Arc::clone(&with), &wal, &staged, node, clock, random, &salvaged, &kept);
+        let written = log::write(Arc::clone(&with), &wal, &staged, node, clock, random, &recovered, &kept);
         if written.is_err() {
             // The disk may be full, so free the partial WAL's space. The next repair removes anything that remains.
             let _ = new_wal::clear(&*with, &staged);
@@ -178,27 +179,27 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
 }
 
 /// Returns the branch that the directory's cluster writes, after checking that the archive and the branch belong to that cluster.
-async fn whose(store: &Store, node: &NodeDescription, data: &Path) -> Result<BranchName> {
-    let refuse = |reason: String| Error::NotRepairable { dir: data.to_owned(), reason };
+async fn owned_branch(store: &Store, node: &NodeDescription, data: &Path) -> Result<BranchName> {
+    let reject = |reason: String| Error::NotRepairable { dir: data.to_owned(), reason };
     let (Some(archive), Some(branch)) = (node.archive, &node.branch) else {
-        return Err(refuse("its node has no archive: there is nothing to repair it from".into()));
+        return Err(reject("its node has no archive: there is nothing to repair it from".into()));
     };
-    let branch = BranchName::parse(branch).map_err(|error| refuse(format!("node.json: {error}")))?;
-    is_of(store, archive, data).await?;
+    let branch = BranchName::parse(branch).map_err(|error| reject(format!("node.json: {error}")))?;
+    check_archive_id(store, archive, data).await?;
     match Owner::read(store, &branch).await? {
         Some(owner) if owner.cluster == node.cluster => Ok(branch),
-        Some(owner) => Err(refuse(format!(
+        Some(owner) => Err(reject(format!(
             "branch {branch} is written by cluster {}, it is of {}",
             owner.cluster, node.cluster
         ))),
         None => {
-            Err(refuse(format!("branch {branch} of {} has no owner: its node never wrote it", store.url())))
+            Err(reject(format!("branch {branch} of {} has no owner: its node never wrote it", store.url())))
         }
     }
 }
 
 /// Fails unless the store holds the directory's archive.
-async fn is_of(store: &Store, expected: ArchiveId, dir: &Path) -> Result<()> {
+async fn check_archive_id(store: &Store, expected: ArchiveId, dir: &Path) -> Result<()> {
     let found = Identity::open(store).await?.archive;
     if found == expected {
         return Ok(());
@@ -220,10 +221,10 @@ async fn archived(view: &BranchView) -> Result<BTreeMap<ShardId, (HistoryPoint, 
 
 /// Checks whether the local WAL has diverged from the archive by comparing the last entry that both have, and returns the reason if so.
 /// Repairing a diverged WAL would append its later entries to a different history, and silently lose its earlier ones.
-async fn is_another(view: &BranchView, salvaged: &Salvaged) -> Result<Option<String>> {
+async fn find_divergence(view: &BranchView, recovered: &RecoveredWal) -> Result<Option<String>> {
     let history = plan::history(view);
     for shard in view.shard_ids() {
-        let Some((id, entry)) = salvaged.shared(shard) else { continue };
+        let Some((id, entry)) = recovered.shared(shard) else { continue };
         let Some(row) = view.shard(shard).await?.containing(id.index).await? else { continue };
         let page = async {
             let reader = history.open(&row).await?;
@@ -246,7 +247,7 @@ async fn is_another(view: &BranchView, salvaged: &Salvaged) -> Result<Option<Str
     Ok(None)
 }
 
-impl Repair {
+impl RepairState {
     /// Keeps a shard's local entries as long as they apply to the archived state, and records the rest as lost. Returns the end of the kept
     /// entries.
     fn decide(
@@ -254,10 +255,10 @@ impl Repair {
         shard: ShardId,
         point: HistoryPoint,
         mut state: ShardState,
-        salvaged: &Salvaged,
+        recovered: &RecoveredWal,
     ) -> Index {
         let mut reason = "no valid frame holds the first of them".to_owned();
-        while let Some((id, head)) = salvaged.entry(shard, state.end()) {
+        while let Some((id, head)) = recovered.entry(shard, state.end()) {
             if let Err(error) = EntryHead::decode(head)
                 .map_err(|error| error.to_string())
                 .and_then(|decoded| state.apply(id, &decoded, head).map_err(|error| error.to_string()))
@@ -266,10 +267,10 @@ impl Repair {
                 break;
             }
         }
-        let (end, known) = (state.end(), salvaged.end_of(shard));
+        let (end, known) = (state.end(), recovered.end_of(shard));
         self.shards.push(RepairedShard { shard, archived: point.end, kept: end.since(point.end), end });
         if end < known {
-            self.gone.push(Gone::new(shard, end..known, reason, salvaged));
+            self.gone.push(Gone::new(shard, end..known, reason, recovered));
         }
         end
     }

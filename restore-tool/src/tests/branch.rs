@@ -2,7 +2,7 @@ use duramen_archive::{Branch, BranchView};
 use duramen_types::ClusterId;
 
 use super::world::*;
-use crate::{BranchOptions, Target, branch, default_name};
+use crate::{BranchOptions, Error, Target, branch, default_name};
 
 #[tokio::test]
 async fn branching_writes_one_object_and_can_be_repeated() {
@@ -23,14 +23,15 @@ async fn branching_writes_one_object_and_can_be_repeated() {
     assert!(!again.created);
     let other = Target::Time(world.logs[1][3].time);
     let error = branch(&world.store, &name("main"), Some(&made.branch), &other, &options).await.unwrap_err();
-    assert!(error.to_string().contains("exists already"), "{error}");
+    assert!(matches!(error, Error::Archive(duramen_archive::Error::BranchExists { .. })), "{error}");
     let error = branch(&world.store, &name("mian"), None, &other, &options).await.unwrap_err();
-    assert!(error.is_not_found() && error.to_string().contains("it has main"), "{error}");
+    assert!(matches!(error, Error::Archive(duramen_archive::Error::UnknownBranch { .. })), "{error}");
+    assert!(error.is_not_found() && error.to_string().contains("main"), "{error}");
     assert!(crate::holds(&world.store).await.unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn a_branch_of_a_branch_is_cut_in_whichever_part_the_instant_lies() {
+async fn nested_branch_forks_in_own_or_inherited_history() {
     let (mut world, latest) = World::filled().await;
     let options = BranchOptions::default();
     // Fork in the middle of a segment, while the parent keeps writing.
@@ -78,7 +79,7 @@ async fn a_branch_of_a_branch_is_cut_in_whichever_part_the_instant_lies() {
 }
 
 #[test]
-fn a_default_name_is_always_a_name() {
+fn default_name_is_always_valid() {
     let time = duramen_types::HybridTime::from_micros(START + 123);
     assert_eq!(default_name(&name("main"), time).as_str(), "main-20251121t142959-000123");
     let long = "x".repeat(63);
@@ -87,22 +88,28 @@ fn a_default_name_is_always_a_name() {
 }
 
 #[tokio::test]
-async fn a_hold_that_is_not_there_is_answered_with_those_that_are() {
+async fn releasing_unknown_hold_lists_existing_holds() {
     let (world, _) = World::filled().await;
-    let said = async |id: &str| crate::release_hold(&world.store, id).await.unwrap_err().to_string();
-    assert_eq!(said("nope").await, "there is no hold nope: the archive has none");
+    let error = crate::release_hold(&world.store, "nope").await.unwrap_err();
+    assert!(
+        matches!(&error, Error::UnknownHold { id, known } if id == "nope" && known.is_empty()),
+        "{error}"
+    );
     let lasting = std::time::Duration::from_secs(60);
     let hold = duramen_archive::Hold::place(&world.store, &name("main"), "an audit", lasting).await.unwrap();
     for id in ["nope".to_owned(), uuid::Uuid::nil().to_string()] {
-        let said = said(&id).await;
-        assert!(said.contains(&format!("no hold {id}: the archive has {}", hold.id)), "{said}");
+        let error = crate::release_hold(&world.store, &id).await.unwrap_err();
+        let Error::UnknownHold { id: requested, known } = &error else { panic!("{error}") };
+        assert_eq!((requested, known.as_slice()), (&id, &[hold.id][..]));
+        let message = error.to_string();
+        assert!(message.contains(&id) && message.contains(&hold.id.to_string()), "{message}");
     }
     crate::release_hold(&world.store, &hold.id.to_string()).await.unwrap();
     assert!(crate::holds(&world.store).await.unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn no_branch_is_made_where_a_node_could_not_start() {
+async fn branch_fails_if_a_segment_needed_at_startup_is_missing() {
     let (world, _) = World::filled().await;
     let is_segment = |key: &duramen_archive::ObjectKey| key.to_string().contains("main/shard-0001/segments/");
     let key = world.keys().await.into_iter().rfind(is_segment).unwrap();

@@ -13,7 +13,7 @@ use duramen_types::{BranchName, HybridTime};
 use serde::Serialize;
 
 use crate::{Result, content};
-use rule::Since;
+use rule::CommonPrefix;
 
 /// The branch that a command resolves to if none is named.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -60,17 +60,17 @@ pub struct Unused {
 /// unreadable branch becomes a candidate. If `from` doesn't exist, it is returned unchanged.
 pub async fn meant(store: &Store, from: &BranchName) -> Result<Meant> {
     let branches = read::after(store, from).await?;
-    let ruling = branches.rule(from);
+    let resolution = branches.rule(from);
     let mut meant = Meant {
         from: from.clone(),
-        branch: ruling.branch,
+        branch: resolution.branch,
         last_record: None,
         open: Vec::new(),
         unused: Vec::new(),
     };
-    for name in ruling.open {
+    for name in resolution.open {
         let problem = branches.unreadable.get(&name).cloned();
-        meant.open.push(Candidate::of(store, name, ruling.since.as_ref(), problem).await?);
+        meant.open.push(Candidate::of(store, name, resolution.since.as_ref(), problem).await?);
     }
     if meant.open.is_empty() {
         let begins = |name: &BranchName| Some(branches.known.get(name)?.fork.as_ref()?.time);
@@ -97,7 +97,7 @@ impl Candidate {
     async fn of(
         store: &Store,
         branch: BranchName,
-        since: Option<&Since>,
+        since: Option<&CommonPrefix>,
         problem: Option<String>,
     ) -> Result<Self> {
         let mut candidate = Self {
@@ -119,7 +119,7 @@ impl Candidate {
         Ok(candidate)
     }
 
-    async fn read(&mut self, store: &Store, since: Option<&Since>) -> Result<()> {
+    async fn read(&mut self, store: &Store, since: Option<&CommonPrefix>) -> Result<()> {
         let view = BranchView::open(store, &self.branch).await?;
         self.last_record = read::last_entry(&view).await?;
         if let Some(since) = since {

@@ -5,7 +5,7 @@ use super::world::*;
 use crate::{Error, Position, Target, plan};
 
 #[tokio::test]
-async fn the_cut_at_every_instant_is_the_models() {
+async fn restore_position_matches_model_at_every_time() {
     let (world, latest) = World::filled().await;
     let view = BranchView::open(&world.store, &name("main")).await.unwrap();
     // A new shard's first entry has no time.
@@ -30,7 +30,7 @@ async fn the_cut_at_every_instant_is_the_models() {
 }
 
 #[tokio::test]
-async fn a_plan_is_a_position_and_finds_what_it_reaches() {
+async fn plan_counts_objects_and_round_trips_as_position() {
     let (world, latest) = World::filled().await;
     let view = BranchView::open(&world.store, &name("main")).await.unwrap();
     let planned = plan(&view, &Target::Latest).await.unwrap();
@@ -51,7 +51,7 @@ async fn a_plan_is_a_position_and_finds_what_it_reaches() {
 }
 
 #[tokio::test]
-async fn a_plan_of_another_history_and_a_wrong_position_are_refused() {
+async fn plan_rejects_foreign_chain_and_invalid_positions() {
     let (world, _) = World::filled().await;
     let view = BranchView::open(&world.store, &name("main")).await.unwrap();
     let mut planned = plan(&view, &Target::Latest).await.unwrap();
@@ -63,38 +63,50 @@ async fn a_plan_of_another_history_and_a_wrong_position_are_refused() {
         ("0:1,1:2", "it says nothing of shard 2"),
         ("0:1,0:2,1:1", "shard 0 is named twice"),
         ("0:1,1:2,2:3,3:4", "the archive has no shard 3"),
-        ("0:1,1:2,2:999999", "shard 2 of branch main is archived up to index"),
         ("{\"no\":\"plan\"}", "it is no plan"),
     ] {
         let error = match text.parse::<Position>() {
             Ok(position) => plan(&view, &Target::Position(position)).await.unwrap_err(),
             Err(error) => error,
         };
-        assert!(error.to_string().contains(part), "{text:?} gave {error}");
+        assert!(
+            matches!(&error, Error::Position { reason } if reason.contains(part)),
+            "{text:?} gave {error}"
+        );
     }
+    let error = plan(&view, &Target::Position("0:1,1:2,2:999999".parse().unwrap())).await.unwrap_err();
+    let Error::BeyondEnd { branch, shard, end, .. } = &error else { panic!("{error}") };
+    assert_eq!((branch.as_str(), shard.get(), *end), ("main", 2, world.end(2)));
 }
 
 #[tokio::test]
-async fn targets_that_are_not_covered_say_what_is() {
+async fn uncovered_targets_report_the_covered_range() {
     let (world, latest) = World::filled().await;
     let view = BranchView::open(&world.store, &name("main")).await.unwrap();
-    let message = async |target| plan(&view, &target).await.unwrap_err().to_string();
-    let future = message(Target::Time(world.now().next())).await;
-    assert!(future.contains("lies in the future") && future.contains("--latest"), "{future}");
-    let open = message(Target::Time(latest.next())).await;
-    assert!(open.contains("proven complete through") && open.contains("the slowest"), "{open}");
-    let before = message(Target::Time(HybridTime::from_micros(START - 1))).await;
-    assert!(before.contains("recovery window begins at 2025-11-21T14:29:59"), "{before}");
-    let point = message(Target::Name(RestorePointName::parse("nightly").unwrap())).await;
-    assert!(point.contains("has no restore point nightly; it has none"), "{point}");
+    let rejected = async |target| plan(&view, &target).await.unwrap_err();
+    let future = rejected(Target::Time(world.now().next())).await;
+    assert!(matches!(future, Error::FutureTarget { now, .. } if now == world.now()), "{future}");
+    assert!(future.to_string().contains("--latest"), "{future}");
+    let open = rejected(Target::Time(latest.next())).await;
+    assert!(
+        matches!(open, Error::NotClosed { closed, shard: duramen_types::ShardId::META, .. } if closed == latest),
+        "{open}"
+    );
+    let before = rejected(Target::Time(HybridTime::from_micros(START - 1))).await;
+    assert!(matches!(before, Error::BeforeWindow { .. }), "{before}");
+    assert!(before.to_string().contains("2025-11-21T14:29:59"), "{before}");
+    let point = rejected(Target::Name(RestorePointName::parse("nightly").unwrap())).await;
+    let Error::UnknownRestorePoint { name: requested, known, .. } = &point else { panic!("{point}") };
+    assert!(requested.as_str() == "nightly" && known.is_empty(), "{point}");
+
     let empty = World::new().await;
     let view = BranchView::open(&empty.store, &name("main")).await.unwrap();
     let error = plan(&view, &Target::Latest).await.unwrap_err();
-    assert!(error.to_string().contains("nothing that is proven complete yet"), "{error}");
+    assert!(matches!(error, Error::NothingClosed { .. }), "{error}");
 }
 
 #[tokio::test]
-async fn a_restore_point_names_its_instant() {
+async fn restore_point_resolves_to_its_time() {
     let mut world = World::new().await;
     world.create("a");
     world.append("a", &["1"]);
@@ -113,7 +125,7 @@ async fn a_restore_point_names_its_instant() {
 }
 
 #[tokio::test]
-async fn a_missing_segment_before_the_target_is_named() {
+async fn plan_reports_missing_segment_before_target() {
     let (world, _) = World::filled().await;
     let is_segment = |key: &duramen_archive::ObjectKey| key.to_string().contains("main/shard-0001/segments/");
     let key = world.keys().await.into_iter().filter(is_segment).nth(2).unwrap();
@@ -126,7 +138,7 @@ async fn a_missing_segment_before_the_target_is_named() {
 }
 
 #[tokio::test]
-async fn the_newest_manifest_is_missed_by_what_was_closed_behind_it() {
+async fn closed_timestamp_reveals_loss_of_newest_manifest() {
     let (world, _) = World::filled().await;
     let is_manifest =
         |key: &duramen_archive::ObjectKey| key.to_string().contains("main/shard-0001/manifest/");

@@ -7,16 +7,16 @@ use std::time::Duration;
 use duramen_archive::{BranchView, ClosedTimes, ObjectKey, Present, SegmentError, ViewRow, uncommitted};
 use duramen_types::{HybridTime, ShardId};
 
-use super::plan_here;
-use crate::expiry::Notes;
-use crate::object::named;
+use super::plan_without_fallback;
+use crate::expiry::ExpiryRecords;
+use crate::object::object_key_of;
 use crate::{Error, Result, Target};
 
 /// The limit on corrupt objects to work around. Each one costs a scan of the whole archive.
-const MOST_DAMAGED: usize = 4;
+const MAX_CORRUPT_OBJECTS: usize = 4;
 
 /// Fails unless every shard's history is readable to its end, which targets such as `Latest` depend on. `closed` must be of the same view.
-pub(crate) async fn check(view: &BranchView, closed: &ClosedTimes) -> Result<()> {
+pub(crate) async fn check_readable_to_end(view: &BranchView, closed: &ClosedTimes) -> Result<()> {
     for shard in view.shard_ids() {
         let end = view.shard(shard).await?.tip().end;
         let Some(later) = closed.beyond.get(&shard) else { continue };
@@ -34,7 +34,7 @@ pub(crate) async fn check(view: &BranchView, closed: &ClosedTimes) -> Result<()>
 
 /// Wraps a corruption error with `done`, which describes the work done so far, and with the latest point in time that can still be
 /// restored. Returns any other error unchanged.
-pub(crate) async fn explained(view: &BranchView, error: Error, done: &'static str) -> Error {
+pub(crate) async fn with_fallback(view: &BranchView, error: Error, done: &'static str) -> Error {
     if !error.is_damage() || matches!(error, Error::NotWhole { .. }) {
         return error;
     }
@@ -48,14 +48,14 @@ pub(crate) async fn explained(view: &BranchView, error: Error, done: &'static st
 async fn latest(view: &BranchView, error: &Error) -> Result<Option<HybridTime>> {
     let closed = ClosedTimes::of(view).await?.latest();
     let mut damaged: BTreeSet<String> = object(error).into_iter().collect();
-    for _ in 0..MOST_DAMAGED {
+    for _ in 0..MAX_CORRUPT_OBJECTS {
         let mut time = closed;
         for shard in view.shard_ids() {
-            if let Some(row) = first_lacking(view, shard, &damaged).await? {
+            if let Some(row) = first_unusable_segment(view, shard, &damaged).await? {
                 time = time.min(row.row.first_time.before(Duration::from_micros(1)));
             }
         }
-        match Box::pin(plan_here(view, &Target::Time(time))).await {
+        match Box::pin(plan_without_fallback(view, &Target::Time(time))).await {
             Ok(_) => return Ok(Some(time)),
             // Another object is corrupt: try again without it.
             Err(error) if object(&error).is_some_and(|object| damaged.insert(object)) => {}
@@ -66,16 +66,16 @@ async fn latest(view: &BranchView, error: &Error) -> Result<Option<HybridTime>> 
 }
 
 /// The first segment of a shard that is missing, has the wrong size, or is known to be corrupt.
-async fn first_lacking(
+async fn first_unusable_segment(
     view: &BranchView,
     shard: ShardId,
     damaged: &BTreeSet<String>,
 ) -> Result<Option<ViewRow>> {
     let mut cursor = view.readable(shard).await?.cursor(duramen_types::Index::ZERO, None);
-    let (mut present, mut notes) = (Present::new(view.store()), Notes::default());
+    let (mut present, mut notes) = (Present::new(view.store()), ExpiryRecords::default());
     while let Some(row) = cursor.next().await? {
-        let is_there =
-            present.size_of(&row).await? == Some(row.row.bytes) || notes.have(view.store(), &row).await?;
+        let is_there = present.size_of(&row).await? == Some(row.row.bytes)
+            || notes.is_expired(view.store(), &row).await?;
         if !is_there || damaged.contains(&row.key().to_string()) {
             return Ok(Some(row));
         }
@@ -86,7 +86,7 @@ async fn first_lacking(
 /// The key of the object that an error refers to.
 fn object(error: &Error) -> Option<String> {
     match error {
-        Error::Archive(error) | Error::Segment(SegmentError::Store(error)) => named(error),
+        Error::Archive(error) | Error::Segment(SegmentError::Store(error)) => object_key_of(error),
         Error::Segment(
             SegmentError::Damaged { object, .. }
             | SegmentError::Altered { object, .. }

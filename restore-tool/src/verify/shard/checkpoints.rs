@@ -7,7 +7,7 @@ use duramen_archive::{Branch, ManifestLog, ObjectKey, ViewRow, describe, paths::
 use duramen_types::{ManifestNumber, SegmentId};
 use futures::TryStreamExt as _;
 
-use super::Walk;
+use super::ShardWalk;
 use crate::Result;
 
 /// The checkpoints that exist for a shard.
@@ -28,7 +28,7 @@ impl Checkpoints {
     }
 }
 
-impl Walk<'_> {
+impl ShardWalk<'_> {
     /// Checks that every checkpoint after `verified` is readable, along with the pages that it references.
     pub(super) async fn checkpoints(
         &self,
@@ -47,7 +47,7 @@ impl Walk<'_> {
         let mut pages = BTreeMap::new();
         while let Some(object) = listed.try_next().await? {
             let Some(key @ ObjectKey::Checkpoint { number, .. }) = object.key else {
-                context.find(&object.path, "it is no object of an archive");
+                context.add_finding(&object.path, "it is no object of an archive");
                 continue;
             };
             checkpoints.found.insert(number);
@@ -77,7 +77,7 @@ impl Walk<'_> {
         let read = ManifestLog::checkpoint_pages(&self.context.store, branch, self.shard, number).await;
         let Some(pages) = self.context.absorb(key, read)? else { return Ok(Vec::new()) };
         self.see(branch, key);
-        self.context.looked_at(0);
+        self.context.count_object(0);
         Ok(pages)
     }
 
@@ -90,7 +90,7 @@ impl Walk<'_> {
         let mut listed = self.context.store.list(&ShardFolder::Pages.prefix(&branch.name, self.shard), None);
         while let Some(object) = listed.try_next().await? {
             let Some(ObjectKey::Page { id, .. }) = object.key else {
-                self.context.find(&object.path, "it is no object of an archive");
+                self.context.add_finding(&object.path, "it is no object of an archive");
                 continue;
             };
             referred.remove(&id);
@@ -98,7 +98,7 @@ impl Walk<'_> {
         }
         for (id, checkpoint) in referred {
             let key = ObjectKey::Page { branch: branch.name.clone(), shard: self.shard, id };
-            self.context.find(key, format!("it is missing: checkpoint {checkpoint} refers to it"));
+            self.context.add_finding(key, format!("it is missing: checkpoint {checkpoint} refers to it"));
         }
         Ok(())
     }
@@ -115,38 +115,38 @@ impl Walk<'_> {
         if let Some(found) = self.read(&key, named).await?
             && found != id
         {
-            self.context.find(&key, "its content is that of another page: it was altered or swapped");
+            self.context.add_finding(&key, "its content is that of another page: it was altered or swapped");
         }
         Ok(())
     }
 
     /// Checks that readers see the same row as the manifests state. Readers start from the newest checkpoint and its pages.
-    pub(super) async fn compare_logged(&mut self, row: &ViewRow) -> Result<()> {
-        let Some(cursor) = &mut self.logged else { return Ok(()) };
+    pub(super) async fn compare_with_reader(&mut self, row: &ViewRow) -> Result<()> {
+        let Some(cursor) = &mut self.reader_cursor else { return Ok(()) };
         let key = ObjectKey::Checkpoint {
             branch: row.branch.clone(),
             shard: self.shard,
             number: ManifestNumber::ZERO,
         };
-        let logged = self.context.absorb(&key, cursor.next().await)?;
-        match logged {
-            Some(Some(logged)) if logged == *row => {}
+        let reader_row = self.context.absorb(&key, cursor.next().await)?;
+        match reader_row {
+            Some(Some(reader_row)) if reader_row == *row => {}
             Some(None) if self.whole => {
                 // Committed after the view was opened.
-                self.logged = None;
+                self.reader_cursor = None;
             }
             Some(_) => {
                 let folder = ShardFolder::Checkpoint.prefix(&row.branch, self.shard);
-                self.context.find(
+                self.context.add_finding(
                     folder,
                     format!(
                         "the newest checkpoint or its pages do not have {} as the manifests do",
                         row.key()
                     ),
                 );
-                self.logged = None;
+                self.reader_cursor = None;
             }
-            None => self.logged = None,
+            None => self.reader_cursor = None,
         }
         Ok(())
     }

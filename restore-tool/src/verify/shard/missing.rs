@@ -3,13 +3,13 @@
 use duramen_archive::{Branch, Manifest, uncommitted};
 use duramen_types::ManifestNumber;
 
-use super::Walk;
+use super::ShardWalk;
 use crate::Result;
 
 /// The limit on missing manifests that are reported individually for one gap.
-const NAMED_MISSING: u64 = 16;
+const MAX_REPORTED_MISSING: u64 = 16;
 
-impl Walk<'_> {
+impl ShardWalk<'_> {
     /// Explains why a manifest stored under a number after `next` is a stray object. Returns `None` if it does indicate missing manifests.
     pub(super) fn stray(
         &self,
@@ -35,10 +35,12 @@ impl Walk<'_> {
     /// Reports the manifests in `next..found` as missing.
     pub(super) fn missing(&mut self, branch: &Branch, next: ManifestNumber, found: ManifestNumber) {
         let count = found.since(next);
-        for ahead in 0..count.min(NAMED_MISSING) {
+        for ahead in 0..count.min(MAX_REPORTED_MISSING) {
             let key = self.manifest_key(branch, next.plus(ahead));
-            self.context
-                .find(key, format!("it is missing, and manifest {found} or a checkpoint of it is there"));
+            self.context.add_finding(
+                key,
+                format!("it is missing, and manifest {found} or a checkpoint of it is there"),
+            );
         }
         if count > 0 {
             self.whole = false;
@@ -48,7 +50,7 @@ impl Walk<'_> {
 
     /// Detects the loss of the newest manifests. No later manifest reveals it, so this consults earlier reports and closed-timestamp
     /// objects.
-    pub(super) async fn lost_end(&mut self, branch: &Branch, next: ManifestNumber) -> Result<()> {
+    pub(super) async fn check_lost_tail(&mut self, branch: &Branch, next: ManifestNumber) -> Result<()> {
         let context = self.context;
         let key = self.manifest_key(branch, next);
         let verdict = context.verdict_claims.get(&self.shard).filter(|(end, _)| *end > self.tip.end);
@@ -57,7 +59,7 @@ impl Walk<'_> {
                 "it is missing: {verdict} saw the history to index {end}, it ends at {}",
                 self.tip.end
             );
-            context.find(key, reason);
+            context.add_finding(key, reason);
             return Ok(());
         }
         let Some((end, closed)) =
@@ -68,7 +70,7 @@ impl Walk<'_> {
         if let Some(segment) = uncommitted(&context.store, &key, self.tip.end).await? {
             let reason =
                 format!("it is missing: {closed} speaks of entries to index {end}, and {segment} is there");
-            context.find(key, reason);
+            context.add_finding(key, reason);
         }
         Ok(())
     }

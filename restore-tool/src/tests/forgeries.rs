@@ -40,29 +40,29 @@ fn renumbered(manifest: &Bytes, number: u8) -> Bytes {
 async fn found(world: &World, branch: &str, depth: Depth) -> (BTreeSet<String>, String) {
     let options = VerifyOptions { record: false, ..VerifyOptions::new(depth) };
     let findings = verify(&world.store, &name(branch), &options).await.unwrap().verdict.findings;
-    let said = findings.iter().map(|finding| format!("{}: {}\n", finding.key, finding.problem)).collect();
-    (findings.into_iter().map(|finding| finding.key).collect(), said)
+    let text = findings.iter().map(|finding| format!("{}: {}\n", finding.key, finding.problem)).collect();
+    (findings.into_iter().map(|finding| finding.key).collect(), text)
 }
 
 /// Asserts that both depths report this object and no other.
-async fn names_only(world: &World, branch: &str, key: &ObjectKey, what: &str) {
+async fn assert_only_finding(world: &World, branch: &str, key: &ObjectKey, what: &str) {
     for depth in [Depth::Quick, Depth::Full] {
-        let (keys, said) = found(world, branch, depth).await;
-        assert_eq!(keys, BTreeSet::from([key.to_string()]), "{depth:?}: {said}");
-        assert!(said.contains(what), "{depth:?}: {said}");
+        let (keys, text) = found(world, branch, depth).await;
+        assert_eq!(keys, BTreeSet::from([key.to_string()]), "{depth:?}: {text}");
+        assert!(text.contains(what), "{depth:?}: {text}");
     }
 }
 
-async fn is_clean(world: &World) {
-    names_nothing(found(world, "main", Depth::Full).await);
+async fn assert_clean(world: &World) {
+    assert_no_findings(found(world, "main", Depth::Full).await);
 }
 
-fn names_nothing((keys, said): (BTreeSet<String>, String)) {
-    assert!(keys.is_empty(), "{said}");
+fn assert_no_findings((keys, text): (BTreeSet<String>, String)) {
+    assert!(keys.is_empty(), "{text}");
 }
 
 #[tokio::test]
-async fn a_manifest_that_hides_a_stream_of_its_segment_is_named() {
+async fn verify_reports_manifest_filter_that_hides_a_stream() {
     let (mut world, _) = World::filled().await;
     world.append("a", &["hidden"]);
     let shard = world.states.iter().position(|state| {
@@ -73,17 +73,17 @@ async fn a_manifest_that_hides_a_stream_of_its_segment_is_named() {
     world.archive_as(shard, false, |row| row.streams = StreamFilter::of([])).await;
     let folder = format!("main/shard-{shard:04}/manifest/");
     let manifest = world.keys().await.into_iter().rfind(|key| key.to_string().starts_with(&folder)).unwrap();
-    names_only(&world, "main", &manifest, "reads pass over its records").await;
+    assert_only_finding(&world, "main", &manifest, "reads pass over its records").await;
 }
 
 #[tokio::test]
-async fn an_identity_with_another_number_of_shards_is_named() {
+async fn verify_reports_identity_with_wrong_shard_count() {
     let (world, _) = World::filled().await;
     let good = world.read(&ObjectKey::Archive).await;
     for (shards, what) in [("1", "closes 0 to 2"), ("3", "closes 0 to 2")] {
         let forged = reworded(&good, "\"shards\":2", &format!("\"shards\":{shards}"));
         world.replace(&ObjectKey::Archive, Some(forged)).await;
-        names_only(&world, "main", &ObjectKey::Archive, what).await;
+        assert_only_finding(&world, "main", &ObjectKey::Archive, what).await;
     }
     // Without closed timestamps, the placement of the streams reveals the wrong count.
     for key in world.keys().await {
@@ -91,21 +91,21 @@ async fn an_identity_with_another_number_of_shards_is_named() {
             world.replace(&key, None).await;
         }
     }
-    let (keys, said) = found(&world, "main", Depth::Full).await;
-    assert_eq!(keys, BTreeSet::from(["archive.json".to_owned()]), "{said}");
+    let (keys, text) = found(&world, "main", Depth::Full).await;
+    assert_eq!(keys, BTreeSet::from(["archive.json".to_owned()]), "{text}");
     world.replace(&ObjectKey::Archive, Some(good)).await;
-    is_clean(&world).await;
+    assert_clean(&world).await;
 }
 
 #[tokio::test]
-async fn an_identity_of_another_archive_is_named_and_nothing_else() {
+async fn verify_reports_only_identity_if_archive_id_is_wrong() {
     let (world, _) = World::filled().await;
     let good = world.read(&ObjectKey::Archive).await;
     let own = world.view.identity().archive.to_string();
     let other = own.replace(|c: char| c.is_ascii_digit(), "0");
     assert_ne!(own, other);
     world.replace(&ObjectKey::Archive, Some(reworded(&good, &own, &other))).await;
-    names_only(&world, "main", &ObjectKey::Archive, &own).await;
+    assert_only_finding(&world, "main", &ObjectKey::Archive, &own).await;
     world.replace(&ObjectKey::Archive, None).await;
     let error = verify(&world.store, &name("main"), &VerifyOptions::new(Depth::Full)).await.unwrap_err();
     assert!(error.is_damage(), "{error}");
@@ -116,7 +116,7 @@ async fn an_identity_of_another_archive_is_named_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn closed_objects_that_say_more_than_the_history_are_named() {
+async fn verify_reports_closed_timestamps_that_contradict_history() {
     let (world, latest) = World::filled().await;
     let node = NodeId::new(1);
     let previous = Closed::last_of(&world.view, node).await.unwrap();
@@ -135,14 +135,14 @@ async fn closed_objects_that_say_more_than_the_history_are_named() {
     ] {
         let key = forged.key(&name("main"));
         forged.write(&world.store, &name("main")).await.unwrap();
-        names_only(&world, "main", &key, what).await;
+        assert_only_finding(&world, "main", &key, what).await;
         world.replace(&key, None).await;
     }
-    is_clean(&world).await;
+    assert_clean(&world).await;
 }
 
 #[tokio::test]
-async fn a_branch_whose_cut_is_not_what_it_says_is_named() {
+async fn verify_reports_branch_with_wrong_fork_point() {
     let (world, latest) = World::filled().await;
     let (main, kid) = (name("main"), name("kid"));
     let options = BranchOptions::default();
@@ -161,15 +161,15 @@ async fn a_branch_whose_cut_is_not_what_it_says_is_named() {
     ] {
         world.replace(&key, None).await;
         forged.create(&world.store).await.unwrap();
-        names_only(&world, "kid", &key, "cut").await;
+        assert_only_finding(&world, "kid", &key, "cut").await;
     }
     world.replace(&key, None).await;
     good.create(&world.store).await.unwrap();
-    names_nothing(found(&world, "kid", Depth::Full).await);
+    assert_no_findings(found(&world, "kid", Depth::Full).await);
 }
 
 #[tokio::test]
-async fn a_manifest_is_missing_only_where_there_was_one() {
+async fn verify_distinguishes_stray_from_missing_manifests() {
     let (world, _) = World::filled().await;
     let key = |number| ObjectKey::Manifest {
         branch: name("main"),
@@ -179,11 +179,11 @@ async fn a_manifest_is_missing_only_where_there_was_one() {
     let good = world.read(&key(5)).await;
     for (number, forged) in [(1 << 40, good.clone()), (100, renumbered(&good, 100))] {
         world.store.create(&key(number), forged).await.unwrap();
-        names_only(&world, "main", &key(number), "").await;
+        assert_only_finding(&world, "main", &key(number), "").await;
         world.replace(&key(number), None).await;
     }
     world.replace(&key(5), None).await;
-    names_only(&world, "main", &key(5), "it is missing").await;
+    assert_only_finding(&world, "main", &key(5), "it is missing").await;
     world.replace(&key(5), Some(good)).await;
-    is_clean(&world).await;
+    assert_clean(&world).await;
 }

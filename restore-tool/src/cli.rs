@@ -1,11 +1,11 @@
 //! The command line of `duramen-restore`.
 
 mod args;
+mod branch_selection;
 mod commands;
 mod print;
 mod progress;
 mod salvage;
-mod which;
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
@@ -16,7 +16,7 @@ use duramen_restore::{ClockJump, Error, Meant};
 use duramen_types::HybridTime;
 use duramen_types::access::redacted;
 
-use self::args::{Cli, Named};
+use self::args::{BranchSource, Cli};
 
 /// A failure that no other code covers.
 const EXIT_FAILED: u8 = 1;
@@ -32,24 +32,24 @@ const EXIT_NOT_FOUND: u8 = 5;
 const EXIT_TRY_AGAIN: u8 = 6;
 
 /// The result of a command that ran to completion.
-pub(crate) enum Outcome {
+pub(crate) enum CommandOutcome {
     Done,
     /// The command finished and found corruption.
     Damage,
 }
 
 /// The reason that a command failed.
-pub(crate) enum Failure {
+pub(crate) enum CommandError {
     Restore(Error),
     /// An exit code and a message.
     Other(u8, String),
     /// `--branch` was not given, and the archive has several candidate branches; nothing was done.
-    WhichBranch(Box<Meant>, Named),
+    AmbiguousBranch(Box<Meant>, BranchSource),
     /// The target time lies inside a jump of the log's clock; nothing was done.
     ClockJump(HybridTime, ClockJump),
 }
 
-impl<E: Into<Error>> From<E> for Failure {
+impl<E: Into<Error>> From<E> for CommandError {
     fn from(error: E) -> Self {
         Self::Restore(error.into())
     }
@@ -76,17 +76,17 @@ pub(crate) fn run() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => {
             let what = format!("cannot start the runtime: {error}; free resources of this machine");
-            return Failure::Other(EXIT_FAILED, what).report(as_json);
+            return CommandError::Other(EXIT_FAILED, what).report(as_json);
         }
     };
     match runtime.block_on(commands::run(cli)) {
-        Ok(Outcome::Done) => ExitCode::SUCCESS,
-        Ok(Outcome::Damage) => ExitCode::from(EXIT_DAMAGE),
+        Ok(CommandOutcome::Done) => ExitCode::SUCCESS,
+        Ok(CommandOutcome::Damage) => ExitCode::from(EXIT_DAMAGE),
         Err(failure) => failure.report(as_json),
     }
 }
 
-impl Failure {
+impl CommandError {
     /// A usage error; nothing was done.
     fn usage(what: impl Into<String>) -> Self {
         Self::Other(EXIT_USAGE, what.into())
@@ -97,7 +97,7 @@ impl Failure {
         let (message, causes) = match self {
             Self::Restore(error) => (error.to_string(), causes(error)),
             Self::Other(_, reason) => (reason.clone(), Vec::new()),
-            Self::WhichBranch(meant, named) => (which::question(meant, *named), Vec::new()),
+            Self::AmbiguousBranch(meant, source) => (branch_selection::question(meant, *source), Vec::new()),
             Self::ClockJump(target, jump) => (print::clock_jump(*target, jump), Vec::new()),
         };
         let (message, causes) =
@@ -106,7 +106,7 @@ impl Failure {
         if as_json {
             let (retryable, effect) = match self {
                 Self::Restore(error) => (error.is_retryable(), error.may_have_had_effect()),
-                Self::Other(..) | Self::WhichBranch(..) | Self::ClockJump(..) => (false, false),
+                Self::Other(..) | Self::AmbiguousBranch(..) | Self::ClockJump(..) => (false, false),
             };
             let mut error = serde_json::json!({
                 "code": name(code),
@@ -115,7 +115,7 @@ impl Failure {
                 "retryable": retryable,
                 "may_have_had_effect": effect,
             });
-            if let (Self::WhichBranch(meant, _), Some(fields)) = (self, error.as_object_mut()) {
+            if let (Self::AmbiguousBranch(meant, _), Some(fields)) = (self, error.as_object_mut()) {
                 fields.insert("branches".to_owned(), serde_json::json!(meant.open));
             }
             if let Self::ClockJump(_, jump) = self {
@@ -132,7 +132,7 @@ impl Failure {
     fn code(&self) -> u8 {
         match self {
             Self::Other(code, _) => *code,
-            Self::WhichBranch(..) => EXIT_USAGE,
+            Self::AmbiguousBranch(..) => EXIT_USAGE,
             Self::ClockJump(..) => EXIT_NOT_COVERED,
             Self::Restore(error) if error.is_damage() => EXIT_DAMAGE,
             Self::Restore(error) if error.is_not_covered() => EXIT_NOT_COVERED,

@@ -1,0 +1,14 @@
+mod boundaries;
+mod branch;
+mod clock_jumps;
+mod continuation;
+mod corruption;
+mod derived_objects;
+mod export;
+mod faults;
+mod forgeries;
+mod hydrate;
+mod missing_objects;
+mod plan;
+mod repair;
+mod world;
