@@ -110,10 +110,10 @@
 //! fsynced. So if the trailer is valid, any invalid data before it is corruption and not a torn write.
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
+mod fields;
 mod footer;
 mod frame;
 mod header;
-mod input;
 mod record;
 
 pub(crate) use footer::{

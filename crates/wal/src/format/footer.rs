@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use duramen_types::{DecodeError, EntryId, Index, SegmentId, ShardId, Term};
+use duramen_types::{DecodeError, EntryId, Index, Reader, SegmentId, ShardId, Term};
 
+use super::fields::{expect_magic, len_u32, put_entry_id, put_varint, read_entry_id, read_varint};
 use super::frame::position_bound_crc;
-use super::input::{Input, len_u32, put_entry_id, put_varint};
 use super::{RECORD_HEAD_BYTES, SEQUENCE_LIMIT, TRAILER_BYTES};
 
 const TRAILER: &str = "WAL segment trailer";
@@ -92,7 +92,7 @@ impl Summary {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut input = Input::new(SUMMARY, bytes);
+        let mut input = Reader::new(SUMMARY, bytes);
         let mut shards = BTreeMap::new();
         for _ in 0..input.u16()? {
             let shard = ShardId::new(input.u16()?);
@@ -146,15 +146,15 @@ impl ShardSummary {
         }
     }
 
-    fn decode(input: &mut Input<'_>) -> Result<Self, DecodeError> {
+    fn decode(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let flags = input.u8()?;
         if flags > 15 {
             return Err(DecodeError::invalid(SUMMARY, format!("flags {flags:#x} are unknown")));
         }
         let flag = |bit: u8| flags & bit != 0;
         let truncated_from = flag(1).then(|| input.u64().map(Index::new)).transpose()?;
-        let committed = flag(2).then(|| input.entry_id()).transpose()?;
-        let purged = flag(4).then(|| input.entry_id()).transpose()?;
+        let committed = flag(2).then(|| read_entry_id(input)).transpose()?;
+        let purged = flag(4).then(|| read_entry_id(input)).transpose()?;
         let vote = if flag(8) {
             let len = input.count(1)?;
             Some(Bytes::copy_from_slice(input.take(len)?))
@@ -167,19 +167,19 @@ impl ShardSummary {
         }
         let mut displaced = Vec::new();
         for _ in 0..input.count(DISPLACED_BYTES)? {
-            let id = input.entry_id()?;
+            let id = read_entry_id(input)?;
             let row = Row { position: input.u64()?, length: input.u32()? };
             displaced.push(DisplacedRow { id, row: (row.position != 0).then_some(row) });
         }
         let mut released = BTreeSet::new();
         for _ in 0..input.count(RELEASED_BYTES)? {
-            released.insert(input.entry_id()?);
+            released.insert(read_entry_id(input)?);
         }
         Ok(Self { truncated_from, committed, purged, vote, runs, displaced, released })
     }
 }
 
-fn decode_run(input: &mut Input<'_>) -> Result<Run, DecodeError> {
+fn decode_run(input: &mut Reader<'_>) -> Result<Run, DecodeError> {
     let run = Run {
         first: Index::new(input.u64()?),
         term: Term::new(input.u64()?),
@@ -218,12 +218,12 @@ pub(crate) fn decode_page(bytes: &[u8], run: &Run) -> Result<Vec<Row>, DecodeErr
     if computed != run.page_crc {
         return Err(DecodeError::Checksum { what: PAGE, stored: run.page_crc, computed });
     }
-    let mut input = Input::new(PAGE, bytes);
+    let mut input = Reader::new(PAGE, bytes);
     let mut rows = Vec::new();
     let mut end = 0_u64;
     for _ in 0..run.count {
-        let position = end.wrapping_add(input.varint()?);
-        let length = u32::try_from(input.varint()?)
+        let position = end.wrapping_add(read_varint(&mut input)?);
+        let length = u32::try_from(read_varint(&mut input)?)
             .map_err(|_| DecodeError::invalid(PAGE, "an entry's length exceeds 32 bits"))?;
         let row = Row { position, length };
         end = row.end();
@@ -270,8 +270,8 @@ impl Trailer {
         segment: SegmentId,
         position: u64,
     ) -> Result<Self, DecodeError> {
-        let mut input = Input::new(TRAILER, bytes);
-        input.expect(MAGIC, "the magic number")?;
+        let mut input = Reader::new(TRAILER, bytes);
+        expect_magic(&mut input, MAGIC)?;
         let version = input.u16()?;
         input.take(2)?;
         let trailer = Self {
@@ -283,7 +283,7 @@ impl Trailer {
             summary_crc: input.u32()?,
         };
         input.take(12)?;
-        let (covered, _) = bytes.split_at(input.at());
+        let (covered, _) = bytes.split_at(input.position());
         let (stored, computed) = (input.u32()?, position_bound_crc(segment, position, covered));
         if stored != computed {
             return Err(DecodeError::Checksum { what: TRAILER, stored, computed });

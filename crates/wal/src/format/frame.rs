@@ -1,9 +1,9 @@
 //! The header of a frame.
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
-use duramen_types::{DecodeError, SegmentId};
+use duramen_types::{DecodeError, Reader, SegmentId};
 
-use super::input::Input;
+use super::fields::expect_magic;
 use super::{FRAME_HEADER_BYTES, MAX_FRAME_BODY_BYTES, align};
 
 const FORMAT_NAME: &str = "WAL frame header";
@@ -42,8 +42,8 @@ impl FrameHeader {
         segment: SegmentId,
         position: u64,
     ) -> Result<Self, DecodeError> {
-        let mut input = Input::new(FORMAT_NAME, bytes);
-        input.expect(MAGIC, "the magic number")?;
+        let mut input = Reader::new(FORMAT_NAME, bytes);
+        expect_magic(&mut input, MAGIC)?;
         let header = Self {
             length: input.u32()?,
             sequence: input.u64()?,
@@ -52,7 +52,7 @@ impl FrameHeader {
             body_crc: input.u32()?,
         };
         input.take(4)?;
-        let (covered, _) = bytes.split_at(input.at());
+        let (covered, _) = bytes.split_at(input.position());
         let (stored, computed) = (input.u32()?, position_bound_crc(segment, position, covered));
         if stored != computed {
             return Err(DecodeError::Checksum { what: FORMAT_NAME, stored, computed });

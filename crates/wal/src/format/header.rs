@@ -1,9 +1,9 @@
 //! The header of a segment file.
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
-use duramen_types::{DecodeError, HybridTime, NodeId, SegmentId};
+use duramen_types::{DecodeError, HybridTime, NodeId, Reader, SegmentId};
 
-use super::input::Input;
+use super::fields::expect_magic;
 use super::{HEADER_BYTES, SEQUENCE_LIMIT};
 
 const FORMAT_NAME: &str = "WAL segment header";
@@ -41,8 +41,8 @@ impl SegmentHeader {
     }
 
     pub(crate) fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, DecodeError> {
-        let mut input = Input::new(FORMAT_NAME, bytes);
-        input.expect(MAGIC, "the magic number")?;
+        let mut input = Reader::new(FORMAT_NAME, bytes);
+        expect_magic(&mut input, MAGIC)?;
         let version = input.u16()?;
         if version > VERSION && !has_corrupt_version(bytes) {
             return Err(DecodeError::Version {
@@ -53,7 +53,7 @@ impl SegmentHeader {
         }
         let flags = input.u16()?;
         let header = Self {
-            id: SegmentId::from_bytes(input.id16()?),
+            id: SegmentId::from_bytes(input.array()?),
             node: NodeId::new(input.u64()?),
             created: HybridTime::from_micros(input.u64()?),
             sequence: input.u64()?,
@@ -61,7 +61,7 @@ impl SegmentHeader {
             recycled: flags & RECYCLED != 0,
         };
         input.take(4)?;
-        let (covered, _) = bytes.split_at(input.at());
+        let (covered, _) = bytes.split_at(input.position());
         let (stored, computed) = (input.u32()?, crc32fast::hash(covered));
         if stored != computed {
             return Err(DecodeError::Checksum { what: FORMAT_NAME, stored, computed });

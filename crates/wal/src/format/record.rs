@@ -2,10 +2,10 @@
 #![deny(clippy::indexing_slicing, clippy::cast_possible_truncation, clippy::arithmetic_side_effects)]
 
 use bytes::Bytes;
-use duramen_types::{DecodeError, EntryId, Index, ShardId, Term};
+use duramen_types::{DecodeError, EntryId, Index, Reader, ShardId, Term};
 
 use super::RECORD_HEAD_BYTES;
-use super::input::{Input, len_u32};
+use super::fields::{len_u32, read_entry_id};
 
 const FORMAT_NAME: &str = "WAL record";
 
@@ -165,13 +165,13 @@ impl RecordView<'_> {
 
 /// Decodes the record at the start of `bytes`, and returns it with its encoded length.
 pub(crate) fn decode_record(bytes: &[u8]) -> Result<(RecordView<'_>, usize), DecodeError> {
-    let mut input = Input::new(FORMAT_NAME, bytes);
+    let mut input = Reader::new(FORMAT_NAME, bytes);
     let length = input.u32()?;
     let stored = input.u32()?;
-    let body_at = input.at();
+    let body_at = input.position();
     let shard = ShardId::new(input.u16()?);
     let kind = input.u8()?;
-    let id = input.entry_id()?;
+    let id = read_entry_id(&mut input)?;
     let payload_len = usize::try_from(length).unwrap_or(usize::MAX);
     if payload_len > MAX_PAYLOAD_BYTES {
         return Err(DecodeError::TooLarge {
@@ -183,7 +183,7 @@ pub(crate) fn decode_record(bytes: &[u8]) -> Result<(RecordView<'_>, usize), Dec
     let payload = input.take(payload_len)?;
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&length.to_le_bytes());
-    hasher.update(bytes.get(body_at..input.at()).unwrap_or_default());
+    hasher.update(bytes.get(body_at..input.position()).unwrap_or_default());
     let computed = hasher.finalize();
     if stored != computed {
         return Err(DecodeError::Checksum { what: FORMAT_NAME, stored, computed });
@@ -199,5 +199,5 @@ pub(crate) fn decode_record(bytes: &[u8]) -> Result<(RecordView<'_>, usize), Dec
         DISPLACED_COPY => RecordView::DisplacedCopy { shard, id, payload },
         other => return Err(DecodeError::invalid(FORMAT_NAME, format!("kind {other} is unknown"))),
     };
-    Ok((record, input.at()))
+    Ok((record, input.position()))
 }
