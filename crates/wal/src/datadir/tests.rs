@@ -34,8 +34,10 @@ fn restore() -> RestoreDescription {
 fn locked_directory_reports_the_holders_pid() {
     let root = tempfile::tempdir().unwrap();
     let held = DataDir::open(Arc::new(RealDisk::new()), root.path()).unwrap();
-    let error = DataDir::open(Arc::new(RealDisk::new()), root.path()).unwrap_err().to_string();
-    assert!(error.contains(&format!("in use by process {}", std::process::id())), "{error}");
+    let error = DataDir::open(Arc::new(RealDisk::new()), root.path()).unwrap_err();
+    let pid = std::process::id();
+    assert!(matches!(error, Error::InUse { holder, .. } if holder == Some(pid)), "{error}");
+    assert!(error.to_string().contains(&pid.to_string()), "{error}");
     let clone = held.clone();
     drop(held);
     assert!(DataDir::open(Arc::new(RealDisk::new()), root.path()).is_err(), "a clone holds it, too");
@@ -53,19 +55,23 @@ fn bind_records_owner_once_and_rejects_mismatches() {
     let bound = NodeDescription { archive, branch: Some("main".to_owned()), ..description() };
     assert_eq!(dir.bind(&bound).unwrap(), bound);
     assert_eq!(dir.bind(&description()).unwrap(), bound, "what is written down stays");
-    for (wrong, what) in [
-        (NodeDescription { node: NodeId::new(2), ..description() }, "belongs to node 1, but this is node 2"),
-        (NodeDescription { cluster: ClusterId::from_bytes([9; 16]), ..description() }, "belongs to cluster"),
-        (NodeDescription { shards: 9, ..description() }, "shard count 8"),
-        (
-            NodeDescription { archive: Some(ArchiveId::from_bytes([3; 16])), ..description() },
-            "belongs to archive",
-        ),
-        (NodeDescription { branch: Some("other".to_owned()), ..description() }, "belongs to branch main"),
-    ] {
-        let error = dir.bind(&wrong).unwrap_err().to_string();
-        assert!(error.contains(what), "{error}");
-    }
+    let mismatch = |wrong: NodeDescription| match dir.bind(&wrong) {
+        Err(Error::Foreign { what, found, expected, .. }) => (what, found, expected),
+        other => panic!("{wrong:?}: {other:?}"),
+    };
+    let node = NodeId::new(2);
+    assert_eq!(mismatch(NodeDescription { node, ..description() }), ("node", "1".into(), "2".into()));
+    let cluster = ClusterId::from_bytes([9; 16]);
+    assert_eq!(mismatch(NodeDescription { cluster, ..description() }).0, "cluster");
+    let archive = Some(ArchiveId::from_bytes([3; 16]));
+    assert_eq!(mismatch(NodeDescription { archive, ..description() }).0, "archive");
+    let branch = Some("other".to_owned());
+    assert_eq!(
+        mismatch(NodeDescription { branch, ..description() }),
+        ("branch", "main".into(), "other".into())
+    );
+    let error = dir.bind(&NodeDescription { shards: 9, ..description() }).unwrap_err();
+    assert!(matches!(error, Error::Shards { found: 8, expected: 9, .. }), "{error}");
 }
 
 #[test]
@@ -80,8 +86,9 @@ fn new_directory_with_unrelated_files_is_rejected() {
         std::fs::File::create(root.path().join(file)).unwrap();
     }
     let before = std::fs::read_dir(root.path()).unwrap().count();
-    let error = open().unwrap_err().to_string();
-    assert!(error.contains("\"letters\"") && error.contains("name an empty directory"), "{error}");
+    let error = open().unwrap_err();
+    assert!(matches!(&error, Error::Occupied { found, .. } if found == "letters"), "{error}");
+    assert!(["letters", "--data"].iter().all(|fact| error.to_string().contains(fact)), "{error}");
     assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), before, "nothing was made there");
     std::fs::remove_dir(root.path().join("letters")).unwrap();
     open().unwrap().bind(&description()).unwrap();
@@ -113,16 +120,16 @@ fn newer_or_malformed_directory_is_rejected() {
     drop(DataDir::open(disk.clone(), Path::new("/data")).unwrap());
     let node = Path::new("/data/node.json");
     durable::write_file(&*disk, node, br#"{ "format_version": 3, "unheard_of": true }"#).unwrap();
-    let error = DataDir::open(disk.clone(), Path::new("/data")).unwrap_err().to_string();
-    assert!(error.contains("format version 3, this program reads up to 2: use a newer release"), "{error}");
+    let error = DataDir::open(disk.clone(), Path::new("/data")).unwrap_err();
+    assert!(matches!(error, Error::Newer { found: 3, newest: 2, .. }), "{error}");
     let restore = Path::new("/data/restore.json");
     durable::write_file(&*disk, node, b"{").unwrap();
-    let error = DataDir::open(disk.clone(), Path::new("/data")).unwrap_err().to_string();
-    assert!(error.contains("/data/node.json can't be read"), "{error}");
+    let error = DataDir::open(disk.clone(), Path::new("/data")).unwrap_err();
+    assert!(matches!(&error, Error::Malformed { file, .. } if file == node), "{error}");
     durable::remove_file(&*disk, node).unwrap();
     durable::write_file(&*disk, restore, br#"{ "format_version": 3, "unheard_of": true }"#).unwrap();
-    let error = DataDir::open(disk, Path::new("/data")).unwrap_err().to_string();
-    assert!(error.contains("format version 3"), "{error}");
+    let error = DataDir::open(disk, Path::new("/data")).unwrap_err();
+    assert!(matches!(error, Error::Newer { found: 3, newest: 1, .. }), "{error}");
 }
 
 #[test]
@@ -153,12 +160,11 @@ fn half_restored_directory_opens_only_after_activation() {
     dir.bind(&description()).unwrap();
     dir.note_restore(&restore()).expect("the restore goes on in a directory that it bound itself");
     drop(dir);
-    let error = DataDir::open(disk.clone(), Path::new("/data")).unwrap_err().to_string();
-    assert!(
-        error.contains("half restored (from branch main of s3://bucket/prefix, 3 of 7 segments)"),
-        "{error}"
-    );
-    assert!(error.contains("duramen-restore hydrate --to /data"), "{error}");
+    let error = DataDir::open(disk.clone(), Path::new("/data")).unwrap_err();
+    assert!(matches!(error, Error::HalfRestored { .. }), "{error}");
+    for fact in ["main", "s3://bucket/prefix", "3 of 7 segments", "duramen-restore hydrate --to /data"] {
+        assert!(error.to_string().contains(fact), "{fact}: {error}");
+    }
     let dir = DataDir::open_unfinished(disk.clone(), Path::new("/data")).unwrap();
     assert_eq!(dir.restore().unwrap(), Some(restore()));
     dir.activate(HybridTime::from_micros(9)).unwrap();
@@ -170,8 +176,8 @@ fn half_restored_directory_opens_only_after_activation() {
 fn restore_into_a_nodes_directory_is_rejected() {
     let dir = DataDir::open(Arc::new(SimDisk::new(1)), Path::new("/data")).unwrap();
     dir.bind(&description()).unwrap();
-    let error = dir.note_restore(&restore()).unwrap_err().to_string();
-    assert!(error.contains("belongs to node 1; restore into an empty directory"), "{error}");
+    let error = dir.note_restore(&restore()).unwrap_err();
+    assert!(matches!(error, Error::NotEmpty { node, .. } if node == NodeId::new(1)), "{error}");
 }
 
 #[test]

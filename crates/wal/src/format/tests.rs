@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use duramen_types::{EntryId, HybridTime, Index, NodeId, SegmentId, ShardId, Term};
+use duramen_types::{DecodeError, EntryId, HybridTime, Index, NodeId, SegmentId, ShardId, Term};
 use proptest::prelude::*;
 
 use super::*;
@@ -109,7 +109,7 @@ fn newer_header_version_is_reported() {
     let (covered, crc) = bytes.split_last_chunk_mut::<4>().unwrap();
     *crc = crc32fast::hash(covered).to_le_bytes();
     let error = SegmentHeader::decode(&bytes).unwrap_err();
-    assert!(error.to_string().contains("use a newer release"), "{error}");
+    assert!(matches!(error, DecodeError::Version { found: 2, supported: 1, .. }), "{error}");
 }
 
 #[test]

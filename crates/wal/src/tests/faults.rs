@@ -419,7 +419,8 @@ fn corrupt_synced_first_frame_is_not_treated_as_torn() {
     let newest = one_frame_in_newest_segment(&disk);
     disk.flip_bit(&file(newest), crate::format::BLOCK + 100, 0).unwrap();
     let error = open(&disk, options(), 2).unwrap_err();
-    assert!(error.to_string().contains("it was fsynced"), "{error}");
+    let Error::Corrupt { file: path, offset, .. } = error else { panic!("{error}") };
+    assert_eq!((path, offset), (file(newest), crate::format::BLOCK));
     assert!(!inspect(&disk, Path::new(DIR)).unwrap().is_sound());
 }
 
@@ -454,7 +455,9 @@ fn wal_of_another_node_is_rejected() {
     let disk = SimDisk::new(1);
     five_frames(&disk);
     let error = open(&disk, WalOptions { node: NodeId::new(2), ..options() }, 2).unwrap_err();
-    assert!(error.to_string().contains("belongs to node 1, this is node 2"), "{error}");
+    let Error::Foreign { file: path, reason } = error else { panic!("{error}") };
+    assert_eq!(path, file(1));
+    assert!(reason.contains("node 1") && reason.contains("node 2"), "{reason}");
 }
 
 #[test]
