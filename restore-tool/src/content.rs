@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use duramen_archive::{BranchView, EntryRow, Expired, ShardView, ViewRow};
+use duramen_archive::{BranchView, EntryRow, Expired, ShardView, StoreSource, ViewRow};
 use duramen_state::ShardState;
 use duramen_types::{HybridTime, Index};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::Serialize;
 
-use crate::object::{StoreSource, open_segment};
+use crate::object::open_segment;
 use crate::{Plan, Result, plan};
 
 /// How many shards are read concurrently.

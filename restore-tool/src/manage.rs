@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use duramen_archive::{
-    CheckReport, Hold, Identity, ObjectKey, SegmentIdentity, SegmentReader, Store, describe,
+    CheckReport, Hold, Identity, ObjectKey, SegmentIdentity, SegmentReader, Store, StoreSource, describe,
 };
 use duramen_types::SegmentId;
 use serde::Serialize;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::object::StoreSource;
 use crate::{Error, Result};
 
 /// The size limit for an object that is read in full to be shown.

@@ -1,44 +1,15 @@
-//! Adapts store objects and local files to the segment reader.
+//! Opens segments in the store or in staged local files.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duramen_archive::{ObjectKey, RangeSource, SegmentError, SegmentIdentity, SegmentReader, Store, ViewRow};
+use duramen_archive::{RangeSource, SegmentError, SegmentIdentity, SegmentReader, ViewRow};
 use duramen_types::ArchiveId;
 use duramen_wal::File;
 use futures::future::BoxFuture;
 
 use crate::Result;
-
-/// An object of the archive.
-#[derive(Debug)]
-pub(crate) struct StoreSource {
-    store: Store,
-    key: ObjectKey,
-    name: String,
-}
-
-impl StoreSource {
-    pub(crate) fn new(store: &Store, key: ObjectKey) -> Self {
-        Self { store: store.clone(), name: key.to_string(), key }
-    }
-}
-
-impl RangeSource for StoreSource {
-    fn name(&self) -> &str {
-        &self.name
-    }
-
-    fn read(&self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes, SegmentError>> {
-        Box::pin(async move {
-            if range.is_empty() {
-                return Ok(Bytes::new());
-            }
-            Ok(self.store.get_range(&self.key, range).await?)
-        })
-    }
-}
 
 /// A local file that is being staged. Reads block the calling thread.
 #[derive(Debug)]

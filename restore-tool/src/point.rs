@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use duramen_archive::{BranchView, EntryRow, HistoryPoint, SegmentError, ShardView, ViewRow};
+use duramen_archive::{BranchView, EntryRow, HistoryPoint, SegmentError, ShardView, StoreSource, ViewRow};
 use duramen_types::{HybridTime, Index, leaf};
 
-use crate::object::{StoreSource, open_segment};
+use crate::object::open_segment;
 use crate::{Error, Result};
 
 /// The first entry of a shard after a point in time.

@@ -60,7 +60,7 @@ pub use history::{BytesBefore, Entries, History, HistoryError, HistoryOptions, N
 pub use segment::{
     Block, BlockBatch, BytesSource, EntryRow, Fate, FileSource, Location, RangeSource, RejectionCode,
     SegmentError, SegmentFacts, SegmentIdentity, SegmentIndex, SegmentObject, SegmentOptions, SegmentReader,
-    SegmentWriter, StreamRow, TableBatch, Trailer, WriteError,
+    SegmentWriter, StoreSource, StreamRow, TableBatch, Trailer, WriteError,
 };
 pub use snapshot::Snapshot;
 

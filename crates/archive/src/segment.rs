@@ -24,7 +24,7 @@ pub(crate) use error::local_advice;
 pub use format::SegmentIdentity;
 pub use index::SegmentIndex;
 pub use reader::SegmentReader;
-pub use source::{BytesSource, FileSource, RangeSource};
+pub use source::{BytesSource, FileSource, RangeSource, StoreSource};
 pub use streams::StreamRow;
 pub use trailer::Trailer;
 pub use writer::{SegmentFacts, SegmentObject, SegmentOptions, SegmentWriter, WriteError};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use duramen_archive::{
     Blocking, FileSource, ObjectKey, RangeSource, SegmentIdentity, SegmentReader, Snapshot, Store,
+    StoreSource,
 };
 use duramen_types::ArchiveId;
 use duramen_wal::datadir::{DataDir, NodeDescription};
@@ -12,7 +13,6 @@ use duramen_wal::datadir::{DataDir, NodeDescription};
 use super::exchange::remove;
 use super::{RepairOptions, check_archive_id};
 use crate::Error;
-use crate::object::StoreSource;
 
 /// Returns the files in `hydrated/` that no longer match their keys, each with the reason. Reads every byte.
 ///

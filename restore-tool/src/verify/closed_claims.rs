@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_archive::{BranchView, Closed, ClosedShard, ObjectKey, SegmentError, ShardView, ViewRow};
+use duramen_archive::{
+    BranchView, Closed, ClosedShard, ObjectKey, SegmentError, ShardView, StoreSource, ViewRow,
+};
 use duramen_text::when;
 use duramen_types::{EntryId, HybridTime, NodeId, ShardId};
 
 use super::VerifyContext;
 use crate::Result;
-use crate::object::{StoreSource, open_segment};
+use crate::object::open_segment;
 
 /// How far a closed timestamp in the future may be ahead of the last archived entry, to allow for clock skew.
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(600);

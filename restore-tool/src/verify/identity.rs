@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use duramen_archive::{BranchView, ObjectKey, SegmentError};
+use duramen_archive::{BranchView, ObjectKey, SegmentError, StoreSource};
 use duramen_state::ShardState;
 use duramen_types::{ArchiveId, Index, shard_of};
 
 use super::VerifyContext;
 use crate::Result;
-use crate::object::{StoreSource, open_segment};
+use crate::object::open_segment;
 
 /// Compares the archive id with the first segment of each shard. If all readable segments belong to one other archive, reports
 /// `archive.json` as wrong, and verifies the remaining objects against the segments' archive id.

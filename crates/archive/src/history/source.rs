@@ -1,37 +1,10 @@
 //! Chooses the source of a segment's bytes: the local mirror if it has the object, otherwise the object store.
 
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use futures::future::BoxFuture;
-
 use super::Inner;
-use crate::{FileSource, ObjectKey, RangeSource, SegmentError, Store};
-
-/// An object in the archive's store.
-#[derive(Debug)]
-struct StoreSource {
-    store: Store,
-    key: ObjectKey,
-    name: String,
-}
-
-impl RangeSource for StoreSource {
-    fn name(&self) -> &str {
-        &self.name
-    }
-
-    fn read(&self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes, SegmentError>> {
-        Box::pin(async move {
-            if range.is_empty() {
-                return Ok(Bytes::new());
-            }
-            Ok(self.store.get_range(&self.key, range).await?)
-        })
-    }
-}
+use crate::{FileSource, ObjectKey, RangeSource, SegmentError, StoreSource};
 
 /// Opens the mirror's copy of an object; `None` if there is no copy. An unreadable copy is an error.
 pub(super) fn open_mirror_copy(inner: &Inner, key: &ObjectKey) -> Result<Option<FileSource>, SegmentError> {
@@ -52,6 +25,5 @@ pub(super) fn open(inner: &Inner, key: &ObjectKey) -> Result<Arc<dyn RangeSource
     if let Some(file) = open_mirror_copy(inner, key)? {
         return Ok(Arc::new(file));
     }
-    let name = key.to_string();
-    Ok(Arc::new(StoreSource { store: inner.store.clone(), key: key.clone(), name }))
+    Ok(Arc::new(StoreSource::new(&inner.store, key.clone())))
 }

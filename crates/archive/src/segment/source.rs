@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use super::error::SegmentError;
-use crate::Blocking;
+use crate::{Blocking, ObjectKey, Store};
 
 /// An object whose ranges can be read: in the object store, in a local file, in memory.
 pub trait RangeSource: Send + Sync + std::fmt::Debug {
@@ -19,6 +19,35 @@ pub trait RangeSource: Send + Sync + std::fmt::Debug {
 
     /// Reads exactly the bytes of `range`, or fails. An empty range reads nothing.
     fn read(&self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes, SegmentError>>;
+}
+
+/// An object in the archive's store.
+#[derive(Debug)]
+pub struct StoreSource {
+    store: Store,
+    key: ObjectKey,
+    name: String,
+}
+
+impl StoreSource {
+    pub fn new(store: &Store, key: ObjectKey) -> Self {
+        Self { store: store.clone(), name: key.to_string(), key }
+    }
+}
+
+impl RangeSource for StoreSource {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn read(&self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes, SegmentError>> {
+        Box::pin(async move {
+            if range.is_empty() {
+                return Ok(Bytes::new());
+            }
+            Ok(self.store.get_range(&self.key, range).await?)
+        })
+    }
 }
 
 /// An object in memory.

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use duramen_archive::{Branch, BytesSource, ObjectKey, Snapshot, SnapshotRow, ViewRow};
+use duramen_archive::{Branch, BytesSource, ObjectKey, Snapshot, SnapshotRow, StoreSource, ViewRow};
 use duramen_types::Hash;
 
 use super::ShardWalk;
 use crate::Result;
-use crate::object::{StoreSource, open_segment};
+use crate::object::open_segment;
 
 /// Larger segments are read in chunks, twice: once for their hash and once for their content.
 const MAX_IN_MEMORY_BYTES: u64 = 64 << 20;
