@@ -32,14 +32,24 @@ impl Client {
 
     /// Reads a cursor.
     pub async fn get_cursor(&self, stream: &StreamName, cursor: &CursorName) -> Result<CursorInfo, Error> {
+        self.get_cursor_at("reading a cursor", None, stream, cursor).await
+    }
+
+    pub(crate) async fn get_cursor_at(
+        &self,
+        name: &'static str,
+        as_of: Option<HybridTime>,
+        stream: &StreamName,
+        cursor: &CursorName,
+    ) -> Result<CursorInfo, Error> {
         let request = v1::GetCursorRequest {
             tenant: self.tenant().to_string(),
             stream: stream.to_string(),
             cursor: cursor.to_string(),
-            as_of: None,
+            as_of: as_of.map(HybridTime::as_micros),
         };
-        let info = self
-            .call("reading a cursor", Effect::None, request, |mut log, request| async move {
+        let info =
+            self.call(name, Effect::None, request, |mut log, request| async move {
                 log.get_cursor(request).await
             })
             .await?;
@@ -53,15 +63,26 @@ impl Client {
         page_size: u32,
         page: Option<&str>,
     ) -> Result<Page<CursorInfo>, Error> {
+        self.list_cursors_at("listing cursors", None, stream, page_size, page).await
+    }
+
+    pub(crate) async fn list_cursors_at(
+        &self,
+        name: &'static str,
+        as_of: Option<HybridTime>,
+        stream: &StreamName,
+        page_size: u32,
+        page: Option<&str>,
+    ) -> Result<Page<CursorInfo>, Error> {
         let request = v1::ListCursorsRequest {
             tenant: self.tenant().to_string(),
             stream: stream.to_string(),
             page_size,
             page_token: page.unwrap_or_default().to_owned(),
-            as_of: None,
+            as_of: as_of.map(HybridTime::as_micros),
         };
-        let list = self
-            .call("listing cursors", Effect::None, request, |mut log, request| async move {
+        let list =
+            self.call(name, Effect::None, request, |mut log, request| async move {
                 log.list_cursors(request).await
             })
             .await?;

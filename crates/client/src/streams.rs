@@ -29,18 +29,26 @@ impl Client {
 
     /// Describes a stream.
     pub async fn describe_stream(&self, stream: &StreamName) -> Result<StreamInfo, Error> {
-        const CALL: &str = "describing a stream";
+        self.describe_stream_at("describing a stream", None, stream).await
+    }
+
+    pub(crate) async fn describe_stream_at(
+        &self,
+        name: &'static str,
+        as_of: Option<HybridTime>,
+        stream: &StreamName,
+    ) -> Result<StreamInfo, Error> {
         let request = v1::DescribeStreamRequest {
             tenant: self.tenant().to_string(),
             stream: stream.to_string(),
-            as_of: None,
+            as_of: as_of.map(HybridTime::as_micros),
         };
         let info = self
-            .call(CALL, Effect::None, request, |mut log, request| async move {
+            .call(name, Effect::None, request, |mut log, request| async move {
                 log.describe_stream(request).await
             })
             .await?;
-        StreamInfo::from_proto(CALL, Effect::None, info)
+        StreamInfo::from_proto(name, Effect::None, info)
     }
 
     /// Lists one page of the tenant's streams whose names begin with `prefix`, with at most `page_size` items. With 0, the node chooses the
@@ -51,20 +59,30 @@ impl Client {
         page_size: u32,
         page: Option<&str>,
     ) -> Result<Page<StreamInfo>, Error> {
-        const CALL: &str = "listing streams";
+        self.list_streams_at("listing streams", None, prefix, page_size, page).await
+    }
+
+    pub(crate) async fn list_streams_at(
+        &self,
+        name: &'static str,
+        as_of: Option<HybridTime>,
+        prefix: &str,
+        page_size: u32,
+        page: Option<&str>,
+    ) -> Result<Page<StreamInfo>, Error> {
         let request = v1::ListStreamsRequest {
             tenant: self.tenant().to_string(),
             prefix: prefix.to_owned(),
             page_size,
             page_token: page.unwrap_or_default().to_owned(),
-            as_of: None,
+            as_of: as_of.map(HybridTime::as_micros),
         };
         let list =
-            self.call(CALL, Effect::None, request, |mut log, request| async move {
+            self.call(name, Effect::None, request, |mut log, request| async move {
                 log.list_streams(request).await
             })
             .await?;
-        let streams = list.streams.into_iter().map(|info| StreamInfo::from_proto(CALL, Effect::None, info));
+        let streams = list.streams.into_iter().map(|info| StreamInfo::from_proto(name, Effect::None, info));
         Ok(Page::new(streams.collect::<Result<_, _>>()?, list.next_page_token))
     }
 
