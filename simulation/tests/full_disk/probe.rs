@@ -155,7 +155,6 @@ impl Drop for TailingReader {
 pub fn is_disk_full_rejection(error: &Error) -> bool {
     error.code == Code::DiskFull
         && error.code.is_retryable()
-        && error.code != Code::UnknownOutcome
         && error.message.contains("is full")
         && error.message.contains("once space is freed")
 }

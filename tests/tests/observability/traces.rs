@@ -120,15 +120,14 @@ async fn appends_continue_client_traces_and_archiving_is_traced() -> Result<()> 
         .archive_in_directory(&directory.path().join("archive"))
         .set("archive.segment_age", "1s")
         .set("telemetry.otlp_endpoint", &format!("http://{address}"));
-    let (node, url) = tokio::task::spawn_blocking(move || {
+    let node = tokio::task::spawn_blocking(move || {
         let node = settings.start()?;
         let url = format!("{}/v1/tenants/default/streams/s/records?ack=archived", node.client_url());
         post(&url, &format!("00-{HTTP_TRACE_ID}-{CLIENT_SPAN_ID}-01"), "by-http", "one")?;
         post(&url, &format!("00-{UNSAMPLED_TRACE_ID}-{CLIENT_SPAN_ID}-00"), "unsampled", "two")?;
-        anyhow::Ok((node, url))
+        anyhow::Ok(node)
     })
     .await??;
-    ensure!(url.starts_with("http"));
     let mut log = LogClient::connect(node.client_url()).await?;
     let mut request = Request::new(v1::AppendRequest {
         tenant: "default".into(),

@@ -155,9 +155,7 @@ fn access_manual_commands_succeed() -> Result<()> {
     }
     let output = shell.run(Deadline::after_secs(180))?;
     ensure!(
-        output.contains("first_offset")
-            && output.contains("revoke_token")
-            && !output.contains("warning: peers"),
+        output.contains("first_offset") && output.contains("revoke_token") && !output.contains("warning:"),
         "{output}"
     );
     Ok(())
