@@ -1,21 +1,28 @@
 //! Keeps the log directives of release 0.2.0 working for modules that have moved since. A log line's target is its module path.
 
-/// Each old module path with the path that has its code now. Submodules keep their names, or follow their parent.
-const MOVED: [(&str, &str); 17] = [
+/// Each old module path with the path that has its code now. A submodule without a row follows its parent.
+const MOVED: [(&str, &str); 24] = [
     ("duramen::admin", "duramen_server::admin"),
     ("duramen::edge", "duramen_server::edge"),
     ("duramen::grpc", "duramen_server::grpc"),
     ("duramen::http", "duramen_server::http"),
     ("duramen::server", "duramen_server::listener"),
+    ("duramen_archive::floor", "duramen_archive::retention_horizon"),
+    ("duramen_archive::verdict", "duramen_archive::verification_report"),
     ("duramen_archiver", "duramen_tiering"),
     ("duramen_node::access", "duramen_node::access_control"),
     ("duramen_node::access", "duramen_node::guard"),
     ("duramen_node::archive", "duramen_node::archiving"),
+    ("duramen_node::archive::cuts", "duramen_node::archiving::uploads"),
+    ("duramen_node::archive::remembered", "duramen_node::archiving::watermarks"),
+    ("duramen_node::archive::trouble", "duramen_node::archiving::errors"),
     ("duramen_node::index", "duramen_replication::index"),
     ("duramen_node::node", "duramen_node"),
     ("duramen_node::node::members", "duramen_node::cluster"),
+    ("duramen_node::node::read::places", "duramen_node::read::permits"),
     ("duramen_node::peers", "duramen_replication::peers"),
     ("duramen_node::shard", "duramen_replication::shard"),
+    ("duramen_node::shard::following", "duramen_replication::shard::follower"),
     ("duramen_node::telemetry", "duramen_telemetry"),
     ("duramen_node::time", "duramen_replication::time"),
     ("duramen_node::tls", "duramen_config::tls"),
@@ -55,6 +62,8 @@ mod tests {
             ("duramen_node::peers::tcp=debug", "duramen_replication::peers::tcp", true),
             ("duramen_node::peers::tcp=debug", "duramen_replication::peers::heartbeats", false),
             ("duramen_node::node::members=debug", "duramen_node::cluster::exchange", true),
+            ("duramen_node::archive::cuts=debug", "duramen_node::archiving::uploads", true),
+            ("duramen_node::archive::cuts=debug", "duramen_node::archiving::lag", false),
             ("duramen::grpc=debug", "duramen_server::grpc::session", true),
             ("duramen=debug,duramen_node::shard=warn", "duramen_replication::shard", false),
             ("duramen=debug,duramen_server=warn", "duramen_server::http", false),
