@@ -21,7 +21,8 @@ test *arguments="--workspace":
 # The tests beside the code, with fewer random cases and without those that try every bit, step or store
 quick *arguments:
     PROPTEST_CASES=8 RUST_TEST_THREADS=6 cargo test --workspace --lib --bins -- {{ arguments }} \
-        --skip every_bit_flip --skip every_altered --skip at_every_operation --skip at_any_object --skip the_very_instant --skip _conforms
+        --skip every_bit_flip --skip every_corrupt_or_missing --skip power_cut_at_any_operation --skip power_cut_during_recovery \
+        --skip at_any_object --skip restore_is_exact --skip _conforms
 
 # One random history of a node on a simulated machine
 sim seed:
