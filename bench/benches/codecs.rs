@@ -144,7 +144,7 @@ fn apply(state: &mut ShardState, entry: &Entry) -> Applied {
     state.apply(id, entry.head(), &entry.head_bytes()).expect("it comes next")
 }
 
-/// Measures submitting an entry to the WAL, writing it as one frame and adding it to the catalogue. Writes go to the page cache without an
+/// Measures submitting an entry to the WAL, writing it as one frame and adding it to the catalog. Writes go to the page cache without an
 /// fsync.
 fn wal(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("wal");

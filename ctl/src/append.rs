@@ -20,7 +20,7 @@ use self::outcomes::{LineOutcome, LineOutcomes};
 pub use self::plan::Plan;
 use self::progress::Progress;
 use self::targets::{QualifiedStream, Targets};
-use crate::catalogue::{ensure_stream, ensure_tenant};
+use crate::catalog::{ensure_stream, ensure_tenant};
 use crate::error::CommandError;
 use crate::input::{Chunk, Input, LineMode};
 use crate::output;

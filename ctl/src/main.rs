@@ -3,7 +3,7 @@
 mod access;
 mod admin;
 mod append;
-mod catalogue;
+mod catalog;
 mod cli;
 mod cluster;
 mod connection;
@@ -91,11 +91,11 @@ async fn run(cli: Cli, to: Connection) -> Result<(), CommandError> {
         }
         Command::Stream { command, .. } => {
             let (client, is_change) = (connect(to).await?, command.is_change());
-            wait_for_response(waiter, is_change, catalogue::stream(&client, command, json)).await
+            wait_for_response(waiter, is_change, catalog::stream(&client, command, json)).await
         }
         Command::Cursor { command, .. } => {
             let (client, is_change) = (connect(to).await?, command.is_change());
-            wait_for_response(waiter, is_change, catalogue::cursor(&client, command, json)).await
+            wait_for_response(waiter, is_change, catalog::cursor(&client, command, json)).await
         }
         Command::Tenant { command, .. } => {
             let new = match command {
@@ -103,7 +103,7 @@ async fn run(cli: Cli, to: Connection) -> Result<(), CommandError> {
                 TenantCommand::List => None,
                 TenantCommand::Limit { args, .. } => return access::limit(to, args).await,
             };
-            wait_for_response(waiter, new.is_some(), catalogue::tenant(&connect(to).await?, new, json)).await
+            wait_for_response(waiter, new.is_some(), catalog::tenant(&connect(to).await?, new, json)).await
         }
         Command::Token { command, .. } => access::token(to, command).await,
         Command::Audit { args, .. } => access::audit(&connect(to).await?, to, args).await,
@@ -111,7 +111,7 @@ async fn run(cli: Cli, to: Connection) -> Result<(), CommandError> {
         Command::Profile { kind, file, seconds, .. } => diagnostics::profile(to, kind, *seconds, file).await,
         Command::RestorePoint { command, .. } => {
             let (client, is_change) = (connect(to).await?, command.is_change());
-            wait_for_response(waiter, is_change, catalogue::restore_point(&client, command, json)).await
+            wait_for_response(waiter, is_change, catalog::restore_point(&client, command, json)).await
         }
         Command::Status { .. } => admin::show(to, "/status", json).await,
         Command::Metrics { .. } => admin::metrics(to, json).await,

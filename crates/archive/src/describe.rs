@@ -53,7 +53,7 @@ fn segment(bytes: &Bytes) -> Result<Value, FormatError> {
     }))
 }
 
-/// Describes a snapshot's position and catalogue.
+/// Describes a snapshot's position and catalog.
 fn snapshot(snapshot: &Snapshot) -> Value {
     let state = &snapshot.state;
     let streams = state.streams().map(|(id, stream)| {

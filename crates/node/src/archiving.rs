@@ -3,12 +3,12 @@
 mod cold;
 mod cycles;
 mod errors;
-mod floor;
 mod lag;
 mod log_throttle;
 mod open;
 mod restored;
 mod retention;
+mod retention_horizon;
 mod schedule;
 mod status;
 #[cfg(test)]
@@ -153,7 +153,7 @@ struct Shared {
     stopping: CancellationToken,
     opening: open::Opening,
     pending: BTreeMap<ShardId, Pending>,
-    rival: uploads::Rival,
+    competing_writer: uploads::CompetingWriter,
     closing: cycles::Closing,
     purging: retention::Purging,
     schedule: schedule::Schedule,
@@ -208,7 +208,7 @@ impl ArchiveTask {
             stopping: CancellationToken::new(),
             opening: open::Opening::new(),
             pending: shards.iter().map(|shard| (shard.id, Pending::default())).collect(),
-            rival: uploads::Rival::default(),
+            competing_writer: uploads::CompetingWriter::default(),
             closing: cycles::Closing::default(),
             purging: retention::Purging::default(),
             schedule: schedule::Schedule::new(&settings.archive.snapshot_schedule),

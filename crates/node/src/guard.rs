@@ -32,7 +32,7 @@ struct Inner {
 }
 
 impl Inner {
-    fn would_refuse(&self, tenant: Option<&TenantName>) {
+    fn count_would_reject(&self, tenant: Option<&TenantName>) {
         if self.node.access().store.mode != Tokens::Accept || self.caller.entrance == Entrance::Probe {
             return;
         }
@@ -54,7 +54,7 @@ impl Drop for Inner {
     fn drop(&mut self) {
         // The request used no operation that needs a right. Reflection is an example.
         if self.token.is_err() && !*self.is_counted.get_mut() {
-            self.would_refuse(None);
+            self.count_would_reject(None);
         }
     }
 }
@@ -145,7 +145,7 @@ impl Guard {
         if self.token().is_some_and(predicate) {
             return Ok(());
         }
-        self.0.would_refuse(tenant);
+        self.0.count_would_reject(tenant);
         if self.node().access().store.mode != Tokens::Require {
             return Ok(());
         }

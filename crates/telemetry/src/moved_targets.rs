@@ -1,7 +1,7 @@
 //! Keeps the log directives of release 0.2.0 working for modules that have moved since. A log line's target is its module path.
 
 /// Each old module path with the path that has its code now. A submodule without a row follows its parent.
-const MOVED: [(&str, &str); 24] = [
+const MOVED: [(&str, &str); 25] = [
     ("duramen::admin", "duramen_server::admin"),
     ("duramen::edge", "duramen_server::edge"),
     ("duramen::grpc", "duramen_server::grpc"),
@@ -14,6 +14,7 @@ const MOVED: [(&str, &str); 24] = [
     ("duramen_node::access", "duramen_node::guard"),
     ("duramen_node::archive", "duramen_node::archiving"),
     ("duramen_node::archive::cuts", "duramen_node::archiving::uploads"),
+    ("duramen_node::archive::floor", "duramen_node::archiving::retention_horizon"),
     ("duramen_node::archive::remembered", "duramen_node::archiving::watermarks"),
     ("duramen_node::archive::trouble", "duramen_node::archiving::errors"),
     ("duramen_node::index", "duramen_replication::index"),

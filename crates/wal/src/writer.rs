@@ -347,7 +347,7 @@ impl Writer {
         let mut at = position + FRAME_HEADER_BYTES as u64;
         for record in records {
             let view = record.view();
-            let segment = catalog.segments.get_mut(&sequence).expect("the open segment is in the catalogue");
+            let segment = catalog.segments.get_mut(&sequence).expect("the open segment is in the catalog");
             segment.end_frame = self.next_frame;
             let SegmentIndex::Open(table) = &mut segment.index else {
                 return Err(Error::corrupt(&open.path, at, "the segment written to is sealed"));
@@ -472,7 +472,7 @@ impl Writer {
             let segment = state.catalog.segments.get(&open.header.sequence);
             match segment.map(|segment| &segment.index) {
                 Some(SegmentIndex::Open(table)) => table.clone(),
-                _ => return Err(Error::corrupt(&open.path, 0, "the open segment is not in the catalogue")),
+                _ => return Err(Error::corrupt(&open.path, 0, "the open segment is not in the catalog")),
             }
         };
         let sealed =

@@ -64,7 +64,7 @@ pub(super) struct Outcome {
     pub(super) verified: Option<HybridTime>,
     /// The number of objects that were found altered or missing, and that no equally deep verification has cleared since.
     pub(super) findings: u64,
-    pub(super) expiry: Option<super::floor::Expiry>,
+    pub(super) expiry: Option<super::retention_horizon::Expiry>,
     pub(super) horizon_read_at: Option<HybridTime>,
 }
 

@@ -27,7 +27,7 @@ const LONGEST_PERMANENT_RETRY: Duration = Duration::from_secs(60);
 
 /// Whether another node writes to the branch. That stops this node's archiving until it restarts.
 #[derive(Debug, Default)]
-pub(super) struct Rival(AtomicBool);
+pub(super) struct CompetingWriter(AtomicBool);
 
 /// The requests to a shard's upload task.
 #[derive(Debug, Default)]
@@ -148,7 +148,7 @@ pub(super) async fn run(shared: Arc<Shared>, opened: Arc<OpenArchive>, shard: Ar
 impl Shared {
     /// Whether another node archives the branch.
     pub(super) fn has_competing_writer(&self) -> bool {
-        self.rival.0.load(Ordering::Acquire)
+        self.competing_writer.0.load(Ordering::Acquire)
     }
 
     /// Makes one attempt to archive the shard's entries before `through`. If no unarchived entry justifies an upload, it only checks for a
@@ -282,7 +282,7 @@ impl Shared {
             Err(error @ duramen_tiering::Error::Rival { .. }) => {
                 self.troubles.failed(Activity::Shard(shard.id), error.to_string());
                 // None of this node's history may be archived any more, in any shard.
-                self.rival.0.store(true, Ordering::Release);
+                self.competing_writer.0.store(true, Ordering::Release);
                 Err(UploadFailure::Permanent)
             }
             Err(error) => {

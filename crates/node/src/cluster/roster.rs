@@ -80,7 +80,7 @@ pub(crate) fn known_peers(directory: &DataDir, me: &LocalIdentity) -> Vec<KnownP
     PeersFile::of(directory, me).peers
 }
 
-/// Makes every release refuse to start this member again; durable when it returns.
+/// Prevents every release from starting this member again. The change is durable when this returns.
 pub(crate) fn store_fence(directory: &DataDir, me: &LocalIdentity, reason: String) -> io::Result<()> {
     PeersFile { barred: Some(reason), ..PeersFile::of(directory, me) }.write(directory)
 }

@@ -1,8 +1,8 @@
 //! The envelopes of peer requests and responses.
 //!
 //! ```text
-//! request = kind u8 | cluster 16 | to u64 | from u64 | time u64 | body | crc32 u32
-//! answer  = refused u8 | time u64 | body, or the refusal as text | crc32 u32
+//! request  = kind u8 | cluster 16 | to u64 | from u64 | time u64 | body | crc32 u32
+//! response = rejected u8 | time u64 | body, or the rejection as text | crc32 u32
 //! ```
 //!
 //! Little-endian. `time` is the sender's latest hybrid time, which the receiver adopts. The checksum covers all preceding bytes, so an

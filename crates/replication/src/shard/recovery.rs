@@ -182,11 +182,11 @@ pub fn check_recoverable(
     last: Option<EntryId>,
 ) -> io::Result<()> {
     let shard = state.shard();
-    let refuse = |reason: String| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    let reject = |reason: String| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     let end = last.max(purged).map_or(Index::ZERO, |id| id.index.next());
     let first = first_of(purged);
     if end == Index::ZERO && state.end() > end {
-        return refuse(format!(
+        return reject(format!(
             "shard {shard}: its checkpoint ends at index {}, and the log has lost entries: all that was in \
              `wal/`. Put the files back, if they are anywhere. Else `duramen-restore hydrate --to ANOTHER \
              --latest` rebuilds the node from its archive in another directory, with all that is archived",
@@ -194,7 +194,7 @@ pub fn check_recoverable(
         ));
     }
     if state.end() > end {
-        return refuse(format!(
+        return reject(format!(
             "shard {shard}: its checkpoint ends at index {}, its log already at {end}: the log has lost \
              entries. Run `duramen-restore repair --data DIR --archive URL`. Where that finds nothing \
              damaged, the end of the log went with a frame that looks like one that a power cut tore: \
@@ -204,7 +204,7 @@ pub fn check_recoverable(
         ));
     }
     if state.end() < first {
-        return refuse(format!(
+        return reject(format!(
             "shard {shard}: its log begins at index {first} and its checkpoint ends at {}: entries between \
              are not here. Run `duramen-restore repair --data DIR --archive URL`",
             state.end()
