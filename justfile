@@ -42,7 +42,7 @@ sim-clusters first="1" count="5000":
 
 # The demo: append, archive, a mishap, a branch before it, a rebuilt node
 demo *arguments:
-    cargo run -- demo {{ arguments }}
+    cargo run --profile quick -- demo {{ arguments }}
 
 # Measures a node beside the ceilings of this machine: `just bench --list`, `just bench append-1 batches`
 bench *arguments:
