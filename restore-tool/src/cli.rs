@@ -23,7 +23,7 @@ const EXIT_FAILED: u8 = 1;
 /// Invalid usage. clap exits with the same code.
 const EXIT_USAGE: u8 = 2;
 /// Stored data is corrupt, altered or missing.
-const EXIT_DAMAGE: u8 = 3;
+const EXIT_CORRUPT: u8 = 3;
 /// The archive does not cover the target, or can't show that it is complete up to the target.
 const EXIT_NOT_COVERED: u8 = 4;
 /// A branch, stream, restore point, hold or archive that was named does not exist.
@@ -81,7 +81,7 @@ pub(crate) fn run() -> ExitCode {
     };
     match runtime.block_on(commands::run(cli)) {
         Ok(CommandOutcome::Done) => ExitCode::SUCCESS,
-        Ok(CommandOutcome::Damage) => ExitCode::from(EXIT_DAMAGE),
+        Ok(CommandOutcome::Damage) => ExitCode::from(EXIT_CORRUPT),
         Err(failure) => failure.report(as_json),
     }
 }
@@ -134,7 +134,7 @@ impl CommandError {
             Self::Other(code, _) => *code,
             Self::AmbiguousBranch(..) => EXIT_USAGE,
             Self::ClockJump(..) => EXIT_NOT_COVERED,
-            Self::Restore(error) if error.is_damage() => EXIT_DAMAGE,
+            Self::Restore(error) if error.is_damage() => EXIT_CORRUPT,
             Self::Restore(error) if error.is_not_covered() => EXIT_NOT_COVERED,
             Self::Restore(error) if error.is_not_found() => EXIT_NOT_FOUND,
             Self::Restore(
@@ -152,7 +152,7 @@ impl CommandError {
 const fn name(code: u8) -> &'static str {
     match code {
         EXIT_USAGE => "usage",
-        EXIT_DAMAGE => "damage",
+        EXIT_CORRUPT => "damage",
         EXIT_NOT_COVERED => "not_covered",
         EXIT_NOT_FOUND => "not_found",
         EXIT_TRY_AGAIN => "try_again",

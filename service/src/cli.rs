@@ -36,7 +36,7 @@ const BRANCH_VARIABLE: &str = "DURAMEN_BRANCH";
 /// The exit code for an invalid configuration or command line.
 const EXIT_USAGE: u8 = 2;
 /// The exit code if `duramen doctor` finds corruption.
-const EXIT_DAMAGED: u8 = 3;
+const EXIT_CORRUPT: u8 = 3;
 
 /// A durable log whose older part hardens into object storage.
 #[derive(Debug, Parser)]
@@ -145,7 +145,7 @@ pub fn run() -> ExitCode {
         Some(Command::Doctor(args)) => match crate::doctor::run(&args) {
             Ok((text, sound)) => match print(text.as_bytes()) {
                 printed if sound || printed != ExitCode::SUCCESS => printed,
-                _ => ExitCode::from(EXIT_DAMAGED),
+                _ => ExitCode::from(EXIT_CORRUPT),
             },
             Err(error) => finish(Err(error)),
         },

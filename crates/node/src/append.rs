@@ -289,7 +289,7 @@ impl Appends {
                 error
             })?;
             let size = usize::try_from(first.bytes).unwrap_or(usize::MAX).saturating_add(HEADER_BYTES);
-            let place = self.local.room.reserve(&self.local.wal, size, Keep::All).await;
+            let place = self.local.disk_space.reserve(&self.local.wal, size, Keep::All).await;
             let place = place.map_err(|error| not_proposed(stream, &NotProposed::Log(Arc::new(error))))?;
             loop {
                 match self.catalog.create_stream(stream, StreamConfig::default()).await {

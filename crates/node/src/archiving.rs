@@ -157,7 +157,7 @@ struct Shared {
     closing: cycles::Closing,
     purging: retention::Purging,
     schedule: schedule::Schedule,
-    troubles: errors::Errors,
+    errors: errors::Errors,
     watermarks: watermarks::WatermarkCache,
     /// The history that a restore put into the data directory.
     restored: OnceCell<Option<restored::Readable>>,
@@ -212,7 +212,7 @@ impl ArchiveTask {
             closing: cycles::Closing::default(),
             purging: retention::Purging::default(),
             schedule: schedule::Schedule::new(&settings.archive.snapshot_schedule),
-            troubles: errors::Errors::new(Arc::clone(&clock)),
+            errors: errors::Errors::new(Arc::clone(&clock)),
             watermarks: watermarks::WatermarkCache::load(
                 Arc::clone(&settings.disk),
                 settings.note.clone(),
@@ -227,7 +227,7 @@ impl ArchiveTask {
             metrics,
         });
         if let Some(why) = &shared.settings.away {
-            shared.troubles.set(errors::Activity::Opening, why.clone());
+            shared.errors.set(errors::Activity::Opening, why.clone());
         }
         let task = tokio::spawn(cycles::run(Arc::clone(&shared), entered));
         Self { shared, task: Mutex::new(Some(task)) }
@@ -286,7 +286,7 @@ impl ArchiveTask {
         {
             Ok(true) => Ok(()),
             _ => {
-                let why = self.shared.troubles.summary().unwrap_or_else(|| "it timed out".to_owned());
+                let why = self.shared.errors.summary().unwrap_or_else(|| "it timed out".to_owned());
                 let message =
                     format!("the archive at {} could not be flushed: {why}; it goes on trying", self.url());
                 Err(Error::new(Code::Unavailable, message))
@@ -342,7 +342,7 @@ impl ArchiveTask {
             let Some(archiver) = archiver.map_err(|_| self.not_open())? else { continue };
             let shard = archiver.shard();
             if self.shared.has_competing_writer() {
-                let why = self.shared.troubles.summary().unwrap_or_default();
+                let why = self.shared.errors.summary().unwrap_or_default();
                 return Err(Error::new(Code::Unavailable, why));
             }
             match self.bounded(async { Ok(archiver.snapshot().await) }).await? {
@@ -371,7 +371,7 @@ impl ArchiveTask {
     }
 
     fn not_open(&self) -> Error {
-        let why = self.shared.troubles.summary().unwrap_or_else(|| "it is being opened".to_owned());
+        let why = self.shared.errors.summary().unwrap_or_else(|| "it is being opened".to_owned());
         Error::new(Code::Unavailable, format!("the archive at {} is not open: {why}", self.url()))
     }
 }

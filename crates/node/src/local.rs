@@ -46,7 +46,7 @@ pub(crate) struct LocalNode {
     pub(crate) directory: Mutex<Option<DataDir>>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) wal: Wal,
-    pub(crate) room: Arc<DiskSpace>,
+    pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) blocking: Blocking,
     pub(crate) clock: Arc<HybridClock>,
     /// The monotonic time of the node's start.

@@ -209,7 +209,7 @@ fn start<'a>(
             directory: parking_lot::Mutex::new(Some(directory)),
             disk,
             wal,
-            room,
+            disk_space: room,
             blocking,
             clock: hybrid,
             started: clock.monotonic(),

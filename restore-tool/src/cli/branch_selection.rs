@@ -91,7 +91,7 @@ fn ensure_readable_candidate(meant: &Meant) -> Result<(), CommandError> {
     let problems: Vec<_> = meant.open.iter().filter_map(|candidate| candidate.problem.as_deref()).collect();
     match problems.first() {
         Some(first) if problems.len() == meant.open.len() => Err(CommandError::Other(
-            super::EXIT_DAMAGE,
+            super::EXIT_CORRUPT,
             format!("no branch of this archive can be read: {first}"),
         )),
         _ => Ok(()),

@@ -40,7 +40,7 @@ pub(super) struct Broadcast {
     /// The version in `access.json`.
     saved: Arc<Mutex<u64>>,
     /// By replica: the process that was told, the version, and its response.
-    told: parking_lot::Mutex<BTreeMap<ReplicaId, (u64, u64, RestrictResponse)>>,
+    responses: parking_lot::Mutex<BTreeMap<ReplicaId, (u64, u64, RestrictResponse)>>,
 }
 
 impl Broadcast {
@@ -50,12 +50,12 @@ impl Broadcast {
         store: Arc<TokenStore>,
         quotas: Arc<Quotas>,
     ) -> Self {
-        Self { local, peers, store, quotas, saved: Arc::default(), told: parking_lot::Mutex::default() }
+        Self { local, peers, store, quotas, saved: Arc::default(), responses: parking_lot::Mutex::default() }
     }
 
-    /// Makes the next [`send_to_peers`](Self::tell_others) ask every node.
+    /// Makes the next [`Self::send_to_peers`] ask every node.
     pub(super) fn forget_responses(&self) {
-        self.told.lock().clear();
+        self.responses.lock().clear();
     }
 
     /// Writes `access.json` if it is behind.
@@ -82,14 +82,14 @@ impl Broadcast {
         let Some(peers) = &self.peers else { return Vec::new() };
         let tell = async |replica| {
             let (process, version) = (peers.status_of(replica)?.process, self.store.known.read().version);
-            let last = self.told.lock().get(&replica).copied();
+            let last = self.responses.lock().get(&replica).copied();
             if let Some((.., response)) = last.filter(|last| (last.0, last.1) == (process, version)) {
                 return Some(response);
             }
             let request = Message::Restrict(encode(&self.store.known.read().stored.restrictions).into());
             let response =
                 serde_json::from_slice(&peers.send(replica, &request, SAVE_TIMEOUT * 2).await.ok()?).ok()?;
-            self.told.lock().insert(replica, (process, version, response));
+            self.responses.lock().insert(replica, (process, version, response));
             Some(response)
         };
         let others = &self.local.shards.meta().replica_set().replicas - &[peers.id()].into();

@@ -93,7 +93,7 @@ impl Closing {
     }
 
     /// Merges the result of [`Self::by_shard`] on another node.
-    pub(super) fn hear(&self, closed: &[HybridTime]) {
+    pub(super) fn merge(&self, closed: &[HybridTime]) {
         let mut known = self.known.lock();
         for (shard, time) in (0..=u16::MAX).zip(closed) {
             let reported = known.reported.entry(ShardId::new(shard)).or_default();
@@ -179,11 +179,11 @@ impl Shared {
     /// Clears the errors of shards that another node leads now.
     fn clear_errors_of_unled_shards(&self) {
         for shard in self.shards.all().iter().filter(|shard| shard.has_peers() && !shard.is_leader()) {
-            self.troubles.clear(Activity::Shard(shard.id));
-            self.troubles.clear(Activity::Snapshots(shard.id));
+            self.errors.clear(Activity::Shard(shard.id));
+            self.errors.clear(Activity::Snapshots(shard.id));
         }
         if self.led().next().is_none() {
-            self.troubles.clear(Activity::Closing);
+            self.errors.clear(Activity::Closing);
         }
     }
 
@@ -208,7 +208,7 @@ impl Shared {
             if let Some(archive) = self.settings.id
                 && let Err(error) = identify(&self.store, archive).await
             {
-                self.troubles.failed(Activity::Store, error.to_string());
+                self.errors.failed(Activity::Store, error.to_string());
                 return false;
             }
             // Read before the ticks, which are later than everything applied here. An entry between two ticks needs another cycle.
@@ -219,7 +219,7 @@ impl Shared {
             let Some(ticks) = ticks else {
                 // A full disk accepts no tick, and archiving is what frees it. So upload anyway, but write no closed timestamp.
                 if let Some(error) = self.wal.blocked() {
-                    self.troubles.failed(Activity::Closing, error.to_string());
+                    self.errors.failed(Activity::Closing, error.to_string());
                 }
                 self.upload_all(&led, timeout, tried).await;
                 return false;
@@ -252,13 +252,13 @@ impl Shared {
             let closed = Closed::new(self.settings.node, items, self.closing.last());
             match closed.write(&self.store, &self.settings.branch).instrument(traced!("close")).await {
                 Ok(()) => {
-                    self.troubles.succeeded(Activity::Closing);
+                    self.errors.succeeded(Activity::Closing);
                     self.closing.wrote(&closed, before);
                     is_complete
                 }
                 Err(error) => {
                     self.metrics.upload_failed();
-                    self.troubles.failed(Activity::Closing, error.to_string());
+                    self.errors.failed(Activity::Closing, error.to_string());
                     false
                 }
             }

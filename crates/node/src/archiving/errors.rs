@@ -158,21 +158,21 @@ impl Errors {
 impl Shared {
     /// Whether opening the archive has failed, and not succeeded since.
     pub(super) fn is_known_to_be_unreachable(&self) -> bool {
-        self.troubles.holds(Activity::Opening)
+        self.errors.holds(Activity::Opening)
     }
 
     /// Asks the store for the archive's identity, unless that was done less than `age` ago.
     async fn probe(&self, age: Duration) {
-        let mut last = self.troubles.probed.lock().await;
+        let mut last = self.errors.probed.lock().await;
         let now = self.clock.wall().monotonic();
         if last.is_some_and(|last| now.saturating_sub(last) < age) {
             return;
         }
         match tokio::time::timeout(PROBE_TIMEOUT, self.identify()).await {
-            Ok(Ok(())) => self.troubles.clear(Activity::Store),
-            Ok(Err(error)) => self.troubles.set(Activity::Store, error.to_string()),
+            Ok(Ok(())) => self.errors.clear(Activity::Store),
+            Ok(Err(error)) => self.errors.set(Activity::Store, error.to_string()),
             Err(_) => {
-                self.troubles.set(Activity::Store, format!("no answer within {PROBE_TIMEOUT:?}"));
+                self.errors.set(Activity::Store, format!("no answer within {PROBE_TIMEOUT:?}"));
             }
         }
         *last = Some(self.clock.wall().monotonic());
@@ -195,7 +195,7 @@ impl ArchiveTask {
 
     /// The same check for metrics. It runs every `archive.check_interval`, and more often while the store is failing.
     pub async fn probe_in_time(&self) {
-        let failing = self.shared.troubles.holds(Activity::Store);
+        let failing = self.shared.errors.holds(Activity::Store);
         let age = if failing { PROBE_AGE } else { self.shared.settings.archive.check_interval };
         self.shared.probe(age).await;
     }
@@ -211,21 +211,21 @@ mod tests {
 
     #[test]
     fn success_clears_only_its_own_error() {
-        let troubles = Errors::new(Arc::new(HybridClock::new(Arc::new(SystemClock::new()))));
-        assert_eq!((troubles.is_empty(), troubles.summary()), (true, None));
-        troubles.set(Activity::Shard(ShardId::new(2)), "no answer".to_owned());
-        let since = troubles.list()[0].since;
-        troubles.set(Activity::Shard(ShardId::new(1)), "shard 1: refused".to_owned());
-        assert_eq!(troubles.list()[0].message, "refused");
-        troubles.set(Activity::Shard(ShardId::new(2)), "still no answer".to_owned());
-        troubles.clear(Activity::Shard(ShardId::new(1)));
-        troubles.clear(Activity::Closing);
-        let left = troubles.list();
+        let errors = Errors::new(Arc::new(HybridClock::new(Arc::new(SystemClock::new()))));
+        assert_eq!((errors.is_empty(), errors.summary()), (true, None));
+        errors.set(Activity::Shard(ShardId::new(2)), "no answer".to_owned());
+        let since = errors.list()[0].since;
+        errors.set(Activity::Shard(ShardId::new(1)), "shard 1: refused".to_owned());
+        assert_eq!(errors.list()[0].message, "refused");
+        errors.set(Activity::Shard(ShardId::new(2)), "still no answer".to_owned());
+        errors.clear(Activity::Shard(ShardId::new(1)));
+        errors.clear(Activity::Closing);
+        let left = errors.list();
         assert_eq!(left.len(), 1, "{left:?}");
         assert_eq!((left[0].part.as_str(), left[0].message.as_str()), ("shard 2", "still no answer"));
         assert_eq!(left[0].since, since, "it has been failing since the first time");
-        assert_eq!(troubles.summary().unwrap(), "shard 2: still no answer");
-        troubles.clear(Activity::Shard(ShardId::new(2)));
-        assert!(troubles.is_empty());
+        assert_eq!(errors.summary().unwrap(), "shard 2: still no answer");
+        errors.clear(Activity::Shard(ShardId::new(2)));
+        assert!(errors.is_empty());
     }
 }

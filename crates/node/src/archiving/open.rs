@@ -177,7 +177,7 @@ impl Shared {
         loop {
             match self.try_open(entered.take()).await {
                 Ok(opened) => {
-                    self.troubles.clear(Activity::Opening);
+                    self.errors.clear(Activity::Opening);
                     let opened = Arc::new(opened);
                     self.opening.opened.send_replace(Some(Arc::clone(&opened)));
                     self.opening.attempted.send_replace(true);
@@ -186,7 +186,7 @@ impl Shared {
                 Err(error) => {
                     self.opening.attempted.send_replace(true);
                     tracing::error!(%error, "the archive can't be opened; trying again in {pause:?}");
-                    self.troubles.set(Activity::Opening, error.to_string());
+                    self.errors.set(Activity::Opening, error.to_string());
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(LONGEST_RETRY);
                 }

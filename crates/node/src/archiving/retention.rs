@@ -130,7 +130,7 @@ impl Shared {
         for handle in self.shards.all() {
             let (shard, part) = (handle.id, Activity::Retention(handle.id));
             let Some(end) = disposable.get(&shard).copied() else {
-                self.troubles.clear(part);
+                self.errors.clear(part);
                 continue;
             };
             // This doesn't lock the archiver, which may be busy for a long time.
@@ -146,17 +146,17 @@ impl Shared {
             let confirmed = match confirmed {
                 Ok(confirmed) => confirmed,
                 Err(error) => {
-                    self.troubles.failed(part, error);
+                    self.errors.failed(part, error);
                     done = false;
                     continue;
                 }
             };
-            self.troubles.clear(part);
-            self.troubles.clear(Activity::Store);
+            self.errors.clear(part);
+            self.errors.clear(Activity::Store);
             match self.purge_shard(handle, end.min(confirmed)).await {
-                Ok(()) => self.troubles.recovered(part),
+                Ok(()) => self.errors.recovered(part),
                 Err(error) => {
-                    if let Some(times) = self.troubles.count_failure(part) {
+                    if let Some(times) = self.errors.count_failure(part) {
                         tracing::error!(%shard, %error, times, "local segments can't be purged; it is tried again");
                     }
                     done = false;

@@ -82,7 +82,7 @@ pub(super) async fn run(shared: Arc<Shared>, opened: Arc<OpenArchive>) {
             tracing::error!(
                 "snapshots can't be scheduled: archive.snapshot_schedule is not a cron expression"
             );
-            shared.troubles.set(Activity::Schedule, "it is not a cron expression".to_owned());
+            shared.errors.set(Activity::Schedule, "it is not a cron expression".to_owned());
             return;
         };
         let now = clock.now();
@@ -140,10 +140,10 @@ impl Shared {
             }
             let part = Activity::Snapshots(archiver.shard());
             match archiver.snapshot().await {
-                Ok(_) => self.troubles.succeeded(part),
+                Ok(_) => self.errors.succeeded(part),
                 Err(error) => {
                     self.metrics.upload_failed();
-                    self.troubles.failed(part, error.to_string());
+                    self.errors.failed(part, error.to_string());
                     complete = false;
                 }
             }

@@ -18,7 +18,7 @@ impl ArchiveTask {
 
     /// Whether each attempt to open the archive has failed since the start.
     pub fn fails_to_open(&self) -> bool {
-        self.shared.troubles.holds(super::errors::Activity::Opening)
+        self.shared.errors.holds(super::errors::Activity::Opening)
     }
 
     /// The closed timestamp of each shard, as far as this node knows.
@@ -28,7 +28,7 @@ impl ArchiveTask {
 
     /// Merges the closed timestamps that another node reports.
     pub fn hear_closed(&self, closed: &[HybridTime]) {
-        self.shared.closing.hear(closed);
+        self.shared.closing.merge(closed);
     }
 
     /// Sets the archive's metrics. It sends no request.
@@ -41,7 +41,7 @@ impl ArchiveTask {
         let (cache_hits, cache_misses) = opened.as_ref().map_or((0, 0), |o| o.history.cache().lookups());
         let schedule = shared.schedule.outcome();
         observed.archive(&ArchiveUse {
-            failing: opened.is_none() || !shared.troubles.is_empty(),
+            failing: opened.is_none() || !shared.errors.is_empty(),
             segment_age_seconds: shared.settings.archive.segment_age.as_secs_f64(),
             recovery_window_seconds: shared.settings.archive.recovery_window.as_secs_f64(),
             closed_through: seconds(shared.closing.through()),
@@ -83,8 +83,8 @@ impl Shared {
         ArchiveStatus {
             url: self.store.url().to_string(),
             branch: self.settings.branch.to_string(),
-            reachable: opened.is_some() && self.troubles.is_empty(),
-            troubles: self.troubles.list(),
+            reachable: opened.is_some() && self.errors.is_empty(),
+            troubles: self.errors.list(),
             lag_entries: lag.entries,
             lag_bytes: lag.bytes,
             lag_seconds: lag.age.as_secs_f64(),

@@ -195,14 +195,14 @@ impl Shared {
         match cut.instrument(span.clone()).await {
             Ok(_) if !is_due => {
                 // Any earlier error no longer applies.
-                self.troubles.recovered(part);
+                self.errors.recovered(part);
                 Ok(())
             }
             Ok(cut) => {
                 span.record("segments", number(cut.segments)).record("bytes", number(cut.bytes));
                 let took = self.clock.wall().monotonic().saturating_sub(begun);
                 self.metrics.uploaded(cut.bytes, took.as_secs_f64());
-                self.troubles.succeeded(part);
+                self.errors.succeeded(part);
                 shard.note_archived(archiver.manifest(), archiver.end());
                 tracing::debug!(
                     shard = %shard.id, end = %archiver.end(), segments = cut.segments, bytes = cut.bytes,
@@ -212,7 +212,7 @@ impl Shared {
             }
             Err(error) => {
                 self.metrics.upload_failed();
-                self.troubles.failed(part, error.to_string());
+                self.errors.failed(part, error.to_string());
                 let reopened = self.reopen(opened, shard, archiver, &error).await;
                 if error.is_retryable() {
                     Err(UploadFailure::Transient)
@@ -249,7 +249,7 @@ impl Shared {
                 // The new leader will archive the shard.
                 Err(_) if !shard.is_up_to_date().await => return Ok(None),
                 Err(error) => {
-                    self.troubles.failed(Activity::Shard(shard.id), error.to_string());
+                    self.errors.failed(Activity::Shard(shard.id), error.to_string());
                     return Err(UploadFailure::Transient);
                 }
             };
@@ -280,15 +280,14 @@ impl Shared {
                 Err(UploadFailure::Transient)
             }
             Err(error @ duramen_tiering::Error::Rival { .. }) => {
-                self.troubles.failed(Activity::Shard(shard.id), error.to_string());
+                self.errors.failed(Activity::Shard(shard.id), error.to_string());
                 // None of this node's history may be archived any more, in any shard.
                 self.competing_writer.0.store(true, Ordering::Release);
                 Err(UploadFailure::Permanent)
             }
             Err(error) => {
                 // The first error may be the cause of both.
-                self.troubles
-                    .failed(Activity::Shard(shard.id), format!("{why}; and beginning again: {error}"));
+                self.errors.failed(Activity::Shard(shard.id), format!("{why}; and beginning again: {error}"));
                 Err(if error.is_retryable() { UploadFailure::Transient } else { UploadFailure::Permanent })
             }
         }

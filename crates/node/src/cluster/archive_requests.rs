@@ -23,13 +23,13 @@ impl Cluster {
     pub(crate) async fn wait_until_archived(&self, shard: &Shard, end: Index) {
         let mut archived = shard.archived.subscribe();
         if *archived.borrow_and_update() < end {
-            self.request_cut(shard);
+            self.request_upload(shard);
         }
         // The shard holds the sender.
         let _ = archived.wait_for(|archived| *archived >= end).await;
     }
 
-    fn request_cut(&self, shard: &Shard) {
+    fn request_upload(&self, shard: &Shard) {
         if shard.has_peers() && !shard.is_leader() {
             self.request_upload_from_leader(shard);
         } else if let Some(archive) = &self.local.archive {

@@ -261,7 +261,7 @@ impl SelfCheck {
         if self.local.archive.as_ref().is_some_and(crate::archiving::ArchiveTask::fails_to_open) {
             return Some("it can't open the archive: see `duramenctl archive status` there".to_owned());
         }
-        // `shortage` refreshes the free space that `check_space` uses.
+        // Call `shortage` first: it measures the free space again, and `check_space` only reads the last measurement.
         let is_full = self.local.wal.shortage() > 0
             && self.local.wal.check_space().is_err_and(|error| error.is_disk_full());
         let state = self.state.lock();

@@ -17,7 +17,7 @@ impl Node {
         self.0.cluster.remove_node(number).await
     }
 
-    /// Every provisional window that its leader did not close, except those that turned out to have displaced nothing.
+    /// Lists the provisional windows whose leader failed. A window is left out once it is known that it displaced no records.
     pub async fn rescued(&self) -> Result<Vec<WindowStatus>> {
         self.0.cluster.rescued().await
     }

@@ -106,7 +106,7 @@ impl<'a> Quarantine<'a> {
             let exchange = self.exchange_status(problem).await;
             obstacle = match exchange.objection.or_else(|| self.local_obstacle()) {
                 Some(obstacle) => obstacle,
-                None if self.prove(&exchange.members).await => return self.set_aside(),
+                None if self.verify_replaceable(&exchange.members).await => return self.set_aside(),
                 None => Obstacle::NoProof,
             };
             tokio::time::sleep(EXCHANGE_INTERVAL).await;
@@ -190,7 +190,7 @@ impl<'a> Quarantine<'a> {
     }
 
     /// Whether every shard has committed a tick by now. Each member is asked, and only a shard's leader complies.
-    async fn prove(&mut self, members: &BTreeMap<ReplicaId, u16>) -> bool {
+    async fn verify_replaceable(&mut self, members: &BTreeMap<ReplicaId, u16>) -> bool {
         let Some(data_shards) = members.values().copied().max() else { return false };
         let (peers, timeout) = (&self.peers, TICK_TIMEOUT + self.config.cluster.lease);
         let all = || (0..=data_shards).map(ShardId::new);

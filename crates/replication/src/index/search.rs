@@ -172,7 +172,8 @@ impl HotIndex {
                 let begin = inner.sealed.front().map_or(inner.open.entries.start, |part| part.first);
                 (Arc::clone(&inner.sealed), begin)
             };
-            // All earlier rows are known to be dropped if the search skipped a chunk, or if the stream was created within the index.
+            // Rows from before the index don't matter in two cases: the search skipped a chunk, so all older rows are beyond the limit
+            // too, or the stream was created after the index began.
             let passed = self.search(&parts, stream, |end| limit.may_keep(end))? > 0;
             let mut known = passed || stream.get() >= begin.get();
             let mut kept: Option<(Row, bool)> = None;

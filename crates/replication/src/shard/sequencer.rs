@@ -243,7 +243,7 @@ impl Sequencer {
                 },
             };
             // Waiting for the permit after the job has arrived lets later appends join its entry.
-            let permit = match self.place().await {
+            let permit = match self.in_flight_permit().await {
                 Ok(permit) => permit,
                 Err(error) => {
                     job.refuse(NotProposed::Log(Arc::new(error)));
@@ -342,7 +342,7 @@ impl Sequencer {
 
     /// Waits for an in-flight permit. Returns `None` if this replica has no lease, and so needs none. Fails if the entries in flight are
     /// blocked on disk space, which could last forever.
-    async fn place(&self) -> Result<Option<OwnedSemaphorePermit>, duramen_wal::Error> {
+    async fn in_flight_permit(&self) -> Result<Option<OwnedSemaphorePermit>, duramen_wal::Error> {
         let others_lead = async {
             if self.peers.is_none() {
                 return std::future::pending().await;

@@ -35,7 +35,7 @@ impl Sequencer {
         while !draft.shares.is_empty() {
             let leader = match self.role(until).await {
                 Role::Follower(leader) => leader,
-                Role::Leader(term) => match self.place().await {
+                Role::Leader(term) => match self.in_flight_permit().await {
                     Ok(Some(permit)) => return self.log(term, draft, last, permit).await,
                     Ok(None) => continue,
                     Err(error) => {
