@@ -1,7 +1,7 @@
 //! Keeps the log directives of release 0.2.0 working for modules that have moved since. A log line's target is its module path.
 
 /// Each old module path with the path that has its code now. A submodule without a row follows its parent.
-const MOVED: [(&str, &str); 25] = [
+const MOVED: &[(&str, &str)] = &[
     ("duramen::admin", "duramen_server::admin"),
     ("duramen::edge", "duramen_server::edge"),
     ("duramen::grpc", "duramen_server::grpc"),
@@ -18,15 +18,22 @@ const MOVED: [(&str, &str); 25] = [
     ("duramen_node::archive::remembered", "duramen_node::archiving::watermarks"),
     ("duramen_node::archive::trouble", "duramen_node::archiving::errors"),
     ("duramen_node::index", "duramen_replication::index"),
-    ("duramen_node::node", "duramen_node"),
+    ("duramen_node::node::binding", "duramen_node::startup::binding"),
+    ("duramen_node::node::damage", "duramen_node::corruption"),
+    ("duramen_node::node::joining", "duramen_node::startup::joining"),
     ("duramen_node::node::members", "duramen_node::cluster"),
+    ("duramen_node::node::read", "duramen_node::read"),
     ("duramen_node::node::read::places", "duramen_node::read::permits"),
+    ("duramen_node::node::retention", "duramen_node::retention"),
+    ("duramen_node::node::start", "duramen_node::shutdown"),
+    ("duramen_node::node::start", "duramen_node::startup"),
     ("duramen_node::peers", "duramen_replication::peers"),
     ("duramen_node::shard", "duramen_replication::shard"),
     ("duramen_node::shard::following", "duramen_replication::shard::follower"),
     ("duramen_node::telemetry", "duramen_telemetry"),
     ("duramen_node::time", "duramen_replication::time"),
     ("duramen_node::tls", "duramen_config::tls"),
+    ("duramen_node::tls", "duramen_node::certificates"),
 ];
 
 /// `directives`, preceded by their equivalents for the moved modules. A directive that names a new path therefore wins.
@@ -65,6 +72,10 @@ mod tests {
             ("duramen_node::node::members=debug", "duramen_node::cluster::exchange", true),
             ("duramen_node::archive::cuts=debug", "duramen_node::archiving::uploads", true),
             ("duramen_node::archive::cuts=debug", "duramen_node::archiving::lag", false),
+            ("debug,duramen_node::node=off", "duramen_node::archiving::errors", true),
+            ("debug,duramen_node::node=off", "duramen_node::startup::wiring", false),
+            ("debug,duramen_node::node=off", "duramen_node::cluster", false),
+            ("duramen_node::tls=debug", "duramen_node::certificates", true),
             ("duramen::grpc=debug", "duramen_server::grpc::session", true),
             ("duramen=debug,duramen_node::shard=warn", "duramen_replication::shard", false),
             ("duramen=debug,duramen_server=warn", "duramen_server::http", false),
