@@ -202,6 +202,7 @@ impl ArchiveTask {
         clock: Arc<HybridClock>,
         metrics: Arc<Metrics>,
     ) -> Self {
+        let data_shards = shards.iter().map(|shard| shard.id.get()).max().unwrap_or(0);
         let shared = Arc::new(Shared {
             store,
             activity: Notify::new(),
@@ -222,7 +223,7 @@ impl ArchiveTask {
             restored: OnceCell::new(),
             settings,
             wal,
-            shards: ShardMap::new(shards),
+            shards: ShardMap::new(data_shards, shards),
             clock,
             metrics,
         });

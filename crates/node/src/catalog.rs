@@ -163,7 +163,7 @@ impl Catalog {
         let ControlResult::Producer(index_id) = result else {
             return Err(Error::new(Code::Internal, format!("allocating a producer gave {result:?}")));
         };
-        let members = self.local.shards.meta().replica_set().replicas;
+        let members = self.local.shards.members().replicas;
         let versions =
             members.into_iter().map(|member| Some(self.cluster.peers()?.status_of(member)?.version.clone()));
         let allocation = Allocation { index_id, time: outcome.applied.time };

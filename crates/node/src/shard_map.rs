@@ -5,24 +5,26 @@ use std::sync::Arc;
 
 use duramen_api::StreamRef;
 use duramen_replication::peers::ReplicaId;
-use duramen_replication::shard::Shard;
+use duramen_replication::shard::{ReplicaSet, Shard};
 use duramen_types::{ShardId, shard_of};
 
 use crate::failure::Failure;
 
 /// All lookups of local replicas go through this map, and no other code relies on their positions in it.
 ///
-/// Startup opens a replica of every shard. Only [`meta`](Self::meta) and [`of_stream`](Self::of_stream) rely on that.
+/// Startup opens a replica of every shard. Only [`Self::meta`], [`Self::of_stream`] and [`Self::replicas_of`] rely on that.
 #[derive(Debug, Clone)]
 pub(crate) struct ShardMap {
+    /// The cluster's number of data shards, which decides the shard of a stream.
+    data_shards: u16,
     /// Ordered by shard id.
     local: Vec<Arc<Shard>>,
 }
 
 impl ShardMap {
-    pub(crate) fn new(mut local: Vec<Arc<Shard>>) -> Self {
+    pub(crate) fn new(data_shards: u16, mut local: Vec<Arc<Shard>>) -> Self {
         local.sort_by_key(|shard| shard.id);
-        Self { local }
+        Self { data_shards, local }
     }
 
     /// This node's replica of a shard, if it has one.
@@ -46,8 +48,18 @@ impl ShardMap {
     }
 
     pub(crate) fn of_stream(&self, stream: &StreamRef) -> &Arc<Shard> {
-        let shards = u16::try_from(self.data().len()).expect("a cluster has at most 256 shards");
-        self.get(shard_of(&stream.tenant, &stream.name, shards)).expect("every node has every data shard")
+        self.get(shard_of(&stream.tenant, &stream.name, self.data_shards))
+            .expect("every node has every data shard")
+    }
+
+    /// The voters and learners of a shard, as this node knows them.
+    pub(crate) fn replicas_of(&self, id: ShardId) -> ReplicaSet {
+        self.get(id).expect("every node has every shard").replica_set()
+    }
+
+    /// The cluster's members, which are the replicas of shard 0.
+    pub(crate) fn members(&self) -> ReplicaSet {
+        self.replicas_of(ShardId::META)
     }
 
     /// Pairs each local replica with its item of a peer's list, which is indexed by shard id.

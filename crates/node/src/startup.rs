@@ -203,6 +203,7 @@ fn start<'a>(
         });
         let local = LocalNode {
             settings: settings(config, is_member),
+            shards: ShardMap::new(description.shards, shards),
             description,
             root: directory.root().to_owned(),
             checkpoints: directory.checkpoint(),
@@ -213,7 +214,6 @@ fn start<'a>(
             blocking,
             clock: hybrid,
             started: clock.monotonic(),
-            shards: ShardMap::new(shards),
             archive,
             metrics,
             closing,

@@ -92,7 +92,7 @@ impl Broadcast {
             self.responses.lock().insert(replica, (process, version, response));
             Some(response)
         };
-        let others = &self.local.shards.meta().replica_set().replicas - &[peers.id()].into();
+        let others = &self.local.shards.members().replicas - &[peers.id()].into();
         let responses = join_all(others.clone().into_iter().map(tell)).await;
         others.into_iter().map(ReplicaId::number).zip(responses).collect()
     }

@@ -180,7 +180,7 @@ impl StatusExchange {
     }
 
     fn update_clock_bounds(&self) {
-        let (clock, voters) = (&self.local.clock, self.local.shards.meta().replica_set().voters);
+        let (clock, voters) = (&self.local.clock, self.local.shards.members().voters);
         let mut clocks = self.clocks.lock();
         clocks.drop_silent_outliers(clock.cluster_time(), clock.wall().monotonic());
         clock.set_bounds(clocks.bounds(self.peers.id(), &voters, clock.local_clocks()));

@@ -56,7 +56,7 @@ impl Leadership {
 
     /// The other voters that are eligible, could win an election, and have at least this uptime.
     fn candidates(&self, uptime: Duration) -> Loads {
-        let (peers, voters) = (&self.peers, self.local.shards.meta().replica_set().voters);
+        let (peers, voters) = (&self.peers, self.local.shards.members().voters);
         let is_able = |status: Arc<PeerStatus>| {
             // A node that has just started has not reached any peer yet.
             let is_heard = status.uptime < MIN_UPTIME || status.reaches.len() >= voters.len() / 2;

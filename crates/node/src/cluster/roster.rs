@@ -215,7 +215,7 @@ impl Roster {
 
     /// See [`StoredRoster::departed`].
     pub(super) fn departed(&self) -> BTreeMap<ReplicaId, String> {
-        let (members, peers) = (self.local.shards.meta().replica_set().replicas, self.peers.table());
+        let (members, peers) = (self.local.shards.members().replicas, self.peers.table());
         let others = peers.into_iter().filter(|(node, _)| members.contains(node));
         let current = others.map(|(node, peer)| (node, peer.address)).collect();
         self.stored.departed(&current, members.len() >= self.expected.len())

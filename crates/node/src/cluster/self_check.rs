@@ -69,7 +69,7 @@ impl SelfCheck {
 
     /// Records a status exchange. `responses` has each node that responded, with the nodes that it reaches.
     pub(super) fn record_responses(&self, responses: &BTreeMap<ReplicaId, Vec<ReplicaId>>) {
-        let others = &self.local.shards.meta().replica_set().voters - &[self.peers.id()].into();
+        let others = &self.local.shards.members().voters - &[self.peers.id()].into();
         self.reach.lock().record_exchange(responses, &others, self.local.uptime());
     }
 
@@ -188,7 +188,7 @@ impl SelfCheck {
 
     /// Seconds by which this node's clock is ahead of those of a majority, or behind if negative, if that exceeds the limit.
     pub(super) fn clock_error(&self) -> Option<f64> {
-        let voters = self.local.shards.meta().replica_set().voters;
+        let voters = self.local.shards.members().voters;
         let clocks = self.state.lock().clocks.clone();
         // An unreachable voter counts as agreeing, and so does this node.
         let lead = |voter: &ReplicaId| {
@@ -199,7 +199,7 @@ impl SelfCheck {
 
     /// Describes a voter's clock that differs from this node's, while another voter is unreachable and can't tell which is right.
     pub(super) fn clock_disagreement(&self) -> Option<String> {
-        let mut others = self.local.shards.meta().replica_set().voters;
+        let mut others = self.local.shards.members().voters;
         others.remove(&self.peers.id());
         let (silent, responding): (Vec<ReplicaId>, Vec<ReplicaId>) =
             others.iter().partition(|voter| self.peers.is_silent_for(**voter, UNREACHABLE_AFTER));

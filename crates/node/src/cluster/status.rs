@@ -59,7 +59,7 @@ impl Cluster {
 
     pub(crate) fn report(&self) -> ClusterReport {
         let status = self.status_without_health();
-        let members = self.local.shards.meta().replica_set();
+        let members = self.local.shards.members();
         let mut facts = Facts {
             is_changing: members.is_changing
                 || self.local.shards.all().iter().any(|shard| shard.replica_set() != members),
@@ -111,7 +111,7 @@ impl Cluster {
             return (Condition::Ok, format!("every shard has at least {voters} voters"));
         }
         let expects_others =
-            member.roster.expected.len() > 1 || self.local.shards.meta().replica_set().replicas.len() > 1;
+            member.roster.expected.len() > 1 || self.local.shards.members().replicas.len() > 1;
         let detail = "only one node votes, so `quorum` is one disk until two more nodes have joined";
         (if expects_others { Condition::Degraded } else { Condition::Ok }, detail.to_owned())
     }
@@ -121,7 +121,7 @@ impl Cluster {
         let peers = self.member.as_ref().map(|member| member.peers.table()).unwrap_or_default();
         let shards: Vec<GroupStatus> =
             self.local.shards.all().iter().map(|shard| self.group(shard, me, &peers)).collect();
-        let members = self.local.shards.meta().replica_set();
+        let members = self.local.shards.members();
         let now = self.local.clock.wall().monotonic();
         let responded = self.member.as_ref().map(|member| member.self_check.responded());
         let nodes = members.replicas.iter().map(|replica| {
