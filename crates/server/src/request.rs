@@ -13,6 +13,15 @@ use tracing::{Span, field};
 pub(crate) const DEFAULT_PAGE_SIZE: usize = 100;
 pub(crate) const MAX_PAGE_SIZE: usize = 1000;
 
+/// Kafka's producer epochs are signed.
+const MAX_PRODUCER_EPOCH: u16 = 32_767;
+
+pub(crate) fn producer_epoch(epoch: u32) -> Result<u16> {
+    u16::try_from(epoch).ok().filter(|epoch| *epoch <= MAX_PRODUCER_EPOCH).ok_or_else(|| {
+        Error::new(Code::InvalidArgument, format!("the producer epoch {epoch} is above {MAX_PRODUCER_EPOCH}"))
+    })
+}
+
 /// The highest hybrid time that the client has seen.
 pub(crate) fn seen(headers: &HeaderMap) -> Result<HybridTime> {
     let Some(value) = headers.get(SEEN_HEADER) else { return Ok(HybridTime::ZERO) };

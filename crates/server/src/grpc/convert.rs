@@ -13,8 +13,8 @@ use duramen_types::{
 };
 use prost::Message as _;
 
-/// Kafka's epochs are signed.
-const MAX_PRODUCER_EPOCH: u16 = 32_767;
+use crate::request::producer_epoch;
+
 /// The largest ratio of a record's protobuf size to its size in a batch. A record that consists of short headers comes closest.
 const MAX_PROTOBUF_OVERHEAD: usize = 3;
 /// The tenant that is used if the name is empty.
@@ -153,10 +153,7 @@ fn add(encoder: &mut Encoder, encoded: Bytes) -> Result<()> {
 }
 
 fn producer(producer: v1::Producer) -> Result<Producer> {
-    let epoch = u16::try_from(producer.epoch)
-        .ok()
-        .filter(|epoch| *epoch <= MAX_PRODUCER_EPOCH)
-        .ok_or_else(|| invalid(format!("the producer epoch {} is beyond 32767", producer.epoch)))?;
+    let epoch = producer_epoch(producer.epoch)?;
     Ok(Producer { id: ProducerId::new(producer.id), epoch, sequence: producer.sequence })
 }
 

@@ -208,11 +208,12 @@ fn parse_producer(text: &str) -> Result<Producer, HttpError> {
         let id: ProducerId = parts.next()?.parse().ok()?;
         let epoch = parts.next()?.parse().ok()?;
         let sequence = parts.next()?.parse().ok()?;
-        parts.next().is_none().then_some(Producer { id, epoch, sequence })
+        parts.next().is_none().then_some((id, epoch, sequence))
     })();
-    producer.ok_or_else(|| {
+    let (id, epoch, sequence) = producer.ok_or_else(|| {
         HttpError::invalid(format!("the producer {text:?} is not id:epoch:sequence, like 17:0:42"))
-    })
+    })?;
+    Ok(Producer { id, epoch: crate::request::producer_epoch(epoch)?, sequence })
 }
 
 #[cfg(test)]
@@ -254,6 +255,7 @@ mod tests {
             ("duramen-match-offset", "-1"),
             ("duramen-match-ofset", "1"),
             ("duramen-producer", "1:2"),
+            ("duramen-producer", "1:32768:0"),
         ] {
             assert!(AppendOptions::of(&AppendQuery::default(), &headers(&[bad])).is_err(), "{bad:?}");
         }
