@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -310,13 +311,15 @@ impl Wal {
     }
 
     /// Starts the writer thread and the preallocation thread. They exit on [`Wal::shutdown`] or when the last handle is dropped. Don't call
-    /// [`Wal::drive`] once they are started.
+    /// [`Wal::drive`] once they are started. If either thread panics, the WAL stops, and [`Wal::failure`] reports it.
     pub fn spawn_writer(&self) -> Result<(), Error> {
         let spawn = |name: &str, body: fn(&Arc<Shared>)| {
             let shared = self.shared.clone();
             shared.state.lock().threads += 1;
             let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-                body(&shared);
+                if catch_unwind(AssertUnwindSafe(|| body(&shared))).is_err() {
+                    shared.writer.lock().stop(&shared, panicked(&shared));
+                }
                 shared.state.lock().threads -= 1;
                 shared.work.notify_all();
             });
@@ -505,6 +508,10 @@ fn stop_threads(shared: &Shared) {
     shared.spare_wanted.notify_all();
 }
 
+fn panicked(shared: &Shared) -> Error {
+    Error::io("write to", &shared.dir, std::io::Error::other("a WAL thread has panicked"))
+}
+
 /// The body of the writer thread.
 fn write_until_stopped(shared: &Arc<Shared>) {
     let idle = match shared.options.fsync {
@@ -522,10 +529,15 @@ fn write_until_stopped(shared: &Arc<Shared>) {
         };
         let mut writer = shared.writer.lock();
         // A failure has already stopped the WAL and notified all waiters. The next check of the state exits this thread.
-        let progress = writer.drive(shared);
-        if timed_out && matches!(progress, Ok(Progress::Idle)) {
-            let _ = writer.publish(shared);
-        }
+        let turn = AssertUnwindSafe(|| {
+            let progress = writer.drive(shared);
+            if timed_out && matches!(progress, Ok(Progress::Idle)) {
+                let _ = writer.publish(shared);
+            }
+            progress
+        });
+        // After a panic, stop before the lock is released. A shutdown could otherwise seal the segment from a half-updated writer.
+        let progress = catch_unwind(turn).unwrap_or_else(|_| Err(writer.stop(shared, panicked(shared))));
         drop(writer);
         if matches!(progress, Ok(Progress::Wrote)) {
             spin.after_frame(shared);

@@ -2,11 +2,12 @@
 
 use std::path::Path;
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_types::{EntryId, Index, NodeId, SegmentId, ShardId, SystemClock, Term};
 
-use crate::{Disk as _, RealDisk, Record, RecoveryReport, Wal, WalOptions};
+use crate::{Disk as _, Error, RealDisk, Record, RecoveryReport, Wal, WalOptions};
 
 const SHARD: ShardId = ShardId::new(3);
 
@@ -70,6 +71,33 @@ fn writer_thread_entries_survive_shutdown_and_crash() {
         }
     }
     assert_eq!(wal.log_state(SHARD).flushed, Index::new(2500));
+}
+
+#[test]
+fn panic_in_the_writer_thread_stops_the_wal() {
+    let dir = tempfile::tempdir().unwrap();
+    let (wal, _) = open(dir.path(), WalOptions::new(NodeId::new(1)));
+    wal.spawn_writer().unwrap();
+    let entry =
+        |index| vec![Record::Entry { shard: SHARD, id: id(index), payload: Bytes::from_static(b"x") }];
+    let (running, is_running) = mpsc::channel();
+    wal.submit(
+        entry(0),
+        Box::new(move |_| {
+            running.send(()).unwrap();
+            panic!("a bug on the writer thread");
+        }),
+    );
+    is_running.recv().unwrap();
+
+    let (done, result) = mpsc::channel();
+    wal.submit(entry(1), Box::new(move |result| done.send(result).unwrap()));
+    let result = result.recv_timeout(Duration::from_secs(20)).expect("a later submission completes");
+    assert!(matches!(result, Err(Error::Stopped { .. })), "{result:?}");
+    assert!(wal.failure().is_some());
+    assert!(wal.shutdown().is_err());
+    let (wal, _) = open(dir.path(), WalOptions::new(NodeId::new(1)));
+    assert_eq!(wal.log_state(SHARD).flushed, Index::new(1));
 }
 
 #[test]
