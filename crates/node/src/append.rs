@@ -292,8 +292,8 @@ impl Appends {
             let place = self.local.disk_space.reserve(&self.local.wal, size, Keep::All).await;
             let place = place.map_err(|error| not_proposed(stream, &NotProposed::Log(Arc::new(error))))?;
             loop {
-                match self.catalog.create_stream(stream, StreamConfig::default()).await {
-                    Ok(_) => {}
+                match self.catalog.commit_creation(stream, StreamConfig::default()).await {
+                    Ok(()) => {}
                     // Another request created it just now.
                     Err(error) if error.code == Code::StreamExists => {}
                     Err(error) => return Err(error),

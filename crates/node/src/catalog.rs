@@ -72,22 +72,39 @@ impl Catalog {
     }
 
     pub(crate) async fn create_stream(&self, stream: &StreamRef, config: StreamConfig) -> Result<StreamInfo> {
+        self.commit_creation(stream, config).await?;
+        self.describe_changed(stream)
+    }
+
+    pub(crate) async fn commit_creation(&self, stream: &StreamRef, config: StreamConfig) -> Result<()> {
         reject_system_stream(stream)?;
         self.check_tenant(&stream.tenant).await?;
         let op = ControlOp::CreateStream { tenant: stream.tenant.clone(), name: stream.name.clone(), config };
-        self.control(self.local.shards.of_stream(stream), op, stream).await?;
-        self.describe_stream(stream).await
+        self.control(self.local.shards.of_stream(stream), op, stream).await.map(drop)
+    }
+
+    /// Describes a stream after this node has applied a change to it. There is no read barrier, because its failure would claim that the
+    /// change had no effect.
+    fn describe_changed(&self, stream: &StreamRef) -> Result<StreamInfo> {
+        self.describe_local(stream).ok_or_else(|| {
+            let message = format!(
+                "stream {stream}: the change was made, but another request has deleted the stream since"
+            );
+            Error::new(Code::UnknownOutcome, message)
+        })
+    }
+
+    /// Describes a stream as this node's replica has it.
+    fn describe_local(&self, stream: &StreamRef) -> Option<StreamInfo> {
+        let shard = self.local.shards.of_stream(stream);
+        let state = shard.view.state.read();
+        let id = state.stream_id(&stream.tenant, &stream.name)?;
+        Some(self.info(shard.id, id, state.stream(id)?))
     }
 
     pub(crate) async fn describe_stream(&self, stream: &StreamRef) -> Result<StreamInfo> {
-        let shard = self.local.shards.of_stream(stream);
-        self.cluster.read_barrier(shard).await?;
-        let found = {
-            let state = shard.view.state.read();
-            let id = state.stream_id(&stream.tenant, &stream.name);
-            id.and_then(|id| state.stream(id).map(|found| self.info(shard.id, id, found)))
-        };
-        match found {
+        self.cluster.read_barrier(self.local.shards.of_stream(stream)).await?;
+        match self.describe_local(stream) {
             Some(info) => Ok(info),
             None => {
                 self.check_tenant(&stream.tenant).await?;
@@ -130,7 +147,7 @@ impl Catalog {
                 Err(error) => return Err(error),
             }
         }
-        self.describe_stream(stream).await
+        self.describe_changed(stream)
     }
 
     pub(crate) async fn trim_stream(&self, stream: &StreamRef, to: Offset) -> Result<(Offset, HybridTime)> {

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use duramen_api::{Code, CursorInfo, Error, Result, StreamRef};
 use duramen_replication::time::rfc3339;
-use duramen_state::Cursor;
+use duramen_state::{Cursor, Stream};
 use duramen_types::{ControlOp, CursorName, HybridTime, Offset};
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
-use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 
 use crate::catalog::Catalog;
@@ -43,25 +43,22 @@ impl Cursors {
         cursor: &CursorName,
         offset: Offset,
     ) -> Result<CursorInfo> {
-        let (shard, id, ()) = self.catalog.locate(stream, |_| ()).await?;
+        let (shard, id, before) = self.catalog.locate(stream, bounds).await?;
         let op = ControlOp::CommitCursor { stream: id, cursor: cursor.clone(), offset };
         let committed = self.catalog.control(&shard, op, stream).await?.0.applied.time;
-        // The cursor is committed, so a failed lookup of the lag must not fail the request.
-        self.cursor_info(
-            stream,
-            cursor.clone(),
-            Cursor { offset, committed },
-            Instant::now() + COMMIT_LAG_TIMEOUT,
-        )
-        .await
+        // The cursor is committed, so nothing may fail the request any more. That rules out a read barrier.
+        let bounds = shard.view.state.read().stream(id).map_or(before, bounds);
+        let deadline = Instant::now() + COMMIT_LAG_TIMEOUT;
+        Ok(self.cursor_info(stream, cursor.clone(), Cursor { offset, committed }, bounds, deadline).await)
     }
 
     pub(crate) async fn cursor(&self, stream: &StreamRef, cursor: &CursorName) -> Result<CursorInfo> {
-        let (_, _, found) = self.catalog.locate(stream, |found| found.cursors.get(cursor).copied()).await?;
+        let (_, _, (found, bounds)) =
+            self.catalog.locate(stream, |found| (found.cursors.get(cursor).copied(), bounds(found))).await?;
         match found {
-            Some(position) => {
-                self.cursor_info(stream, cursor.clone(), position, Instant::now() + LAG_TIMEOUT).await
-            }
+            Some(position) => Ok(self
+                .cursor_info(stream, cursor.clone(), position, bounds, Instant::now() + LAG_TIMEOUT)
+                .await),
             None => Err(Error::new(
                 Code::UnknownCursor,
                 format!("stream {stream} has no cursor {:?}: commit it first", cursor.as_str()),
@@ -79,19 +76,20 @@ impl Cursors {
         after: &str,
         limit: usize,
     ) -> Result<Vec<CursorInfo>> {
-        let (_, _, cursors) = self
+        let (_, _, (cursors, bounds)) = self
             .catalog
             .locate(stream, |found| {
                 let rest = found.cursors.iter().filter(|(cursor, _)| cursor.as_str() > after);
-                rest.take(limit).map(|(cursor, position)| (cursor.clone(), *position)).collect::<Vec<_>>()
+                let page = rest.take(limit).map(|(cursor, position)| (cursor.clone(), *position));
+                (page.collect::<Vec<_>>(), bounds(found))
             })
             .await?;
         // All cursors share one deadline, so that an unreachable archive delays the list only once.
         let deadline = Instant::now() + LAG_TIMEOUT;
         let infos = cursors
             .into_iter()
-            .map(|(cursor, position)| self.cursor_info(stream, cursor, position, deadline));
-        futures::stream::iter(infos).buffered(LAG_CONCURRENCY).try_collect().await
+            .map(|(cursor, position)| self.cursor_info(stream, cursor, position, bounds, deadline));
+        Ok(futures::stream::iter(infos).buffered(LAG_CONCURRENCY).collect().await)
     }
 
     pub(crate) async fn delete_cursor(&self, stream: &StreamRef, cursor: &CursorName) -> Result<HybridTime> {
@@ -116,13 +114,12 @@ impl Cursors {
         stream: &'a StreamRef,
         cursor: CursorName,
         position: Cursor,
+        bounds: Bounds,
         deadline: Instant,
-    ) -> BoxFuture<'a, Result<CursorInfo>> {
+    ) -> BoxFuture<'a, CursorInfo> {
         Box::pin(async move {
-            let (_, _, found) =
-                self.catalog.locate(stream, |found| (found.trimmed, found.next, found.created)).await?;
-            let next = self.reads.time_of(stream, position.offset.max(found.0));
-            Ok(with_lag((cursor, position), found, self.local.clock.wall().now(), next, deadline).await)
+            let next = self.reads.time_of(stream, position.offset.max(bounds.0));
+            with_lag((cursor, position), bounds, self.local.clock.wall().now(), next, deadline).await
         })
     }
 
@@ -169,17 +166,22 @@ impl Cursors {
         deadline: Instant,
     ) -> CursorInfo {
         let stream = past_stream.stream();
-        let bounds = (stream.trimmed, stream.next, stream.created);
         let next = self.reads.past_time_of(name, past_stream, position.offset.max(stream.trimmed));
-        with_lag((cursor, position), bounds, past_stream.time, next, deadline).await
+        with_lag((cursor, position), bounds(stream), past_stream.time, next, deadline).await
     }
 }
 
-/// A cursor with its lag at `now`, in a stream with the given first offset, tail and creation time. `next` yields the time of the cursor's
-/// next record.
+/// A stream's first offset, tail and creation time.
+type Bounds = (Offset, Offset, HybridTime);
+
+const fn bounds(stream: &Stream) -> Bounds {
+    (stream.trimmed, stream.next, stream.created)
+}
+
+/// A cursor with its lag at `now`. `next` yields the time of the cursor's next record.
 async fn with_lag(
     (cursor, position): (CursorName, Cursor),
-    (first, tail, created): (Offset, Offset, HybridTime),
+    (first, tail, created): Bounds,
     now: HybridTime,
     next: impl Future<Output = Result<Option<HybridTime>>>,
     deadline: Instant,

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_api::status::Condition;
-use duramen_api::{Code, ReadFrom, ReadRequest};
+use duramen_api::{Code, ReadFrom, ReadRequest, StreamConfigPatch};
 use duramen_node::Node;
 use duramen_simulation::cluster::{Cluster, End};
 use duramen_simulation::{Weather, stream_ref};
-use duramen_types::HybridTime;
+use duramen_types::{CursorName, HybridTime, Offset, StreamConfig};
 
 use crate::cases::{
     Case, SECOND, WAIT_TIMEOUT, bootstrap, cluster_without_rebalancing, expect_exit_and_wipe, shards_led,
@@ -16,7 +16,7 @@ use crate::cases::{
 };
 use crate::harness::Harness;
 
-pub const ALL: [Case; 13] = [
+pub const ALL: [Case; 14] = [
     ("one wrong clock does not move the log's time", minority_clock_ahead),
     ("as_of rejects a time inside a jump of all clocks", as_of_inside_jump),
     ("a single node accepts appends throughout its growth", single_node_grows),
@@ -30,6 +30,7 @@ pub const ALL: [Case; 13] = [
     ("a slow clock with a node down doesn't delay the log's time", slow_clock_with_node_down),
     ("a cluster that shrinks to one node keeps accepting appends", shrinks_to_one),
     ("no shard is handed to a node that has just exited", exited_node_gets_no_shard),
+    ("a committed change never gets a definite error", partition_after_commit),
 ];
 
 const HOUR: i64 = 3_600_000_000;
@@ -260,6 +261,67 @@ fn impossible_removal() -> Result<Harness> {
         let removal = cluster.ask(1, "a removal", |node| async move { node.remove_node(number).await })?;
         ensure!(removal.as_ref().is_err_and(|error| error.code == Code::InvalidArgument), "{removal:?}");
     }
+    Ok(harness)
+}
+
+/// A change whose response describes the result.
+#[derive(Debug, Clone, Copy)]
+enum Change {
+    CreateStream,
+    ConfigureStream,
+    CommitCursor,
+}
+
+impl Change {
+    async fn make(self, node: Node, cursor: CursorName) -> duramen_api::Result<()> {
+        let stream = stream_ref("changed");
+        let patch =
+            StreamConfigPatch { retention_bytes: Some(Some(1 << 30)), ..StreamConfigPatch::default() };
+        match self {
+            Self::CreateStream => node.create_stream(&stream, StreamConfig::default()).await.map(drop),
+            Self::ConfigureStream => node.configure_stream(&stream, patch).await.map(drop),
+            Self::CommitCursor => node.commit_cursor(&stream, &cursor, Offset::new(0)).await.map(drop),
+        }
+    }
+
+    async fn is_visible(self, node: &Node) -> bool {
+        node.describe_stream(&stream_ref("changed")).await.is_ok_and(|info| match self {
+            Self::CreateStream => true,
+            Self::ConfigureStream => info.config.retention.bytes.is_some(),
+            Self::CommitCursor => info.cursors > 0,
+        })
+    }
+}
+
+/// A follower learns that its change is committed, and can't reach the leader from then on.
+fn partition_after_commit() -> Result<Harness> {
+    let mut harness = three_nodes()?;
+    let cluster = &mut harness.cluster;
+    let mut definite_errors = Vec::new();
+    for change in [Change::CreateStream, Change::ConfigureStream, Change::CommitCursor] {
+        ensure!(shards_led(cluster, 1) + shards_led(cluster, 2) == 0, "{}", cluster.describe());
+        let (leader, wires) = (cluster.machines[0].node().context("it runs")?, cluster.wires.clone());
+        let [to, from] = [0, 1].map(|at| cluster.machines[at].address.clone());
+        cluster.machines[0].spawn(async move {
+            while !change.is_visible(&leader).await {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            wires.cut(&from, &to);
+        });
+        let cursor = CursorName::parse("billing")?;
+        let result = cluster.ask(1, "a change", |node| change.make(node, cursor))?;
+        definite_errors.extend(
+            result.err().filter(|error| error.code != Code::UnknownOutcome).map(|error| (change, error)),
+        );
+        cluster.wait(Duration::from_millis(10))?;
+        cluster.wires.heal();
+        cluster.until("all nodes agree", WAIT_TIMEOUT, |cluster| Ok(cluster.is_whole()))?;
+        ensure!(
+            cluster.ask(2, "the result", |node| async move { change.is_visible(&node).await })?,
+            "{change:?}"
+        );
+    }
+    ensure!(definite_errors.is_empty(), "{definite_errors:?}");
     Ok(harness)
 }
 
