@@ -299,17 +299,20 @@ fn partition_after_commit() -> Result<Harness> {
     let cluster = &mut harness.cluster;
     let mut definite_errors = Vec::new();
     for change in [Change::CreateStream, Change::ConfigureStream, Change::CommitCursor] {
-        ensure!(shards_led(cluster, 1) + shards_led(cluster, 2) == 0, "{}", cluster.describe());
-        let (leader, wires) = (cluster.machines[0].node().context("it runs")?, cluster.wires.clone());
-        let [to, from] = [0, 1].map(|at| cluster.machines[at].address.clone());
-        cluster.machines[0].spawn(async move {
+        let leads =
+            |at: &usize| cluster.machines[*at].look(|node| node.leads(&stream_ref("changed"))) == Some(true);
+        let leader_at = (0..3).find(leads).context("a node leads the stream's shard")?;
+        let follower_at = (leader_at + 1) % 3;
+        let (leader, wires) = (cluster.machines[leader_at].node().context("it runs")?, cluster.wires.clone());
+        let [to, from] = [leader_at, follower_at].map(|at| cluster.machines[at].address.clone());
+        cluster.machines[leader_at].spawn(async move {
             while !change.is_visible(&leader).await {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             wires.cut(&from, &to);
         });
         let cursor = CursorName::parse("billing")?;
-        let result = cluster.ask(1, "a change", |node| change.make(node, cursor))?;
+        let result = cluster.ask(follower_at, "a change", |node| change.make(node, cursor))?;
         definite_errors.extend(
             result.err().filter(|error| error.code != Code::UnknownOutcome).map(|error| (change, error)),
         );
