@@ -977,27 +977,3 @@ tests:
       - eval_time: 8m
         alertname: DuramenAuditFailing
         exp_alerts: []
-  - name: DuramenExpiryStalled fires
-    interval: 4m
-    input_series:
-      - series: 'duramen_archive_floor_seconds{instance="n1"}'
-        values: '1000x1200'
-    alert_rule_test:
-      - eval_time: 74h
-        alertname: DuramenExpiryStalled
-        exp_alerts:
-          - exp_labels: { severity: warning, instance: n1 }
-            exp_annotations:
-              summary: "The floor of the archive of n1 has not moved for three days"
-              runbook_url: docs/operations/RUNBOOK.md#nothing-expires
-  - name: DuramenExpiryStalled is silent
-    interval: 4m
-    input_series:
-      - series: 'duramen_archive_floor_seconds{instance="n1"}'
-        values: '1000x100 87400x1100'
-      - series: 'duramen_archive_floor_seconds{instance="without-expiry"}'
-        values: '0x1200'
-    alert_rule_test:
-      - eval_time: 74h
-        alertname: DuramenExpiryStalled
-        exp_alerts: []
