@@ -232,6 +232,12 @@ fn ignored_node_returns() -> Result<Harness> {
     [0, 2].into_iter().for_each(|at| cluster.end(at, End::PowerCut));
     cluster.start(2);
     expect_exit_and_wipe(cluster, 1, "salvage --copy")?;
+    // The power cut may have come before the first node removed its suspect flag. The operator then repeats the override.
+    cluster.start(0);
+    cluster.wait(2 * SECOND)?;
+    if node_errors(cluster, 0).contains("WAL tail") {
+        cluster.ask(0, "the override", |node| async move { node.accept_tail_loss().await })??;
+    }
     Ok(harness)
 }
 
