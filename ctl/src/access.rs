@@ -23,7 +23,7 @@ fn check_propagation(response: &Value, message: &str) -> Result<(), CommandError
         return Ok(());
     }
     let (retryable, may_have_had_effect) = (true, true);
-    let failure = CommandError::failed("admin", message, "see to the nodes that are listed");
+    let failure = CommandError::failed("admin", message, "check the nodes that are listed");
     Err(failure.with_node_error(ErrorCode::UnknownOutcome, retryable, may_have_had_effect))
 }
 

@@ -82,7 +82,7 @@ async fn check(to: &Connection, as_json: bool) -> Result<(), CommandError> {
         return Err(CommandError::failed(
             "archive",
             what,
-            "mend what failed above; archiving needs all of it",
+            "fix the failed checks above; archiving needs all of them to pass",
         ));
     }
     Ok(())

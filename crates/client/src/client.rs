@@ -189,7 +189,7 @@ impl Client {
         }
     }
 
-    /// Like [`Self::fail_over_after`], but for a call that may have gone to a stream's `leader`. After a transport error or a node-specific
+    /// Extends [`Self::fail_over_after`] to calls that may have gone to a stream's `leader`. After a transport error or a node-specific
     /// error, that leader is forgotten and avoided.
     pub(crate) fn fail_over_from_leader_after(
         &self,

@@ -355,7 +355,9 @@ impl Reader {
             }
         }
         if reported_next > sent {
-            return Err(protocol_error(format!("it goes on at {reported_next} where {sent} was due")));
+            return Err(protocol_error(format!(
+                "the next offset is {reported_next}, but {sent} was expected"
+            )));
         }
         self.next = Some(next);
         Ok(())

@@ -131,9 +131,9 @@ pub fn assert_total_behind_checksums<T, E>(
 {
     let (_, limit) = decode_intact(bytes, &decode);
     for_each_damage(bytes, |damaged, what| {
-        let mut mended = damaged.to_vec();
-        mend(&mut mended);
-        drop(decode_within_limit(&mended, limit, what, &decode));
+        let mut patched = damaged.to_vec();
+        mend(&mut patched);
+        drop(decode_within_limit(&patched, limit, what, &decode));
     });
 }
 

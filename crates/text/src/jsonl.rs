@@ -70,7 +70,7 @@ pub fn write(out: &mut impl io::Write, offset: Offset, record: &Record) -> io::R
     line.write(out)
 }
 
-/// Like [`write()`], but for a record that is borrowed from a batch, which avoids copying it.
+/// Writes a record that is borrowed from a batch. Unlike [`write()`], this avoids a copy.
 pub fn write_ref(out: &mut impl io::Write, record: &RecordRef<'_>) -> io::Result<()> {
     let line = OutputLine {
         offset: record.offset.get(),

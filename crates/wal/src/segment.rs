@@ -307,7 +307,10 @@ fn read_frame(
     };
     let length = usize::try_from(frame.length).unwrap_or(usize::MAX);
     if position.saturating_add(FRAME_HEADER_BYTES as u64).saturating_add(frame.length.into()) > limit {
-        return Ok(FrameSlot::Torn(frame, format!("frame {} goes on behind the file's end", frame.sequence)));
+        return Ok(FrameSlot::Torn(
+            frame,
+            format!("frame {} extends past the end of the file", frame.sequence),
+        ));
     }
     let body = if length <= rest.len() {
         Bytes::copy_from_slice(&rest[..length])
