@@ -86,7 +86,8 @@ fn log_lines_have_the_fields_that_documented_queries_use() -> Result<()> {
     ureq::delete(format!("{streams}/made")).call()?;
     // Cause a line about a shard, and an error.
     ureq::post(format!("{streams}/s/records?ack=archived")).send("a record")?;
-    std::fs::remove_dir_all(&archive)?;
+    // A rename is atomic, whereas deleting the files would race with the node's uploads.
+    std::fs::rename(&archive, directory.path().join("lost-archive"))?;
     ureq::post(format!("{streams}/s/records")).send("another record")?;
     wait_for_log(&mut node, is_archiving_error)?;
     let url = format!("{streams}/s/records?ack=archived");
