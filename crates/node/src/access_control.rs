@@ -2,6 +2,8 @@
 //!
 //! The [`table`] says who may do what. [`store`] has this node's copy, which [`sync`] keeps up to date with the log. [`broadcast`] applies
 //! revocations on all nodes ahead of the log. Each operation is authorised one layer up, by its request's `Guard`.
+//!
+//! This module reaches the log and the catalog only through [`ReservedLog`] and [`Tenants`].
 
 mod audit;
 mod authentication;
@@ -16,6 +18,7 @@ mod restored;
 mod store;
 mod sync;
 mod table;
+mod tenants;
 mod trimmed;
 
 use std::sync::Arc;
@@ -23,6 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_config::Config;
+use duramen_replication::peers::Peers;
 
 use self::audit::AuditTrail;
 pub(crate) use self::audit::Entry;
@@ -38,8 +42,7 @@ use self::sync::TableSync;
 pub use self::table::Limit;
 use self::table::Restrictions;
 pub(crate) use self::table::{Right, Token};
-use crate::catalog::Catalog;
-use crate::cluster::Cluster;
+pub(crate) use self::tenants::Tenants;
 use crate::local::LocalNode;
 
 /// How often expired tokens are swept, and failed steps are retried.
@@ -48,8 +51,7 @@ const JOB_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Access {
     local: Arc<LocalNode>,
-    cluster: Arc<Cluster>,
-    catalog: Arc<Catalog>,
+    tenants: Arc<dyn Tenants>,
     pub(crate) log: Arc<dyn ReservedLog>,
     pub(crate) store: Arc<TokenStore>,
     pub(crate) quotas: Arc<Quotas>,
@@ -61,13 +63,13 @@ pub(crate) struct Access {
 impl Access {
     pub(crate) fn new(
         local: Arc<LocalNode>,
-        cluster: Arc<Cluster>,
-        catalog: Arc<Catalog>,
+        peers: Option<Arc<Peers>>,
+        tenants: Arc<dyn Tenants>,
         log: Arc<dyn ReservedLog>,
         store: TokenStore,
     ) -> Self {
         let store = Arc::new(store);
-        let quotas = Arc::new(Quotas::new(local.clone(), catalog.clone(), store.clone(), log.clone()));
+        let quotas = Arc::new(Quotas::new(local.clone(), tenants.clone(), store.clone(), log.clone()));
         let to_sweep = quotas.clone();
         Self {
             trail: AuditTrail::new(local.clone(), store.clone(), log.clone()),
@@ -77,10 +79,9 @@ impl Access {
                 local.description.cluster,
                 Box::new(move || to_sweep.sweep()),
             ),
-            broadcast: Broadcast::new(local.clone(), cluster.peers().cloned(), store.clone(), quotas.clone()),
+            broadcast: Broadcast::new(local.clone(), peers, store.clone(), quotas.clone()),
             local,
-            cluster,
-            catalog,
+            tenants,
             log,
             store,
             quotas,

@@ -1,4 +1,4 @@
-//! The reserved streams of access control. The rules and limits for users don't apply to them.
+//! Connects access control to the log and the catalog. The rules and limits for users don't apply to its reserved streams.
 
 use std::sync::Arc;
 
@@ -6,11 +6,11 @@ use bytes::Bytes;
 use duramen_api::{Code, Error, ReadFrom, Result, StreamRef};
 use duramen_replication::shard::{Job, Waiter};
 use duramen_types::batch::{BatchBuilder, Limits, MAX_BATCH_BYTES, Options, Record};
-use duramen_types::{AppendItem, BatchHeader, ControlOp, Offset, StreamConfig};
+use duramen_types::{AppendItem, BatchHeader, ControlOp, Offset, StreamConfig, TenantName};
 use futures::future::BoxFuture;
 use tokio::sync::{Notify, oneshot};
 
-use crate::access_control::{ReservedLog, Tail, first_value};
+use crate::access_control::{ReservedLog, Tail, Tenants, first_value};
 use crate::append::appended;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -125,5 +125,24 @@ impl ReservedLog for ReservedStreams {
 
     fn trim<'a>(&'a self, stream: &'a StreamRef, to: Offset) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move { self.catalog.trim_stream(stream, to).await.map(drop) })
+    }
+
+    fn wait_until_archived<'a>(&'a self, stream: &'a StreamRef) -> BoxFuture<'a, ()> {
+        let shard = self.local.shards.of_stream(stream);
+        Box::pin(self.cluster.wait_until_archived(shard, shard.view.progress().user_end))
+    }
+}
+
+impl Tenants for Catalog {
+    fn exists_locally(&self, tenant: &TenantName) -> bool {
+        self.has_tenant(tenant)
+    }
+
+    fn check_exists<'a>(&'a self, tenant: &'a TenantName) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.check_tenant(tenant))
+    }
+
+    fn count_streams(&self, tenant: &TenantName) -> u64 {
+        Self::count_streams(self, tenant)
     }
 }

@@ -38,6 +38,9 @@ pub(crate) trait ReservedLog: Debug + Send + Sync {
     ) -> BoxFuture<'a, Result<()>>;
 
     fn trim<'a>(&'a self, stream: &'a StreamRef, to: Offset) -> BoxFuture<'a, Result<()>>;
+
+    /// Requests an upload, and waits until the archive has the stream's current records. It never returns on a node without an archive.
+    fn wait_until_archived<'a>(&'a self, stream: &'a StreamRef) -> BoxFuture<'a, ()>;
 }
 
 /// The end of a stream. The time distinguishes two different records at one offset, as after a repair.

@@ -101,7 +101,7 @@ impl Access {
             return invalid(format!("{name} is the name for a node's first token: choose another"));
         }
         if let Some(tenant) = &token.tenant {
-            self.catalog.check_tenant(tenant).await?;
+            self.tenants.check_exists(tenant).await?;
         }
         let largest = MAX_TABLE_BYTES.min(self.store.config.load().wal.segment_size.as_u64() / 4);
         self.sync
@@ -177,7 +177,7 @@ impl Access {
         tenant: &TenantName,
         changes: BTreeMap<Limit, LimitChange>,
     ) -> Result<Value> {
-        self.catalog.check_tenant(tenant).await?;
+        self.tenants.check_exists(tenant).await?;
         let (mut limits, now) = (BTreeMap::new(), self.local.latest_time().max(self.local.wall_time()));
         for (limit, change) in changes {
             let value = match (limit, change) {
@@ -239,8 +239,8 @@ impl Access {
 
     /// Waits until the current table is archived, so that a disaster recovery would find it. Returns whether it is.
     async fn archive_table(&self) -> bool {
-        let shard = self.local.shards.of_stream(&reserved(ACCESS_STREAM));
-        let archived = self.cluster.wait_until_archived(shard, shard.view.progress().user_end);
-        self.local.has_archive() && timeout(COMMIT_TIMEOUT, archived).await.is_ok()
+        let stream = reserved(ACCESS_STREAM);
+        self.local.has_archive()
+            && timeout(COMMIT_TIMEOUT, self.log.wait_until_archived(&stream)).await.is_ok()
     }
 }

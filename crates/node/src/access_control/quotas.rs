@@ -14,8 +14,8 @@ use super::bucket::Bucket;
 use super::log::ReservedLog;
 use super::store::TokenStore;
 use super::table::{Limit, Token};
+use super::tenants::Tenants;
 use crate::call::Call;
-use crate::catalog::Catalog;
 use crate::local::LocalNode;
 
 /// The retry delay for a client that is over a limit on open calls.
@@ -28,7 +28,7 @@ const IN_USE_DURATION: Duration = Duration::from_secs(7 * 24 * 3600);
 #[derive(Debug)]
 pub(crate) struct Quotas {
     local: Arc<LocalNode>,
-    catalog: Arc<Catalog>,
+    catalog: Arc<dyn Tenants>,
     store: Arc<TokenStore>,
     log: Arc<dyn ReservedLog>,
     calls: Mutex<Calls>,
@@ -161,7 +161,7 @@ impl Throttle {
 impl Quotas {
     pub(super) fn new(
         local: Arc<LocalNode>,
-        catalog: Arc<Catalog>,
+        catalog: Arc<dyn Tenants>,
         store: Arc<TokenStore>,
         log: Arc<dyn ReservedLog>,
     ) -> Self {
@@ -288,7 +288,7 @@ impl Quotas {
         drop(calls);
         self.tenants
             .lock()
-            .retain(|name, tenant| Arc::strong_count(tenant) > 1 || self.catalog.has_tenant(name));
+            .retain(|name, tenant| Arc::strong_count(tenant) > 1 || self.catalog.exists_locally(name));
 
         let mut expiring = Vec::new();
         self.used.lock().retain(|hash, last| {

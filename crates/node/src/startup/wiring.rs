@@ -54,7 +54,8 @@ pub(super) fn assemble(
     ));
     let reserved =
         Arc::new(ReservedStreams::new(local.clone(), cluster.clone(), catalog.clone(), reads.clone()));
-    let access = Arc::new(Access::new(local.clone(), cluster.clone(), catalog.clone(), reserved, tokens));
+    let access =
+        Arc::new(Access::new(local.clone(), cluster.peers().cloned(), catalog.clone(), reserved, tokens));
     Node(Arc::new(Components {
         cursors: Cursors::new(local.clone(), catalog.clone(), reads.clone()),
         monitor: Monitor::new(local.clone(), cluster.clone(), corruption, access.clone()),

@@ -75,6 +75,10 @@ impl ReservedLog for ListLog {
     fn trim<'a>(&'a self, _: &'a StreamRef, _: Offset) -> BoxFuture<'a, Result<()>> {
         Box::pin(async { Ok(()) })
     }
+
+    fn wait_until_archived<'a>(&'a self, _: &'a StreamRef) -> BoxFuture<'a, ()> {
+        Box::pin(std::future::pending())
+    }
 }
 
 struct Fixture {

@@ -1,0 +1,19 @@
+//! What access control needs to know about tenants.
+
+use std::fmt::Debug;
+
+use duramen_api::Result;
+use duramen_types::TenantName;
+use futures::future::BoxFuture;
+
+/// A read-only view of the tenants, which the catalog implements.
+pub(crate) trait Tenants: Debug + Send + Sync {
+    /// Whether the tenant exists in this node's replica. There is no read barrier.
+    fn exists_locally(&self, tenant: &TenantName) -> bool;
+
+    /// Fails with `UnknownTenant` unless the tenant exists in the cluster.
+    fn check_exists<'a>(&'a self, tenant: &'a TenantName) -> BoxFuture<'a, Result<()>>;
+
+    /// The number of the tenant's streams in this node's replicas.
+    fn count_streams(&self, tenant: &TenantName) -> u64;
+}
