@@ -9,7 +9,7 @@ use std::sync::Arc;
 use clap::Args;
 use duramen_node::archiving::archived_ends;
 use duramen_node::has_had_peers;
-use duramen_replication::index::check_file;
+use duramen_replication::index::verify_file;
 use duramen_replication::shard::{Checkpoint, check_recoverable};
 use duramen_replication::time::rfc3339;
 use duramen_restore::Restored;
@@ -310,8 +310,8 @@ fn corrupt_index_files(disk: &dyn Disk, directory: &Path) -> anyhow::Result<Vec<
     }
     for name in disk.list(directory)?.into_iter().filter(|name| name.ends_with(".index")) {
         let file = directory.join(&name);
-        if let Err(problem) = check_file(disk, &file, &name) {
-            damaged.push((file, problem));
+        if let Err(error) = verify_file(disk, &file, &name) {
+            damaged.push((file, error.to_string()));
         }
     }
     Ok(damaged)

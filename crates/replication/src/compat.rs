@@ -1,5 +1,15 @@
 //! Names and signatures of release 0.2.0 that only remain for programs written against it. They take ids as `u64` and errors as text.
 
+pub mod index {
+    use std::path::Path;
+
+    use duramen_wal::Disk;
+
+    pub fn check_file(disk: &dyn Disk, path: &Path, name: &str) -> Result<(), String> {
+        crate::index::verify_file(disk, path, name).map_err(|error| error.to_string())
+    }
+}
+
 pub mod peers {
     use std::collections::BTreeMap;
     use std::sync::Arc;

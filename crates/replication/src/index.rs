@@ -25,6 +25,8 @@ use self::file::{Directory, PageError, PageKind};
 
 pub use self::chunk::{Row, StreamEnd};
 pub use self::search::{Kept, Limit};
+#[doc(hidden)]
+pub use crate::compat::index::*;
 
 /// A chunk is sealed at this many batches, which take 3 MiB in its file.
 const ROWS_PER_CHUNK: usize = 65_536;
@@ -389,16 +391,27 @@ impl HotIndex {
     }
 }
 
+/// Why an index file fails verification. The message doesn't include the file's path.
+#[derive(Debug, thiserror::Error)]
+pub enum VerifyError {
+    #[error("its name is not that of an index file")]
+    InvalidName,
+    #[error(transparent)]
+    Io(io::Error),
+    #[error(transparent)]
+    Corrupt(duramen_types::DecodeError),
+}
+
 /// Reads and verifies every page of an index file.
-pub fn check_file(disk: &dyn Disk, path: &Path, name: &str) -> Result<(), String> {
-    let (shard, first, _) = parse_name(name).ok_or("its name is not that of an index file")?;
+pub fn verify_file(disk: &dyn Disk, path: &Path, name: &str) -> Result<(), VerifyError> {
+    let (shard, first, _) = parse_name(name).ok_or(VerifyError::InvalidName)?;
     let read = || {
         let file = disk.open_read(path)?;
         Directory::read(&file, shard, first)?.check(&file)
     };
-    read().map_err(|unread| match unread {
-        PageError::Io(error) => error.to_string(),
-        PageError::Damaged(error) => error.to_string(),
+    read().map_err(|error| match error {
+        PageError::Io(error) => VerifyError::Io(error),
+        PageError::Damaged(error) => VerifyError::Corrupt(error),
     })
 }
 
