@@ -28,7 +28,7 @@ const ROUNDS: u32 = 30;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn main() -> Result<()> {
-    if !support::is_selected("damaged_copies") {
+    if !support::is_selected("corrupt_copies") {
         return Ok(());
     }
     let seed: u64 = support::setting("DURAMEN_DAMAGE_SEED").unwrap_or(1);

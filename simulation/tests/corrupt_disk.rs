@@ -5,7 +5,7 @@
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 
-#[path = "damaged_disk/remedies.rs"]
+#[path = "corrupt_disk/remedies.rs"]
 mod remedies;
 mod support;
 
@@ -32,7 +32,7 @@ const RESTORED_KINDS: &[&str] = &["log", "node.json", "restore.json", "activated
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn main() -> Result<()> {
-    if !support::is_selected("damaged_disk") {
+    if !support::is_selected("corrupt_disk") {
         return Ok(());
     }
     let first: u64 = support::setting("DURAMEN_DAMAGE_SEED").unwrap_or(1);

@@ -33,7 +33,7 @@ const MAX_ATTEMPTS: u32 = 200;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn main() -> Result<()> {
-    if !support::is_selected("weather") {
+    if !support::is_selected("store_faults") {
         return Ok(());
     }
     let first: u64 = support::setting("DURAMEN_WEATHER_SEED").unwrap_or(1);
