@@ -30,9 +30,9 @@ fn usage_errors_are_reported_before_measuring() -> Result<()> {
         ("--record-bytes 99999999999 append-1", "--record-bytes"),
     ] {
         let ran = bench(line).output()?;
-        let said = String::from_utf8_lossy(&ran.stderr);
-        ensure!(matches!(ran.status.code(), Some(1 | 2)), "{line}: {} {said}", ran.status);
-        ensure!(said.contains(part) && ran.stdout.is_empty(), "{line}: {said}");
+        let stderr = String::from_utf8_lossy(&ran.stderr);
+        ensure!(matches!(ran.status.code(), Some(1 | 2)), "{line}: {} {stderr}", ran.status);
+        ensure!(stderr.contains(part) && ran.stdout.is_empty(), "{line}: {stderr}");
     }
     Ok(())
 }
@@ -80,12 +80,12 @@ fn run_under_nohup_survives_sighup() -> Result<()> {
 fn closed_stdout_is_not_an_error() -> Result<()> {
     let mut running = bench("--list").stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     drop(running.stdout.take());
-    let mut said = String::new();
-    if let Some(mut stderr) = running.stderr.take() {
-        stderr.read_to_string(&mut said)?;
+    let mut stderr = String::new();
+    if let Some(mut pipe) = running.stderr.take() {
+        pipe.read_to_string(&mut stderr)?;
     }
     let status = running.wait()?;
-    ensure!(status.success() && said.is_empty(), "{status}: {said}");
+    ensure!(status.success() && stderr.is_empty(), "{status}: {stderr}");
     Ok(())
 }
 
@@ -99,8 +99,8 @@ fn each_load_is_measured_without_and_with_tls_and_tokens() -> Result<()> {
     let report: serde_json::Value = serde_json::from_reader(json)?;
     let rate = |row: usize| report["measurements"][row]["records_per_second"].as_f64().unwrap_or(f64::NAN);
     for row in [1, 3, 5, 7, 9] {
-        let said = report["measurements"][row]["found"]["records/s against the row above"].as_f64();
-        ensure!(said.is_some_and(|said| (said - rate(row) / rate(row - 1)).abs() < 1e-9), "{report:#}");
+        let ratio = report["measurements"][row]["found"]["records/s against the row above"].as_f64();
+        ensure!(ratio.is_some_and(|ratio| (ratio - rate(row) / rate(row - 1)).abs() < 1e-9), "{report:#}");
     }
     Ok(())
 }

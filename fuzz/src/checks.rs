@@ -81,7 +81,7 @@ impl Format {
     }
 
     /// Recomputes every checksum.
-    pub fn mend(self, bytes: &mut [u8]) {
+    pub fn fix_checksums(self, bytes: &mut [u8]) {
         if self == Self::Segment {
             archived::place(bytes);
         }

@@ -19,7 +19,7 @@ use duramen_wal::{Disk, durable};
 use self::template::{STREAMS, Template};
 use super::checks::Format;
 
-const MEND: u8 = 1;
+const FIX_CHECKSUMS: u8 = 1;
 const CHANGE: u8 = 2;
 const SHUTDOWN: Duration = Duration::from_secs(20);
 
@@ -79,8 +79,8 @@ pub fn directory(data: &[u8]) {
     if flags & CHANGE != 0 {
         bytes = changed(&before, &format.places(&before), rest);
     }
-    if flags & MEND != 0 {
-        format.mend(&mut bytes);
+    if flags & FIX_CHECKSUMS != 0 {
+        format.fix_checksums(&mut bytes);
     }
     let world = template.world.fork(1);
     // An altered file with valid checksums may legitimately change what the node serves.

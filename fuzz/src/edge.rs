@@ -76,8 +76,8 @@ impl Running {
                 let mut stream = TcpStream::connect(address).await?;
                 stream.write_all(bytes).await?;
                 stream.shutdown().await?;
-                let mut answer = [0; 4096];
-                while stream.read(&mut answer).await? > 0 {}
+                let mut response = [0; 4096];
+                while stream.read(&mut response).await? > 0 {}
                 std::io::Result::Ok(())
             };
             // Abandon requests that wait, such as a tailing read.
@@ -86,9 +86,9 @@ impl Running {
                 let mut stream = TcpStream::connect(address).await.expect("it listens");
                 let request = format!("GET {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n");
                 stream.write_all(request.as_bytes()).await.expect("it reads");
-                let mut answer = Vec::new();
-                stream.read_to_end(&mut answer).await.expect("it answers");
-                assert!(answer.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&answer));
+                let mut response = Vec::new();
+                stream.read_to_end(&mut response).await.expect("it answers");
+                assert!(response.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&response));
             };
             tokio::time::timeout(Duration::from_secs(20), ask).await.expect("it serves others");
         });

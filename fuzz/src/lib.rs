@@ -37,7 +37,7 @@ fn split(data: &[u8]) -> Option<(bool, &[u8])> {
 /// Like `split`, but also accepts an unmodified file as input. Such files start with `D`, whose lowest bit is clear, so they are kept
 /// whole.
 fn split_file(data: &[u8]) -> (bool, &[u8]) {
-    split(data).filter(|(mend, _)| *mend).unwrap_or((false, data))
+    split(data).filter(|(fix_checksums, _)| *fix_checksums).unwrap_or((false, data))
 }
 
 /// Recomputes the trailing CRC-32.
@@ -69,9 +69,9 @@ fn seal_document(bytes: &mut [u8]) {
 
 /// Fuzzes a record batch, both as a producer sends it and as a reader receives it.
 pub fn batch(data: &[u8]) {
-    let Some((mend, rest)) = split(data) else { return };
+    let Some((fix_checksums, rest)) = split(data) else { return };
     let mut bytes = rest.to_vec();
-    if mend && bytes.len() > 61 {
+    if fix_checksums && bytes.len() > 61 {
         let length = u32::try_from(bytes.len() - 12).expect("the fuzzer's inputs are small");
         bytes[8..12].copy_from_slice(&length.to_be_bytes());
         let crc = crc32c::crc32c(&bytes[21..]);
@@ -101,9 +101,9 @@ pub fn entry(data: &[u8]) {
 
 /// Fuzzes the shard state that snapshots and checkpoints contain.
 pub fn state(data: &[u8]) {
-    let Some((mend, rest)) = split(data) else { return };
+    let Some((fix_checksums, rest)) = split(data) else { return };
     let mut bytes = rest.to_vec();
-    if mend {
+    if fix_checksums {
         seal(&mut bytes);
     }
     let Ok(state) = ShardState::decode(&bytes) else { return };
@@ -135,13 +135,13 @@ const KEYS: [&str; 11] = [
 
 /// Fuzzes an archive object. The second byte selects its kind.
 pub fn object(data: &[u8]) {
-    let Some((mend, rest)) = split(data) else { return };
+    let Some((fix_checksums, rest)) = split(data) else { return };
     let Some((kind, rest)) = rest.split_first() else { return };
     let key = ObjectKey::parse(KEYS[usize::from(*kind) % KEYS.len()]).expect("each is the key of an object");
     let mut bytes = rest.to_vec();
-    if mend {
+    if fix_checksums {
         match key {
-            ObjectKey::Segment { .. } => Format::Segment.mend(&mut bytes),
+            ObjectKey::Segment { .. } => Format::Segment.fix_checksums(&mut bytes),
             ObjectKey::Snapshot { .. } => drop(checks::snapshot(&mut bytes)),
             _ if bytes.starts_with(b"{") => seal_document(&mut bytes),
             _ => seal_frame(&mut bytes),
@@ -153,10 +153,10 @@ pub fn object(data: &[u8]) {
 
 /// Fuzzes an archived segment, reading the parts that its trailer points to.
 pub fn segment(data: &[u8]) {
-    let (mend, rest) = split_file(data);
+    let (fix_checksums, rest) = split_file(data);
     let mut bytes = rest.to_vec();
-    if mend {
-        Format::Segment.mend(&mut bytes);
+    if fix_checksums {
+        Format::Segment.fix_checksums(&mut bytes);
     }
     let _ = read_segment(bytes.into());
 }
@@ -203,11 +203,11 @@ fn wait<T>(work: impl Future<Output = T>) -> T {
 
 /// Fuzzes a WAL segment through inspection, salvage, recovery and reads.
 pub fn wal(data: &[u8]) {
-    let (mend, rest) = split_file(data);
+    let (fix_checksums, rest) = split_file(data);
     let mut bytes = rest.to_vec();
-    if mend {
+    if fix_checksums {
         bytes = checks::laid_out(rest);
-        Format::Wal.mend(&mut bytes);
+        Format::Wal.fix_checksums(&mut bytes);
     }
     let _ = read_log(&bytes);
 }
@@ -225,7 +225,7 @@ fn read_log(segment: &[u8]) -> Vec<String> {
     drop(file);
     let mut wrong = Vec::new();
     match inspect(&*disk, directory) {
-        Ok(report) => wrong.extend(report.damage.into_iter().map(|damage| damage.reason)),
+        Ok(report) => wrong.extend(report.damage.into_iter().map(|corruption| corruption.reason)),
         Err(error) => wrong.push(error.to_string()),
     }
     let _ = salvage(&*disk, directory, &mut |_, _, _| Ok(()));

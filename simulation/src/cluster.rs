@@ -210,11 +210,11 @@ impl Cluster {
         let target = self.machines.get(machine).context("there is no such machine")?;
         let work =
             work(target.node().with_context(|| format!("{what}: no node runs at {}", target.address))?);
-        let (sender, mut answer) = oneshot::channel();
+        let (sender, mut receiver) = oneshot::channel();
         target.spawn(async move { drop(sender.send(work.await)) });
         let mut done = None;
         self.until(what, REQUEST_TIMEOUT, |_| {
-            done = answer.try_recv().ok();
+            done = receiver.try_recv().ok();
             Ok(done.is_some())
         })?;
         done.with_context(|| format!("{what}: no answer"))

@@ -75,7 +75,7 @@ pub(crate) async fn with_retries<T, F: Future<Output = duramen_api::Result<T>>>(
     for _ in 0..MAX_RETRIES {
         match ask().await {
             Err(error) if error.code.is_retryable() => tokio::time::sleep(RETRY_DELAY).await,
-            answer => return answer,
+            response => return response,
         }
     }
     ask().await

@@ -66,7 +66,7 @@ struct PendingChange {
     to: Option<Stream>,
     after: HybridTime,
     /// The `UnknownOutcome` error, if the node returned one.
-    answer: Option<Error>,
+    response: Option<Error>,
 }
 
 impl Player {
@@ -121,7 +121,7 @@ impl Player {
 
     /// Returns the node's error for an operation whose outcome is still unknown.
     pub fn uncertain(&self) -> Option<&Error> {
-        self.streams.values().find_map(|stream| stream.pending.as_ref()?.answer.as_ref())
+        self.streams.values().find_map(|stream| stream.pending.as_ref()?.response.as_ref())
     }
 
     /// Applies one random operation and returns whether it was acknowledged. Fails on a response that a correct log would never give.
@@ -170,15 +170,15 @@ impl Player {
         operation: impl Future<Output = duramen_api::Result<T>>,
     ) -> Result<Option<T>> {
         let stream = self.streams.get_mut(name).expect("the stream is this player's");
-        stream.pending = Some(PendingChange { to, after: node.latest_time(), answer: None });
+        stream.pending = Some(PendingChange { to, after: node.latest_time(), response: None });
         match operation.await {
-            Ok(answer) => {
+            Ok(response) => {
                 stream.made(node.latest_time());
-                Ok(Some(answer))
+                Ok(Some(response))
             }
             Err(error) if error.code == Code::UnknownOutcome => {
                 stream.pending =
-                    stream.pending.take().map(|pending| PendingChange { answer: Some(error), ..pending });
+                    stream.pending.take().map(|pending| PendingChange { response: Some(error), ..pending });
                 Ok(None)
             }
             Err(error) => {

@@ -69,7 +69,7 @@ impl Weather {
     pub fn random(random: &mut StdRng) -> Self {
         let most = *[20, 100, 400].get(random.random_range(0..3)).unwrap_or(&20);
         let mut rate = || random.random_range(0..=most);
-        let mut weather = Self {
+        let mut settings = Self {
             errors: rate(),
             throttled: rate(),
             denied: rate() / 8,
@@ -80,13 +80,13 @@ impl Weather {
             stale_lists: rate(),
             ..Self::clear()
         };
-        weather.latency = Duration::from_millis(random.random_range(1..2000));
+        settings.latency = Duration::from_millis(random.random_range(1..2000));
         match random.random_range(0..10) {
-            0 | 1 => weather.down = true,
-            2 => weather.denied = 1000,
+            0 | 1 => settings.down = true,
+            2 => settings.denied = 1000,
             _ => {}
         }
-        weather
+        settings
     }
 }
 
@@ -98,7 +98,7 @@ pub struct FaultyStore {
 
 struct State {
     random: StdRng,
-    weather: Weather,
+    settings: Weather,
     faults: u64,
     watcher: Watcher,
 }
@@ -125,15 +125,15 @@ impl FaultyStore {
     pub fn new(inner: Arc<dyn ObjectStore>, seed: u64) -> Self {
         let state = State {
             random: StdRng::seed_from_u64(seed),
-            weather: Weather::clear(),
+            settings: Weather::clear(),
             faults: 0,
             watcher: Box::new(|_, _| {}),
         };
         Self { inner, state: Arc::new(Mutex::new(state)) }
     }
 
-    pub fn set(&self, weather: Weather) {
-        self.state.lock().weather = weather;
+    pub fn set(&self, settings: Weather) {
+        self.state.lock().settings = settings;
     }
 
     /// Calls `watcher` for each PUT and DELETE that reaches the store.
@@ -143,7 +143,7 @@ impl FaultyStore {
 
     /// Whether the settings are those of [`Weather::clear`].
     pub fn is_clear(&self) -> bool {
-        self.state.lock().weather == Weather::clear()
+        self.state.lock().settings == Weather::clear()
     }
 
     /// Returns how many faults have been injected.
@@ -173,7 +173,7 @@ enum Access {
 impl State {
     fn draw(&mut self, access: Access) -> (Duration, Fault) {
         let writes = access == Access::Write;
-        let Weather { latency, down, .. } = self.weather;
+        let Weather { latency, down, .. } = self.settings;
         let longest = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         let took = Duration::from_micros(self.random.random_range(0..=longest));
         let mut left = self.random.random_range(0..1000_u32);
@@ -182,22 +182,22 @@ impl State {
             left = left.saturating_sub(rate);
             hit
         };
-        let weather = self.weather;
-        let fault = if down || hit(weather.errors) {
+        let settings = self.settings;
+        let fault = if down || hit(settings.errors) {
             Fault::Error
-        } else if hit(weather.denied) {
+        } else if hit(settings.denied) {
             Fault::Denied
-        } else if hit(weather.refused) {
+        } else if hit(settings.refused) {
             Fault::BadRequest
-        } else if hit(weather.throttled) {
+        } else if hit(settings.throttled) {
             Fault::Throttled
-        } else if hit(weather.hangs) {
+        } else if hit(settings.hangs) {
             if self.random.random() { Fault::HangsBefore } else { Fault::HangsAfter }
-        } else if writes && hit(weather.lost_answers) {
+        } else if writes && hit(settings.lost_answers) {
             if self.random.random() { Fault::LostResponse } else { Fault::AlreadyExists }
-        } else if writes && hit(weather.lies) {
+        } else if writes && hit(settings.lies) {
             Fault::AckedButDropped
-        } else if !writes && hit(weather.damaged_bodies) {
+        } else if !writes && hit(settings.damaged_bodies) {
             Fault::CorruptBody
         } else {
             Fault::None
@@ -213,8 +213,8 @@ fn connection_error(kind: HttpErrorKind) -> Error {
 }
 
 /// Returns the error for a fault that rejects the request without any effect.
-fn refused(fault: Fault, path: &str) -> Option<Error> {
-    let generic = |said: &'static str| Error::Generic { store: "simulated", source: said.into() };
+fn rejection(fault: Fault, path: &str) -> Option<Error> {
+    let generic = |message: &'static str| Error::Generic { store: "simulated", source: message.into() };
     match fault {
         Fault::Error => Some(connection_error(HttpErrorKind::Interrupted)),
         Fault::Throttled if path.len().is_multiple_of(2) => Some(generic("status code: 503, SlowDown")),
@@ -244,7 +244,7 @@ impl fmt::Debug for FaultyStore {
 impl ObjectStore for FaultyStore {
     async fn put_opts(&self, path: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
         let fault = self.fault(Access::Write).await;
-        if let Some(error) = refused(fault, path.as_ref()) {
+        if let Some(error) = rejection(fault, path.as_ref()) {
             return Err(error);
         }
         (self.state.lock().watcher)(Operation::Create, path);
@@ -263,9 +263,9 @@ impl ObjectStore for FaultyStore {
                 Err(Error::AlreadyExists { path: path.to_string(), source: "status code: 412".into() })
             }
             Fault::AckedButDropped => {
-                let answer = self.inner.put_opts(path, payload, options).await?;
+                let response = self.inner.put_opts(path, payload, options).await?;
                 self.inner.delete(path).await?;
-                Ok(answer)
+                Ok(response)
             }
             _ => self.inner.put_opts(path, payload, options).await,
         }
@@ -281,7 +281,7 @@ impl ObjectStore for FaultyStore {
 
     async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
         let fault = self.fault(Access::Read).await;
-        if let Some(error) = refused(fault, path.as_ref()) {
+        if let Some(error) = rejection(fault, path.as_ref()) {
             return Err(error);
         }
         if matches!(fault, Fault::HangsBefore | Fault::HangsAfter) {
@@ -313,7 +313,7 @@ impl ObjectStore for FaultyStore {
                 let path = path?;
                 let (latency, fault) = state.lock().draw(Access::Write);
                 tokio::time::sleep(latency).await;
-                match (refused(fault, path.as_ref()), fault) {
+                match (rejection(fault, path.as_ref()), fault) {
                     (Some(error), _) => return Err(error),
                     (None, Fault::HangsBefore) => std::future::pending().await,
                     _ => {}
@@ -363,7 +363,7 @@ impl FaultyStore {
         async move {
             let (latency, fault) = state.lock().draw(Access::Read);
             tokio::time::sleep(latency).await;
-            if let Some(error) = refused(fault, &prefix) {
+            if let Some(error) = rejection(fault, &prefix) {
                 return Err(error);
             }
             if matches!(fault, Fault::HangsBefore | Fault::HangsAfter) {
@@ -371,7 +371,7 @@ impl FaultyStore {
             }
             let mut found: Vec<ObjectMeta> = list.try_collect().await?;
             let mut state = state.lock();
-            if state.random.random_range(0..1000) < state.weather.stale_lists {
+            if state.random.random_range(0..1000) < state.settings.stale_lists {
                 let kept = state.random.random_range(0..=found.len());
                 found.truncate(kept);
                 state.faults += 1;

@@ -65,14 +65,14 @@ fn unarchivable_shard_blocks_no_other_and_later_resumes() -> Result<()> {
             tokio::time::sleep(Duration::from_secs(10)).await;
         }
         let (status, archive) = (node.status().await, node.archive_status().await?);
-        let [_, damaged, sound] = status.shards.as_slice() else { anyhow::bail!("{:?}", status.shards) };
-        ensure!(damaged.archived < damaged.committed, "nothing follows what is gone: {damaged:?}");
-        ensure!(sound.archived >= appended, "it waits for the other shard: {sound:?}, {appended}");
-        ensure!(sound.local_first > 0, "what is archived may go from the disk: {sound:?}");
+        let [_, blocked, intact] = status.shards.as_slice() else { anyhow::bail!("{:?}", status.shards) };
+        ensure!(blocked.archived < blocked.committed, "nothing follows what is gone: {blocked:?}");
+        ensure!(intact.archived >= appended, "it waits for the other shard: {intact:?}, {appended}");
+        ensure!(intact.local_first > 0, "what is archived may go from the disk: {intact:?}");
         ensure!(objects(&world, "main/closed").await?.len() > closed, "the others are not closed");
-        let trouble = archive.troubles.iter().find(|trouble| trouble.part == "shard 1");
-        let trouble = trouble.context("the damage is not told")?;
-        ensure!(trouble.message.contains("was there and is gone"), "{trouble:?}");
+        let shard_error = archive.troubles.iter().find(|shard_error| shard_error.part == "shard 1");
+        let shard_error = shard_error.context("the damage is not told")?;
+        ensure!(shard_error.message.contains("was there and is gone"), "{shard_error:?}");
         let flushed = node.archive_flush().await;
         ensure!(flushed.is_err_and(|error| error.message.contains("shard 1")), "a flush says what it lacks");
 
@@ -113,21 +113,21 @@ fn read_of_corrupt_object_fails_and_names_the_object() -> Result<()> {
         let local = status.shards.iter().find(|found| found.shard == shard.get()).context("it is there")?;
         ensure!(local.local_first > 0 && !segments.is_empty(), "all is read from the disk: {status:?}");
 
-        let mut sound = Vec::new();
+        let mut originals = Vec::new();
         for segment in &segments {
             let bytes = world.objects.get(segment).await?.bytes().await?;
             let mut altered = bytes.to_vec();
             *altered.get_mut(bytes.len() / 3).context("it is empty")? ^= 1;
             world.objects.put(segment, altered.into()).await?;
-            sound.push(bytes);
+            originals.push(bytes);
         }
-        let said = observe::now(&node).await.err().context("it is read all the same")?;
+        let error = observe::now(&node).await.err().context("it is read all the same")?;
         ensure!(
-            observe::is_failure(&said)
-                && segments.iter().any(|object| format!("{said:#}").contains(object.as_ref())),
-            "it does not say which object: {said:#}"
+            observe::is_failure(&error)
+                && segments.iter().any(|object| format!("{error:#}").contains(object.as_ref())),
+            "it does not say which object: {error:#}"
         );
-        for (segment, bytes) in segments.iter().zip(sound) {
+        for (segment, bytes) in segments.iter().zip(originals) {
             world.objects.put(segment, bytes.into()).await?;
         }
         let log = observe::now(&node).await.context("the object is sound again")?;
@@ -165,8 +165,8 @@ fn restarted_node_writes_nothing_past_a_missing_manifest() -> Result<()> {
         let node = Node::start_in(world.environment(), &config()).await?;
         append_everywhere(&node, &streams).await?;
         tokio::time::sleep(Duration::from_secs(120)).await;
-        let troubles = node.archive_status().await?.troubles;
-        ensure!(troubles.iter().any(|found| found.message.contains(missing.as_ref())), "{troubles:?}");
+        let errors = node.archive_status().await?.troubles;
+        ensure!(errors.iter().any(|found| found.message.contains(missing.as_ref())), "{errors:?}");
         ensure!(objects(&world, "main").await? == there, "it writes into an archive that it can't read");
         world.objects.put(&missing, manifest.into()).await?;
         tokio::time::sleep(Duration::from_secs(120)).await;

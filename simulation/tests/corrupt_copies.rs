@@ -94,21 +94,21 @@ impl Harness {
         let (mut counts, mut failed) = (Counts::default(), Vec::new());
         for file in copies(&self.config.node.data.join("hydrated"))? {
             let content = std::fs::read(&file)?;
-            let mut damages = vec![DiskFault::Unreadable];
+            let mut faults = vec![DiskFault::Unreadable];
             for at in 0..bits {
                 let byte = if at == 0 { 0 } else { self.random.random_range(0..content.len()) };
-                damages.push(DiskFault::Bit { byte, bit: self.random.random_range(0..8) });
+                faults.push(DiskFault::Bit { byte, bit: self.random.random_range(0..8) });
             }
-            for damage in damages {
+            for fault in faults {
                 for when in [
                     FaultTiming::BeforeTheFirstStart,
                     FaultTiming::BeforeALaterStart,
                     FaultTiming::WhileItRuns,
                 ] {
                     let world = if when == FaultTiming::BeforeTheFirstStart { &fresh } else { &started };
-                    let recovered = self.run_with_fault(&world.fork(3), &file, damage, when);
+                    let recovered = self.run_with_fault(&world.fork(3), &file, fault, when);
                     restore_file(&file, &content)?;
-                    match recovered.with_context(|| format!("{damage:?} in {}, {when:?}", file.display())) {
+                    match recovered.with_context(|| format!("{fault:?} in {}, {when:?}", file.display())) {
                         Ok(true) => counts.recovered += 1,
                         Ok(false) => counts.harmless += 1,
                         Err(error) => failed.push(format!("{error:#}")),
@@ -155,24 +155,24 @@ impl Harness {
         &mut self,
         world: &World,
         file: &Path,
-        damage: DiskFault,
+        fault: DiskFault,
         when: FaultTiming,
     ) -> Result<bool> {
         if when != FaultTiming::WhileItRuns {
-            inject_fault(file, damage)?;
+            inject_fault(file, fault)?;
         }
         // If the fault had no effect, restart once more: the node must either still be correct or report the fault then.
-        let running = (when == FaultTiming::WhileItRuns).then_some((file, damage));
+        let running = (when == FaultTiming::WhileItRuns).then_some((file, fault));
         let reported = match self.live(world, running)? {
             None => self.live(world, None)?,
             reported => reported,
         };
         let Some(reported) = reported else { return Ok(false) };
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let says = reported.contains(name)
+        let is_helpful = reported.contains(name)
             && reported.contains("hydrated/")
             && reported.contains("duramen-restore repair");
-        ensure!(says, "it does not say which file it is, and what to do: {reported}");
+        ensure!(is_helpful, "it does not say which file it is, and what to do: {reported}");
         let options = RepairOptions { disk: Arc::new(world.disk.clone()), ..RepairOptions::default() };
         let data = &self.config.node.data;
         let repaired =
@@ -191,8 +191,8 @@ impl Harness {
         let Self { players, config, random, .. } = self;
         let life = world.live(async {
             let node = Node::start_in(world.environment(), config).await?;
-            if let Some((file, damage)) = run_with_fault {
-                inject_fault(file, damage)?;
+            if let Some((file, fault)) = run_with_fault {
+                inject_fault(file, fault)?;
             }
             for player in &mut *players {
                 player.check(&node).await?;
@@ -213,8 +213,8 @@ impl Harness {
     }
 }
 
-fn inject_fault(file: &Path, damage: DiskFault) -> Result<()> {
-    match damage {
+fn inject_fault(file: &Path, fault: DiskFault) -> Result<()> {
+    match fault {
         DiskFault::Bit { byte, bit } => {
             let mut content = std::fs::read(file)?;
             *content.get_mut(byte).context("it is within the file")? ^= 1 << bit;

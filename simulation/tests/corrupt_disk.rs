@@ -127,16 +127,16 @@ impl Harness {
             let content = self.world.disk.content(&file)?;
             // Skip the preallocated zeros at the end, which hold no data.
             let written = content.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-            let mut damages = vec![DiskFault::Unreadable];
+            let mut faults = vec![DiskFault::Unreadable];
             for at in 0..bits {
                 let byte = if at == 0 { 0 } else { random.random_range(0..written.max(1)) };
-                damages.push(DiskFault::Bit { byte: byte as u64, bit: random.random_range(0..8) });
+                faults.push(DiskFault::Bit { byte: byte as u64, bit: random.random_range(0..8) });
             }
-            for damage in damages {
+            for fault in faults {
                 for running in [false, true] {
                     let seed = random.random();
-                    let harness = self.fork(seed).damaged(&file, kind, damage, running);
-                    let what = || format!("{damage:?} in {}, running: {running}", file.display());
+                    let harness = self.fork(seed).run_with_fault(&file, kind, fault, running);
+                    let what = || format!("{fault:?} in {}, running: {running}", file.display());
                     match harness.with_context(what) {
                         Ok(outcome) => counts.entry(kind).or_default().count(&outcome),
                         Err(error) => failed.push(format!("{error:#}")),
@@ -192,27 +192,27 @@ impl Harness {
         Ok(())
     }
 
-    fn damage(&self, file: &Path, damage: DiskFault) -> Result<()> {
-        match damage {
+    fn inject_fault(&self, file: &Path, fault: DiskFault) -> Result<()> {
+        match fault {
             DiskFault::Bit { byte, bit } => self.world.disk.flip_bit(file, byte, bit)?,
             DiskFault::Unreadable => self.world.disk.set_unreadable(file, true)?,
         }
         Ok(())
     }
 
-    fn damaged(mut self, file: &Path, kind: &str, damage: DiskFault, running: bool) -> Result<Outcome> {
+    fn run_with_fault(mut self, file: &Path, kind: &str, fault: DiskFault, running: bool) -> Result<Outcome> {
         let before = self.world.disk.content(file)?;
         let mut flipped = before.clone();
-        if let DiskFault::Bit { byte, bit } = damage
+        if let DiskFault::Bit { byte, bit } = fault
             && let Some(byte) = flipped.get_mut(usize::try_from(byte)?)
         {
             *byte ^= 1 << bit;
         }
         if !running {
-            self.damage(file, damage)?;
+            self.inject_fault(file, fault)?;
         }
         // If the fault had no effect, restart once more: the node must either still be correct or report the fault then.
-        let reported = match self.live(running.then_some((file, damage)))? {
+        let reported = match self.live(running.then_some((file, fault)))? {
             None => self.live(None)?,
             reported => reported,
         };
@@ -223,7 +223,7 @@ impl Harness {
             self.check_rewritten(file, wrong)?;
         }
         let Some(reported) = reported else { return Ok(Outcome::Harmless) };
-        if kind.ends_with(".json") && matches!(damage, DiskFault::Bit { .. }) {
+        if kind.ends_with(".json") && matches!(fault, DiskFault::Bit { .. }) {
             // A flipped bit in an identifier makes the directory appear to belong to another node or branch.
             ensure!(
                 names_file_and_remedy(&reported, file) || names_identity_and_remedy(&reported),
@@ -239,13 +239,13 @@ impl Harness {
             names_file_and_remedy(&reported, file),
             "it does not say which file it is, and what to do: {reported}"
         );
-        self.apply_remedy(file, kind, damage).with_context(|| format!("it said: {reported}"))
+        self.apply_remedy(file, kind, fault).with_context(|| format!("it said: {reported}"))
     }
 
     /// Flips a bit in the open WAL segment between two writes.
     fn corrupt_open_segment(mut self, random: &mut StdRng) -> Result<Outcome> {
         let Self { world, players, config, .. } = &mut self;
-        let (mut file, mut damage) = (PathBuf::new(), DiskFault::Unreadable);
+        let (mut file, mut fault) = (PathBuf::new(), DiskFault::Unreadable);
         let life = world.live(async {
             let node = Node::start_in(world.environment(), config).await?;
             for _ in 0..UNARCHIVED_ROUNDS {
@@ -261,7 +261,7 @@ impl Harness {
             file = world.disk.files().into_iter().rfind(is_segment).context("the node has a log")?;
             let written = world.disk.content(&file)?.iter().rposition(|byte| *byte != 0).unwrap_or(0);
             let (byte, bit) = (random.random_range(0..=written as u64), random.random_range(0..8));
-            damage = DiskFault::Bit { byte, bit };
+            fault = DiskFault::Bit { byte, bit };
             world.disk.flip_bit(&file, byte, bit)?;
             for player in &mut *players {
                 player.check(&node).await?;
@@ -276,7 +276,7 @@ impl Harness {
             Err(error) => return Err(error),
         };
         let Some(reported) = reported else { return Ok(Outcome::Harmless) };
-        let what = format!("{damage:?} in {}, it said: {reported}", file.display());
+        let what = format!("{fault:?} in {}, it said: {reported}", file.display());
         if reported.contains(remedies::LOST_ENTRIES_MESSAGE) {
             return self.repaired().context(what);
         }
@@ -284,16 +284,16 @@ impl Harness {
             names_file_and_remedy(&reported, &file),
             "it does not say which file it is, and what to do: {what}"
         );
-        self.apply_remedy(&file, "log", damage).context(what)
+        self.apply_remedy(&file, "log", fault).context(what)
     }
 
     /// Starts the node, optionally corrupts a file, and reads everything. Returns the error that the node reported, if any.
-    fn live(&mut self, damaged: Option<(&Path, DiskFault)>) -> Result<Option<String>> {
+    fn live(&mut self, injection: Option<(&Path, DiskFault)>) -> Result<Option<String>> {
         let Self { world, players, config, .. } = self;
         let life = world.live(async {
             let node = Node::start_in(world.environment(), config).await?;
-            if let Some((file, damage)) = damaged {
-                let done = match damage {
+            if let Some((file, fault)) = injection {
+                let done = match fault {
                     DiskFault::Bit { byte, bit } => world.disk.flip_bit(file, byte, bit),
                     DiskFault::Unreadable => world.disk.set_unreadable(file, true),
                 };

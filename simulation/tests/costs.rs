@@ -155,7 +155,7 @@ fn store_faults_add_less_than_a_quarter_more_requests() {
     world.live(async {
         let node = Node::start_in(world.environment(), &defaults()).await.unwrap();
         let found = hour(&node, &store, &one_in_every_shard(), 1).await;
-        println!("in bad weather: {found:?}");
+        println!("under store faults: {found:?}");
         let clear = documented(LOADS[2]);
         let bound = |clear: u64| clear + clear / 4;
         assert!(found.put < bound(clear.put) && found.get < bound(clear.get), "{found:?} of {clear:?}");

@@ -34,7 +34,7 @@ fn main() -> Result<()> {
         runner::run_child(SEED_VARIABLE, 632)?;
         let count: u64 = support::setting("DURAMEN_EXPIRY_SEEDS").unwrap_or(24);
         return runner::for_each(first..first + count, |seed| {
-            runner::run_child(SEED_VARIABLE, seed).map(|said| println!("{said}"))
+            runner::run_child(SEED_VARIABLE, seed).map(|output| println!("{output}"))
         });
     };
     support::seeded(seed, || {

@@ -46,7 +46,7 @@ fn main() -> Result<()> {
         })?;
     }
     println!("{count} games from seed {first}: {faults} requests met with a fault");
-    ensure!(faults > 20 * count, "the weather was too good");
+    ensure!(faults > 20 * count, "too few faults were injected");
     Ok(())
 }
 
@@ -87,11 +87,11 @@ impl Harness {
 
     /// Runs all phases and returns the number of injected faults.
     fn play(mut self) -> Result<u64> {
-        self.operate().context("operations in bad weather")?;
-        let restored = self.restore().context("restoring in bad weather")?;
-        self.finish(&restored).context("when the weather is better")?;
-        self.repair().context("repairing in bad weather")?;
-        self.corrupt_object().context("damage in bad weather")?;
+        self.operate().context("operations under store faults")?;
+        let restored = self.restore().context("restoring under store faults")?;
+        self.finish(&restored).context("after the faults were cleared")?;
+        self.repair().context("repairing under store faults")?;
+        self.corrupt_object().context("corruption under store faults")?;
         Ok(self.store.faults())
     }
 
@@ -140,17 +140,18 @@ impl Harness {
             let time = players.iter().find_map(|(player, _)| player.some_instant(random));
             let time = time.context("something was done")?;
             let (archive, parent) = (world.store(), &config.archive.branch.clone().unwrap_or_default());
-            let mut weather = || store.set(limit_fault_rates(Weather::random(random)));
+            let mut change_faults = || store.set(limit_fault_rates(Weather::random(random)));
 
             let full = VerifyOptions::new(Depth::Full);
             let verified =
-                until_it_succeeds(&mut weather, || duramen_restore::verify(&archive, parent, &full)).await;
+                until_it_succeeds(&mut change_faults, || duramen_restore::verify(&archive, parent, &full))
+                    .await;
             let verified = verified.context("verifying")?;
             ensure!(verified.is_clean(), "damage on the way is called damage there: {:?}", verified.verdict);
 
             let (branch, target) = (BranchName::parse("there")?, Target::Time(time));
             let options = BranchOptions::default();
-            let made = until_it_succeeds(&mut weather, || {
+            let made = until_it_succeeds(&mut change_faults, || {
                 duramen_restore::branch(&archive, parent, Some(&branch), &target, &options)
             });
             made.await.context("branching")?;
@@ -162,12 +163,12 @@ impl Harness {
                 disk: Arc::new(disk.clone()),
                 ..HydrateOptions::new(NodeId::new(1))
             };
-            let made = until_it_succeeds(&mut weather, || {
+            let made = until_it_succeeds(&mut change_faults, || {
                 duramen_restore::hydrate(&archive, parent, &target, &config.node.data, &options)
             });
             made.await.context("hydrating")?;
 
-            let collected = until_it_succeeds(&mut weather, || async {
+            let collected = until_it_succeeds(&mut change_faults, || async {
                 let view = BranchView::open(&archive, parent).await.map_err(anyhow::Error::from)?;
                 for shard in view.shard_ids() {
                     collect_orphans(&view, shard, false).await?;
@@ -231,9 +232,9 @@ impl Harness {
         world.live(async {
             let (archive, data) = (world.store(), &config.node.data);
             let options = RepairOptions { disk: Arc::new(world.disk.clone()), ..RepairOptions::default() };
-            let weather = || store.set(limit_fault_rates(Weather::random(random)));
+            let change_faults = || store.set(limit_fault_rates(Weather::random(random)));
             let repaired =
-                until_it_succeeds(weather, || duramen_restore::repair(&archive, data, &options)).await;
+                until_it_succeeds(change_faults, || duramen_restore::repair(&archive, data, &options)).await;
             let repaired = repaired.with_context(what)?;
             // Only ticks may be lost, because they don't trigger archiving by themselves.
             let is_idle = repaired.gone.iter().all(|gone| gone.records == 0 && gone.changes == 0);
@@ -274,9 +275,10 @@ impl Harness {
 
             let full = VerifyOptions::new(Depth::Full);
             let archive = world.store();
-            let weather = || store.set(limit_fault_rates(Weather::random(random)));
+            let change_faults = || store.set(limit_fault_rates(Weather::random(random)));
             let verified =
-                until_it_succeeds(weather, || duramen_restore::verify(&archive, &branch, &full)).await?;
+                until_it_succeeds(change_faults, || duramen_restore::verify(&archive, &branch, &full))
+                    .await?;
             let found = verified.verdict.findings.iter().any(|finding| finding.key == path.as_ref());
             ensure!(found, "byte {at} of {path} is damaged: {:?}", verified.verdict);
             Ok(())
@@ -285,31 +287,31 @@ impl Harness {
 }
 
 /// Limits the fault rates so that an operation eventually succeeds.
-fn limit_fault_rates(weather: Weather) -> Weather {
+fn limit_fault_rates(settings: Weather) -> Weather {
     let most = |rate: u32| rate.min(60);
     Weather {
-        errors: most(weather.errors),
-        throttled: most(weather.throttled),
-        denied: weather.denied.min(5),
-        refused: weather.refused.min(5),
-        lost_answers: most(weather.lost_answers),
-        lies: most(weather.lies),
-        hangs: weather.hangs.min(10),
-        damaged_bodies: weather.damaged_bodies.min(5),
-        stale_lists: most(weather.stale_lists),
-        latency: weather.latency.min(Duration::from_millis(200)),
+        errors: most(settings.errors),
+        throttled: most(settings.throttled),
+        denied: settings.denied.min(5),
+        refused: settings.refused.min(5),
+        lost_answers: most(settings.lost_answers),
+        lies: most(settings.lies),
+        hangs: settings.hangs.min(10),
+        damaged_bodies: settings.damaged_bodies.min(5),
+        stale_lists: most(settings.stale_lists),
+        latency: settings.latency.min(Duration::from_millis(200)),
         down: false,
     }
 }
 
 /// Retries `work` until it succeeds, with new fault settings for each attempt.
 async fn until_it_succeeds<T, E: Into<anyhow::Error>, F: Future<Output = Result<T, E>>>(
-    mut weather: impl FnMut(),
+    mut change_faults: impl FnMut(),
     mut work: impl FnMut() -> F,
 ) -> Result<T> {
     let mut last = None;
     for _ in 0..MAX_ATTEMPTS {
-        weather();
+        change_faults();
         match work().await {
             Ok(done) => return Ok(done),
             Err(error) => last = Some(error.into()),

@@ -141,10 +141,10 @@ impl Cli {
                 bail!("{} starts and stops nodes of its own: leave --node out", own.name());
             }
             let once = ConnectOptions { retry_for: Duration::ZERO, ..ConnectOptions::default() };
-            let answer = async {
+            let probe = async {
                 Client::connect_as(url, &self.credentials()?, once).await?.list_streams("", 1, None).await
             };
-            answer.await.with_context(|| {
+            probe.await.with_context(|| {
                 format!("{url} doesn't answer as a node does to its clients (by default on port 7700, not on the operators')")
             })?;
         } else if in_memory(&self.directory()) {

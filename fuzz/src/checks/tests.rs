@@ -12,7 +12,7 @@ const SNAPSHOT: &[u8] = include_bytes!("../../../crates/archive/tests/golden/sna
 const LOG: &[u8] = include_bytes!("../../../crates/wal/tests/golden/segment-sealed.wal");
 
 /// Collects the error messages that result from flipping bits in, duplicating and removing the byte at each of `places`.
-fn said(good: &[u8], places: &[usize], say: impl Fn(Vec<u8>) -> Vec<String>) -> BTreeSet<String> {
+fn collect_errors(good: &[u8], places: &[usize], read: impl Fn(Vec<u8>) -> Vec<String>) -> BTreeSet<String> {
     let altered = |at: &usize| {
         let (mut flipped, mut longer, mut shorter) = (good.to_vec(), good.to_vec(), good.to_vec());
         flipped[*at] ^= 0x41;
@@ -20,27 +20,27 @@ fn said(good: &[u8], places: &[usize], say: impl Fn(Vec<u8>) -> Vec<String>) -> 
         shorter.remove(*at);
         [flipped, longer, shorter]
     };
-    places.iter().flat_map(altered).flat_map(say).collect()
+    places.iter().flat_map(altered).flat_map(read).collect()
 }
 
 #[track_caller]
-fn comes_from_decoders(said: &BTreeSet<String>, decoders: &[&str]) {
-    let of_checksum = said.iter().find(|said| said.contains("checksum") || said.contains("hash is not"));
+fn comes_from_decoders(errors: &BTreeSet<String>, decoders: &[&str]) {
+    let of_checksum = errors.iter().find(|error| error.contains("checksum") || error.contains("hash is not"));
     assert_eq!(of_checksum, None);
     for decoder in decoders {
-        assert!(said.iter().any(|said| said.contains(decoder)), "nothing of {decoder}: {said:#?}");
+        assert!(errors.iter().any(|error| error.contains(decoder)), "nothing of {decoder}: {errors:#?}");
     }
 }
 
 #[test]
 fn segment_with_fixed_checksums_reaches_batch_decoder() {
     let places = Format::Segment.places(SEGMENT);
-    let said = said(SEGMENT, &places, |mut bytes| {
-        Format::Segment.mend(&mut bytes);
+    let errors = collect_errors(SEGMENT, &places, |mut bytes| {
+        Format::Segment.fix_checksums(&mut bytes);
         read_segment(bytes.into()).iter().map(ToString::to_string).collect()
     });
     comes_from_decoders(
-        &said,
+        &errors,
         &[
             "data block is",
             "data block has",
@@ -57,24 +57,24 @@ fn segment_with_fixed_checksums_reaches_batch_decoder() {
 fn snapshot_with_fixed_checksums_reaches_state_decoder() {
     let key = ObjectKey::parse("main/shard-0001/snapshots/00000000000000000014").expect("a key");
     let places = Format::Bare.places(SNAPSHOT);
-    let said = said(SNAPSHOT, &places, |mut bytes| {
+    let errors = collect_errors(SNAPSHOT, &places, |mut bytes| {
         snapshot(&mut bytes);
         duramen_archive::describe(&key, &bytes.into()).err().iter().map(ToString::to_string).collect()
     });
-    comes_from_decoders(&said, &["shard state is", "does not decompress"]);
+    comes_from_decoders(&errors, &["shard state is", "does not decompress"]);
 }
 
 #[test]
 fn wal_with_fixed_checksums_reaches_record_decoder() {
     let places = Format::Wal.places(LOG);
-    let said = said(LOG, &places, |bytes| {
+    let errors = collect_errors(LOG, &places, |bytes| {
         let mut bytes = laid_out(&bytes);
-        Format::Wal.mend(&mut bytes);
+        Format::Wal.fix_checksums(&mut bytes);
         // An altered summary may point to an offset at which there is no record.
-        let is_led = |said: &String| said.contains("WAL record fails its checksum");
-        read_log(&bytes).into_iter().filter(|said| !is_led(said)).collect()
+        let is_misdirected = |error: &String| error.contains("WAL record fails its checksum");
+        read_log(&bytes).into_iter().filter(|error| !is_misdirected(error)).collect()
     });
-    comes_from_decoders(&said, &["WAL record is", "WAL row page has", "has no entries"]);
+    comes_from_decoders(&errors, &["WAL record is", "WAL row page has", "has no entries"]);
 }
 
 #[test]

@@ -60,7 +60,7 @@ struct Inner {
 #[derive(Clone)]
 struct Listener {
     runtime: Handle,
-    answers: Arc<dyn Answers>,
+    handler: Arc<dyn Answers>,
     requests: TaskTracker,
 }
 
@@ -156,18 +156,23 @@ impl Wires {
         };
         match (payload, listener) {
             // The caller may have timed out already.
-            (Payload::Response(answer), _) => drop(reply.send(answer)),
+            (Payload::Response(response), _) => drop(reply.send(response)),
             (Payload::Request(_), None) => {
                 let refused = Err(Failed::Unsent(format!("{to}: connection refused")));
                 self.send(Message { from: to, to: from, payload: Payload::Response(refused), reply });
             }
-            (Payload::Request(request), Some(Listener { runtime, answers, requests })) => {
+            (Payload::Request(request), Some(Listener { runtime, handler, requests })) => {
                 let wires = self.clone();
-                let answered = requests.track_future(async move {
-                    let answer = answers.answer(request).await;
-                    wires.send(Message { from: to, to: from, payload: Payload::Response(Ok(answer)), reply });
+                let handling = requests.track_future(async move {
+                    let response = handler.answer(request).await;
+                    wires.send(Message {
+                        from: to,
+                        to: from,
+                        payload: Payload::Response(Ok(response)),
+                        reply,
+                    });
                 });
-                runtime.spawn(answered);
+                runtime.spawn(handling);
             }
         }
     }
@@ -234,12 +239,12 @@ impl Transport for Endpoint {
         request: Bytes,
         limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, Failed>> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         let (from, to) = (self.address.clone(), address.to_owned());
         self.wires.send(Message { from, to: to.clone(), payload: Payload::Request(request), reply });
         async move {
-            match tokio::time::timeout(limit, answer).await {
-                Ok(Ok(answer)) => answer,
+            match tokio::time::timeout(limit, receiver).await {
+                Ok(Ok(response)) => response,
                 Ok(Err(_)) => Err(Failed::Lost(format!("{to}: the connection broke"))),
                 Err(_) => Err(Failed::Lost(format!("{to} gave no answer within {limit:?}"))),
             }
@@ -260,10 +265,10 @@ impl Port for Endpoint {
         self.address.clone()
     }
 
-    fn serve(self: Box<Self>, answers: Arc<dyn Answers>, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    fn serve(self: Box<Self>, handler: Arc<dyn Answers>, stop: CancellationToken) -> BoxFuture<'static, ()> {
         async move {
             let requests = TaskTracker::new();
-            let listener = Listener { runtime: Handle::current(), answers, requests: requests.clone() };
+            let listener = Listener { runtime: Handle::current(), handler, requests: requests.clone() };
             self.wires.0.lock().listeners.insert(self.address.clone(), listener);
             stop.cancelled().await;
             self.wires.unplug(&self.address);

@@ -73,11 +73,11 @@ impl Player {
                 self.send_unacked(node, name).await
             }
             (outcome, _) => {
-                let answered = append_without_effect(node, request, &attempt, &outcome).await?;
-                if answered {
+                let responded = append_without_effect(node, request, &attempt, &outcome).await?;
+                if responded {
                     self.count(outcome.to_string());
                 }
-                Ok(answered)
+                Ok(responded)
             }
         }
     }
@@ -90,7 +90,7 @@ impl Player {
         unacked.again = true;
         let known = stream.pending.is_none();
         if known && !made {
-            stream.pending = Some(PendingChange { to: Some(to), after: node.latest_time(), answer: None });
+            stream.pending = Some(PendingChange { to: Some(to), after: node.latest_time(), response: None });
         }
         let producer = request.producer.context("it is a producer's")?;
         match acknowledged(node, request).await {
@@ -116,7 +116,7 @@ impl Player {
             }
             Err(error) if error.code == Code::UnknownOutcome => {
                 if let Some(pending) = &mut stream.pending {
-                    pending.answer = Some(error);
+                    pending.response = Some(error);
                 }
                 Ok(false)
             }
@@ -271,7 +271,7 @@ async fn append_without_effect(
         }
         (Err(error), AppendOutcome::Refused(rejection)) if *rejection == (&error).into() => {}
         (Err(error), _) if error.code.is_retryable() => return Ok(false),
-        (answer, _) => bail!("{attempt:?} should be {outcome:?}, and was answered {answer:?}"),
+        (response, _) => bail!("{attempt:?} should be {outcome:?}, and was answered {response:?}"),
     }
     Ok(true)
 }

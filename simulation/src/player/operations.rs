@@ -31,7 +31,7 @@ impl Player {
         match node.create_stream(&stream_ref(name), StreamConfig::default()).await {
             Err(error) if error.code == Code::StreamExists => {}
             Err(error) if error.code.is_retryable() => return Ok(false),
-            answer => bail!("a second creation was answered {answer:?}"),
+            response => bail!("a second creation was answered {response:?}"),
         }
         let producer = Producer { id: ProducerId::new(1 << 40), epoch: 0, sequence: 0 };
         let attempt = Attempt { records: 3, token: None, producer: Some(producer), match_offset: None };
@@ -39,7 +39,7 @@ impl Player {
         match acknowledged(node, request).await {
             Err(error) if error.code == Code::InvalidArgument => Ok(true),
             Err(error) if error.code.is_retryable() => Ok(false),
-            answer => bail!("an append of nobody's producer was answered {answer:?}"),
+            response => bail!("an append of nobody's producer was answered {response:?}"),
         }
     }
 
@@ -59,7 +59,7 @@ impl Player {
             return match node.set_fencing_token(&reference, guessed.map(parse), wanted).await {
                 Err(error) if Rejection::from(&error) == Rejection::fenced(stream.token.as_ref()) => Ok(true),
                 Err(error) if error.code.is_retryable() => Ok(false),
-                answer => bail!("for {guessed:?}, not {:?}, a token gave {answer:?}", stream.token),
+                response => bail!("for {guessed:?}, not {:?}, a token gave {response:?}", stream.token),
             };
         }
         let expected = stream.token.as_deref().map(parse);

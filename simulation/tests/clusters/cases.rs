@@ -96,8 +96,8 @@ pub fn expect_exit_and_wipe(cluster: &mut Cluster, at: usize, reason: &str) -> R
         cluster.start(at);
         cluster
             .until("the node ends", WAIT_TIMEOUT, |cluster| Ok(cluster.machines[at].failure().is_some()))?;
-        let said = cluster.machines[at].failure().unwrap_or_default();
-        ensure!(said.contains(reason) && said.contains("Keep it"), "{said}");
+        let failure = cluster.machines[at].failure().unwrap_or_default();
+        ensure!(failure.contains(reason) && failure.contains("Keep it"), "{failure}");
         cluster.end(at, End::Killed);
     }
     cluster.end(at, End::Wiped);

@@ -361,8 +361,8 @@ fn corrupt_archived_entries() -> Result<Harness> {
 
 fn corrupt_unarchived_entry() -> Result<Harness> {
     let mut harness = keeping_everything(48)?;
-    let set_store = |cluster: &Cluster, weather: Weather| {
-        cluster.machines.iter().for_each(|machine| machine.store.set(weather))
+    let set_store = |cluster: &Cluster, settings: Weather| {
+        cluster.machines.iter().for_each(|machine| machine.store.set(settings))
     };
     set_store(&harness.cluster, Weather { down: true, ..Weather::clear() });
     append(&mut harness.cluster, 0, NEEDLE)?;

@@ -113,18 +113,18 @@ impl Harness {
         for id in clients.iter().flat_map(Client::producer_ids) {
             ensure!(ids.insert(id), "producer id {id} was issued twice");
         }
-        let told = |what: fn(&Told) -> bool| {
-            clients.iter().flat_map(|client| client.told.values()).filter(|told| what(told)).count()
+        let count_outcomes = |what: fn(&Told) -> bool| {
+            clients.iter().flat_map(|client| client.told.values()).filter(|outcome| what(outcome)).count()
         };
         Ok(format!(
             "{size} nodes, {} records, {} provisional ({} rescued, {} reported), {} refused, {} unknown, \
              chain {:.8} after {:?}",
-            told(|told| matches!(told, Told::At(_))),
-            told(|told| matches!(told, Told::Provisional(..))),
+            count_outcomes(|outcome| matches!(outcome, Told::At(_))),
+            count_outcomes(|outcome| matches!(outcome, Told::Provisional(..))),
             displaced[0],
             displaced[1],
-            told(|told| *told == Told::Refused),
-            told(|told| *told == Told::Nothing),
+            count_outcomes(|outcome| *outcome == Told::Refused),
+            count_outcomes(|outcome| *outcome == Told::Nothing),
             cluster.invariants.chain().context("nothing was applied")?.to_string(),
             cluster.now()
         ))
@@ -251,12 +251,12 @@ fn check(cluster: &mut Cluster, machine: usize, clients: &[Client]) -> Result<[u
                 }
                 offsets
             });
-        for (value, told) in
+        for (value, outcome) in
             clients.iter().filter(|client| client.stream == stream).flat_map(|client| &client.told)
         {
             let at = offsets.remove(value.as_str()).unwrap_or_default();
             let rescued = rescued_offsets.remove(value.as_str()).unwrap_or_default().len();
-            let fits = match told {
+            let fits = match outcome {
                 Told::At(offset) => at == [*offset],
                 Told::Provisional(offset, ack) => {
                     let window =
@@ -272,7 +272,7 @@ fn check(cluster: &mut Cluster, machine: usize, clients: &[Client]) -> Result<[u
             };
             ensure!(
                 fits && at.len() + rescued <= 1,
-                "{stream}: {value} is at {at:?}, rescued {rescued} times; told {told:?}; {windows:?}"
+                "{stream}: {value} is at {at:?}, rescued {rescued} times; told {outcome:?}; {windows:?}"
             );
         }
         ensure!(

@@ -35,8 +35,8 @@ impl Harness {
     }
 
     /// Applies the remedy for this kind of file.
-    pub fn apply_remedy(mut self, file: &Path, kind: &str, damage: DiskFault) -> Result<Outcome> {
-        if let DiskFault::Unreadable = damage {
+    pub fn apply_remedy(mut self, file: &Path, kind: &str, fault: DiskFault) -> Result<Outcome> {
+        if let DiskFault::Unreadable = fault {
             let mut moved = self.fork(self.seed);
             // The file may have been renamed by now.
             for file in moved.world.disk.files() {

@@ -47,10 +47,10 @@ pub async fn play(deployment: &mut Deployment<'_>, seed: u64) -> Result<&'static
 }
 
 /// Simulates days until the report of a dry run satisfies `says`.
-async fn until(deployment: &mut Deployment<'_>, says: impl Fn(&Report) -> bool) -> Result<Report> {
+async fn until(deployment: &mut Deployment<'_>, condition: impl Fn(&Report) -> bool) -> Result<Report> {
     for _ in 0..60 {
         let report = deployment.expire(DRY).await?;
-        if says(&report) {
+        if condition(&report) {
             return Ok(report);
         }
         deployment.days(1).await?;
@@ -182,9 +182,9 @@ async fn half_copied(deployment: &mut Deployment<'_>) -> Result<()> {
     let (objects, writes) = (&deployment.world.objects, deployment.model.lock().writes);
     let missing = ["/segments/", "/snapshots/", "/manifest/", "branches/side", "branches/main"]
         .map(|part| (part, true));
-    let damaged =
+    let corrupt =
         ["/segments/", "branches/side", "holds/", "_floors/", "/expired/"].map(|part| (part, false));
-    for (part, is_missing) in missing.into_iter().chain(damaged) {
+    for (part, is_missing) in missing.into_iter().chain(corrupt) {
         let path = keys(&deployment.store, part).await?.pop().context(part)?.to_string().into();
         let bytes = objects.get(&path).await?.bytes().await?;
         objects.delete(&path).await?;
@@ -193,7 +193,7 @@ async fn half_copied(deployment: &mut Deployment<'_>) -> Result<()> {
         }
         let run = deployment.expire(DELETE).await;
         ensure!(
-            matches!(&run, Err(Error::NotWhole(said)) if said.contains(path.as_ref())),
+            matches!(&run, Err(Error::NotWhole(reason)) if reason.contains(path.as_ref())),
             "{path}: {run:?}"
         );
         if ["/segments/", "/snapshots/", "branches/side"].contains(&part) && is_missing {
@@ -235,8 +235,8 @@ fn watched(deployment: &Deployment<'_>) -> (Store, Observer, Arc<Notify>) {
     let (slow, begun) =
         (FaultyStore::new(Arc::clone(&deployment.world.objects) as _, 1), Arc::new(Notify::new()));
     slow.set(SLOW);
-    let tell = Arc::clone(&begun);
-    (deployment.store.wrapped(|_| Arc::new(slow)), Observer::new(move |_| tell.notify_one()), begun)
+    let notifier = Arc::clone(&begun);
+    (deployment.store.wrapped(|_| Arc::new(slow)), Observer::new(move |_| notifier.notify_one()), begun)
 }
 
 async fn slow_export(deployment: &mut Deployment<'_>) -> Result<()> {
@@ -358,9 +358,10 @@ async fn horizon_passes_new_branch(deployment: &mut Deployment<'_>) -> Result<()
         (BranchName::parse("passed")?, main(), Target::Time(deployment.last(&main()).time));
     let (expiry_store, written) =
         (FaultyStore::new(Arc::clone(&deployment.world.objects) as _, 1), Arc::new(Notify::new()));
-    let tell = Arc::clone(&written);
+    let notifier = Arc::clone(&written);
     expiry_store.set(Weather { latency: Duration::from_secs(1), ..SLOW });
-    expiry_store.watch(move |_, path| _ = path.as_ref().starts_with("branches/").then(|| tell.notify_one()));
+    expiry_store
+        .watch(move |_, path| _ = path.as_ref().starts_with("branches/").then(|| notifier.notify_one()));
     let store = deployment.store.wrapped(|_| Arc::new(expiry_store));
     let (options, to, hydrates) =
         (deployment.hydrating(&name), deployment.config.node.data.clone(), deployment.random.random());

@@ -179,28 +179,28 @@ async fn check_writes_rejected(
     players: &mut [(Player, StdRng)],
     probe: &mut Probe,
 ) -> Result<()> {
-    let mut refused = false;
+    let mut rejected = false;
     for _ in 0..MAX_APPENDS_WHEN_FULL {
         play(node, players).await?;
         match probe.append(node).await {
             Ok(()) => {}
             Err(error) if is_disk_full_rejection(&error) => {
-                refused = true;
+                rejected = true;
                 break;
             }
             Err(error) if error.code == Code::UnknownOutcome => {}
             Err(error) => bail!("an append was answered {:?}: {error}", error.code),
         }
     }
-    ensure!(refused, "{MAX_APPENDS_WHEN_FULL} appends found space on a full disk");
+    ensure!(rejected, "{MAX_APPENDS_WHEN_FULL} appends found space on a full disk");
     for _ in 0..3 {
         let error = probe.append(node).await.err().context("an append found space again")?;
         ensure!(is_disk_full_rejection(&error), "refused at first, an append was then answered {error:?}");
         play(node, players).await?;
     }
     // Concurrent appends must not wait for the earlier ones to be rejected.
-    for answer in probe.append_at_once(node, 60).await {
-        let error = answer.err().context("one of many appends found space again")?;
+    for response in probe.append_at_once(node, 60).await {
+        let error = response.err().context("one of many appends found space again")?;
         ensure!(is_disk_full_rejection(&error), "one of many appends was answered {error:?}");
     }
     ensure!(node.status().await.disk.full, "the status does not say that the disk is full");
@@ -267,8 +267,8 @@ async fn check_resumes(
     }
     for _ in 0..ROUNDS_AFTER_RECOVERY {
         play(node, players).await?;
-        if let Some(answer) = players.iter().find_map(|(player, _)| player.uncertain()) {
-            bail!("an operation had no outcome: {answer}");
+        if let Some(response) = players.iter().find_map(|(player, _)| player.uncertain()) {
+            bail!("an operation had no outcome: {response}");
         }
         probe.append(node).await?;
     }
@@ -297,9 +297,9 @@ fn is_expected_when_full(error: &duramen_api::Error) -> bool {
 
 /// Checks that a failed start reports the full disk, and names the file that didn't fit or the setting to change.
 fn check_disk_full_error(error: &StartError, data: &str) -> Result<()> {
-    let said = format!("{error:#}");
-    let names = said.matches(data).count() >= 2 || said.contains("wal.reserve");
+    let message = format!("{error:#}");
+    let names = message.matches(data).count() >= 2 || message.contains("wal.reserve");
     let explains = matches!(error, StartError::DiskFull { .. } | StartError::NoRoom { .. });
-    ensure!(explains && names, "the start was refused with {error:?}: {said}");
+    ensure!(explains && names, "the start was refused with {error:?}: {message}");
     Ok(())
 }

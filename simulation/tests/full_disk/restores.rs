@@ -191,10 +191,10 @@ fn check_partial_restore_rejected(harness: &Harness) -> Result<()> {
 
 /// Checks that the error reports a full disk and names a file in the data directory.
 fn check_disk_full_error(error: &anyhow::Error, data: &Path) -> Result<()> {
-    let said = format!("{error:#}");
+    let message = format!("{error:#}");
     let below = format!("{}/", data.display());
-    let full = said.contains("no storage space") || said.contains("is full");
-    let names = said.contains(&below) || said.contains(&format!("cannot create {}", data.display()));
-    ensure!(full && names, "it says: {said}");
+    let full = message.contains("no storage space") || message.contains("is full");
+    let names = message.contains(&below) || message.contains(&format!("cannot create {}", data.display()));
+    ensure!(full && names, "it says: {message}");
     Ok(())
 }

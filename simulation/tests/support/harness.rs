@@ -118,8 +118,8 @@ impl Harness {
                     if disk.is_off() || is_killed() {
                         return Ok(End::Cut);
                     }
-                    if let Some(answer) = players.iter().find_map(|(player, _)| player.uncertain()) {
-                        return Err(answer.clone()).context("an operation had no outcome");
+                    if let Some(response) = players.iter().find_map(|(player, _)| player.uncertain()) {
+                        return Err(response.clone()).context("an operation had no outcome");
                     }
                     match *round % 8 {
                         3 => drop(node.archive_flush().await?),
