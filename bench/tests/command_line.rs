@@ -14,17 +14,18 @@ fn bench(line: &str) -> Command {
 
 #[test]
 fn usage_errors_are_reported_before_measuring() -> Result<()> {
-    for (line, part) in [
-        ("--seconds=-1 append-1", "from 0.1 to 86400"),
-        ("--seconds nan append-1", "from 0.1 to 86400"),
-        ("--soak-seconds 0 soak", "from 0.1 to 86400"),
+    // Each command line is paired with the words that its error must contain.
+    for (line, words) in [
+        ("--seconds=-1 append-1", "--seconds 0.1 86400"),
+        ("--seconds nan append-1", "--seconds 0.1 86400"),
+        ("--soak-seconds 0 soak", "--soak-seconds 0.1 86400"),
         ("--in-flight 0 batches", "--in-flight"),
         ("--producers 0 batches", "--producers"),
-        ("append-2", "there is no workload \"append-2\""),
-        ("--svg /tmp/none.svg append-1", "name it too"),
+        ("append-2", "workload append-2 append-1"),
+        ("--svg /tmp/none.svg append-1", "--svg sweep"),
         ("--json /nonexistent/x.json append-1", "/nonexistent/x.json"),
-        ("--node http://127.0.0.1:1 idle", "idle starts and stops nodes of its own"),
-        ("--node http://127.0.0.1:1 append-1", "http://127.0.0.1:1 doesn't answer"),
+        ("--node http://127.0.0.1:1 idle", "idle --node"),
+        ("--node http://127.0.0.1:1 append-1", "http://127.0.0.1:1 7700"),
         ("--node http://127.0.0.1:1 --set log.shards=1 append-1", "--set"),
         ("--program /nonexistent append-1", "/nonexistent"),
         ("--record-bytes 99999999999 append-1", "--record-bytes"),
@@ -32,7 +33,10 @@ fn usage_errors_are_reported_before_measuring() -> Result<()> {
         let ran = bench(line).output()?;
         let stderr = String::from_utf8_lossy(&ran.stderr);
         ensure!(matches!(ran.status.code(), Some(1 | 2)), "{line}: {} {stderr}", ran.status);
-        ensure!(stderr.contains(part) && ran.stdout.is_empty(), "{line}: {stderr}");
+        ensure!(
+            words.split(' ').all(|word| stderr.contains(word)) && ran.stdout.is_empty(),
+            "{line}: {stderr}"
+        );
     }
     Ok(())
 }

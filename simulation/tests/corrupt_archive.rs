@@ -72,7 +72,12 @@ fn unarchivable_shard_blocks_no_other_and_later_resumes() -> Result<()> {
         ensure!(objects(&world, "main/closed").await?.len() > closed, "the others are not closed");
         let shard_error = archive.troubles.iter().find(|shard_error| shard_error.part == "shard 1");
         let shard_error = shard_error.context("the damage is not told")?;
-        ensure!(shard_error.message.contains("was there and is gone"), "{shard_error:?}");
+        let number: u64 = newest.filename().context("the key has no file name")?.parse()?;
+        let message = &shard_error.message;
+        ensure!(
+            message.contains("gap") && message.contains(&format!("manifest {number}")),
+            "{shard_error:?}"
+        );
         let flushed = node.archive_flush().await;
         ensure!(flushed.is_err_and(|error| error.message.contains("shard 1")), "a flush says what it lacks");
 

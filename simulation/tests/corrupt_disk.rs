@@ -231,7 +231,7 @@ impl Harness {
             );
             return self.rebuilt().with_context(|| format!("it said: {reported}"));
         }
-        if kind == "log" && reported.contains(remedies::LOST_ENTRIES_MESSAGE) {
+        if kind == "log" && remedies::reports_lost_entries(&reported) {
             // A corrupt last frame looks like a write torn by a power cut, but the checkpoint shows that entries are missing.
             return self.repaired().with_context(|| format!("it said: {reported}"));
         }
@@ -277,7 +277,7 @@ impl Harness {
         };
         let Some(reported) = reported else { return Ok(Outcome::Harmless) };
         let what = format!("{fault:?} in {}, it said: {reported}", file.display());
-        if reported.contains(remedies::LOST_ENTRIES_MESSAGE) {
+        if remedies::reports_lost_entries(&reported) {
             return self.repaired().context(what);
         }
         ensure!(
@@ -345,7 +345,7 @@ fn names_file_and_remedy(report: &str, file: &Path) -> bool {
     let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     // A spare file may have become a segment by now.
     let named = report.contains(name) || name.starts_with("spare-") && report.contains(".wal");
-    named && ["duramen-restore", "delete", "restore it", "disk"].iter().any(|todo| report.contains(todo))
+    named && ["duramen-restore", "delete", "disk"].iter().any(|todo| report.contains(todo))
 }
 
 /// Whether an error message names an identity mismatch and a remedy.
@@ -353,10 +353,10 @@ fn names_identity_and_remedy(report: &str) -> bool {
     let whose = ["node", "cluster", "archive", "branch", "format version"];
     let todo = [
         "use that one's",
-        "set archive.url",
-        "leave archive.branch out",
-        "leave cluster.shards out",
-        "use a newer release",
+        "archive.url",
+        "archive.branch",
+        "cluster.shards",
+        "newer release",
         "duramen-restore",
     ];
     whose.iter().any(|whose| report.contains(whose)) && todo.iter().any(|todo| report.contains(todo))

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use duramen_api as api;
 use duramen_node::Node;
-use duramen_replication::shard::Checkpoint;
+use duramen_replication::shard::{Checkpoint, NotProposed};
 use duramen_simulation::cluster::{Cluster, DISK_LATENCY, End, Machine};
 use duramen_simulation::{Weather, observe, stream_ref};
 use duramen_types::ShardId;
@@ -89,7 +89,8 @@ pub fn stop(cluster: &mut Cluster, at: usize) -> Result<()> {
     cluster.until("it stops", WAIT_TIMEOUT, |cluster| Ok(!cluster.machines[at].is_up()))
 }
 
-/// Starts a node twice and checks that it exits with `reason` both times. Then wipes its disk, so that it can rejoin as a new node.
+/// Starts a node twice and checks that both times it exits with `reason` and with the advice to keep its files. Then wipes its disk, so
+/// that it can rejoin as a new node.
 pub fn expect_exit_and_wipe(cluster: &mut Cluster, at: usize, reason: &str) -> Result<()> {
     cluster.spoiled = Some(at);
     for _ in 0..2 {
@@ -97,7 +98,7 @@ pub fn expect_exit_and_wipe(cluster: &mut Cluster, at: usize, reason: &str) -> R
         cluster
             .until("the node ends", WAIT_TIMEOUT, |cluster| Ok(cluster.machines[at].failure().is_some()))?;
         let failure = cluster.machines[at].failure().unwrap_or_default();
-        ensure!(failure.contains(reason) && failure.contains("Keep it"), "{failure}");
+        ensure!(failure.contains(reason) && failure.to_lowercase().contains("keep"), "{failure}");
         cluster.end(at, End::Killed);
     }
     cluster.end(at, End::Wiped);
@@ -372,7 +373,9 @@ fn disk_full() -> Result<Harness> {
     harness.work(SECOND / 2)?;
     ensure!(harness.cluster.ask(0, "its status", flushed)? <= before, "it takes entries into its reserve");
     let read = harness.cluster.ask(0, "a read", |node| async move { observe::now(&node).await.map(drop) })?;
-    ensure!(read.as_ref().is_err_and(|error| error.to_string().contains("behind the leader")), "{read:?}");
+    let lagging = [0, 1, 2].map(|shard| NotProposed::Behind(ShardId::new(shard)).to_string());
+    let is_lagging = |error: &anyhow::Error| lagging.iter().any(|reason| error.to_string().contains(reason));
+    ensure!(read.as_ref().is_err_and(is_lagging), "{read:?}");
     disk.set_capacity(u64::MAX);
     harness.cluster.machines[0].store.set(Weather::clear());
     Ok(harness)
@@ -385,7 +388,9 @@ fn needed_node_leaves() -> Result<Harness> {
     let number = harness.cluster.machines[1].look(Node::number).context("it runs")?;
     let left =
         harness.cluster.ask(0, "a node leaves", |node| async move { node.remove_node(number).await })?;
-    ensure!(left.as_ref().is_err_and(|error| error.message.contains("no majority")), "{left:?}");
+    let protects_majority =
+        |error: &api::Error| error.code == api::Code::InvalidArgument && error.message.contains("majority");
+    ensure!(left.as_ref().is_err_and(protects_majority), "{left:?}");
     harness.append()?;
     Ok(harness)
 }
@@ -568,7 +573,7 @@ fn broken_link() -> Result<Harness> {
     cluster.wires.cut(&cluster.machines[0].address, &cluster.machines[1].address);
     cluster.wait(10 * SECOND)?;
     ensure!(
-        shards_led(cluster, 2) == 3 && node_errors(cluster, 2).contains("doesn't reach"),
+        shards_led(cluster, 2) == 3 && node_errors(cluster, 2).contains("network"),
         "{}",
         cluster.describe()
     );

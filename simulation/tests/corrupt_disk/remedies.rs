@@ -14,8 +14,10 @@ use duramen_wal::sim::SimDisk;
 
 use super::{DiskFault, Harness, Outcome, SHUTDOWN_TIMEOUT};
 
-/// Part of the error of a node whose checkpoint is ahead of its WAL.
-pub const LOST_ENTRIES_MESSAGE: &str = "the log has lost entries. Run `duramen-restore repair";
+/// Whether `report` is the error of a node whose checkpoint is ahead of its WAL. No other error suggests both of these commands.
+pub fn reports_lost_entries(report: &str) -> bool {
+    ["checkpoint", "duramen-restore repair", "duramen-archiver run"].iter().all(|fact| report.contains(fact))
+}
 
 impl Harness {
     /// Checks that a node with an archive rewrites `file` if it is unreadable or invalid.
@@ -76,7 +78,7 @@ impl Harness {
         if repaired.lost_nothing() {
             return match self.live(None)? {
                 None => Ok(Outcome::Recovered),
-                Some(reported) if reported.contains(LOST_ENTRIES_MESSAGE) => self.rebuilt(),
+                Some(reported) if reports_lost_entries(&reported) => self.rebuilt(),
                 reported => bail!("after the repair ({repaired:?}) it says {reported:?}"),
             };
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use duramen_api::{AppendPayload, AppendRequest};
+use duramen_api::{AppendPayload, AppendRequest, Code};
 use duramen_archive::{Blocking, Branch, BranchView, ClosedTimes, Depth, Floor, ObjectKey, Operation, Store};
 use duramen_config::Config;
 use duramen_node::Node;
@@ -221,9 +221,12 @@ impl<'a> Deployment<'a> {
         ensure!(with_records(found) == self.last(branch).values(), "the node of {branch} has other records");
         let moment =
             self.model.lock().lines[branch].moments.choose(&mut self.random).cloned().context("a moment")?;
+        let recovery_window = self.config.archive.recovery_window;
         match observe::as_of(node, moment.time, STREAMS.map(String::from)).await {
+            // A time before the recovery window gets the same code, but for a reason other than expiry.
             Err(error)
-                if format!("{error:#}").contains("the earliest is")
+                if earliest_readable(&error).is_some_and(|earliest| moment.time < earliest)
+                    && moment.time >= self.now().before(recovery_window)
                     && moment.time < self.now().before(RETENTION_WINDOW) => {}
             found => ensure!(with_records(found?) == moment.values(), "{branch} as of {}", moment.time),
         }
@@ -281,6 +284,11 @@ impl<'a> Deployment<'a> {
 
 pub async fn stop(node: Node) -> Result<()> {
     Ok(node.shutdown(Duration::from_secs(20)).await?)
+}
+
+/// The earliest time that a node can still read, if `error` rejects an `as_of` read as too old.
+fn earliest_readable(error: &anyhow::Error) -> Option<HybridTime> {
+    error.downcast_ref::<duramen_api::Error>().filter(|error| error.code == Code::NotCovered)?.more().time
 }
 
 pub fn has_expired(error: &anyhow::Error) -> bool {

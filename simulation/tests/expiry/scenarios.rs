@@ -293,7 +293,7 @@ async fn drills(deployment: &mut Deployment<'_>) -> Result<()> {
             &options,
         )
         .await?;
-        ensure!(report.note.is_some_and(|note| note.contains("keeps this copy until")));
+        ensure!(report.note.is_some_and(|note| note.contains("copy") && note.contains("until")));
         deployment.branched(&main(), report.plan.time, &name);
         let node = deployment.start(&name).await?;
         deployment.check_node(&node, &name).await?;
@@ -306,7 +306,9 @@ async fn drills(deployment: &mut Deployment<'_>) -> Result<()> {
     ensure!(listed[0].has_lapsed && listed[7].kept_until > Some(deployment.now()));
     let node = deployment.start(&listed[0].name).await?;
     sleep(Duration::from_secs(1)).await;
-    ensure!(node.health().await.checks.iter().any(|check| check.detail.contains("has lapsed")));
+    // The same check also reports a recovery window that is longer than the retention window.
+    let checks = node.health().await.checks;
+    ensure!(checks.iter().any(|check| check.name == "expiry" && check.detail.contains("lapsed")));
     stop(node).await
 }
 

@@ -95,7 +95,7 @@ impl Harness {
                         // The disk has just filled up, so the entry that closes the archive doesn't fit.
                         Err(error) if disk.is_full() => {
                             ensure!(
-                                is_disk_full_rejection(&error) || error.to_string().contains("is full"),
+                                is_disk_full_rejection(&error) || error.message.contains("full"),
                                 "{error}"
                             );
                         }

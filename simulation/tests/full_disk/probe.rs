@@ -155,8 +155,8 @@ impl Drop for TailingReader {
 pub fn is_disk_full_rejection(error: &Error) -> bool {
     error.code == Code::DiskFull
         && error.code.is_retryable()
-        && error.message.contains("is full")
-        && error.message.contains("once space is freed")
+        && error.message.contains("full")
+        && error.message.contains("space")
 }
 
 /// Reads all values of a stream. Unlike `observe::now`, this never writes.

@@ -1,5 +1,6 @@
 //! The disk fills up during a restore and during a repair.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -193,8 +194,16 @@ fn check_partial_restore_rejected(harness: &Harness) -> Result<()> {
 fn check_disk_full_error(error: &anyhow::Error, data: &Path) -> Result<()> {
     let message = format!("{error:#}");
     let below = format!("{}/", data.display());
-    let full = message.contains("no storage space") || message.contains("is full");
-    let names = message.contains(&below) || message.contains(&format!("cannot create {}", data.display()));
+    let mut io_errors = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
+    // The WAL's errors hide their I/O error from a downcast, so look for the standard library's text too.
+    let full = io_errors.any(|cause| cause.kind() == io::ErrorKind::StorageFull)
+        || message.contains(&io::ErrorKind::StorageFull.to_string())
+        || message.contains("full");
+    let is_about_data = matches!(
+        error.downcast_ref::<duramen_restore::Error>(),
+        Some(duramen_restore::Error::NoDirectory { path, .. }) if path.as_path() == data
+    );
+    let names = message.contains(&below) || (is_about_data && message.contains(&data.display().to_string()));
     ensure!(full && names, "it says: {message}");
     Ok(())
 }
