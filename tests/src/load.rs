@@ -25,7 +25,7 @@ pub struct Written {
     /// The number of the next record. Every lower number was sent exactly once.
     pub next: u64,
     /// The number of appends that got an error response.
-    pub refused: u64,
+    pub rejected: u64,
 }
 
 impl Load {
@@ -52,7 +52,7 @@ impl Load {
                             written.acknowledged.insert(number);
                             count.fetch_add(1, Ordering::Relaxed);
                         }
-                        Ok(_) => written.refused += 1,
+                        Ok(_) => written.rejected += 1,
                         Err(_) => break,
                     }
                 }
@@ -109,12 +109,12 @@ pub fn numbers(url: &str, stream: &str) -> Result<Vec<u64>> {
         let from = numbers.len();
         let url = format!("{url}/v1/tenants/default/streams/{stream}/records?from={from}&limit=100");
         let mut answer = agent.get(&url).call()?;
-        let said = answer.body_mut().with_config().limit(64 << 20).read_to_string()?;
+        let body = answer.body_mut().with_config().limit(64 << 20).read_to_string()?;
         if from == 0 && answer.status() == 404 {
             return Ok(numbers);
         }
-        let read: Value = serde_json::from_str(&said)?;
-        let records = read["records"].as_array().with_context(|| format!("{stream}: {said}"))?;
+        let read: Value = serde_json::from_str(&body)?;
+        let records = read["records"].as_array().with_context(|| format!("{stream}: {body}"))?;
         if records.is_empty() {
             return Ok(numbers);
         }

@@ -90,7 +90,7 @@ impl NodeSettings {
     }
 
     /// Starts a node that is expected to fail at startup. Waits until it exits, and returns its exit status and output.
-    pub fn start_expecting_refusal(self) -> Result<(ExitStatus, String)> {
+    pub fn start_expecting_failure(self) -> Result<(ExitStatus, String)> {
         let mut process = self.spawn()?;
         let status = process.wait(Deadline::after_secs(START_STOP_TIMEOUT_SECS))?;
         Ok((status, process.output()))

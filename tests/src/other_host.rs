@@ -77,6 +77,6 @@ impl Drop for OtherHost {
 }
 
 fn ip(arguments: &[&str]) -> Result<()> {
-    let said = run(Command::new("ip").args(arguments));
-    said.map(drop).with_context(|| arguments.join(" "))
+    let output = run(Command::new("ip").args(arguments));
+    output.map(drop).with_context(|| arguments.join(" "))
 }

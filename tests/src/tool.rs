@@ -132,16 +132,16 @@ impl Tool {
     /// Runs the command, checks that it exits with `code` and prints each of `parts` to standard error, and returns standard error.
     pub fn fail(&self, code: i32, parts: &[&str]) -> Result<String> {
         let ran = self.run()?;
-        let said = &ran.stderr;
+        let stderr = &ran.stderr;
         ensure!(
             ran.code == code,
-            "{:?} ended with {}, not {code}:\n{}{said}",
+            "{:?} ended with {}, not {code}:\n{}{stderr}",
             self.arguments,
             ran.code,
             ran.stdout
         );
         for part in parts {
-            ensure!(said.contains(part), "{:?} does not say {part:?}:\n{said}", self.arguments);
+            ensure!(stderr.contains(part), "{:?} does not say {part:?}:\n{stderr}", self.arguments);
         }
         Ok(ran.stderr)
     }

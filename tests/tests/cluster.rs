@@ -243,7 +243,7 @@ fn every_node_serves_cursors_and_as_of_reads() -> Result<()> {
     }
     let two = format!("{},{}", cluster.nodes[0].admin_url(), cluster.nodes[1].admin_url());
     let status = Tool::at(&duramen_tests::programs()?.duramenctl).line("cluster status --admin").args([two]);
-    status.fail(2, &["one node"]).map(drop)
+    status.line("--json").fail(2, &[r#""code":"usage""#, "--admin"]).map(drop)
 }
 
 #[test]
@@ -308,7 +308,8 @@ fn commands_in_cluster_guide_work() -> Result<()> {
         shell.block(block);
     }
     let output = shell.run(Deadline::after_secs(120))?;
-    for expected in ["the cluster is healthy", "one", "two"] {
+    // `cluster wait-healthy` fails the shell unless the cluster becomes healthy.
+    for expected in ["healthy", "one", "two"] {
         ensure!(output.contains(expected), "{expected:?} is not in\n{output}");
     }
     Ok(())

@@ -107,9 +107,9 @@ fn one_stream_imports_under_the_same_or_another_name() -> Result<()> {
     // A line that names its stream cannot be imported into another stream.
     let all = Tool::restore(&url)?.line("export --all --latest").succeed()?;
     let rejected = Tool::ctl(&node)?.line("append copy --import").input(&all);
-    rejected.fail(1, &["line 1 of standard input", "default/copy", "--all"])?;
+    rejected.fail(1, &["line 1", "default/copy", "--all"])?;
     let rejected = Tool::ctl(&node)?.line("append --import --all").input(&exported);
-    rejected.fail(1, &["line 1 of standard input", "STREAM"])?;
+    rejected.fail(1, &["line 1", "STREAM"])?;
 
     // Export only the first records, or only one tenant. The target defaults to the latest point in time.
     let export = |line: &str| Tool::restore(&url)?.line("export").line(line).succeed();

@@ -99,8 +99,7 @@ fn corrupt_entry_blocks_only_the_rest_of_its_shard() -> Result<()> {
 
     let run = Tool::archiver(&url)?.args(["run", "--data"]).args([&data]);
     for _ in 0..2 {
-        run.clone()
-            .fail(1, &["not everything could be archived: shard 1: ", "is damaged at byte", "repair"])?;
+        run.clone().fail(1, &["shard 1", ".wal", "duramen-restore repair --data"])?;
         for (stream, value) in [(&damaged, "before"), (&intact, "elsewhere")] {
             let export = Tool::restore(&url)?.args(["export", stream.as_str(), "--latest-per-shard"]);
             let exported = export.succeed()?;

@@ -158,14 +158,14 @@ fn emptied_bucket_stops_archiving_and_local_purges() -> Result<()> {
         ensure!(status == 200, "appends go on: {status} {response}");
     }
     expect_append_not_archived(&node, "during")?;
-    wait_for_archive_error(&mut node, &["there is no archive at s3://", "check the URL and its prefix"])?;
+    wait_for_archive_error(&mut node, &["no archive", "s3://", "archive.json"])?;
     expect_flush_failure(&node)?;
     let during = watermarks(&node)?;
     ensure!(
         during == before,
         "an end of the archive moved, or local entries went: {before:?}, then {during:?}"
     );
-    ensure!(value(&node, 41)? == "during", "what was refused as archived is in the log");
+    ensure!(value(&node, 41)? == "during", "the record that was not archived is not in the log");
     let there: Vec<_> = direct.objects()?.into_keys().collect();
     ensure!(there.is_empty(), "the node wrote into what is not its archive: {there:?}");
 
@@ -200,9 +200,9 @@ fn node_never_writes_to_a_swapped_in_foreign_archive() -> Result<()> {
     let before = watermarks(&node)?;
     // The flush must fail even with nothing left to archive, because it can't vouch for the contents of another cluster's archive.
     let (status, body) = flush(&node)?;
-    ensure!(status == 503 && body.contains("this node's data belongs to archive"), "{status} {body}");
+    ensure!(status == 503 && body.contains("archive.url"), "{status} {body}");
     expect_append_not_archived(&node, "during")?;
-    wait_for_archive_error(&mut node, &["another archive took this one's place"])?;
+    wait_for_archive_error(&mut node, &["another archive"])?;
     expect_flush_failure(&node)?;
     ensure!(watermarks(&node)? == before, "an end of the archive moved");
     let now = direct.objects()?;

@@ -294,7 +294,8 @@ async fn valid_credentials_are_kept_when_a_refresh_fails() -> Result<()> {
     let tool = restore(&bucket, home.path())?.variable("AWS_CONTAINER_CREDENTIALS_FULL_URI", &service.url());
     let ran = tool.args(["check"]).run()?;
     ensure!(ran.code == 0, "{ran:#?}");
-    ensure!(ran.stderr.contains("using the old ones until they expire"), "{ran:#?}");
+    let provider = service.url();
+    ensure!(ran.stderr.lines().any(|line| line.contains("WARN") && line.contains(&provider)), "{ran:#?}");
     // The failed refresh is not repeated for every S3 request.
     ensure!(service.asked().len() == 2, "{:#?}", service.asked());
     Ok(())
@@ -328,10 +329,12 @@ async fn node_starts_without_credentials_and_archives_later() -> Result<()> {
         anyhow::Ok(status)
     };
     let deadline = Deadline::after_secs(60);
-    while !status()?.contains("credentials are temporarily unavailable") {
+    while !status()?.contains("StatusCode(503)") {
         ensure!(!deadline.has_passed(), "{}", status()?);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+    // The failure counts as temporary, so the status does not suggest other credentials.
+    ensure!(!status()?.contains("AWS_PROFILE"), "{}", status()?);
     service.set_handler(move |_| (200, answer.clone()));
     agent.post(records(node.client_url(), "archived")).send("after")?;
     ensure!(node.terminate()?.success(), "the node stops badly");

@@ -206,8 +206,9 @@ fn expiry_needs_confirmation_and_expired_targets_fail() -> Result<()> {
 
     archiver("expire").fail(2, &["--window"])?;
     archiver("expire --window 30").fail(2, &["30d"])?;
-    archiver("expire --window 30d --floor -1d").fail(2, &["within the window"])?;
-    archiver("expire --window 30d --delete").fail(2, &["this release or newer", "--yes"])?;
+    let stderr = archiver("expire --window 30d --floor -1d").fail(2, &["--floor", "--window"])?;
+    ensure!(!stderr.contains("--help"), "the command line was not parsed: {stderr}");
+    archiver("expire --window 30d --delete").fail(2, &["release", "--yes"])?;
     ensure!(
         json(archiver("expire --window 30d --json").succeed()?)?["dry_run"] == true
             && !archive.join("_floors").exists()
@@ -229,14 +230,13 @@ fn expiry_needs_confirmation_and_expired_targets_fail() -> Result<()> {
     );
     restore("verify --full").succeed()?;
     for command in ["plan", "branch", "export clicks"] {
-        restore(&format!("{command} --target-name then")).fail(4, &["the earliest is"])?;
+        restore(&format!("{command} --target-name then")).fail(4, &["earliest", "--ignore-floor"])?;
     }
     ctl("snapshot")?;
-    Tool::ctl(&node)?
-        .line(&format!("read clicks --as-of {then}"))
-        .fail(1, &["the earliest is", "not_covered"])?;
+    Tool::ctl(&node)?.line(&format!("read clicks --as-of {then}")).fail(1, &["earliest", "not_covered"])?;
     ensure!(json(ctl("restore-point create now --json")?)?["kept_until"].is_string());
-    ensure!(node.admin_get("/health")?.1.contains("expiry keeps 1m"));
+    let (_, health) = node.admin_get("/health")?;
+    ensure!(health.contains("archive.recovery_window") && health.contains(" 1m"), "{health}");
     Deadline::after(MINUTE).wait(|| {
         node.admin_page("/stats")?["duramen_archive_floor_seconds"]
             .as_f64()
@@ -339,7 +339,7 @@ fn lost_branch_is_required_again_once_it_reappears() -> Result<()> {
     Tool::restore(&small.url)?.line("branch saved --latest").succeed()?;
     small.expire("--window 30d --delete --yes")?.succeed()?;
     let accept = small.expire("--delete --yes --lost branches/saved.json")?;
-    accept.fail(2, &["branches/saved.json", "is there"])?;
+    accept.fail(2, &["--lost", "branches/saved.json"])?;
     let file = small.archive.join("branches/saved.json");
     let aside = small.archive.with_file_name("saved.json");
     let mv = |from: &Path, to: &Path| duramen_tests::run(Command::new("mv").arg(from).arg(to));
@@ -348,7 +348,7 @@ fn lost_branch_is_required_again_once_it_reappears() -> Result<()> {
     mv(&aside, &file)?;
     small.expire("--delete")?.succeed()?;
     mv(&file, &aside)?;
-    small.expire("--delete")?.fail(1, &["branches/saved.json is missing"]).map(drop)
+    small.expire("--delete")?.fail(1, &["branches/saved.json", "missing"]).map(drop)
 }
 
 #[test]
@@ -366,7 +366,7 @@ fn missing_segment_retained_by_a_branch_fails_expiry() -> Result<()> {
     let segments = small.archive.join("main/shard-0001/segments").read_dir()?;
     let segments = segments.map(|file| Ok(file?.path())).collect::<Result<BTreeSet<_>>>()?;
     std::fs::remove_file(segments.iter().nth(1).context("the segment with the second record")?)?;
-    small.expire("--delete")?.fail(1, &["/segments/", "is missing"]).map(drop)
+    small.expire("--delete")?.fail(1, &["/segments/", "missing"]).map(drop)
 }
 
 #[test]
@@ -376,7 +376,7 @@ fn expiry_fails_on_an_archive_without_branches() -> Result<()> {
     for folder in ["main", "branches"] {
         std::fs::remove_dir_all(small.archive.join(folder))?;
     }
-    small.expire("--window 30d --delete --yes")?.fail(1, &["has no branch"]).map(drop)
+    small.expire("--window 30d --delete --yes")?.fail(1, &["no branch"]).map(drop)
 }
 
 #[test]

@@ -63,9 +63,9 @@ fn wait_for_archive_error(node: &mut NodeProcess, parts: &[&str]) -> Result<()> 
         ensure!(metric(&admin, "duramen_archive_failing")? > 0.0, "the metric says that all is well");
         ensure!(metric(&admin, LAG_METRIC)? > 1.0, "no lag is reported: {}", metric(&admin, LAG_METRIC)?);
         let status: Value = serde_json::from_str(&page(&admin, "/admin/archive/status")?)?;
-        let troubles = status["troubles"].to_string();
+        let errors = status["troubles"].to_string();
         for part in parts {
-            ensure!(troubles.contains(part), "its status does not say {part:?}: {troubles}");
+            ensure!(errors.contains(part), "its status does not say {part:?}: {errors}");
         }
         Ok(())
     })
@@ -135,7 +135,7 @@ fn archiving_catches_up_after_minio_is_killed_or_paused() -> Result<()> {
         wait_for_acks(&mut node, &load, 1, 2).context("archived appends go on")?;
     }
     let written = check(node, &bucket, load)?;
-    ensure!(written[0].refused == 0, "local appends were refused: {}", written[0].refused);
+    ensure!(written[0].rejected == 0, "local appends were rejected: {}", written[0].rejected);
     Ok(())
 }
 
@@ -153,7 +153,7 @@ fn emptied_minio_is_rejected_until_its_data_is_restored() -> Result<()> {
     server.start_again()?;
     wait_for_archive_error(&mut node, &[bucket.name()]).context("without the bucket")?;
     server.make_bucket(bucket.name())?;
-    wait_for_archive_error(&mut node, &["there is no archive at s3://", "check the URL and its prefix"])?;
+    wait_for_archive_error(&mut node, &["no archive", "s3://", "archive.json"])?;
     let (archived, admin) = (load.acknowledged()[1], node.admin_url());
     // Wait for several upload retries, so that the checks below cover real attempts to write.
     let attempts = metric(&admin, FAILED_UPLOADS_METRIC)? + 3.0;
@@ -198,7 +198,7 @@ fn archiving_catches_up_after_a_permission_is_restored() -> Result<()> {
         wait_for_acks(&mut node, &load, 1, 2).context("archived appends go on")?;
     }
     let written = check(node, &bucket, load)?;
-    ensure!(written[0].refused == 0, "local appends were refused: {}", written[0].refused);
+    ensure!(written[0].rejected == 0, "local appends were rejected: {}", written[0].rejected);
     Ok(())
 }
 

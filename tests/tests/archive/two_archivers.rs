@@ -9,8 +9,7 @@ use duramen_types::{ShardId, StreamName, TenantName, shard_of};
 use serde_json::Value;
 
 /// The parts of the error message that the losing archiver reports.
-const CONFLICT_MESSAGE: [&str; 3] =
-    ["another node archives", "copy of this data directory", "duramen-restore hydrate"];
+const CONFLICT_MESSAGE: [&str; 3] = ["another node", "copy", "duramen-restore hydrate"];
 
 fn settings(data: &Path, bucket: &Bucket) -> NodeSettings {
     NodeSettings::in_directory(data)
@@ -62,9 +61,9 @@ fn wait_for_conflict(node: &mut NodeProcess, stream: &str, parts: &[&str]) -> Re
             Ok(agent().get(format!("{admin}{path}")).call()?.into_body().read_to_string()?)
         };
         let status: Value = serde_json::from_str(&read("/admin/archive/status")?)?;
-        let troubles = status["troubles"].to_string();
+        let errors = status["troubles"].to_string();
         for part in parts {
-            ensure!(troubles.contains(part), "its status does not say {part:?}: {troubles}");
+            ensure!(errors.contains(part), "its status does not say {part:?}: {errors}");
         }
         ensure!(read("/metrics")?.contains("\nduramen_archive_failing 1"), "the metric does not say it");
         ensure!(read("/health")?.contains("degraded"), "its health does not say it");
@@ -118,8 +117,8 @@ fn one_of_two_copied_nodes_archives_and_the_other_reports() -> Result<()> {
 
     // On restart, the loser finds an archive that is ahead of its log or has diverged from it.
     loser.kill_9()?;
-    let refused = loser.start_again().err().context("it starts on a history that is not its own")?;
-    ensure!(format!("{refused:#}").contains("duramen-restore hydrate"), "{refused:#}");
+    let rejection = loser.start_again().err().context("it starts on a history that is not its own")?;
+    ensure!(format!("{rejection:#}").contains("duramen-restore hydrate"), "{rejection:#}");
     ensure!(winner.terminate()?.success(), "{}", winner.process().output());
     ensure!(archived(&bucket)? == expected, "the archive holds {:?}", archived(&bucket)?);
     Ok(())

@@ -77,7 +77,7 @@ async fn read_sends_heartbeats_and_then_times_out() -> Result<()> {
             v1::ReadRequest { stream: "old".to_owned(), format: format.into(), ..v1::ReadRequest::default() };
         let mut read = log.read(request).await?.into_inner();
         let mut heartbeats = 0;
-        let refused = loop {
+        let status = loop {
             match read.message().await {
                 Ok(message) => {
                     ensure!(message.is_some_and(|m| m.next_offset == 0), "it ends, or gives records")
@@ -87,7 +87,7 @@ async fn read_sends_heartbeats_and_then_times_out() -> Result<()> {
             heartbeats += 1;
             ensure!(began.elapsed() < Duration::from_secs(120), "it waits for ever");
         };
-        let error = error_of(&refused).with_context(|| format!("{refused:?}"))?;
+        let error = error_of(&status).with_context(|| format!("{status:?}"))?;
         ensure!(error.code == "unavailable" && error.message.contains("no answer"), "{error:?}");
         ensure!(began.elapsed() < Duration::from_secs(40), "after {:?}", began.elapsed());
         ensure!(heartbeats > 3, "{heartbeats} signs of life");
@@ -141,9 +141,9 @@ async fn node_starts_despite_store_errors_and_archives_later() -> Result<()> {
     node.shutdown(Duration::from_secs(60)).await?;
 
     let denied = Weather { denied: 1000, ..Weather::clear() };
-    let refused = Weather { refused: 1000, ..Weather::clear() };
+    let rejected = Weather { refused: 1000, ..Weather::clear() };
     let down = Weather { down: true, ..Weather::clear() };
-    for (weather, why) in [(denied, "permission denied"), (refused, "refused"), (down, "not available")] {
+    for (weather, why) in [(denied, "permission denied"), (rejected, "400"), (down, "available")] {
         objects.set(weather);
         let node = Node::start_in(environment(&world), &config).await.context(why)?;
         append(&node, "s", vec![b'x'; 1000]).await?;

@@ -105,9 +105,13 @@ impl Fixture {
         parts: &[&str],
     ) -> Result<v1::Error> {
         let answer = self.runtime.block_on(call(&mut self.log));
-        let refused = answer.err().context("the call was refused")?;
-        let error = error_of(&refused).with_context(|| format!("no details: {refused:?}"))?;
-        ensure!((refused.code(), error.code.as_str()) == (status, code), "{:?} {error:?}", refused.code());
+        let rejection = answer.err().context("the call succeeded")?;
+        let error = error_of(&rejection).with_context(|| format!("no details: {rejection:?}"))?;
+        ensure!(
+            (rejection.code(), error.code.as_str()) == (status, code),
+            "{:?} {error:?}",
+            rejection.code()
+        );
         for part in parts {
             ensure!(error.message.contains(part), "gRPC does not say {part:?}: {}", error.message);
         }

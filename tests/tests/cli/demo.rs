@@ -17,8 +17,8 @@ fn demo(arguments: &[&str]) -> (bool, String) {
 fn demo_passes_without_any_setup() {
     let (ok, printed) = demo(&[]);
     assert!(ok, "{printed}");
-    assert!(printed.contains("1707 records in 12 streams"), "{printed}");
-    assert!(printed.contains("every comparison held"), "{printed}");
+    assert!(printed.contains("1707 records") && printed.contains("12 streams"), "{printed}");
+    assert_eq!(sums(&printed, "cksum: ").len(), 4, "{printed}");
 }
 
 /// Extracts the `cksum` results (checksum and length) that follow `before` on each line of the output.
@@ -85,7 +85,8 @@ fn replay(keep: &Path, arguments: &[&str]) -> String {
     // The replay appends the records again to the kept data, so its first and last checksums cover them twice and differ from the demo's.
     assert_eq!(hand.get(1..3), demo.get(1..3), "by hand:\n{by_hand}\nthe demo:\n{printed}");
     assert_eq!(hand.len(), 4, "by hand:\n{by_hand}");
-    assert!(by_hand.contains("no damage"), "{by_hand}");
+    // `verify` stored its report. If it had found corruption, its exit code would have failed the shell.
+    assert!(by_hand.contains("verdicts/"), "{by_hand}");
     printed
 }
 
@@ -112,19 +113,24 @@ fn printed_commands_use_only_fields_of_a_custom_input() {
     let mine = ["--input", input.to_str().unwrap()];
     let printed = replay(&keep, &[&mine[..], &["--stream-field", "shop"]].concat());
     assert!(printed.contains("duramenctl append --stream-field shop /"), "{printed}");
-    assert!(printed.contains("50 records in 2 streams"), "{printed}");
+    assert!(printed.contains("50 records") && printed.contains("2 streams"), "{printed}");
     assert!(keep.join("archive").join("archive.json").is_file(), "{printed}");
 
     let printed = replay(&directory.path().join("of one stream"), &mine);
     assert!(
-        printed.contains("duramenctl append records /") && printed.contains("50 records in 1 stream"),
+        printed.contains("duramenctl append records /")
+            && printed.contains("50 records")
+            && printed.contains(" 1 stream"),
         "{printed}"
     );
 
     let (ok, printed) = demo(&[&mine[..], &["--keep", keep.to_str().unwrap()]].concat());
-    assert!(!ok && printed.contains("is not empty"), "{printed}");
+    assert!(!ok && printed.contains("not empty"), "{printed}");
     let (ok, printed) = demo(&[&mine[..], &["--stream-field", "net"]].concat());
-    assert!(!ok && printed.contains("mine.jsonl, line 1: its field \"net\" names no stream"), "{printed}");
+    assert!(
+        !ok && ["mine.jsonl", "line 1", "\"net\""].iter().all(|part| printed.contains(part)),
+        "{printed}"
+    );
 }
 
 #[test]

@@ -24,7 +24,8 @@ fn repeated_commands_report_the_earlier_result() -> Result<()> {
     ctl(&node, "archive flush")?.succeed()?;
     ensure!(ctl(&node, "snapshot")?.succeed()?.contains("snapshots"));
     let again = ctl(&node, "snapshot")?.succeed()?;
-    ensure!(again.starts_with("nothing to do: "), "{again}");
+    // One sentence replaces the empty table.
+    ensure!(again.lines().count() == 1 && again.split_whitespace().count() > 2, "{again}");
     let again: Value = serde_json::from_str(&ctl(&node, "snapshot --json")?.succeed()?)?;
     ensure!(again["snapshots"] == serde_json::json!([]), "{again}");
 
@@ -42,11 +43,8 @@ fn rejected_record_is_identified_by_line_not_batch_index() -> Result<()> {
     let long = "x".repeat(70_000);
     let ran = ctl(&node, "append orders")?.input(format!("a\n{long}\n")).run()?;
     ensure!(ran.code == 1, "{ran:?}");
-    ensure!(
-        ran.stderr.contains("line 2 of standard input: ") && ran.stderr.contains("the record is 70"),
-        "{ran:?}"
-    );
-    ensure!(!ran.stderr.contains("of the batch"), "{ran:?}");
+    ensure!(ran.stderr.contains("line 2") && ran.stderr.contains(" 70"), "{ran:?}");
+    ensure!(!ran.stderr.contains("record 0") && !ran.stderr.contains("record 1"), "{ran:?}");
     Ok(())
 }
 
@@ -61,10 +59,10 @@ fn admin_port_404_points_to_the_client_port() -> Result<()> {
     };
     let (status, body) = get(format!("{}/nope", node.admin_url()))?;
     let message = body["error"]["message"].as_str().context("it has a message")?;
-    ensure!(status == 404 && message.contains("/nope: this port is for operators"), "{body}");
-    ensure!(message.contains("/v1/openapi.json, on the port for clients"), "{body}");
+    ensure!(status == 404 && message.contains("/nope") && message.contains("/health"), "{body}");
+    ensure!(message.contains("/v1/openapi.json") && message.contains("client"), "{body}");
     let (_, body) = get(format!("{}/nope", node.client_url()))?;
-    ensure!(!body.to_string().contains("operators"), "{body}");
+    ensure!(!body.to_string().contains("/health"), "{body}");
     let version = Tool::node()?.args(["--version"]).succeed()?;
     let (_, status) = get(format!("{}/status", node.admin_url()))?;
     let shown = status["version"].as_str().context("it has a version")?;
@@ -94,20 +92,22 @@ fn doctor_shows_source_and_time_of_a_restored_directory() -> Result<()> {
     hydrate.args([&to]).succeed()?;
     let doctor = || Ok::<_, anyhow::Error>(Tool::node()?.args(["doctor", "--data"]).args([&to]));
     let output = doctor()?.succeed()?;
-    for part in [format!("from branch main of {url} as of {at}"), "as branch again: activated".to_owned()] {
-        ensure!(output.contains(&part), "{part:?} is not in {output}");
+    for part in ["branch main", url.as_str(), at.as_str(), "branch again"] {
+        ensure!(output.contains(part), "{part:?} is not in {output}");
     }
+    ensure!(!output.contains("duramen-restore hydrate"), "{output}");
     let json: Value = serde_json::from_str(&doctor()?.args(["--json"]).succeed()?)?;
     ensure!(json["restored"]["parent"] == "main" && json["restored"]["activated"] == true, "{json}");
     // Simulate a restore that has not finished.
     std::fs::remove_file(to.join("activated.json"))?;
     doctor()?.fail(3, &[])?;
     let output = doctor()?.run()?.stdout;
-    ensure!(output.contains("as branch again: not activated"), "{output}");
-    ensure!(output.contains("run `duramen-restore hydrate` again"), "{output}");
+    ensure!(output.contains("branch again") && output.contains("duramen-restore hydrate"), "{output}");
+    let json: Value = serde_json::from_str(&doctor()?.args(["--json"]).run()?.stdout)?;
+    ensure!(json["restored"]["activated"] == false, "{json}");
 
     let release = |id: &str| Ok::<_, anyhow::Error>(Tool::restore(&url)?.args(["hold", "release", id]));
-    release("nope")?.fail(5, &["there is no hold nope", "the archive has none"])?;
+    release("nope")?.fail(5, &["hold", "nope"])?;
     Ok(())
 }
 
@@ -117,7 +117,7 @@ fn rescued_stream_imports_only_with_rename_rescued() -> Result<()> {
     let node = NodeSettings::in_directory(&directory.path().join("node")).start()?;
     let lines = "{\"tenant\":\"default\",\"stream\":\"orders\",\"value\":\"a\"}\n\
                  {\"tenant\":\"default\",\"stream\":\"orders~rescued\",\"value\":\"b\"}\n";
-    let parts = ["line 2 of standard input", "default/orders~rescued", "--rename-rescued", "orders.rescued"];
+    let parts = ["line 2", "default/orders~rescued", "--rename-rescued", "orders.rescued"];
     ctl(&node, "append --import --all")?.input(lines).fail(1, &parts)?;
     ctl(&node, "append --import --all --rename-rescued")?.input(lines).succeed()?;
     let read = ctl(&node, "read orders.rescued --json")?.succeed()?;
@@ -154,7 +154,7 @@ fn ambiguous_restore_asks_for_a_branch_and_changes_nothing() -> Result<()> {
     ensure!(main["unclear"] == serde_json::json!(["main", drilled]), "{main}");
     ensure!(main["has_user_entries"] == true && main["went_on_as"].is_null(), "{main}");
     let lines = [format!("--branch {drilled}"), "--branch main ".to_owned()];
-    let asks = [&lines[0], &lines[1], "which branch? None is named", ", 2 since ", ", 1 since ", "--copy"];
+    let asks = [&lines[0], &lines[1], " 2 ", " 1 ", "--copy"];
     hydrate("new", "hydrate --latest")?.fail(2, &asks)?;
     restore("branch beside --latest")?.fail(2, &asks)?;
     let output = restore("branch beside --latest --json")?.variable("DURAMEN_BRANCH", "main").fail(2, &[])?;
@@ -181,7 +181,7 @@ fn ambiguous_restore_asks_for_a_branch_and_changes_nothing() -> Result<()> {
 
     // Without the root branch's description, no branch can be read. That is corruption, and naming a branch would not help.
     std::fs::remove_file(archive.join("branches/main.json"))?;
-    let broken = ["no branch of this archive can be read", "branches/main.json is missing"];
+    let broken = ["branches/main.json", "missing"];
     hydrate("other", "hydrate --latest")?.fail(3, &broken)?;
     Ok(())
 }

@@ -28,30 +28,24 @@ fn ctl(node: &str, line: &str) -> Result<Ran> {
 #[test]
 fn long_wait_prints_a_notice_and_times_out_with_outcome() -> Result<()> {
     let node = silent_listener()?;
-    for (line, awaited, exit, outcome) in [
-        ("read orders", "records of orders", 1, "nothing was changed"),
-        (
-            "append orders --ack archived",
-            "the answer to 2 records, from line 1 of standard input on",
-            3,
-            "it may or may not have been done",
-        ),
-        ("stream list", "the node's answer", 1, "nothing was changed"),
-        ("stream create orders", "the node's answer", 3, "it may or may not have been done"),
-        ("archive flush", "the answer to /admin/archive/flush", 3, "it may or may not have been done"),
-        ("status", "the answer to /status", 1, "nothing was changed"),
+    for (line, awaited, exit, code) in [
+        ("read orders", Some("orders"), 1, "[unavailable]"),
+        ("append orders --ack archived", Some("line 1"), 3, "[unknown_outcome]"),
+        ("stream list", None, 1, "[unavailable]"),
+        ("stream create orders", None, 3, "[unknown_outcome]"),
+        ("archive flush", Some("/admin/archive/flush"), 3, "[unknown_outcome]"),
+        ("status", Some("/status"), 1, "[unavailable]"),
     ] {
         let clock = SystemClock::new();
         let ran = ctl(&node, &format!("{line} --timeout 4s"))?;
         let took = clock.monotonic();
         let lines: Vec<&str> = ran.stderr.lines().collect();
         ensure!(ran.code == exit && lines.len() == 3, "{line}: {ran:?}");
-        ensure!(lines[0].starts_with(&format!("waiting for {awaited}")), "{line}: {ran:?}");
-        ensure!(lines[0].ends_with("(--timeout 4s)"), "{line}: {ran:?}");
-        for part in ["error: ", "no answer within 4s", awaited, outcome] {
-            ensure!(lines[1].contains(part), "{line} does not say {part:?}: {ran:?}");
-        }
-        ensure!(lines[2].contains("what to do: ") && lines[2].contains("--timeout"), "{line}: {ran:?}");
+        let (notice, error, hint) = (lines[0], lines[1], lines[2]);
+        ensure!(awaited.is_none_or(|fact| notice.contains(fact) && error.contains(fact)), "{line}: {ran:?}");
+        ensure!(notice.contains("--timeout 4s"), "{line}: {ran:?}");
+        ensure!(error.contains("4s") && error.contains(code), "{line}: {ran:?}");
+        ensure!(hint.contains("--timeout"), "{line}: {ran:?}");
         ensure!((3..20).contains(&took.as_secs()), "{line} took {took:?}");
     }
     Ok(())

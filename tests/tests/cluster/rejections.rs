@@ -1,12 +1,12 @@
 //! A node whose settings or data don't match its cluster reports what to do, and does not disturb the cluster.
 
 use anyhow::{Result, ensure};
-use duramen_tests::{Deadline, NodeSettings, copy_directory, free_addresses};
+use duramen_tests::{Deadline, NodeSettings, archive_id, cluster_id, copy_directory, free_addresses};
 
 use super::Cluster;
 
 fn expect_start_failure(settings: NodeSettings, parts: &[&str]) -> Result<()> {
-    let (status, output) = settings.start_expecting_refusal()?;
+    let (status, output) = settings.start_expecting_failure()?;
     ensure!(
         !status.success() && parts.iter().all(|part| output.contains(part)),
         "{status}, and not {parts:?}:\n{output}"
@@ -25,28 +25,36 @@ fn mismatched_node_is_rejected_and_cluster_stays_healthy() -> Result<()> {
         NodeSettings::in_directory(&root.join(name)).archive_in_directory(&root.join(archive))
     };
 
-    expect_start_failure(fourth("new").set("cluster.shards", "2"), &["has 1 shards", "leave it out"])?;
+    let (archive, ours) = (archive_id(&root.join("archive"))?, cluster_id(cluster.nodes[0].data())?);
+    expect_start_failure(fourth("new").set("cluster.shards", "2"), &["cluster.shards", " 1", " 2"])?;
     expect_start_failure(
         fourth("new").set("archive.branch", "other"),
-        &["writes branch main", "leave it out"],
+        &["archive.branch", " main", " other"],
     )?;
     expect_start_failure(fourth("new").set("wal.fsync", "interval"), &["wal.fsync", "always"])?;
-    expect_start_failure(fourth("new").archive_in_directory(&root.join("empty")), &["the same archive.url"])?;
+    expect_start_failure(
+        fourth("new").archive_in_directory(&root.join("empty")),
+        &[&archive, "archive.url"],
+    )?;
     // A wiped node that has lost its --join too.
     expect_start_failure(alone("new", "archive"), &["--join"])?;
 
     alone("stranger", "other").set("cluster.shards", "1").start()?.terminate()?;
-    expect_start_failure(fourth("new").archive_in_directory(&root.join("other")), &["the same archive.url"])?;
+    expect_start_failure(
+        fourth("new").archive_in_directory(&root.join("other")),
+        &[&archive, "archive.url"],
+    )?;
+    let theirs = cluster_id(&root.join("stranger"))?;
     let mut stranger = fourth("stranger").archive_in_directory(&root.join("other")).spawn()?;
     stranger.wait_for_line(Deadline::after_secs(60), |line| {
-        line.contains("the node asked belongs to cluster").then_some(())
+        (line.contains(&ours) && line.contains(&theirs) && line.contains("cluster.join")).then_some(())
     })?;
     drop(stranger);
 
     let [unused_address] = free_addresses()?;
     let mut waiting = fourth("new").set("cluster.join", &unused_address.to_string()).spawn()?;
     waiting.wait_for_line(Deadline::after_secs(60), |line| {
-        line.contains("none of its nodes answers").then_some(())
+        (line.contains(&ours) && line.contains("cluster.join")).then_some(())
     })?;
     drop(waiting);
 

@@ -159,7 +159,7 @@ fn accept_tail_loss_resumes_and_is_audited() -> Result<()> {
     ensure!(!read(&cluster, 0)?.contains(LAST_RECORD));
 
     // The ignored node has the record, and must neither serve it nor discard it.
-    let (status, output) = cluster.settings[1].clone().start_expecting_refusal()?;
+    let (status, output) = cluster.settings[1].clone().start_expecting_failure()?;
     ensure!(status.code() == Some(1) && output.contains("salvage --copy"), "{output}");
     assert_copy_has_last(&cluster)
 }
@@ -176,7 +176,7 @@ fn ignored_node_keeps_its_records_among_nodes_of_0_2_0() -> Result<()> {
     // Only the 0.2.0 node is left to propagate the exclusion.
     suspect.process.kill_9()?;
 
-    let (status, output) = old(1).start_expecting_refusal()?;
+    let (status, output) = old(1).start_expecting_failure()?;
     ensure!(status.code() == Some(1), "{output}");
     assert_copy_has_last(&cluster)
 }
@@ -232,7 +232,7 @@ fn single_node_with_too_few_shards_in_node_json_does_not_start() -> Result<()> {
     settings.clone().set("cluster.shards", "3").start()?.terminate()?;
     let file = directory.path().join("node.json");
     std::fs::write(&file, std::fs::read_to_string(&file)?.replace("\"shards\": 3", "\"shards\": 2"))?;
-    let (status, output) = settings.set("cluster.shards", "2").start_expecting_refusal()?;
+    let (status, output) = settings.set("cluster.shards", "2").start_expecting_failure()?;
     ensure!(status.code() == Some(1) && output.contains("node.json"), "{output}");
     Tool::node()?.line("doctor --data").args([directory.path()]).fail(3, &[]).map(drop)
 }

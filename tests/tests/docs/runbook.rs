@@ -145,7 +145,7 @@ impl Machine {
             .env("LEAVING", &self.leaving)
             .stdin(Stdio::null());
         // Use a file, because a node started by the script would keep a pipe open.
-        let output = self.root.join("said");
+        let output = self.root.join("script-output");
         let file = std::fs::File::create(&output)?;
         let status = bash.stdout(file.try_clone()?).stderr(file).status().context("bash does not start")?;
         let output = std::fs::read_to_string(output)?;

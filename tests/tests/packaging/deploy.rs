@@ -316,9 +316,9 @@ fn dockerfile_passes_lint_and_its_references_exist() -> Result<()> {
     }
     check_image_contents(&joined)?;
     // The commit is passed in the variable that the build script reads.
-    let told = joined.find("\nARG DURAMEN_COMMIT=\n").context("nobody can say which commit it is")?;
+    let argument = joined.find("\nARG DURAMEN_COMMIT=\n").context("nobody can say which commit it is")?;
     let build = joined.find("\nRUN cargo build ").context("it builds")?;
-    ensure!(told < build, "the build is not told its commit");
+    ensure!(argument < build, "the build is not told its commit");
     ensure!(
         text("crates/build-info/build.rs").contains("std::env::var(\"DURAMEN_COMMIT\")"),
         "nobody reads it"

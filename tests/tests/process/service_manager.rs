@@ -26,7 +26,7 @@ impl NotifySocket {
     fn wait_for(&self, line: &str) -> Result<String> {
         let mut buffer = [0; 4096];
         loop {
-            let length = self.0.recv(&mut buffer).with_context(|| format!("{line} was never said"))?;
+            let length = self.0.recv(&mut buffer).with_context(|| format!("{line} was never sent"))?;
             let message = String::from_utf8_lossy(&buffer[..length]).into_owned();
             if message.lines().any(|found| found == line) {
                 return Ok(message);
@@ -121,7 +121,7 @@ fn sighup_reloads_settings_and_lists_those_needing_restart() -> Result<()> {
     let url = format!("{}/v1/tenants/default/streams/s/records?ack=archived", node.client_url());
     ureq::post(url).send("another")?;
     node.process().wait_for_line(Deadline::after_secs(60), |line| {
-        (line.contains("\"level\":\"DEBUG\"") && line.contains("archived")).then_some(())
+        log_field(line, "DEBUG", "end").filter(|_| line.contains("\"segments\":")).map(drop)
     })?;
     ensure!(node.terminate()?.success(), "a stop is no failure");
     Ok(())
@@ -141,7 +141,7 @@ fn panic_in_a_background_task_exits_the_node() -> Result<()> {
         .set("archive.segment_age", "1s");
     // The archiver's task reaches this point when it has built its first segment.
     let (status, output) =
-        settings.clone().variable("FAILPOINTS", "cut.built=panic").start_expecting_refusal()?;
+        settings.clone().variable("FAILPOINTS", "cut.built=panic").start_expecting_failure()?;
     ensure!(status.code() == Some(1) && output.contains("`archiving`"), "{status}: {output}");
     ensure!(settings.start()?.terminate()?.success());
     Ok(())

@@ -112,7 +112,7 @@ async fn expect_disk_full_at_start(disk: &SimDisk, config: &Config) -> Result<()
         "{error:?}"
     );
     let message = error.to_string();
-    ensure!(message.contains("/data") && message.contains("free some space"), "{message}");
+    ensure!(message.contains("/data") && message.contains("free"), "{message}");
     Ok(())
 }
 

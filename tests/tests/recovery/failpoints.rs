@@ -100,7 +100,7 @@ const BASE_FAILPOINTS: &str = "checkpoint.small=return";
 
 /// Checks the output of a process for the notice that it exited at `point`.
 fn check_exited_at(point: Point, output: &str) -> Result<()> {
-    ensure!(output.contains(&format!("failpoint {}:", point.name())), "it said: {output}");
+    ensure!(output.contains(&format!("failpoint {}:", point.name())), "{output}");
     Ok(())
 }
 

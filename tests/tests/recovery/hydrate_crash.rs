@@ -122,7 +122,7 @@ fn left(to: &Path) -> RestoreState {
 fn check_start_fails(bucket: &Bucket, to: &Path, branch: &str) -> Result<()> {
     let before = files(to)?;
     let node = settings(to, bucket).set("archive.branch", branch);
-    let (status, output) = node.start_expecting_refusal()?;
+    let (status, output) = node.start_expecting_failure()?;
     ensure!(status.code() == Some(1), "{status}: {output}");
     let resume = format!("duramen-restore hydrate --to {}", to.display());
     let restore: serde_json::Value = serde_json::from_slice(&std::fs::read(to.join("restore.json"))?)?;

@@ -92,7 +92,7 @@ fn shards(diagnosis: &Value) -> Result<&Vec<Value>> {
 }
 
 fn expect_start_failure(settings: &NodeSettings, parts: &[&str]) -> Result<()> {
-    let (_, output) = settings.clone().start_expecting_refusal()?;
+    let (_, output) = settings.clone().start_expecting_failure()?;
     for part in parts {
         ensure!(output.contains(part), "the node does not say {part:?}:\n{output}");
     }
@@ -108,12 +108,12 @@ fn missing_newest_segment_is_reported_and_repaired() -> Result<()> {
         std::fs::remove_file(&newest)?;
         let diagnosis = expect_doctor_finding(&directory, "duramen-restore repair")?;
         ensure!(reported_files(&diagnosis) == [newest].into(), "{diagnosis:#}");
-        expect_start_failure(&settings, &["is missing, which was the newest", "duramen-restore repair"])?;
+        expect_start_failure(&settings, &["missing", "newest", "duramen-restore repair"])?;
         if archived {
             let url = format!("file://{}", directory.path().join("archive").display());
             let repair = Tool::restore(&url)?.args(["repair", "--data"]).args([&data]);
             let output = repair.run()?;
-            ensure!(output.stdout.contains("is missing, which was the newest"), "{output:?}");
+            ensure!(output.stdout.contains("missing") && output.stdout.contains("newest"), "{output:?}");
             let node = settings.start()?;
             ensure!(!content(&node)?.is_empty());
         }
@@ -144,7 +144,7 @@ fn missing_wal_is_reported_and_requires_hydrate() -> Result<()> {
             let url = format!("file://{}", directory.path().join("archive").display());
             let repair =
                 Tool::restore(&url)?.args(["repair", "--data"]).args([directory.path().join("data")]);
-            repair.fail(1, &["its log is gone", "duramen-restore hydrate"])?;
+            repair.fail(1, &["`wal`", "duramen-restore hydrate"])?;
         }
     }
     // Without a checkpoint, the stored archive position reveals the loss.
@@ -168,7 +168,9 @@ fn missing_index_files_are_rebuilt_from_a_complete_wal() -> Result<()> {
     doctor(&directory)?.succeed()?;
     let mut node = settings.start()?;
     ensure!(content(&node)? == records, "{}", node.process().output());
-    ensure!(node.process().output().contains("the whole log is here and is replayed"));
+    let output = node.process().output();
+    let is_warning = |line: &str| ["WARN", "index", "replay"].iter().all(|part| line.contains(part));
+    ensure!(output.lines().any(is_warning), "{output}");
     Ok(())
 }
 

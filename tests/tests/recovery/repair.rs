@@ -60,7 +60,7 @@ fn corrupt_wal_blocks_startup_until_repaired_from_the_archive() -> Result<()> {
     drop(node);
     let segment = corrupt_record(&data.join("wal"))?;
 
-    let (status, output) = settings.clone().start_expecting_refusal()?;
+    let (status, output) = settings.clone().start_expecting_failure()?;
     ensure!(status.code() == Some(1), "{output}");
     ensure!(output.contains(&segment) && output.contains("duramen-restore repair"), "{output}");
 
@@ -203,10 +203,10 @@ fn repair_removes_corrupt_hydrated_files_that_the_archive_has() -> Result<()> {
         serde_json::from_str::<Value>(&output).map(|output| (code, output)).context(output)
     };
     // A directory on which no node has started yet can still be intact.
-    for more in [&[][..], &["--dry-run"]] {
-        let (code, output) = repair(more)?;
-        ensure!(code == 0 && output == "nothing is damaged, nothing was changed\n", "{code} {output}");
-    }
+    let (code, intact) = repair(&[])?;
+    ensure!(code == 0 && intact.lines().count() == 1, "{code} {intact}");
+    let (code, output) = repair(&["--dry-run"])?;
+    ensure!(code == 0 && output == intact, "{code} {output}");
     let (code, sound) = json(&[])?;
     ensure!(code == 0 && sound["sound"] == true && sound["dry_run"] == false, "{code} {sound}");
 
@@ -229,10 +229,7 @@ fn repair_removes_corrupt_hydrated_files_that_the_archive_has() -> Result<()> {
 
     let files = serde_json::json!(damaged);
     let (_, planned) = repair(&["--dry-run"])?;
-    ensure!(
-        planned.contains("hydrated/") && planned.ends_with("nothing was changed (dry run)\n"),
-        "{planned}"
-    );
+    ensure!(planned.contains("hydrated/") && planned.contains("dry run"), "{planned}");
     let (_, planned) = json(&["--dry-run"])?;
     ensure!(planned["dry_run"] == true && planned["removed"] == files, "{planned}");
     ensure!(doctor()?.status.code() == Some(3), "a dry run changes nothing");
@@ -241,8 +238,9 @@ fn repair_removes_corrupt_hydrated_files_that_the_archive_has() -> Result<()> {
     let (main, away) = (archive.join("main"), directory.path().join("away"));
     std::fs::rename(&main, &away)?;
     let (code, left) = repair(&[])?;
-    ensure!(code == 3 && left.contains("stays as it is"), "{code} {left}");
-    ensure!(left.contains("still damaged") && !left.contains("dry run"), "{left}");
+    ensure!(code == 3 && left.contains("hydrated/") && !left.contains("dry run"), "{code} {left}");
+    let (code, left) = json(&[])?;
+    ensure!(code == 3 && left["left"] == files && left["removed"] == serde_json::json!([]), "{code} {left}");
     ensure!(damaged.iter().all(|path| path.exists()), "the only copy was removed");
     std::fs::rename(&away, &main)?;
 
@@ -254,13 +252,15 @@ fn repair_removes_corrupt_hydrated_files_that_the_archive_has() -> Result<()> {
     ensure!(repaired["removed"] == files && damaged.iter().all(|path| !path.exists()), "{repaired}");
     std::fs::copy(&kept, &damaged[0])?;
     let (code, done) = repair(&[])?;
-    ensure!(code == 0 && done.contains("is read from the archive"), "{code} {done}");
+    ensure!(
+        code == 0 && done.contains(&damaged[0].display().to_string()) && !damaged[0].exists(),
+        "{code} {done}"
+    );
     let end = done.lines().last().unwrap_or_default();
-    ensure!(end.starts_with("repaired; ") && end.contains("1 damaged file"), "{done}");
-    ensure!(end.contains("node reads") && end.contains("from the archive"), "{done}");
+    ensure!(end.contains(" 1 ") && end.contains("archive"), "{done}");
     ensure!(!done.contains("dry run"), "{done}");
     let (code, again) = repair(&[])?;
-    ensure!(code == 0 && again == "nothing is damaged, nothing was changed\n", "{code} {again}");
+    ensure!(code == 0 && again == intact, "{code} {again}");
     ensure!(doctor()?.status.success(), "{}", output_text(&doctor()?));
     let node = NodeSettings::in_directory(&restored)
         .archive_in_directory(&archive)

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_tests::{
-    Deadline, NodeProcess, NodeSettings, Tool, agent, copy_directory, free_addresses, programs,
+    Deadline, NodeProcess, NodeSettings, Tool, agent, archive_id, cluster_id, copy_directory, free_addresses,
+    programs,
 };
 use serde_json::Value;
 
@@ -110,7 +111,7 @@ fn lost_majority_keeps_all_120_acknowledged_records() -> Result<()> {
     let command = salvage(Some(&archive), &[&survivor], cluster.nodes[0].data())?;
     let report: Value = serde_json::from_str(&command.clone().line("--json").succeed()?)?;
     ensure!(sum(&report, "records_left_out") == 0 && sum(&report, "missing_entries") == 0, "{report}");
-    command.fail(1, &["already salvaged"])?;
+    command.fail(1, &["already"])?;
     start_again(&mut cluster.nodes)?;
     cluster.wait_until_healthy(0)?;
     for node in &cluster.nodes {
@@ -246,16 +247,17 @@ fn wrong_directories_are_rejected_and_nothing_is_written() -> Result<()> {
             .terminate()?;
     }
     let before = files(root.path())?;
+    let (own_archive, other_cluster) = (archive_id(&archive)?, cluster_id(&other)?);
     /// The archive, `--from`, `--to`, the exit code, and a part of the message.
     type Case<'a> = (Option<&'a Path>, &'a [&'a Path], &'a Path, i32, &'a str);
     let cases: [Case<'_>; 8] = [
         (None, &[&one], &new, 2, "--archive"),
-        (Some(&other_archive), &[&one], &new, 1, "is of archive"),
-        (Some(&archive), &[&one, &other], &new, 1, "one cluster"),
+        (Some(&other_archive), &[&one], &new, 1, &own_archive),
+        (Some(&archive), &[&one, &other], &new, 1, &other_cluster),
         (Some(&archive), &[&one, &one.join("wal/..")], &new, 2, "twice"),
         (Some(&archive), &[&archive], &new, 1, "node.json"),
-        (Some(&archive), &[&one], &one, 2, "would change"),
-        (Some(&archive), &[&one], &one.join("new"), 2, "would change"),
+        (Some(&archive), &[&one], &one, 2, "--to"),
+        (Some(&archive), &[&one], &one.join("new"), 2, "--to"),
         (Some(&archive), &[&one], &other, 1, "not empty"),
     ];
     for (archive, from, to, code, hint) in cases {

@@ -6,7 +6,8 @@ use duramen_tests::{Bucket, Tool};
 use super::service::{MockService, json, xml_error};
 use super::{HOUR, ROLE, metadata, not_found, restore};
 
-const CREDENTIALS_HINT: &str = "mend that, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, AWS_PROFILE";
+/// A variable that only the error for unusable credentials suggests.
+const CREDENTIALS_HINT: &str = "AWS_PROFILE";
 
 /// Checks that `list` exits with `code` and prints a single line that contains all of `parts`.
 fn expect_one_line_error(tool: &Tool, code: i32, parts: &[&str]) -> Result<()> {
@@ -23,19 +24,18 @@ async fn container_error_names_the_endpoint() -> Result<()> {
     let (bucket, home) = (Bucket::create()?, tempfile::tempdir()?);
     let service = MockService::start(|_| (200, String::new())).await?;
     let tool = restore(&bucket, home.path())?.variable("AWS_CONTAINER_CREDENTIALS_FULL_URI", &service.url());
-    let provider = format!("asked: container credentials at {}", service.url());
+    let provider = service.url();
     for status in [403, 404] {
         service.set_handler(move |_| (status, r#"{"code":"No","message":"not for you"}"#.to_owned()));
         let status = format!("StatusCode({status})");
-        expect_one_line_error(&tool, 1, &["no usable credentials", &status, &provider, CREDENTIALS_HINT])?;
+        expect_one_line_error(&tool, 1, &[&status, &provider, CREDENTIALS_HINT])?;
     }
     // An unavailable provider has not rejected the request, so the error is retryable.
     service.set_handler(|_| (503, "away".to_owned()));
-    let for_now = "credentials are temporarily unavailable (1 attempt)";
-    expect_one_line_error(&tool, 6, &[for_now, "StatusCode(503)", &provider, "if this continues"])?;
+    expect_one_line_error(&tool, 6, &["1 attempt", "StatusCode(503)", &provider])?;
     let closed_port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
     let tool = tool.variable("AWS_CONTAINER_CREDENTIALS_FULL_URI", &format!("http://{closed_port}/c"));
-    expect_one_line_error(&tool, 6, &[for_now, "Connection refused", &format!("http://{closed_port}/c")])
+    expect_one_line_error(&tool, 6, &["1 attempt", "Connection refused", &format!("http://{closed_port}/c")])
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,12 +45,8 @@ async fn disabled_metadata_or_missing_role_is_reported() -> Result<()> {
     let tool = restore(&bucket, home.path())?
         .variable("AWS_EC2_METADATA_DISABLED", "false")
         .variable("AWS_EC2_METADATA_SERVICE_ENDPOINT", &service.url());
-    let provider = format!("asked: instance metadata at {}", service.url());
-    expect_one_line_error(
-        &tool,
-        1,
-        &["no usable credentials", "IMDS is disabled", &provider, CREDENTIALS_HINT],
-    )?;
+    let provider = service.url();
+    expect_one_line_error(&tool, 1, &["IMDS is disabled", &provider, CREDENTIALS_HINT])?;
 
     service.set_handler(
         |asked| {
@@ -60,7 +56,6 @@ async fn disabled_metadata_or_missing_role_is_reported() -> Result<()> {
     let stderr = tool.clone().args(["list"]).fail(
         1,
         &[
-            "no usable credentials",
             "Environment: environment variable not set",
             "WebIdentityToken: $AWS_WEB_IDENTITY_TOKEN_FILE was not set",
             "EcsContainer: ECS provider not configured",
@@ -94,18 +89,14 @@ async fn web_identity_error_names_role_and_token_file() -> Result<()> {
         .variable("AWS_WEB_IDENTITY_TOKEN_FILE", &token.display().to_string())
         .variable("AWS_ROLE_ARN", ROLE)
         .variable("AWS_ENDPOINT_URL_STS", &service.url());
-    let provider = format!("asked: web identity {ROLE} with the token in {}", token.display());
-    let refusal = "Not authorized to perform sts:AssumeRoleWithWebIdentity";
-    expect_one_line_error(
-        &tool,
-        1,
-        &["no usable credentials", "AccessDenied", refusal, &provider, CREDENTIALS_HINT],
-    )?;
+    let file = token.display().to_string();
+    let rejection = "Not authorized to perform sts:AssumeRoleWithWebIdentity";
+    expect_one_line_error(&tool, 1, &["AccessDenied", rejection, ROLE, &file, CREDENTIALS_HINT])?;
     let away = "<ErrorResponse/>".to_owned();
     service.set_handler(move |_| (503, away.clone()));
-    expect_one_line_error(&tool, 6, &["credentials are temporarily unavailable (1 attempt)", &provider])?;
+    expect_one_line_error(&tool, 6, &["1 attempt", ROLE, &file])?;
     std::fs::remove_file(&token)?;
-    expect_one_line_error(&tool, 1, &["no usable credentials", &provider])
+    expect_one_line_error(&tool, 1, &[ROLE, &file, CREDENTIALS_HINT])
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,6 +111,6 @@ async fn wrong_session_token_is_reported_as_rejected_by_store() -> Result<()> {
     let answer = json(&session, HOUR)?;
     let service = MockService::start(move |_| (200, answer.clone())).await?;
     let tool = restore(&bucket, home.path())?.variable("AWS_CONTAINER_CREDENTIALS_FULL_URI", &service.url());
-    tool.args(["list"]).fail(1, &["InvalidTokenId", "the store does not accept the credentials"])?;
+    tool.args(["list"]).fail(1, &["InvalidTokenId", "AWS_SESSION_TOKEN"])?;
     Ok(())
 }

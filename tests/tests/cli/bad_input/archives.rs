@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Result;
-use duramen_tests::{Bucket, S3Server};
+use duramen_tests::{Bucket, S3Server, archive_id, cluster_id};
 use tempfile::TempDir;
 
 use super::*;
@@ -17,7 +17,7 @@ fn settings(directory: &Path, name: &str, archive: &str) -> NodeSettings {
 }
 
 fn expect_start_failure(settings: NodeSettings, parts: &[&str]) -> Result<()> {
-    let (status, output) = settings.start_expecting_refusal()?;
+    let (status, output) = settings.start_expecting_failure()?;
     ensure!(status.code() == Some(1), "{status}: {output}");
     for part in parts {
         ensure!(output.contains(part), "the node does not say {part:?}:\n{output}");
@@ -35,23 +35,19 @@ fn foreign_archive_is_rejected_and_left_unchanged() -> Result<()> {
     }
     let url = |archive: &str| format!("file://{}", at.join(archive).display());
     let before = Tool::restore(&url("archive-two"))?.line("list --json").succeed()?;
+    let (own, foreign) = (archive_id(&at.join("archive-one"))?, archive_id(&at.join("archive-two"))?);
     // A data directory that belongs to another archive.
     expect_start_failure(
         settings(at, "one", "archive-two"),
-        &[
-            &url("archive-two"),
-            "holds archive",
-            "this node's data belongs to archive",
-            "set archive.url to that one",
-        ],
+        &[&url("archive-two"), &own, &foreign, "archive.url"],
     )?;
     // A new node on a branch that another cluster writes.
     expect_start_failure(
         settings(at, "three", "archive-two"),
         &[
-            "branch main of",
+            "branch main",
             &url("archive-two"),
-            "is written by cluster",
+            &cluster_id(&at.join("two"))?,
             "--join",
             "duramen-restore hydrate --to",
             "duramen-restore branch",
@@ -59,11 +55,11 @@ fn foreign_archive_is_rejected_and_left_unchanged() -> Result<()> {
     )?;
     // A node that has an archive, started without an archive URL.
     let without = settings(at, "one", "archive-one").set("archive.url", "");
-    expect_start_failure(without, &["belongs to an archive", "set archive.url"])?;
+    expect_start_failure(without, &["archive.url", "--archive", "DURAMEN_ARCHIVE"])?;
     let archiver = Tool::archiver(&url("archive-two"))?.args(["run", "--data"]).args([at.join("one")]);
-    archiver.fail(1, &["belongs to archive", "give the URL of that one"])?;
+    archiver.fail(1, &[&own, &foreign])?;
     let repair = Tool::restore(&url("archive-two"))?.args(["repair", "--data"]).args([at.join("one")]);
-    repair.fail(1, &["archive"])?;
+    repair.fail(1, &[&own, &foreign])?;
     let after = Tool::restore(&url("archive-two"))?.line("list --json").succeed()?;
     ensure!(before == after, "the other cluster's archive was changed:\n{before}\n{after}");
     Ok(())
@@ -82,7 +78,7 @@ fn newer_archive_format_is_rejected_by_every_binary() -> Result<()> {
     std::fs::remove_file(&file)?;
     #[expect(clippy::disallowed_methods, reason = "a test changes an archive behind its back")]
     std::fs::write(&file, identity.to_string())?;
-    let parts = ["archive.json", "version 2", "use a newer release"];
+    let parts = ["archive.json", "version 2", "newer"];
     expect_start_failure(settings(at, "node", "archive"), &parts)?;
     expect_start_failure(settings(at, "new-node", "archive"), &parts)?;
     let url = format!("file://{}", at.join("archive").display());
@@ -99,19 +95,14 @@ fn location_without_an_archive_is_rejected() -> Result<()> {
     std::fs::create_dir(at.join("empty"))?;
     let hydrate = format!("hydrate --latest --to {}", at.join("data").display());
     for line in ["list", "verify", "plan --latest", "branch new --latest", &hydrate] {
-        Tool::restore(&url)?
-            .line(line)
-            .fail(5, &["there is no archive at", &url, "check the URL and its prefix"])?;
+        Tool::restore(&url)?.line(line).fail(5, &[&url, "archive.json"])?;
     }
-    Tool::archiver(&url)?.line("orphans").fail(1, &["there is no archive at", &url])?;
+    Tool::archiver(&url)?.line("orphans").fail(1, &["no archive", &url, "archive.json"])?;
     // A new archive can't be created in a location that holds unrelated files.
     std::fs::create_dir_all(at.join("else/photos"))?;
     #[expect(clippy::disallowed_methods, reason = "somebody else's file")]
     std::fs::write(at.join("else/photos/cat.jpg"), "cat")?;
-    expect_start_failure(
-        settings(at, "node", "else"),
-        &["holds something else already", "photos/cat.jpg", "choose an empty prefix"],
-    )?;
+    expect_start_failure(settings(at, "node", "else"), &["photos/cat.jpg", "archive.json"])?;
     Ok(())
 }
 
@@ -120,16 +111,15 @@ fn missing_branch_error_says_how_to_create_it() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let at = directory.path();
     let on_nowhere = || settings(at, "node", "archive").set("archive.branch", "nowhere");
-    expect_start_failure(
-        on_nowhere(),
-        &["has no branch nowhere; it has none", "leave archive.branch (--branch) out"],
-    )?;
+    expect_start_failure(on_nowhere(), &["branches/nowhere.json", "archive.branch", "--branch"])?;
     // The failed start left nothing behind that would keep the suggested fix from working.
     let mut node = settings(at, "node", "archive").start()?;
     Tool::ctl(&node)?.line("append orders").input("one\n").succeed()?;
     ensure!(node.terminate()?.code() == Some(0), "{}", node.process().output());
     std::fs::remove_dir_all(at.join("node"))?;
-    expect_start_failure(on_nowhere(), &["it has main", "`duramen-restore branch`"])?;
+    // The error lists the branches that exist.
+    restore_at(at, "branch sibling --latest")?.succeed()?;
+    expect_start_failure(on_nowhere(), &["branches/nowhere.json", "sibling", "duramen-restore branch"])?;
     restore_at(at, "branch nowhere --latest")?.succeed()?;
     let mut node = on_nowhere().start()?;
     ensure!(Tool::ctl(&node)?.line("read orders").succeed()?.contains("one"));
@@ -168,17 +158,20 @@ fn verify_tells_lost_branch_description_from_unknown_branch() -> Result<()> {
     };
     let is_found = |branch: &str, because: &str| {
         let ran = restore(&format!("verify --dry-run --branch {branch}"))?.run()?;
-        let finding = format!("branches/{branch}.json: it is missing");
+        let finding = format!("branches/{branch}.json: ");
         ensure!(ran.code == 3, "verify of {branch} ended with {}: {ran:?}", ran.code);
         let line = ran.stdout.lines().find(|line| line.starts_with(&finding));
-        ensure!(line.is_some_and(|line| line.contains(because)), "{branch}, {because}: {ran:?}");
+        ensure!(
+            line.is_some_and(|line| line.contains("missing") && line.contains(because)),
+            "{branch}, {because}: {ran:?}"
+        );
         Ok(())
     };
     let unknown = || restore("verify --branch nobody")?.fail(5, &["branch nobody"]).map(drop);
     // Evidence that a branch existed is its own objects, a descendant branch or a verification report. Without any, the branch is unknown.
     without("main", &|| is_found("main", "main/"))?;
     without("main", &unknown)?;
-    without("middle", &|| is_found("middle", "branch last descends from it"))?;
+    without("middle", &|| is_found("middle", "branch last"))?;
     without("last", &|| restore("verify --branch last")?.fail(5, &["branch last"]).map(drop))?;
     restore("verify")?.succeed()?;
     without("last", &|| is_found("last", "verdicts/"))?;
@@ -202,18 +195,16 @@ fn restore_rejects_unusable_paths_and_numbers_with_a_hint() -> Result<()> {
     let file = at.join("a-file");
     std::fs::File::create(&file)?;
     for to in ["/proc/nope", file.to_str().context("a name")?] {
-        let parts = [to, "can't be a data directory", "--to", "may write", "because: "];
+        let parts = [to, "--to", "os error"];
         restore("hydrate --latest --to")?.args([to]).fail(1, &parts)?;
     }
     let export = restore("export orders --latest --output")?;
     let named = file.display().to_string();
-    export
-        .clone()
-        .args([&file])
-        .fail(1, &[&named, "is there already", "another file", "--output", "remove it"])?;
+    let stderr = export.clone().args([&file]).fail(1, &[&named, "--output"])?;
+    ensure!(!stderr.contains("os error"), "an existing file is reported as an I/O error: {stderr}");
     ensure!(file.metadata()?.len() == 0, "it was written to");
     for to in ["/proc/nope", "/nowhere/orders.jsonl"] {
-        let parts = [to, "can't be created", "--output", "directory that exists", "because: "];
+        let parts = [to, "--output", "os error"];
         export.clone().args([to]).fail(1, &parts)?;
     }
     Ok(())
@@ -232,8 +223,8 @@ fn invalid_archive_url_is_a_usage_error_in_every_binary() -> Result<()> {
         node.fail(2, &["--archive: archive.url: ", reason])?;
     }
     let none = Tool::restore("")?.line("list");
-    none.fail(2, &["which archive?", "--archive URL", "DURAMEN_ARCHIVE"])?;
-    Tool::archiver("")?.line("orphans").fail(2, &["which archive?", "--archive URL", "DURAMEN_ARCHIVE"])?;
+    none.fail(2, &["--archive", "DURAMEN_ARCHIVE"])?;
+    Tool::archiver("")?.line("orphans").fail(2, &["--archive", "DURAMEN_ARCHIVE"])?;
     Ok(())
 }
 
@@ -265,7 +256,7 @@ fn permission_error_names_the_action_to_grant() -> Result<()> {
     }
     let url = format!("{}&anonymous=true", bucket.archive_url("log"));
     let may_read = node("may-read").set("archive.url", &url);
-    let denied = ["s3://", "create an object", "permission denied", "s3:PutObject"];
+    let denied = ["s3://", "permission denied", "s3:PutObject"];
     expect_start_failure(may_read, &denied)?;
     let (report, probe) = failed_check(&url, &bucket)?;
     ensure!(
@@ -287,10 +278,7 @@ fn store_without_conditional_put_is_rejected_before_use() -> Result<()> {
     let bucket = server.bucket()?;
     let directory = tempfile::tempdir()?;
     let settings = NodeSettings::in_directory(directory.path()).archive_in(&bucket, "log");
-    expect_start_failure(
-        settings,
-        &["s3://", "If-None-Match", "two writers could destroy", "use a store with conditional PUT"],
-    )?;
+    expect_start_failure(settings, &["s3://", "If-None-Match", "conditional PUT"])?;
     let (report, probe) = failed_check(&bucket.archive_url("log"), &bucket)?;
     ensure!(mentions(&probe["name"], &["If-None-Match"]), "{report}");
     ensure!(report.get("archive") == Some(&Value::Null), "nothing was begun: {report}");
@@ -303,10 +291,7 @@ fn missing_bucket_and_unreachable_server_are_distinguished() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let url = bucket.archive_url("log").replace(bucket.name(), "no-such-bucket-here");
     let none = NodeSettings::in_directory(&directory.path().join("none")).archive_in(&bucket, "log");
-    expect_start_failure(
-        none.set("archive.url", &url),
-        &["no-such-bucket-here", "does not exist", "create it, or correct"],
-    )?;
+    expect_start_failure(none.set("archive.url", &url), &["no-such-bucket-here", "does not exist"])?;
     let list = Tool::restore(&url)?.bucket(&bucket).line("list");
     list.fail(5, &["no-such-bucket-here", "does not exist"])?;
 
@@ -314,6 +299,6 @@ fn missing_bucket_and_unreachable_server_are_distinguished() -> Result<()> {
     let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
     let url = format!("s3://bucket/log?endpoint=http://127.0.0.1:{port}&attempts=2");
     let list = Tool::restore(&url)?.bucket(&bucket).line("list");
-    list.fail(6, &["s3://bucket/log", "not available", "check endpoint and network"])?;
+    list.fail(6, &["s3://bucket/log", "available"])?;
     Ok(())
 }

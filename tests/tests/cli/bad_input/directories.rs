@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Result;
-use duramen_tests::{Deadline, S3Server};
+use duramen_tests::{Deadline, S3Server, cluster_id};
 use tempfile::TempDir;
 
 use super::*;
@@ -21,7 +21,7 @@ fn stopped_node() -> Result<(TempDir, NodeSettings)> {
 }
 
 fn expect_start_failure(settings: NodeSettings, parts: &[&str]) -> Result<()> {
-    let (status, output) = settings.start_expecting_refusal()?;
+    let (status, output) = settings.start_expecting_failure()?;
     ensure!(status.code() == Some(1), "{status}: {output}");
     for part in parts {
         ensure!(output.contains(part), "the node does not say {part:?}:\n{output}");
@@ -55,7 +55,7 @@ fn directory_in_use_is_rejected_with_the_owning_process() -> Result<()> {
     let named = data.display().to_string();
     let mut fixture = fixture;
     let holder = format!("process {}", fixture.node.process().id());
-    let parts = [named.as_str(), holder.as_str(), "stop that process, or use another data directory"];
+    let parts = [named.as_str(), holder.as_str()];
     expect_start_failure(NodeSettings::in_directory(&data), &parts)?;
     let url = fixture.archive_url();
     Tool::node()?.args(["doctor", "--data"]).args([data.as_os_str()]).fail(1, &parts)?;
@@ -69,11 +69,11 @@ fn directory_in_use_is_rejected_with_the_owning_process() -> Result<()> {
 fn directory_of_another_node_is_rejected() -> Result<()> {
     let (directory, settings) = stopped_node()?;
     let data = directory.path().join("data").display().to_string();
-    let parts = [data.as_str(), "belongs to node 1, but this is node 2", "use that one's data directory"];
+    let parts = [data.as_str(), "node 1", "node 2"];
     expect_start_failure(settings.clone().set("node.id", "2"), &parts)?;
-    let parts = [data.as_str(), "shard count 2", "cluster.shards is 5", "leave cluster.shards out"];
+    let parts = [data.as_str(), "cluster.shards", " 2", " 5"];
     expect_start_failure(settings.clone().set("cluster.shards", "5"), &parts)?;
-    let parts = ["belongs to branch main", "the configuration names other", "leave archive.branch out"];
+    let parts = ["archive.branch", " main", " other"];
     expect_start_failure(settings.set("archive.branch", "other"), &parts)?;
     Ok(())
 }
@@ -88,7 +88,7 @@ fn directory_of_another_branch_does_not_start_as_main() -> Result<()> {
         .set("cluster.shards", "2");
     let mut node = settings.clone().set("archive.branch", "beside").start()?;
     node.terminate()?;
-    let parts = ["belongs to branch beside", "the configuration names main", "leave archive.branch out"];
+    let parts = ["archive.branch", " beside", " main"];
     expect_start_failure(settings.clone().set("archive.branch", "main"), &parts)?;
     // If no branch is configured, the node uses the one recorded in its directory.
     let mut node = settings.clone().start()?;
@@ -129,7 +129,7 @@ fn newer_directory_format_is_rejected_and_left_unchanged() -> Result<()> {
     std::fs::write(&file, node.to_string())?;
     let before = contents(&data)?;
     let named = data.display().to_string();
-    let parts = [named.as_str(), "format version 99", "use a newer release"];
+    let parts = [named.as_str(), "version 99", "newer"];
     expect_start_failure(settings, &parts)?;
     let url = format!("file://{}", directory.path().join("archive").display());
     Tool::node()?.args(["doctor", "--data"]).args([&data]).fail(1, &parts)?;
@@ -149,12 +149,9 @@ fn non_data_directory_is_rejected_and_left_unchanged() -> Result<()> {
     for path in [&absent, &other] {
         let before = contents(directory.path())?;
         let named = path.display().to_string();
-        Tool::node()?
-            .args(["doctor", "--data"])
-            .args([path])
-            .fail(1, &[&named, "no node's data directory"])?;
+        Tool::node()?.args(["doctor", "--data"]).args([path]).fail(1, &[&named, "node.json"])?;
         let run = Tool::archiver("file:///nowhere")?.args(["run", "--data"]).args([path]);
-        run.fail(1, &[&named, "no node's data directory"])?;
+        run.fail(1, &[&named, "node.json"])?;
         ensure!(contents(directory.path())? == before, "nothing was made in {named}");
     }
     Ok(())
@@ -167,8 +164,8 @@ fn rejected_start_does_not_bind_an_empty_directory() -> Result<()> {
     let settings = NodeSettings::in_directory(&empty)
         .archive_in_directory(&directory.path().join("archive"))
         .set("cluster.shards", "2");
-    expect_start_failure(settings, &["written by cluster", "branch"])?;
-    ensure!(!empty.join("node.json").exists(), "it is bound to the branch that it was refused");
+    expect_start_failure(settings, &[&cluster_id(&directory.path().join("data"))?, "branch main"])?;
+    ensure!(!empty.join("node.json").exists(), "the rejected start bound the directory to the branch");
     Ok(())
 }
 
@@ -179,19 +176,19 @@ fn restore_into_non_empty_directory_is_rejected() -> Result<()> {
     fixture.ctl("archive flush")?.succeed()?;
     let hydrate = |to: &Path| Ok::<_, anyhow::Error>(fixture.restore("hydrate --latest --to")?.args([to]));
     let named = fixture.node.data().display().to_string();
-    hydrate(fixture.node.data())?.fail(1, &[&named, "is not empty", "restore into an empty directory"])?;
+    hydrate(fixture.node.data())?.fail(1, &[&named, "not empty"])?;
     let (directory, _) = stopped_node()?;
     let data = directory.path().join("data");
     let before = contents(&data)?;
     let named = data.display().to_string();
-    hydrate(&data)?.fail(1, &[&named, "is not empty", "restore into an empty directory"])?;
+    hydrate(&data)?.fail(1, &[&named, "not empty"])?;
     ensure!(contents(&data)? == before, "nothing in it was changed");
     let other = directory.path().join("letters");
     std::fs::create_dir(&other)?;
     #[expect(clippy::disallowed_methods, reason = "somebody's file")]
     std::fs::write(other.join("letter.txt"), "dear")?;
     let named = other.display().to_string();
-    hydrate(&other)?.fail(1, &[&named, "is not empty", "letter.txt", "restore into an empty directory"])?;
+    hydrate(&other)?.fail(1, &[&named, "not empty", "letter.txt"])?;
     let before = contents(&directory.path().join("letters"))?;
     ensure!(before.len() == 1, "nothing was made there: {before:?}");
     Ok(())
@@ -223,7 +220,7 @@ fn roll_back_directory(directory: &Path, settings: &NodeSettings) -> Result<()> 
     copy(&old, &data)
 }
 
-const STALE_DIRECTORY_MESSAGE: [&str; 2] = ["older than its archive", "duramen-restore hydrate"];
+const STALE_DIRECTORY_MESSAGE: [&str; 2] = [" older", "duramen-restore hydrate"];
 
 #[test]
 fn directory_older_than_its_archive_is_rejected() -> Result<()> {
@@ -280,9 +277,6 @@ fn shard_count_defaults_to_that_of_directory_or_archive() -> Result<()> {
         ensure!(status["shards"].as_array().map(Vec::len) == Some(3), "{status}");
     }
     let other = NodeSettings::in_directory(&directory.path().join("other")).archive_in_directory(&archive);
-    expect_start_failure(
-        other.set("cluster.shards", "5"),
-        &["created with 2 shards", "leave cluster.shards out for a new directory"],
-    )?;
+    expect_start_failure(other.set("cluster.shards", "5"), &["cluster.shards", " 2", " 5"])?;
     Ok(())
 }

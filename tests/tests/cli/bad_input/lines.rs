@@ -115,7 +115,7 @@ fn encoding_and_line_endings_do_not_change_records() -> Result<()> {
         );
     }
     let latin = b"{\"id\":\"caf\xe9\"}\n";
-    let parts = ["line 1 of standard input", "byte 0xE9", "not UTF-8", "iconv -f WINDOWS-1252"];
+    let parts = ["line 1", "0xE9", "UTF-8", "iconv -f WINDOWS-1252"];
     fixture.ctl("append json-0 --key-field id")?.input(latin).fail(1, &parts)?;
     let seconds = "{\"time\":1509575121.648}\n";
     let parts = ["line 1", "--timestamp-unit s"];

@@ -8,7 +8,7 @@ use super::*;
 #[test]
 fn unknown_stream_error_names_it_and_gives_a_hint() -> Result<()> {
     let mut fixture = Fixture::start_with(|settings| settings.set("log.auto_create_streams", "false"))?;
-    let (what, hint) = ("default/nobody", "create it, or look for the right name");
+    let (what, hint) = ("default/nobody", "create");
     for line in [
         "read nobody",
         "stream describe nobody",
@@ -22,7 +22,7 @@ fn unknown_stream_error_names_it_and_gives_a_hint() -> Result<()> {
     fixture
         .ctl("append nobody")?
         .input("x\n")
-        .fail(1, &["line 1 of standard input", what, "[unknown_stream]", "stream create"])?;
+        .fail(1, &["line 1", what, "[unknown_stream]", "stream create"])?;
     for (method, path, body) in [
         ("GET", "/nobody", ""),
         ("GET", "/nobody/records", ""),
@@ -46,20 +46,20 @@ fn unknown_stream_error_names_it_and_gives_a_hint() -> Result<()> {
 #[test]
 fn unknown_tenant_error_names_it_and_gives_a_hint() -> Result<()> {
     let mut fixture = Fixture::start()?;
-    let what = "tenant acme";
+    let what = "acme";
     for line in ["stream list --tenant acme", "stream create orders --tenant acme"] {
         fixture.ctl(line)?.fail(1, &[what, "[unknown_tenant]", "duramenctl tenant list"])?;
     }
     fixture.ctl("append orders --tenant acme")?.input("x\n").fail(1, &[what, "[unknown_tenant]"])?;
     for method in ["PUT", "GET", "DELETE"] {
         let request = (method, "/v1/tenants/acme/streams/orders");
-        fixture.expect_http_error(request, "", (404, "unknown_tenant"), &[what, "create it"])?;
+        fixture.expect_http_error(request, "", (404, "unknown_tenant"), &[what, "create"])?;
     }
     let expected = (Code::NotFound, "unknown_tenant");
     fixture.expect_grpc_error(
         async |log| log.append(append("acme", "orders", "x")).await,
         expected,
-        &[what, "create it"],
+        &[what, "create"],
     )?;
     Ok(())
 }
@@ -68,7 +68,7 @@ fn unknown_tenant_error_names_it_and_gives_a_hint() -> Result<()> {
 fn unknown_cursor_error_names_cursor_and_stream() -> Result<()> {
     let mut fixture = Fixture::start()?;
     fixture.ctl("append orders")?.input("x\n").succeed()?;
-    let (stream, cursor, hint) = ("default/orders", "\"me\"", "commit it first");
+    let (stream, cursor, hint) = ("default/orders", "\"me\"", "commit");
     for line in ["cursor get orders me", "read orders --from cursor:me"] {
         fixture.ctl(line)?.fail(1, &[stream, cursor, "[unknown_cursor]", "duramenctl cursor list"])?;
     }
@@ -106,7 +106,7 @@ fn restore_names_the_unknown_stream_branch_or_key() -> Result<()> {
     for line in ["plan --latest --branch mian", "branch new --latest --branch mian", "verify --branch mian"] {
         fixture.restore(line)?.fail(5, &[&url, "mian", "main"])?;
     }
-    fixture.restore("show main/owner")?.fail(2, &["main/owner", "keys look like"])?;
+    fixture.restore("show main/owner")?.fail(2, &["main/owner", "main/shard-0001/manifest/"])?;
     Ok(())
 }
 
@@ -123,7 +123,7 @@ fn unallocated_producer_id_is_rejected_with_a_hint() -> Result<()> {
     let body = r#"{"records":[{"value":"a"}]}"#;
     ensure!(fixture.http("POST", &append(given), body)?.0 == 200, "what was allocated is taken");
     let expected = (400, "invalid_argument");
-    let parts = ["default/orders", "was never allocated", "POST /v1/producers", "restored"];
+    let parts = ["default/orders", "AllocateProducer", "POST /v1/producers", "restore"];
     // An index that shard 0 has not reached, and the first id after the random range.
     for made_up in [1_000_000, 1 << 53] {
         fixture.expect_http_error(("POST", &append(made_up)), body, expected, &parts)?;

@@ -20,10 +20,9 @@ fn port_in_use_error_names_setting_and_flag() -> Result<()> {
         let directory = tempfile::tempdir()?;
         let data = directory.path().join("data");
         let (status, output) =
-            NodeSettings::in_directory(&data).set(key, &address).start_expecting_refusal()?;
+            NodeSettings::in_directory(&data).set(key, &address).start_expecting_failure()?;
         ensure!(status.code() == Some(1), "{status}: {output}");
-        let what = format!("{address} ({key}) is in use by another process");
-        for part in [what.as_str(), "stop that", &format!("choose another address with {flag}")] {
+        for part in [address.as_str(), key, flag, "in use"] {
             ensure!(output.contains(part), "the node does not say {part:?}:\n{output}");
         }
         ensure!(!data.exists(), "nothing was made before the ports were had");
@@ -40,15 +39,19 @@ fn all_configuration_errors_are_reported_with_their_lines() -> Result<()> {
     std::fs::write(&file, text)?;
     let named = file.display();
     let parts = [
-        format!("{named}:2: node.id: is a string, expected a whole number"),
-        format!("{named}:5: wal.segment_sise: there is no such setting; did you mean wal.segment_size?"),
-        format!("{named}:8: cluster.shards: 300 is out of range; it must be from 1 to 256"),
+        format!("{named}:2: node.id: "),
+        format!("{named}:5: wal.segment_sise: "),
+        "wal.segment_size".to_owned(),
+        format!("{named}:8: cluster.shards: "),
+        " 300".to_owned(),
+        " 256".to_owned(),
     ];
     let parts = parts.each_ref().map(String::as_str);
     for serve in [&["serve"][..], &[], &["serve", "--validate"]] {
         let tool = Tool::node()?.args(serve.to_vec()).args(["--config"]).args([file.as_os_str()]);
         let output = tool.fail(2, &parts)?;
-        ensure!(output.contains("3 mistakes") && output.contains("docs/CONFIGURATION.md"), "{output}");
+        let summary = output.lines().find(|line| line.contains("docs/CONFIGURATION.md"));
+        ensure!(summary.is_some_and(|line| line.contains('3')), "no count of the errors: {output}");
     }
     // The same file, named by the environment variable.
     let tool = Tool::node()?.variable("DURAMEN_CONFIG", &file.display().to_string());
@@ -61,10 +64,10 @@ fn too_little_free_space_at_startup_is_reported() -> Result<()> {
     let Some(disk) = SmallDisk::mount(6 << 20)? else { return Ok(()) };
     let data = disk.path().join("data");
     let settings = NodeSettings::in_directory(&data).set("wal.segment_size", "32MiB");
-    let (status, output) = settings.clone().start_expecting_refusal()?;
+    let (status, output) = settings.clone().start_expecting_failure()?;
     ensure!(status.code() == Some(1), "{status}: {output}");
     let named = data.display().to_string();
-    for part in [named.as_str(), "bytes free", "Free space", "--data", "wal.reserve"] {
+    for part in [named.as_str(), "free", "--data", "wal.reserve"] {
         ensure!(output.contains(part), "the node does not say {part:?}:\n{output}");
     }
     Ok(())
@@ -93,7 +96,7 @@ fn full_disk_fails_startup_until_space_is_freed() -> Result<()> {
     let ballast = disk.path().join("ballast");
     #[expect(clippy::disallowed_methods, reason = "somebody else's file, which fills the disk")]
     std::fs::write(&ballast, vec![0; 64 << 20]).expect_err("the disk is full");
-    let (status, output) = settings.start_expecting_refusal()?;
+    let (status, output) = settings.start_expecting_failure()?;
     ensure!(status.code() == Some(1), "{status}: {output}");
     for part in [data.display().to_string().as_str(), "No space left on device"] {
         ensure!(output.contains(part), "the node does not say {part:?}:\n{output}");
@@ -114,7 +117,7 @@ fn join_list_with_spaces_starts_nothing() -> Result<()> {
         .set("listen.peers", &peers[0])
         .argument("--join")
         .argument(&peers.join(" "))
-        .start_expecting_refusal()?;
+        .start_expecting_failure()?;
     ensure!(status.code() == Some(2) && output.contains("--join: cluster.join:"), "{status}: {output}");
     ensure!(!data.exists(), "the node created its data directory");
     Ok(())

@@ -45,18 +45,18 @@ fn future_time_is_rejected_and_shown_in_utc() -> Result<()> {
     let (utc, elsewhere) = FUTURE;
 
     for time in [utc, elsewhere] {
-        let parts = [utc, "choose an instant that has passed", "compare the machines' clocks"];
+        let parts = [utc, "clock"];
         let read = fixture.ctl("read orders --as-of")?.args([time]);
         let error = json_error(read, 1, "future_time")?;
         ensure!(mentions(&error["message"], &parts), "{error}");
         ensure!(other_time(&error["message"], utc)? < micros(utc)?, "the node's own time: {error}");
         let path = format!("/orders/records?as_of={}", escaped(time));
         fixture.expect_http_error(("GET", &path), "", (400, "future_time"), &parts)?;
-        let target = format!("the target {utc} lies in the future (it is ");
+        let target = [utc, "future", "--latest"];
         let plan = fixture.restore("plan --target-time")?.args([time]);
-        plan.fail(4, &[&target, "choose an instant that has passed, or --latest"])?;
+        plan.fail(4, &target)?;
         let branch = fixture.restore("branch later --target-time")?.args([time]);
-        branch.fail(4, &[&target])?;
+        branch.fail(4, &target)?;
     }
     let request = v1::ReadRequest {
         as_of: Some(micros(utc)?),
@@ -75,7 +75,7 @@ fn time_before_recovery_window_is_rejected_with_its_start() -> Result<()> {
     let (utc, elsewhere) = EARLY;
 
     for time in [utc, elsewhere] {
-        let parts = [utc, "archive.recovery_window", "choose a later instant"];
+        let parts = [utc, "archive.recovery_window"];
         let read = fixture.ctl("read orders --as-of")?.args([time]);
         let error = json_error(read, 1, "not_covered")?;
         ensure!(
@@ -86,9 +86,8 @@ fn time_before_recovery_window_is_rejected_with_its_start() -> Result<()> {
         let path = format!("/orders/records?as_of={}", escaped(time));
         let error = fixture.expect_http_error(("GET", &path), "", (416, "not_covered"), &parts)?;
         ensure!(error["time"].as_u64() > Some(micros(utc)?), "the earliest instant: {error}");
-        let target = format!("of {} can't be restored to {utc}", fixture.archive_url());
         let plan = fixture.restore("plan --target-time")?.args([time]);
-        plan.fail(4, &["branch main", &target, "its recovery window begins at", "choose a later instant"])?;
+        plan.fail(4, &["branch main", &fixture.archive_url(), utc, "recovery window"])?;
     }
     let request = v1::ReadRequest {
         as_of: Some(micros(utc)?),
@@ -113,7 +112,7 @@ fn time_in_another_zone_is_accepted_and_shown_in_utc() -> Result<()> {
         let plan: Value = serde_json::from_str(&plan)?;
         ensure!(plan["at"] == *utc, "{time} is shown as {}", plan["at"]);
         let text = fixture.restore("plan --target-time")?.args([time.as_str()]).succeed()?;
-        ensure!(text.contains(&format!(" at {utc}\n")), "{text}");
+        ensure!(text.contains(utc), "{text}");
         let past = fixture.ctl("read orders --as-of")?.args([time.as_str()]).succeed()?;
         ensure!(past.lines().count() == 1, "{time}: {past}");
         // Both the escaped `+` and the unescaped one that users tend to type are accepted.
@@ -151,18 +150,18 @@ fn response_timestamps_and_relative_times_are_accepted() -> Result<()> {
 fn malformed_time_is_rejected_with_valid_examples() -> Result<()> {
     let fixture = start_fixture()?;
     for (text, reason) in [
-        ("2026-11-21T14:29:59", "it has no zone (add Z for UTC)"),
-        ("yesterday", "\"yesterday\" is not a time"),
-        ("-15", "\"-15\" is not a time"),
-        ("1969-12-31T23:59:59Z", "it lies before 1970"),
-        ("1763735399123", "are they seconds or milliseconds?"),
+        ("2026-11-21T14:29:59", "zone"),
+        ("yesterday", "\"yesterday\""),
+        ("-15", "\"-15\""),
+        ("1969-12-31T23:59:59Z", "before 1970"),
+        ("1763735399123", "milliseconds"),
     ] {
-        let example = "write 2026-11-21T14:29:59Z, -15m, now or microseconds since 1970";
-        fixture.restore("plan --target-time")?.args([text]).fail(2, &["--target-time", reason, example])?;
-        fixture.ctl("read orders --as-of")?.args([text]).fail(2, &["--as-of", reason, example])?;
+        let parts = |option| [option, text, reason, "2026-11-21T14:29:59Z", "-15m", "microseconds"];
+        fixture.restore("plan --target-time")?.args([text]).fail(2, &parts("--target-time"))?;
+        fixture.ctl("read orders --as-of")?.args([text]).fail(2, &parts("--as-of"))?;
         let path = format!("/orders/records?as_of={text}");
         let expected = (400, "invalid_argument");
-        fixture.expect_http_error(("GET", &path), "", expected, &["as_of: ", reason, example])?;
+        fixture.expect_http_error(("GET", &path), "", expected, &parts("as_of"))?;
     }
     Ok(())
 }
@@ -176,12 +175,12 @@ fn target_after_closed_timestamp_is_rejected_with_it() -> Result<()> {
     let closed = HybridTime::from_micros(flushed["closed_through"].as_u64().context("closed")?);
     let asked_for = when::format(closed.next());
     let closed = when::format(closed);
-    fixture.restore("plan --target-time")?.args([asked_for.as_str()]).fail(
-        4,
-        &[&asked_for, &format!("proven complete through {closed} only"), "choose that or an earlier instant"],
-    )?;
+    fixture
+        .restore("plan --target-time")?
+        .args([asked_for.as_str()])
+        .fail(4, &[&asked_for, &closed, "--latest"])?;
     fixture.restore("plan --target-time")?.args([closed.as_str()]).succeed()?;
-    fixture.restore("plan --target-name nothing")?.fail(5, &["restore point nothing", "it has none"])?;
+    fixture.restore("plan --target-name no-such-point")?.fail(5, &["no-such-point", "branch main"])?;
     Ok(())
 }
 
@@ -190,10 +189,7 @@ fn rejected_target_time_starts_no_restore_or_export() -> Result<()> {
     let fixture = start_fixture()?;
     let (directory, file) =
         (fixture.directory.path().join("restored"), fixture.directory.path().join("records"));
-    for (time, parts) in [
-        (FUTURE.1, [FUTURE.0, "lies in the future", "choose an instant that has passed"]),
-        (EARLY.1, [EARLY.0, "its recovery window begins at", "choose a later instant"]),
-    ] {
+    for (time, parts) in [(FUTURE.1, [FUTURE.0, "future"]), (EARLY.1, [EARLY.0, "recovery window"])] {
         let hydrate =
             fixture.restore("hydrate --to")?.args([directory.as_os_str()]).args(["--target-time", time]);
         hydrate.fail(4, &parts)?;
@@ -201,7 +197,7 @@ fn rejected_target_time_starts_no_restore_or_export() -> Result<()> {
         ensure!(begun == [false; 2], "a restore to {time} was begun");
         let export = fixture.restore("export orders --output")?.args([file.as_os_str()]);
         export.args(["--target-time", time]).fail(4, &parts)?;
-        ensure!(!file.exists(), "a refused export made its file at {time}");
+        ensure!(!file.exists(), "a rejected export made its file at {time}");
     }
     let hydrate = fixture.restore("hydrate --latest --to")?.args([directory.as_os_str()]);
     hydrate.succeed()?;

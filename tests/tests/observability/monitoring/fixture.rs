@@ -135,8 +135,8 @@ impl Fixture {
         for rule in self.prometheus.client().alerts()? {
             ensure!(rule["health"] == "ok" || rule["health"] == "unknown", "{rule:#}");
             for alert in rule["alerts"].as_array().into_iter().flatten() {
-                let said = alert["annotations"].to_string();
-                ensure!(!said.contains("<error") && !said.contains("NaN"), "{said}");
+                let annotations = alert["annotations"].to_string();
+                ensure!(!annotations.contains("<error") && !annotations.contains("NaN"), "{annotations}");
                 if alert["state"] == "firing" {
                     self.unfired.remove(rule["name"].as_str().context("an alert has a name")?);
                 }

@@ -123,26 +123,26 @@ fn vm_hydrate_command_uses_the_machines_node_id() -> Result<()> {
 fn restore_branch_is_passed_to_tools_but_not_the_node() -> Result<()> {
     let Some(terraform) = Terraform::find()? else { return Ok(()) };
     let branch = "main-20261126t194124-602446";
-    let told = format!("  restore_branch = \"{branch}\"");
-    terraform.set_node_arguments("single-vm", &told)?;
+    let setting = format!("  restore_branch = \"{branch}\"");
+    terraform.set_node_arguments("single-vm", &setting)?;
     let files = user_data_files(&terraform.apply("single-vm", "acme-duramen")?, "node")?;
     let environment =
         source_env_file(files.get("/etc/duramen/duramen.env").context("it has an environment")?)?;
     ensure!(environment.get("DURAMEN_BRANCH").is_some_and(|name| name == branch), "{environment:?}");
     ensure!(!environment.contains_key("DURAMEN_ARCHIVE__BRANCH"), "{environment:?}");
 
-    terraform.set_node_arguments("ecs", &told)?;
+    terraform.set_node_arguments("ecs", &setting)?;
     let resources = terraform.apply("ecs", "acme-duramen")?;
-    for (task, is_told) in [("node", false), ("hydrate", true), ("verify", true)] {
+    for (task, has_branch) in [("node", false), ("hydrate", true), ("verify", true)] {
         let container = containers(only(&resources, "aws_ecs_task_definition", task)?)?;
         let environment = container["environment"].as_array().context("it has an environment")?;
-        let told: Vec<_> = environment.iter().filter(|entry| entry["value"] == branch).collect();
-        ensure!(told.len() == usize::from(is_told), "{task}: {container:#}");
-        ensure!(told.iter().all(|entry| entry["name"] == "DURAMEN_BRANCH"), "{task}: {container:#}");
+        let matching: Vec<_> = environment.iter().filter(|entry| entry["value"] == branch).collect();
+        ensure!(matching.len() == usize::from(has_branch), "{task}: {container:#}");
+        ensure!(matching.iter().all(|entry| entry["name"] == "DURAMEN_BRANCH"), "{task}: {container:#}");
     }
 
     // A new node may be configured with a branch, but a restored node must not start with the branch from before the restore.
-    for (restore_branch, refusal) in
+    for (restore_branch, rejection) in
         [("back", None), (branch, Some("take it out of settings")), ("Back", Some("A branch's name"))]
     {
         let terraform = Terraform::find()?.context("it was there")?;
@@ -151,11 +151,11 @@ fn restore_branch_is_passed_to_tools_but_not_the_node() -> Result<()> {
                 "  settings = {{ \"archive.branch\" = \"back\" }}\n  restore_branch = \"{restore_branch}\""
             );
             terraform.set_node_arguments(example, &arguments)?;
-            match (terraform.apply(example, "acme-duramen"), refusal) {
+            match (terraform.apply(example, "acme-duramen"), rejection) {
                 (Ok(_), None) => {}
-                (Err(error), Some(refusal)) => {
+                (Err(error), Some(rejection)) => {
                     let error = strip_frame(&format!("{error:#}"));
-                    ensure!(error.contains(refusal), "{example}: {error}");
+                    ensure!(error.contains(rejection), "{example}: {error}");
                 }
                 (applied, _) => anyhow::bail!("{example} with {restore_branch}: {applied:?}"),
             }

@@ -211,10 +211,10 @@ fn modules_reject_invalid_arns_and_script_breaking_values() -> Result<()> {
                 .collect();
             let error = plan(&values).err().with_context(|| format!("{module} takes {round:?}"))?;
             let error = strip_frame(&format!("{error:#}"));
-            let told = error.matches("Error: Invalid value for variable").count();
+            let reported = error.matches("Error: Invalid value for variable").count();
             ensure!(
-                told == round.len(),
-                "{module}: {told} of {} were reported: {round:?}: {error}",
+                reported == round.len(),
+                "{module}: {reported} of {} were reported: {round:?}: {error}",
                 round.len()
             );
             for (name, value, message) in round {

@@ -38,7 +38,7 @@ fn run_until_failpoint(settings: &NodeSettings, point: Point, scenario: Scenario
     };
     let settings = settings.clone().variable("FAILPOINTS", &killed_at(point, before));
     if scenario == Scenario::FirstStart {
-        let (_, output) = settings.start_expecting_refusal()?;
+        let (_, output) = settings.start_expecting_failure()?;
         check_exited_at(point, &output)?;
         return Ok(Vec::new());
     }

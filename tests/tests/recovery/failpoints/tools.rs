@@ -176,7 +176,7 @@ fn hydrate(template: &Template, point: Point) -> Result<()> {
         if begun {
             let node =
                 settings(&sandbox.at("restored"), &sandbox.at("archive")).set("archive.branch", "other");
-            let (status, output) = node.start_expecting_refusal()?;
+            let (status, output) = node.start_expecting_failure()?;
             let resume = format!("duramen-restore hydrate --to {}", sandbox.at("restored").display());
             ensure!(status.code() == Some(1) && output.contains(&resume), "{output}");
         }
@@ -200,7 +200,7 @@ fn repair(template: &Template, point: Point) -> Result<()> {
     corrupt_record(&sandbox.at("data/wal"), "record 7")?;
     let repair = sandbox.restore()?.line("repair --data").args([sandbox.at("data")]);
     run_until_failpoint(&repair, point, 0)?;
-    let (status, output) = settings(&sandbox.at("data"), &sandbox.at("archive")).start_expecting_refusal()?;
+    let (status, output) = settings(&sandbox.at("data"), &sandbox.at("archive")).start_expecting_failure()?;
     ensure!(status.code() == Some(1) && output.contains("duramen-restore repair --data"), "{output}");
     repair.succeed()?;
     sandbox.check_starts("data", "main", &template.whole)
@@ -312,7 +312,8 @@ fn hydrate_dry_run_writes_nothing_and_fails_like_the_real_run() -> Result<()> {
         let same = untouched(&hydrate(name, "--latest --dry-run --json")?)?;
         ensure!(counted(&same.stdout)? == (all - stored, stored, true), "{name}: {same:?}");
         let other = untouched(&hydrate(name, "--latest-per-shard --dry-run")?)?;
-        ensure!(other.code == 1 && other.stderr.contains("the beginning of another restore"), "{other:?}");
+        ensure!(other.code == 1 && other.stderr.contains(&format!("branch {name}")), "{other:?}");
+        ensure!(other.stderr.contains("duramen-restore hydrate --to"), "{other:?}");
         ensure!(
             hydrate(name, "--latest-per-shard")?.run()?.stderr == other.stderr,
             "the restore says something else"
@@ -324,18 +325,19 @@ fn hydrate_dry_run_writes_nothing_and_fails_like_the_real_run() -> Result<()> {
     ensure!(done == (all - 2, 2, false), "{done:?}");
     std::fs::create_dir(sandbox.at("foreign"))?;
     std::fs::File::create(sandbox.at("foreign/notes.txt"))?;
-    for (to, line, says) in [
-        ("half", "", "is restored already, as branch half"),
-        ("half", "--latest", "is restored already, as branch half"),
-        ("data", "--latest", "is not empty"),
-        ("data", "", "is not empty"),
+    for (to, line, fact) in [
+        ("half", "", "branch half"),
+        ("half", "--latest", "branch half"),
+        ("data", "--latest", "not empty"),
+        ("data", "", "not empty"),
         ("foreign", "--latest", "notes.txt"),
         ("foreign", "", "notes.txt"),
         ("new", "--latest --new-branch main", "branch main"),
     ] {
         let dry = untouched(&hydrate(to, &format!("{line} --dry-run"))?)?;
         let real = hydrate(to, line)?.run()?;
-        ensure!(dry.code != 0 && dry.stderr.contains(says), "{to} {line}: {dry:?}");
+        ensure!(dry.code != 0 && dry.stderr.contains(fact), "{to} {line}: {dry:?}");
+        ensure!(!dry.stderr.contains("duramen-restore hydrate --to"), "there is nothing to resume: {dry:?}");
         ensure!((dry.code, &dry.stderr) == (real.code, &real.stderr), "{to} {line}: {dry:?}, {real:?}");
     }
     sandbox.check_starts("half", "half", &template.archived)

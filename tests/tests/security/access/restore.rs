@@ -51,20 +51,16 @@ async fn restore_holds_clients_until_accepted_and_keeps_revocations() -> Result<
 
     let exported = tool.clone().line("export --all --branch main --target-name before").succeed()?;
     assert_eq!(exported.lines().count(), 1, "{exported}");
-    assert!(
-        tool.clone()
-            .line("export --tenant duramen access~0 --branch main --latest")
-            .run()?
-            .stderr
-            .contains("never exported")
-    );
+    tool.clone()
+        .line("export --tenant duramen access~0 --branch main --latest")
+        .fail(5, &["access~0", "tokens"])?;
     let forged = exported.replace("\"default\"", "\"duramen\"").replace("\"s\"", "\"access~0\"");
     let import = Tool::ctl(&node)?
         .variable("DURAMEN_TOKEN", &kept)
         .line("append --import --all")
         .input(forged + &exported)
         .run()?;
-    assert!(import.code == 0 && import.stderr.contains("not imported"), "{import:?}");
+    assert!(import.code == 0 && import.stderr.contains("tokens"), "{import:?}");
     expect_status(&node, &revoked, LIST, 401)?;
 
     ctl(&node, "token revoke later")?;

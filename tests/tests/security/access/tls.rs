@@ -59,7 +59,7 @@ fn renewed_certificate_is_served_and_invalid_ones_are_ignored() -> Result<()> {
     };
     for (certificate, key) in [(&second[..300], &*second_key), (&second, &first_key), (&second, "")] {
         publish(certificate, key)?;
-        reload(&mut node, "the old certificate stays")?;
+        reload(&mut node, r#""target":"duramen_node::certificates""#)?;
         serves(&node, &old)?;
     }
     // A file with a byte order mark and CRLF line endings is loaded, without a signal.
@@ -79,7 +79,9 @@ fn renewed_certificate_is_served_and_invalid_ones_are_ignored() -> Result<()> {
     }
     let by_another_name =
         format!("status --admin {}", node.admin_url().replace("http://127.0.0.1", "https://localhost"));
-    trusting(&node, &new.file())?.line(&by_another_name).fail(1, &["use a name"])?;
+    // The phrase is from rustls. Another authority or another address would not help, so neither is suggested.
+    let stderr = trusting(&node, &new.file())?.line(&by_another_name).fail(1, &["not valid for name"])?;
+    assert!(!stderr.contains("--ca") && !stderr.contains("DURAMEN_ADMIN"), "{stderr}");
     trusting(&node, at("tls.crt").as_ref())?.line(&by_another_name).succeed().map(drop)
 }
 

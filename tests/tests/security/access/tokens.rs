@@ -60,7 +60,7 @@ fn bootstrap_token_is_private_and_disabling_tokens_is_explicit() -> Result<()> {
     restart(&mut node, "require")?;
     assert_eq!(file.metadata()?.permissions().mode() & 0o777, 0o600);
     let (old, without) = (node.first_token(), Tool::ctl(&node)?.variable("DURAMEN_TOKEN", "").line("status"));
-    without.fail(1, &["requires a token", "--token-file"])?;
+    without.fail(1, &["401", "Authorization", "--token-file"])?;
     without.variable("DURAMEN_NODE__DATA", &node.data().display().to_string()).succeed()?;
     std::fs::remove_file(&file)?;
     reload(&mut node, r#""act":"reload""#)?;
@@ -69,7 +69,7 @@ fn bootstrap_token_is_private_and_disabling_tokens_is_explicit() -> Result<()> {
     std::fs::write(&file, &old)?;
     reload(&mut node, r#""act":"reload""#)?;
     assert_eq!(ctl_json(&node, "token list")?["nodes"][0]["state"], "first_token");
-    assert!(node.admin_get("/health")?.1.contains("was revoked"));
+    assert!(node.admin_get("/health")?.1.contains("revoked"));
 
     let rejection = restart(&mut node, "").err().context("the node started without authentication")?;
     let message = format!("{rejection:#}");

@@ -75,10 +75,11 @@ async fn unfinished_messages(stream: TcpStream, calls: usize, bytes: usize) -> R
             body.reserve_capacity(bytes);
             let mut sent = 0;
             while sent < bytes {
-                let Some(Ok(room)) = std::future::poll_fn(|context| body.poll_capacity(context)).await else {
+                let Some(Ok(capacity)) = std::future::poll_fn(|context| body.poll_capacity(context)).await
+                else {
                     break;
                 };
-                let end = bytes.min(sent + room);
+                let end = bytes.min(sent + capacity);
                 if body.send_data(message.slice(sent..end), false).is_err() {
                     break;
                 }

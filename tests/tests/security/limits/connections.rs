@@ -17,11 +17,11 @@ fn connection_limit(wanted: u64) -> Result<u64> {
     let limit = getrlimit(Resource::Nofile);
     let most = limit.maximum.unwrap_or(u64::MAX);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
-    let room = most.saturating_sub(500);
-    if room < wanted {
-        pass_over(format_args!("this machine allows files for {room} connections, not for {wanted}"))?;
+    let available = most.saturating_sub(500);
+    if available < wanted {
+        pass_over(format_args!("this machine allows files for {available} connections, not for {wanted}"))?;
     }
-    Ok(wanted.min(room))
+    Ok(wanted.min(available))
 }
 
 #[test]
