@@ -324,6 +324,13 @@ fn display_url(url: &Url) -> String {
 mod tests {
     use super::*;
 
+    fn problem_list(url: &str) -> Vec<String> {
+        match StoreUrl::parse(url, &StoreOptions::default()) {
+            Err(Error::Config { problems, .. }) => problems,
+            other => panic!("{other:?}"),
+        }
+    }
+
     fn problems(url: &str) -> String {
         match StoreUrl::parse(url, &StoreOptions::default()) {
             Err(error) => error.to_string(),
@@ -345,11 +352,13 @@ mod tests {
 
     #[test]
     fn all_problems_are_reported_at_once_without_secrets() {
-        let text = problems(
-            "s3://key:secret@bucket/?endpoint=http://example.com&attempts=0&colour=red&anonymous=maybe",
-        );
-        for part in ["no TLS", "attempts is zero", "\"colour\"", "neither true nor false", "do not belong"] {
-            assert!(text.contains(part), "{part} is not in {text}");
+        let url = "s3://key:secret@bucket/?endpoint=http://example.com&attempts=0&colour=red&anonymous=maybe";
+        let (found, text) = (problem_list(url), problems(url));
+        let facts = ["\"colour\"", "\"maybe\"", "credentials", "allow_http", "attempts"];
+        assert_eq!(found.len(), facts.len(), "{found:?}");
+        for (problem, fact) in found.iter().zip(facts) {
+            assert!(problem.contains(fact), "{fact} is not in {problem}");
+            assert!(text.contains(problem.as_str()), "{problem} is not in {text}");
         }
         assert!(!text.contains("secret"), "{text}");
     }
@@ -365,7 +374,7 @@ mod tests {
             assert_eq!(with_bucket(endpoint, "acme-log").as_deref(), Ok(expected));
         }
         let text = problems("s3://acme-log/prod?endpoint=http://127.0.0.1:9000&path_style=false");
-        assert!(text.contains("127.0.0.1 can't have a name before it"), "{text}");
+        assert!(text.contains("path_style") && text.contains("127.0.0.1"), "{text}");
     }
 
     #[test]
@@ -381,11 +390,19 @@ mod tests {
 
     #[test]
     fn invalid_urls_get_a_specific_hint() {
-        assert!(problems("/var/archive").contains("write file:///absolute/path"));
-        assert!(problems("ftp://host/x").contains("none of file:"));
-        assert!(problems("file://var/archive").contains("three slashes"));
-        assert!(problems("s3:///prefix").contains("names no bucket"));
-        assert!(problems("memory:?region=x").contains("applies to s3:// only"));
+        for (url, facts) in [
+            ("/var/archive", &["file:///absolute/path"][..]),
+            ("ftp://host/x", &["ftp:", "file:", "s3:"]),
+            ("file://var/archive", &["\"var\"", "file:///"]),
+            ("s3:///prefix", &["bucket"]),
+            ("memory:?region=x", &["region", "s3://"]),
+        ] {
+            let found = problem_list(url);
+            assert!(
+                found.iter().any(|problem| facts.iter().all(|fact| problem.contains(fact))),
+                "{url}: {found:?}"
+            );
+        }
     }
 
     #[test]
@@ -394,7 +411,8 @@ mod tests {
         for name in PARAMETERS {
             assert!(text.contains(name), "{name} is not in {text}");
             let message = StoreOptions::default().set(name, "?").err().unwrap_or_default();
-            assert!(!message.contains("unknown parameter"), "{name}: {message}");
+            // Only the error for an unknown parameter lists all parameters.
+            assert!(!PARAMETERS.iter().all(|known| message.contains(known)), "{name}: {message}");
         }
     }
 

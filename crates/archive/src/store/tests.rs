@@ -349,7 +349,10 @@ async fn s3_errors_are_classified_and_carry_hints() {
         store(bucket).await.create(&check_key(1), Bytes::from_static(b"x")).await.unwrap_err()
     };
     let missing = put("missing").await;
-    assert!(matches!(missing, Error::NoBucket(_)) && missing.to_string().contains("create it"), "{missing}");
+    assert!(
+        matches!(missing, Error::NoBucket(_)) && missing.to_string().contains("s3://missing/p"),
+        "{missing}"
+    );
     let denied = put("denied").await;
     assert!(
         matches!(denied, Error::Denied { .. }) && denied.to_string().contains("s3:PutObject"),
@@ -375,12 +378,16 @@ async fn wrong_credentials_are_reported_and_later_probes_skipped() {
     for bucket in ["wrong-key", "wrong-secret"] {
         let report = store(bucket).await.check().await;
         let ProbeOutcome::Failed(why) = &report.probes[0].outcome else { panic!("{report:?}") };
-        assert!(why.contains("check the access key") && !why.contains("s3:PutObject"), "{why}");
+        assert!(why.contains("AWS_ACCESS_KEY_ID"), "{why}");
+        assert!(!why.contains("s3:PutObject") && !why.contains("expired"), "{why}");
         let rest = report.probes[1..].iter().map(|probe| &probe.outcome);
         assert!(rest.clone().all(|outcome| *outcome == ProbeOutcome::Skipped), "{report:?}");
         assert_eq!(rest.count(), 5);
         let listed = store(bucket).await.list("checks/", None).next().await.unwrap().unwrap_err();
-        assert!(listed.to_string().contains("check the access key"), "{listed}");
+        assert!(
+            matches!(listed, Error::Denied { .. }) && listed.to_string().contains("AWS_ACCESS_KEY_ID"),
+            "{listed}"
+        );
     }
 }
 
@@ -390,7 +397,7 @@ async fn missing_azure_account_names_its_variable() {
     let refused =
         Store::open("az://container/p", &StoreOptions::default(), clock, Random::from_seed(8)).await;
     let error = refused.unwrap_err().to_string();
-    assert!(error.contains("set AZURE_STORAGE_ACCOUNT_NAME"), "{error}");
+    assert!(error.contains("AZURE_STORAGE_ACCOUNT_NAME"), "{error}");
 }
 
 #[tokio::test]

@@ -9,6 +9,11 @@ use crate::frame::Frame;
 use crate::manifest::format::Manifest;
 use crate::manifest::row::WireRow;
 
+/// The decimal numbers in a message, in order.
+fn numbers(text: &str) -> Vec<u64> {
+    text.split(|c: char| !c.is_ascii_digit()).filter_map(|digits| digits.parse().ok()).collect()
+}
+
 fn manifest() -> Manifest {
     let start = HistoryPoint::genesis(SHARD);
     let first = row_after(start, 3, &[1, 300, 70_000], 50);
@@ -45,7 +50,8 @@ fn excess_rows_are_rejected_before_allocation() {
     let partial = PartialManifest { rows: vec![WireRow::default(); 1_000_000], ..PartialManifest::default() };
     let error = Manifest::decode(&MANIFEST.seal(&partial)).unwrap_err();
     // Only the check of the repeat count names the field's tag.
-    assert!(error.to_string().contains("field 8 "), "{error}");
+    let FormatError::Damaged(DecodeError::Invalid { reason, .. }) = &error else { panic!("{error}") };
+    assert_eq!(numbers(reason), [8], "{error}");
 }
 
 #[test]
@@ -69,9 +75,9 @@ fn unsupported_features_are_rejected_by_name() {
     let merged =
         PartialManifest { removed: vec![Bytes::from_static(&[1; 16])], ..PartialManifest::default() };
     let expired = PartialManifest { removed_snapshots: vec![0], ..PartialManifest::default() };
-    for partial in [merged, expired] {
+    for (partial, feature) in [(merged, "merg"), (expired, "expir")] {
         let error = Manifest::decode(&MANIFEST.seal(&partial)).unwrap_err();
-        assert_eq!(error, FormatError::NotSupported("merging or expiry"));
+        assert!(matches!(&error, FormatError::NotSupported(name) if name.contains(feature)), "{error}");
     }
     let newer = Frame { version: 2, ..MANIFEST }.seal(&PartialManifest::default());
     let error = Manifest::decode(&newer).unwrap_err();
@@ -120,7 +126,7 @@ async fn swapped_manifests_are_reported_and_pages_rebuilt() {
     );
     store.delete(&key(1)).await.unwrap();
     let error = reopen().await.unwrap().rows().containing(Index::ZERO).await.unwrap_err();
-    assert!(matches!(&error, Error::Gap { reason, .. } if reason.contains("manifest 1 ")), "{error}");
+    assert!(matches!(&error, Error::Gap { reason, .. } if numbers(reason) == [1]), "{error}");
 }
 
 #[tokio::test]
@@ -180,7 +186,7 @@ async fn follower_never_moves_backwards() {
     }
     // The follower holds enough rows that the refresh restarts from a checkpoint.
     let error = follower.refresh().await.unwrap_err();
-    assert!(matches!(&error, Error::Gap { reason, .. } if reason.contains("manifest 12 ")), "{error}");
+    assert!(matches!(&error, Error::Gap { reason, .. } if numbers(reason) == [12]), "{error}");
     assert_eq!(follower.tip(), log.tip());
 }
 

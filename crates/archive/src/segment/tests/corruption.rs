@@ -20,6 +20,14 @@ fn read_all(bytes: Bytes) -> Result<(Vec<Entry>, Trailer), SegmentError> {
     Ok((entries, trailer))
 }
 
+/// Asserts that this part of the segment is reported as altered, for a reason that names all `facts`.
+#[track_caller]
+fn assert_altered(error: &SegmentError, expected_part: &str, facts: &[&str]) {
+    let SegmentError::Altered { part, reason, .. } = error else { panic!("{error}") };
+    assert_eq!(part, expected_part, "{error}");
+    assert!(facts.iter().all(|fact| reason.contains(fact)), "{error}");
+}
+
 fn small() -> Bytes {
     write(&RandomLog::new(5).take(12)).chunks.concat().into()
 }
@@ -176,8 +184,7 @@ fn full_verification_detects_a_forged_batch() {
     let reader = open(forger.finish()).unwrap();
     block_on(reader.verify_structure()).unwrap();
     let error = block_on(reader.verify_full()).unwrap_err();
-    assert!(matches!(&error, SegmentError::Altered { part, .. } if part == "block 0"), "{error}");
-    assert!(error.to_string().contains("is not the one that was written"), "{error}");
+    assert_altered(&error, "block 0", &["batch", "stream", "entry"]);
 }
 
 #[test]
@@ -202,12 +209,13 @@ fn structure_check_detects_a_forged_trailer() {
     let mut forger = Forger::new(&good);
     forger.trailer.chain_after = genesis(ShardId::new(9));
     let error = block_on(open(forger.finish()).unwrap().verify_structure()).unwrap_err();
-    assert!(error.to_string().contains("history chain"), "{error}");
+    assert_altered(&error, "entry table", &["chain"]);
 
     let mut forger = Forger::new(&good);
     forger.trailer.records += 1;
+    let records = forger.trailer.records.to_string();
     let error = block_on(open(forger.finish()).unwrap().verify_structure()).unwrap_err();
-    assert!(error.to_string().contains("sums up"), "{error}");
+    assert_altered(&error, "entry table", &["records", records.as_str()]);
 }
 
 #[test]

@@ -136,16 +136,25 @@ pub(crate) fn causes(error: &dyn std::error::Error) -> String {
 mod tests {
     use super::*;
 
-    fn sources_with(variables: &[(&str, &str)]) -> String {
+    fn sources_with(variables: &[(&str, &str)]) -> Vec<String> {
         let variable = |name: &str| {
             variables.iter().find(|(given, _)| *given == name).map(|(_, value)| (*value).to_owned())
         };
-        credential_sources(variable).join(", then ")
+        credential_sources(variable)
+    }
+
+    /// Asserts that there is one source for each list of facts, and that it names them all.
+    #[track_caller]
+    fn assert_sources(sources: &[String], expected: &[&[&str]]) {
+        assert_eq!(sources.len(), expected.len(), "{sources:?}");
+        for (source, facts) in sources.iter().zip(expected) {
+            assert!(facts.iter().all(|fact| source.contains(fact)), "{facts:?}: {source}");
+        }
     }
 
     #[test]
     fn configured_sources_are_listed_in_chain_order() {
-        assert_eq!(sources_with(&[]), "instance metadata at http://169.254.169.254");
+        assert_sources(&sources_with(&[]), &[&["http://169.254.169.254"]]);
         let all = sources_with(&[
             ("AWS_ACCESS_KEY_ID", "AKIAEXAMPLE"),
             ("AWS_PROFILE", "archive"),
@@ -155,15 +164,19 @@ mod tests {
             ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/v2/credentials/1"),
             ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://[fd00:ec2::254]"),
         ]);
-        assert_eq!(
-            all,
-            "AWS_ACCESS_KEY_ID, then profile archive of /etc/aws, then web identity \
-             arn:aws:iam::123456789012:role/log with the token in /run/token, then container credentials at \
-             http://169.254.170.2/v2/credentials/1, then instance metadata at http://[fd00:ec2::254]"
+        assert_sources(
+            &all,
+            &[
+                &["AWS_ACCESS_KEY_ID"],
+                &["archive", "/etc/aws"],
+                &["arn:aws:iam::123456789012:role/log", "/run/token"],
+                &["http://169.254.170.2/v2/credentials/1"],
+                &["http://[fd00:ec2::254]"],
+            ],
         );
-        assert_eq!(
-            sources_with(&[("AWS_PROFILE", "archive"), ("AWS_EC2_METADATA_DISABLED", "true")]),
-            "profile archive of no file"
+        assert_sources(
+            &sources_with(&[("AWS_PROFILE", "archive"), ("AWS_EC2_METADATA_DISABLED", "true")]),
+            &[&["profile", "archive"]],
         );
     }
 
