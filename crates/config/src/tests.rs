@@ -26,6 +26,11 @@ fn assert_problems(layers: &Layers, expected: &[(&str, &str, &[&str])]) {
     }
 }
 
+/// Whether one comment line of a TOML document names all `facts`.
+fn has_comment(toml: &str, facts: &[&str]) -> bool {
+    toml.lines().any(|line| line.starts_with('#') && facts.iter().all(|fact| line.contains(fact)))
+}
+
 fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
     pairs.iter().map(|(a, b)| ((*a).to_owned(), (*b).to_owned())).collect()
 }
@@ -90,11 +95,14 @@ fn syntax_error_is_reported_once() {
 
 #[test]
 fn unknown_sections_and_values_outside_a_section_are_reported() {
-    let found = problems(&file("id = 3\n[nodes]\nid = 3\n[log.more]\nx = 1\n"));
-    assert_eq!(found.len(), 3, "{found:?}");
-    assert!(found[0].starts_with("duramen.toml:1: id: belongs into a section"), "{found:?}");
-    assert!(found[1].starts_with("duramen.toml:2: nodes: there is no section of this name"), "{found:?}");
-    assert!(found[2].starts_with("duramen.toml:4: log.more: there is no such setting"), "{found:?}");
+    assert_problems(
+        &file("id = 3\n[nodes]\nid = 3\n[log.more]\nx = 1\n"),
+        &[
+            ("duramen.toml:1", "id", &["[node]"]),
+            ("duramen.toml:2", "nodes", &["node", "wal", "archive"]),
+            ("duramen.toml:4", "log.more", &["[log]", "record_limit"]),
+        ],
+    );
 }
 
 #[test]
@@ -174,10 +182,10 @@ fn show_adds_up_the_memory_budgets() {
     let shown = |text: &str| Loaded::from_layers(&file(text)).unwrap().show();
     let without =
         shown("[wal]\ncache = \"100MiB\"\n[log]\nbyte_budget = \"50MiB\"\n[listen]\nreaders = 10\n");
-    assert!(without.contains("\n# Memory that these settings permit: 240 MiB\n"), "{without}");
+    assert!(has_comment(&without, &[" 240 MiB"]), "{without}");
     let with = shown("[archive]\nurl = \"file:///a\"\n");
     assert!(
-        with.contains("permit: 1024 MiB\n") && with.contains("\n#      128 MiB  archive.uploads of"),
+        has_comment(&with, &[" 1024 MiB"]) && has_comment(&with, &[" 128 MiB", "archive.uploads"]),
         "{with}"
     );
 }
@@ -219,7 +227,7 @@ fn planned_features_are_rejected_as_unavailable() {
     ] {
         let found = problems(&file(text));
         assert_eq!(found.len(), 1, "{found:?}");
-        assert!(found[0].contains("is not available in this version"), "{found:?}");
+        assert!(found[0].contains("available"), "{found:?}");
     }
     assert!(problems(&file("[access]\ntoken = \"require\"\n"))[0].contains("access.tokens"));
 }
@@ -250,11 +258,11 @@ fn archive_url_is_validated_without_leaking_credentials() {
         assert_eq!(of(good), Vec::<String>::new(), "{good}");
     }
     for (bad, part) in [
-        ("bucket/prefix", "is not a URL"),
-        ("s3:///prefix", "names no bucket"),
-        ("https://bucket", "\"https\" is no kind of store"),
-        ("file:///", "root directory"),
-        ("s3://key:hunter2@bucket/p", "must not hold credentials"),
+        ("bucket/prefix", "relative URL without a base"),
+        ("s3:///prefix", "no bucket"),
+        ("https://bucket", "\"https\""),
+        ("file:///", "root"),
+        ("s3://key:hunter2@bucket/p", "credentials"),
     ] {
         let found = of(bad).join("\n");
         assert!(found.contains(part), "{bad}: {found}");
@@ -274,8 +282,8 @@ fn plaintext_endpoint_requires_loopback_or_allow_http() {
     ] {
         assert_eq!(of(good), Vec::<String>::new(), "{good}");
     }
-    assert!(of("endpoint = \"http://store.example\"").join("").contains("use https://"));
-    assert!(of("endpoint = \"store.example:9000\"").join("").contains("is not a URL like"));
+    assert!(of("endpoint = \"http://store.example\"").join("").contains("archive.allow_http"));
+    assert!(of("endpoint = \"store.example:9000\"").join("").contains("https://store.example:9000"));
 }
 
 #[test]

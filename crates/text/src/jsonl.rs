@@ -305,23 +305,24 @@ mod tests {
 
     #[test]
     fn invalid_line_is_rejected_with_the_reason() {
-        for (text, part) in [
-            ("", "EOF"),
-            ("5", "invalid type"),
-            ("{\"value\":5}", "bytes are a string"),
-            ("{\"value\":{\"base64\":\"/wA\"}}", "base64 is wrong"),
-            ("{\"value\":{\"hex\":\"00\"}}", "bytes are a string"),
-            ("{\"valeu\":\"x\"}", "unknown field `valeu`"),
-            ("{\"offset\":-1}", "invalid value"),
-            ("{\"headers\":[[\"a\"]]}", "invalid length"),
-            ("{\"timestamp\":\"now\"}", "not a time"),
-            ("{\"timestamp\":1.5}", "a whole number of milliseconds since 1970, or RFC 3339"),
-            ("{\"stream\":\"a/b\"}", "contains '/'"),
-            ("{\"tenant\":\"A\",\"stream\":\"a\"}", "tenant name"),
-            ("{} {}", "trailing characters"),
+        for (text, facts) in [
+            ("", &["EOF"][..]),
+            ("5", &["invalid type"]),
+            ("{\"value\":5}", &["string", "{\"base64\":", "null"]),
+            ("{\"value\":{\"base64\":\"/wA\"}}", &["base64", "+", "="]),
+            ("{\"value\":{\"hex\":\"00\"}}", &["string", "{\"base64\":", "null"]),
+            ("{\"valeu\":\"x\"}", &["unknown field `valeu`"]),
+            ("{\"offset\":-1}", &["invalid value"]),
+            ("{\"headers\":[[\"a\"]]}", &["invalid length"]),
+            ("{\"timestamp\":\"now\"}", &["\"now\"", "milliseconds"]),
+            ("{\"timestamp\":1.5}", &["milliseconds", "RFC 3339"]),
+            ("{\"stream\":\"a/b\"}", &["stream", "'/'"]),
+            ("{\"tenant\":\"A\",\"stream\":\"a\"}", &["tenant", "\"A\""]),
+            ("{} {}", &["trailing characters"]),
         ] {
-            let message = parse(text.as_bytes()).unwrap_err().to_string();
-            assert!(message.contains(part), "{text} gave {message}");
+            let error = parse(text.as_bytes()).unwrap_err();
+            assert!(facts.iter().all(|fact| error.reason.contains(fact)), "{text} gave {error}");
+            assert!(error.to_string().contains(&error.reason), "{text} gave {error}");
         }
     }
 

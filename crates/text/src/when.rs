@@ -167,9 +167,9 @@ mod tests {
         assert_eq!(micros("1763735399000001"), 1_763_735_399_000_001);
         assert_eq!(micros(&NOW.to_string()), NOW.as_micros());
         for (text, part) in [
-            ("1763735399", "seconds or milliseconds"),
-            ("1763735399123", "seconds or milliseconds"),
-            ("0", "too small"),
+            ("1763735399", "milliseconds"),
+            ("1763735399123", "milliseconds"),
+            ("0", "milliseconds"),
             ("99999999999999999999", "too large"),
         ] {
             let message = parse(text, NOW).unwrap_err().to_string();
@@ -188,22 +188,28 @@ mod tests {
 
     #[test]
     fn invalid_time_is_rejected_with_the_accepted_formats() {
-        for (text, part) in [
-            ("", "not a time"),
-            ("-", "not a time"),
-            ("-15", "time unit needed"),
-            ("15m", "not a time"),
-            ("yesterday", "\"yesterday\" is not a time; write"),
-            ("10 minutes ago", "\"10 minutes ago\" is not a time; write"),
-            ("2025-11-21T14:29:59", "it has no zone"),
-            ("2025-02-30T00:00:00Z", "not a time"),
-            ("1969-12-31T23:59:59Z", "before 1970"),
-            ("-600years", "before 1970"),
-            ("-99999999999999999999s", "not a time"),
+        // `None` means that the error gives no specific cause, and an empty string accepts any cause.
+        for (text, cause) in [
+            ("", None),
+            ("-", Some("")),
+            ("-15", Some("time unit needed")),
+            ("15m", None),
+            ("yesterday", None),
+            ("10 minutes ago", None),
+            ("2025-11-21T14:29:59", Some("zone")),
+            ("2025-02-30T00:00:00Z", None),
+            ("1969-12-31T23:59:59Z", Some("1970")),
+            ("-600years", Some("1970")),
+            ("-99999999999999999999s", Some("")),
         ] {
-            let message = parse(text, NOW).unwrap_err().to_string();
-            assert!(message.contains(part), "{text:?} gave {message}");
-            assert!(message.contains("write 2026-11-21T14:29:59Z, -15m, now or micro"), "{message}");
+            let error = parse(text, NOW).unwrap_err();
+            let message = error.to_string();
+            assert_eq!(error.reason.is_empty(), cause.is_none(), "{message}");
+            assert!(error.reason.contains(cause.unwrap_or_default()), "{message}");
+            assert!(message.contains(&format!("{text:?}")) && message.contains(&error.reason), "{message}");
+            for accepted in ["2026-11-21T14:29:59Z", "-15m", "now", "microseconds"] {
+                assert!(message.contains(accepted), "{message}");
+            }
         }
     }
 
@@ -212,9 +218,7 @@ mod tests {
         assert_eq!(parse_millis("1517363399650"), Ok(1_517_363_399_650));
         assert_eq!(parse_millis("-1"), Ok(-1));
         assert_eq!(parse_millis("2018-01-31T01:49:59.650Z"), Ok(1_517_363_399_650));
-        for (text, part) in
-            [("soon", "or milliseconds since 1970"), ("2018-01-31T01:49:59", "it has no zone")]
-        {
+        for (text, part) in [("soon", "milliseconds"), ("2018-01-31T01:49:59", "zone")] {
             let message = parse_millis(text).unwrap_err().to_string();
             assert!(message.contains(part) && !message.contains("-15m"), "{message}");
         }

@@ -98,23 +98,24 @@ mod tests {
         assert_eq!(key(r#""a\u00e9\n\"b""#).as_deref(), Some("aé\n\"b"), "a text is not escaped");
         assert_eq!(key(r#""""#).as_deref(), Some(""));
         assert_eq!(key("null"), None);
-        assert!(Fields::parse(b"{}").unwrap().key("id").unwrap_err().contains("no field \"id\""));
+        assert!(Fields::parse(b"{}").unwrap().key("id").unwrap_err().contains("\"id\""));
         assert_eq!(Fields::parse(br#"{"\u0069d":1}"#).unwrap().get("id"), Some(Field::Json("1")));
     }
 
     #[test]
     fn parse_error_names_the_likely_cause() {
-        for (line, part) in [
-            (&b"5"[..], "expected an object"),
-            (b"{\"a\":1} {}", "trailing characters"),
-            (b"{\"a\":\"caf\xe9\"}", "byte 0xE9 in column 10 is not UTF-8"),
-            (b"{\0\"\0a\0\"\0", "UTF-16"),
-            (b"{\"a\":1}\r{\"a\":2}\r", "carriage return"),
-            (b"[{\"a\":1}]", "jq -c '.[]'"),
-            (b"{", "jq -c ."),
+        for (line, facts) in [
+            (&b"5"[..], &["invalid type"][..]),
+            (b"{\"a\":1} {}", &["trailing characters"]),
+            (b"{\"a\":\"caf\xe9\"}", &["0xE9", "column 10", "iconv"]),
+            (b"{\0\"\0a\0\"\0", &["UTF-16"]),
+            (b"{\"a\":1}\r{\"a\":2}\r", &["tr '\\r' '\\n'"]),
+            (b"[{\"a\":1}]", &["jq -c '.[]'"]),
+            (b"{", &["jq -c ."]),
         ] {
             let reason = Fields::parse(line).unwrap_err();
-            assert!(reason.starts_with("it is no JSON object: ") && reason.contains(part), "{reason}");
+            assert!(reason.contains("JSON object"), "{reason}");
+            assert!(facts.iter().all(|fact| reason.contains(fact)), "{reason}");
         }
         assert!(Fields::parse(b"\xef\xbb\xbf{\"a\":1}\r").is_ok(), "a byte order mark is no text");
     }

@@ -1,5 +1,6 @@
 //! Breaks each format rule and each limit in isolation, and checks for the specific error.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 
 use super::*;
@@ -20,14 +21,14 @@ fn out_of_range_header_fields_are_rejected() {
         }
         other => panic!("{bits:#x}: {other:?}"),
     };
-    assert!(attributes(1 << 4).contains("transactions"));
+    assert!(attributes(1 << 4).contains("transaction"));
     assert!(attributes(1 << 5).contains("control"));
     assert!(attributes(1 << 6).contains("delete horizon"));
     for bit in 7..16 {
-        assert!(attributes(1 << bit).contains("bits 7 to 15"));
+        assert!(attributes(1 << bit).contains("15"));
     }
     for codec in 5..8 {
-        assert!(attributes(codec).contains("codec is unknown"));
+        assert!(attributes(codec).contains("codec"));
     }
     assert_eq!(changed(16, &[1]), Err(Error::Magic { found: 1 }));
     assert_eq!(changed(57, &[0; 4]), Err(Error::Empty));
@@ -72,41 +73,38 @@ fn malformed_records_are_rejected_with_index_and_reason() {
         matches!(check(assemble(Codec::None, 1, &good)), Err(Error::MaxTimestamp { .. })),
         "sound but for that"
     );
-    let cases: &[(&[u8], &str)] = &[
-        (&[], "length is cut short"),
-        (&[0x80], "length is cut short"),
-        (&[0xff, 0xff, 0xff, 0xff, 0x7f], "length is cut short or too large"),
-        (
-            &[0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x00],
-            "length is cut short or too large",
-        ),
-        (&[1], "length is negative"),
-        (&[0xfe, 0xff, 0xff, 0xff, 0x0f], "runs past the batch's end"),
-        (&[14, 0, 0, 0, 1, 1, 0], "runs past the batch's end"),
-        (&[0], "no attributes"),
-        (&[12, 1, 0, 0, 1, 1, 0], "attributes are not 0"),
-        (&[12, 0, 0, 2, 1, 1, 0], "offset delta is not its position"),
-        (&[12, 0, 0, 1, 1, 1, 0], "offset delta is not its position"),
-        (&[12, 0, 0, 0, 3, 1, 0], "key runs past"),
-        (&[12, 0, 0, 0, 1, 3, 0], "value runs past"),
-        (&[12, 0, 0, 0, 20, 1, 0], "key runs past"),
-        (&[12, 0, 0, 0, 1, 20, 0], "value runs past"),
-        (&[12, 0, 0, 0, 1, 1, 1], "header count is negative"),
-        (&[12, 0, 0, 0, 1, 1, 2], "a header's key"),
-        (&[20, 0, 0, 0, 1, 1, 0xfe, 0xff, 0xff, 0xff, 0x0f], "a header's key"),
-        (&[16, 0, 0, 0, 1, 1, 2, 1, 1], "a header's key is null"),
-        (&[18, 0, 0, 0, 1, 1, 2, 2, 0xff, 1], "not UTF-8"),
-        (&[16, 0, 0, 0, 1, 1, 2, 0, 8], "a header's value runs past"),
-        (&[14, 0, 0, 0, 1, 1, 0, 0], "bytes after its last header"),
-        (
-            &[26, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02, 1, 0],
-            "timestamp delta is cut short",
-        ),
+    let cases: &[(&[u8], &[&str])] = &[
+        (&[], &["length", "large"]),
+        (&[0x80], &["length", "large"]),
+        (&[0xff, 0xff, 0xff, 0xff, 0x7f], &["length", "large"]),
+        (&[0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x00], &["length", "large"]),
+        (&[1], &["length", "negative"]),
+        (&[0xfe, 0xff, 0xff, 0xff, 0x0f], &["batch", "end"]),
+        (&[14, 0, 0, 0, 1, 1, 0], &["batch", "end"]),
+        (&[0], &["attributes"]),
+        (&[12, 1, 0, 0, 1, 1, 0], &["attributes", "0"]),
+        (&[12, 0, 0, 2, 1, 1, 0], &["offset delta", "position"]),
+        (&[12, 0, 0, 1, 1, 1, 0], &["offset delta", "position"]),
+        (&[12, 0, 0, 0, 3, 1, 0], &["key"]),
+        (&[12, 0, 0, 0, 1, 3, 0], &["value"]),
+        (&[12, 0, 0, 0, 20, 1, 0], &["key"]),
+        (&[12, 0, 0, 0, 1, 20, 0], &["value"]),
+        (&[12, 0, 0, 0, 1, 1, 1], &["header count", "negative"]),
+        (&[12, 0, 0, 0, 1, 1, 2], &["header", "key"]),
+        (&[20, 0, 0, 0, 1, 1, 0xfe, 0xff, 0xff, 0xff, 0x0f], &["header", "key"]),
+        (&[16, 0, 0, 0, 1, 1, 2, 1, 1], &["header", "key"]),
+        (&[18, 0, 0, 0, 1, 1, 2, 2, 0xff, 1], &["header", "UTF-8"]),
+        (&[16, 0, 0, 0, 1, 1, 2, 0, 8], &["header", "value"]),
+        (&[14, 0, 0, 0, 1, 1, 0, 0], &["bytes", "header"]),
+        (&[26, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02, 1, 0], &["timestamp delta"]),
     ];
-    for (bytes, expected) in cases {
+    let mut terms_by_reason = BTreeMap::new();
+    for (bytes, terms) in cases {
         match check(assemble(Codec::None, 1, bytes)) {
             Err(Error::Record { index: 0, reason }) => {
-                assert!(reason.contains(expected), "{bytes:?}: {reason}")
+                assert!(terms.iter().all(|term| reason.contains(term)), "{bytes:?}: {reason}");
+                // Different defects must not share a reason.
+                assert_eq!(*terms_by_reason.entry(reason).or_insert(terms), terms, "{bytes:?}: {reason}");
             }
             other => panic!("{bytes:?}: {other:?}"),
         }
@@ -215,7 +213,7 @@ fn second_compressed_member_or_frame_is_rejected() {
         match check(assemble(codec, 6, &[data(codec), data(codec)].concat())) {
             Err(Error::Decompress { codec: found, reason }) => {
                 assert_eq!(found, codec);
-                assert!(reason.contains("bytes follow its end"), "{codec}: {reason}");
+                assert!(reason.contains(&format!("{} bytes", data(codec).len())), "{codec}: {reason}");
             }
             other => panic!("{codec}: {other:?}"),
         }

@@ -9,6 +9,15 @@ fn assert_canonical(payload: Vec<u8>) {
     assert_eq!(again, entry);
 }
 
+/// Returns the reason of a [`DecodeError::Invalid`], and panics on any other error.
+#[track_caller]
+fn invalid_reason(error: DecodeError) -> String {
+    match error {
+        DecodeError::Invalid { reason, .. } => reason,
+        other => panic!("{other}"),
+    }
+}
+
 #[test]
 fn every_truncation_is_an_error() {
     for entry in samples() {
@@ -81,8 +90,8 @@ fn batch_length_mismatch_is_rejected() {
     let (head, data) = (entry.head_bytes(), &b"first2third!"[..]);
     assert_eq!(Entry::from_parts(&head, data).unwrap(), entry);
     for data in [&data[1..], &data[..11], &[], b"first2third!!"] {
-        let error = Entry::from_parts(&head, data).unwrap_err().to_string();
-        assert!(error.contains("12 bytes of batches"), "{error}");
+        let reason = invalid_reason(Entry::from_parts(&head, data).unwrap_err());
+        assert!(reason.contains("12") && reason.contains(&data.len().to_string()), "{reason}");
     }
     assert!(Entry::from_parts(&head[1..], data).is_err());
 }
@@ -92,18 +101,18 @@ fn invalid_heads_are_rejected_with_the_reason() {
     let origin = RescueOrigin { term: Term::new(1), index: Index::new(1) };
     let mixed = EntryBody::Rescue { origin, batches: vec![header(5, 1), header(5, 1), header(6, 1)] };
     let no_records = EntryBody::Append(vec![BatchHeader { records: 0, ..header(5, 1) }]);
-    for (head, part) in [
-        (timed(mixed), "more than one stream"),
-        (timed(no_records), "0 records in 1 bytes"),
-        (timed(EntryBody::Append(vec![header(5, 0)])), "3 records in 0 bytes"),
-        (timed(EntryBody::Append(Vec::new())), "has none"),
-        (timed(EntryBody::Blank), "does not fit"),
-        (untimed(EntryBody::Tick), "does not fit"),
-        (untimed(EntryBody::Append(vec![header(5, 1)])), "does not fit"),
+    for (head, facts) in [
+        (timed(mixed), &["rescue", "stream"][..]),
+        (timed(no_records), &["0 records"]),
+        (timed(EntryBody::Append(vec![header(5, 0)])), &["0 bytes"]),
+        (timed(EntryBody::Append(Vec::new())), &["entry", "batches"]),
+        (timed(EntryBody::Blank), &["time", "kind 0"]),
+        (untimed(EntryBody::Tick), &["time", "kind 5"]),
+        (untimed(EntryBody::Append(vec![header(5, 1)])), &["time", "kind 2"]),
     ] {
-        let error = EntryHead::decode(&head.encode()).unwrap_err().to_string();
-        assert!(error.contains(part), "{head:?} gave {error}");
+        let reason = invalid_reason(EntryHead::decode(&head.encode()).unwrap_err());
+        assert!(facts.iter().all(|fact| reason.contains(fact)), "{head:?} gave {reason}");
     }
-    let unknown = EntryHead::decode(&[9; 9]).unwrap_err().to_string();
-    assert!(unknown.contains("kind 9 is unknown"), "{unknown}");
+    let unknown = invalid_reason(EntryHead::decode(&[9; 9]).unwrap_err());
+    assert!(unknown.contains("kind 9") && !unknown.contains("time"), "{unknown}");
 }
