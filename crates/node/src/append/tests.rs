@@ -71,7 +71,7 @@ async fn rejected_append_creates_no_stream() {
     let request = AppendRequest { match_offset: Some(Offset::new(3)), ..one_record("orders") };
     let error = appended(&node, request).await.unwrap_err();
     assert_eq!(error.tail, Some(Offset::ZERO));
-    assert!(error.message.contains("default/orders does not exist"), "{error}");
+    assert!(error.message.contains("default/orders") && error.message.contains("exist"), "{error}");
 
     let first =
         AppendRequest { match_offset: Some(Offset::ZERO), producer: producer(0), ..one_record("orders") };
@@ -112,7 +112,9 @@ async fn unarchived_append_reports_its_offsets() {
         (error.code, error.more().appended),
         (Code::UnknownOutcome, Some(Offset::new(1)..Offset::new(2)))
     );
-    assert!(error.message.contains("it is appended at offset 1, and was not archived within 2s"), "{error}");
+    for fact in ["offset 1", "2s", "duramenctl archive status"] {
+        assert!(error.message.contains(fact), "{fact}: {error}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -234,7 +234,10 @@ mod tests {
     fn other_protocol_version_is_rejected() {
         let mut bytes = PeerStatus::default().encode().to_vec();
         bytes[0] += 1;
-        let error = PeerStatus::decode(&bytes).unwrap_err().to_string();
-        assert!(error.contains("let all nodes run the same release"), "{error}");
+        let error = PeerStatus::decode(&bytes).unwrap_err();
+        let DecodeError::Invalid { reason, .. } = &error else { panic!("{error}") };
+        for version in [PROTOCOL, PROTOCOL + 1] {
+            assert!(reason.contains(&version.to_string()), "{error}");
+        }
     }
 }

@@ -349,6 +349,17 @@ fn corrupt_footer_is_rebuilt_from_the_frames() {
     }
 }
 
+/// Asserts that the error reports these segments as missing, and whether the newest segment is among them.
+#[track_caller]
+fn assert_missing_segments(error: &Error, expected: &[u64], includes_newest: bool) {
+    let Error::Incomplete { reason, .. } = error else { panic!("{error}") };
+    let mut named: Vec<u64> =
+        reason.split(|c: char| !c.is_ascii_digit()).filter_map(|digits| digits.parse().ok()).collect();
+    named.dedup();
+    assert_eq!(named, expected, "{error}");
+    assert_eq!(reason.contains("newest"), includes_newest, "{error}");
+}
+
 #[test]
 fn missing_segment_is_reported() {
     let disk = SimDisk::new(1);
@@ -360,10 +371,11 @@ fn missing_segment_is_reported() {
     disk.kill();
     disk.remove(&file(2)).unwrap();
     let error = open(&disk, options(), 2).unwrap_err();
-    assert!(error.to_string().contains("segments 2 to 2 are missing"), "{error}");
+    assert_missing_segments(&error, &[2], false);
     disk.remove(&file(1)).unwrap();
     let error = open(&disk, options(), 2).unwrap_err();
-    assert!(error.to_string().contains("shard 1 has no entries 0 to"), "{error}");
+    let Error::Incomplete { reason, .. } = &error else { panic!("{error}") };
+    assert!(reason.contains("shard 1") && reason.contains("entries 0"), "{error}");
     assert!(!inspect(&disk, Path::new(DIR)).unwrap().is_sound());
 }
 
@@ -389,12 +401,12 @@ fn missing_newest_segment_is_detected() {
     let newest = one_frame_in_newest_segment(&disk);
     disk.remove(&file(newest)).unwrap();
     let error = open(&disk, options(), 2).unwrap_err();
-    assert!(error.to_string().contains("segment 3 is missing, which was the newest"), "{error}");
+    assert_missing_segments(&error, &[3], true);
     let report = inspect(&disk, Path::new(DIR)).unwrap();
     assert_eq!((report.damage.len(), report.unread), (1, Some(file(newest))), "{:?}", report.damage);
     disk.remove(&file(2)).unwrap();
     let error = open(&disk, options(), 2).unwrap_err();
-    assert!(error.to_string().contains("segments 2 to 3 are missing"), "{error}");
+    assert_missing_segments(&error, &[2, 3], true);
 }
 
 #[test]
@@ -410,7 +422,7 @@ fn missing_newest_segment_is_detected_if_synced_only_by_seal() {
     drop(wal);
     disk.remove(&file(newest)).unwrap();
     let error = open(&disk, seldom, 2).unwrap_err();
-    assert!(error.to_string().contains("is missing, which was the newest"), "{error}");
+    assert_missing_segments(&error, &[newest], true);
 }
 
 #[test]

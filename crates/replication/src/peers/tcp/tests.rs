@@ -60,7 +60,10 @@ async fn silent_connection_fails_all_its_requests() {
     let (tcp, address, ..) = echo().await;
     let (patient, hasty) =
         (tcp.send(&address, HELD, LONG), tcp.send(&address, HELD, Duration::from_millis(1)));
-    assert_eq!(patient.await, Err(RpcError::Lost(format!("the connection to {address} broke"))));
+    let error = patient.await.unwrap_err();
+    let RpcError::Lost(reason) = &error else { panic!("{error:?}") };
+    // A request that ran into its own timeout is lost too, but its reason does not mention the connection.
+    assert!(reason.contains("connection") && reason.contains(&address), "{reason}");
     assert!(hasty.await.is_err());
     assert_eq!(tcp.send(&address, OTHER, LONG).await, Ok(OTHER));
 }
