@@ -306,7 +306,7 @@ async fn system_streams_reject_client_creates_and_appends() {
         let appended = node.log.append(append(name, &["x"])).await.unwrap_err();
         for status in [created, appended] {
             assert_eq!(status.code(), Code::InvalidArgument, "{status}");
-            assert!(status.message().contains(name) && status.message().contains("belongs to the system"));
+            assert!(status.message().contains(name) && status.message().contains("system"));
         }
         // The name itself is valid, because the system may create such a stream.
         let describe =

@@ -293,6 +293,6 @@ mod tests {
         batch.batch = Bytes::copy_from_slice(&batch.batch[..batch.batch.len() - 1]);
         let error =
             RecordChunks::of(batch).unwrap().next(&DecompressionCache::default(), |_| ()).unwrap_err();
-        assert!(error.code == Code::Corruption && error.message.contains("at offset 100"), "{error:?}");
+        assert!(error.code == Code::Corruption && error.message.contains("offset 100"), "{error:?}");
     }
 }

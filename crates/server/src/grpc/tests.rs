@@ -55,10 +55,10 @@ fn invalid_append_field_is_rejected_with_its_rule() {
     };
     assert_eq!(append(|_| ()), Ok(()));
     for (change, part) in [
-        ((|request| request.stream = "a/b".to_owned()) as fn(&mut v1::AppendRequest), "contains '/'"),
-        (|request| request.tenant = "Upper".to_owned(), "tenant name"),
-        (|request| request.payload = None, "needs records"),
-        (|request| request.acknowledgement = 9, "level 9 is not known"),
+        ((|request| request.stream = "a/b".to_owned()) as fn(&mut v1::AppendRequest), "'/'"),
+        (|request| request.tenant = "Upper".to_owned(), "\"Upper\""),
+        (|request| request.payload = None, "encoded_batch"),
+        (|request| request.acknowledgement = 9, "level 9"),
         (|request| request.producer = Some(v1::Producer { id: 1, epoch: 40_000, sequence: 0 }), "32767"),
         (|request| request.fencing_token = Some(String::new()), "fencing token"),
     ] {

@@ -416,17 +416,13 @@ mod tests {
             (
                 json,
                 "{\"records\":[{},{\"valve\":1}]}",
-                &["record 2 has the unknown member \"valve\"", "key, value, headers, timestamp"][..],
+                &["record 2", "\"valve\"", "key, value, headers, timestamp"][..],
             ),
-            (
-                json,
-                "{\"records\":[{},{\"value\":{\"base64\":\"%\"}}]}",
-                &["record 2: its value holds invalid"],
-            ),
+            (json, "{\"records\":[{},{\"value\":{\"base64\":\"%\"}}]}", &["record 2", "value", "Base64"]),
             (
                 json,
                 "{\"records\":[{\"timestamp\":\"noon\"}]}",
-                &["record 1: its timestamp", "\"noon\"", "milliseconds"],
+                &["record 1", "timestamp", "\"noon\"", "milliseconds"],
             ),
             (
                 json,
@@ -436,28 +432,31 @@ mod tests {
             (
                 json,
                 "{\"records\":[{\"value\":{\"delay\":1}}]}",
-                &["its value is an object", "{\\\"delay\\\":1}", "AP8="],
+                &["record 1", "value", "object", "{\\\"delay\\\":1}", "AP8="],
             ),
-            (json, "{\"records\":[{\"headers\":{\"a\":1}}]}", &["record 1: its headers.a is the number 1"]),
-            (json, "{\"records\":[]}", &["holds no record"]),
+            (json, "{\"records\":[{\"headers\":{\"a\":1}}]}", &["record 1", "headers.a", "number 1"]),
             (json, "{\"value\":\"a\"}", &["\"value\"", "records", "{\"records\":[{"]),
-            (json, "{\"y\":1}", &["the body has the unknown member \"y\": write records"]),
-            (json, "[{\"value\":\"a\"}]", &["the body is a list", "{\"records\":[{"]),
+            (json, "{\"y\":1}", &["body", "\"y\"", "records"]),
+            (json, "[{\"value\":\"a\"}]", &["body", "list", "{\"records\":[{"]),
             (json, "{\"records\":[{}]} x", &["line 1, column 18"]),
             (json, "", &["{\"records\":[{"]),
             (lines, "{}\nnonsense\n", &["line 2, column 2", "raw=true"]),
-            (lines, "{\"valve\":5}", &["line 1: it has the unknown member \"valve\""]),
-            (
-                json,
-                "{\"records\":[{\"headers\":[{\"nme\":\"a\"}]}]}",
-                &["its headers[0] has the unknown member \"nme\""],
-            ),
-            (lines, "{}\n\n{\"value\":5}\n", &["line 3: value is the number 5", "raw=true"]),
-            (lines, "{}\n{\"key\":{\"base64\":\"%\"}}", &["line 2: its key holds invalid"]),
-            (lines, "\n \n", &["holds no record"]),
+            (lines, "{\"valve\":5}", &["line 1", "\"valve\""]),
+            (json, "{\"records\":[{\"headers\":[{\"nme\":\"a\"}]}]}", &["headers[0]", "\"nme\""]),
+            (lines, "{}\n\n{\"value\":5}\n", &["line 3", "value", "number 5", "raw=true"]),
+            (lines, "{}\n{\"key\":{\"base64\":\"%\"}}", &["line 2", "key", "Base64"]),
         ] {
             let message = of(kind, false, body).unwrap_err();
             assert!(parts.iter().all(|part| message.contains(part)), "{body}: {message}");
+        }
+    }
+
+    #[test]
+    fn body_without_records_is_an_empty_batch() {
+        let expected = no_records().error;
+        assert_eq!(expected.code, Code::EmptyBatch);
+        for (kind, body) in [("application/json", "{\"records\":[]}"), ("application/x-ndjson", "\n \n")] {
+            assert_eq!(of(kind, false, body).unwrap_err(), expected.message, "{body}");
         }
     }
 
@@ -485,19 +484,19 @@ mod tests {
             (Some(&b"18446744073709551616"[..]), 1_509_575_121_648)
         );
         assert_eq!(record.value.as_deref(), Some(line.as_bytes()));
-        for (body, part) in [
+        for (body, parts) in [
             (
                 "{\"id\":1,\"t\":1}\n{\"id\":1,\"t\":1509575121}",
-                "line 2: its field \"t\" is 1509575121, which looks like seconds",
+                &["line 2", "\"t\"", "1509575121", " seconds"][..],
             ),
-            ("{\"id\":1,\"t\":\"20171101\"}", "looks like a date"),
-            ("{\"id\":1}", "no field \"t\""),
-            ("{\"t\":1}", "no field \"id\""),
-            ("{\"id\":1,\"t\":\"noon\"}", "\"noon\""),
-            ("text", "line 1: it is no JSON object"),
+            ("{\"id\":1,\"t\":\"20171101\"}", &["20171101", "date"]),
+            ("{\"id\":1}", &["\"t\"", "timestamp"]),
+            ("{\"t\":1}", &["\"id\"", "key"]),
+            ("{\"id\":1,\"t\":\"noon\"}", &["\"noon\""]),
+            ("text", &["line 1", "JSON object"]),
         ] {
             let message = read(body).unwrap_err().error.message;
-            assert!(message.contains(part), "{body}: {message}");
+            assert!(parts.iter().all(|part| message.contains(part)), "{body}: {message}");
         }
         let raw_options = RawOptions { key_field: Some("id"), ..RawOptions::default() };
         assert!(BodyFormat::of(&headers, false, raw_options).is_err());

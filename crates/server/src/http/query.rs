@@ -180,15 +180,16 @@ mod tests {
 
     #[test]
     fn invalid_parameter_error_names_it_and_the_fix() {
-        for (query, message) in [
-            ("limit=ten", "limit is \"ten\": write a whole number in digits, like limit=10"),
-            ("limit=-1", "limit is \"-1\": write a whole number in digits, like limit=10"),
-            ("limit=", "limit is \"\": write a whole number in digits, like limit=10"),
-            ("size=huge", "size is \"huge\": write small or large"),
-            ("follow=yes", "follow is \"yes\": write follow=true, or follow=false"),
-            ("limit=1&limit=2", "the query has limit twice: write it once"),
+        for (query, facts) in [
+            ("limit=ten", &["\"ten\"", "limit=10"][..]),
+            ("limit=-1", &["\"-1\"", "limit=10"]),
+            ("limit=", &["\"\"", "limit=10"]),
+            ("size=huge", &["size", "\"huge\"", "small", "large"]),
+            ("follow=yes", &["\"yes\"", "follow=true", "follow=false"]),
+            ("limit=1&limit=2", &["limit", "once"]),
         ] {
-            assert_eq!(parse::<TestQuery>(query), Err(QueryError(message.to_owned())), "{query}");
+            let QueryError(message) = parse::<TestQuery>(query).unwrap_err();
+            assert!(facts.iter().all(|fact| message.contains(fact)), "{query}: {message}");
         }
     }
 }

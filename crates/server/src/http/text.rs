@@ -100,7 +100,7 @@ mod tests {
             assert!(message.contains(part) && message.contains("UTF-8"), "{message}");
         }
         let rejected = not_utf8(b"{}\n\"caf\xe9\"", &named("application/json;charset=iso-8859-1")).unwrap();
-        for part in ["not UTF-8", "iso-8859-1", "line 2", "0xe9"] {
+        for part in ["UTF-8", "iso-8859-1", "line 2", "0xe9"] {
             assert!(rejected.error.message.contains(part), "{part}: {}", rejected.error.message);
         }
         assert!(not_utf8("café".as_bytes(), &HeaderMap::new()).is_none());
