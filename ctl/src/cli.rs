@@ -498,9 +498,10 @@ mod tests {
         assert_eq!(rescue("append").unwrap(), Some(Some(RescuePolicy::Append)));
         assert_eq!(rescue("default").unwrap(), Some(None));
         assert!(set(&[]).is_err(), "nothing to change is wrong usage");
-        assert!(
-            set(&["--ack", "all"]).unwrap_err().to_string().contains("local, quorum, archived or default")
-        );
+        let message = set(&["--ack", "all"]).unwrap_err().to_string();
+        for choice in ["local", "quorum", "archived", "default"] {
+            assert!(message.contains(choice), "{message}");
+        }
         assert!(set(&["--retention-age", "0s"]).is_err());
         assert!(set(&["--retention-bytes", "10GiB"]).is_ok());
     }

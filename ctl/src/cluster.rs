@@ -246,13 +246,13 @@ mod tests {
         let dead = json!({ "state": "down", "voter": true, "trouble": "it is stopping" });
         for (others, expected) in [
             (vec![node(0.5, true)], "cluster.join"),
-            (vec![node(0.5, false)], "too many"),
-            (vec![node(3.0, true), node(0.5, false)], "takes its place"),
-            (vec![dead], "won't come back"),
+            (vec![node(0.5, false)], "duramenctl node leave"),
+            (vec![node(3.0, true), node(0.5, false)], "15 s"),
+            (vec![dead], "Cluster node lost"),
         ] {
             let nodes = [vec![node(0.0, true)], others].concat();
-            let said = advice(&json!({ "nodes": nodes, "shards": [{ "leader": 1 }] }));
-            assert!(said.contains(expected), "{said}");
+            let hint = advice(&json!({ "nodes": nodes, "shards": [{ "leader": 1 }] }));
+            assert!(hint.contains(expected), "{hint}");
         }
     }
 }

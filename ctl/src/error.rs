@@ -316,4 +316,18 @@ mod tests {
             assert_eq!(failure.what, expected);
         }
     }
+
+    /// The removal depends on the wording of the batch errors, so this test fails if that wording changes.
+    #[test]
+    fn batch_position_is_removed_from_real_batch_errors() {
+        use duramen_types::batch::Error as BatchError;
+
+        for error in [
+            BatchError::RecordTooLarge { index: 47, size: 2, limit: 1 },
+            BatchError::Record { index: 47, reason: "invalid" },
+        ] {
+            let failure = CommandError::failed("x", error.to_string(), "").without_batch_position();
+            assert!(!failure.what.contains("47"), "{}", failure.what);
+        }
+    }
 }

@@ -140,7 +140,7 @@ mod tests {
     fn error_for(pattern: &str) -> CommandError {
         let mut outcomes = LineOutcomes::default();
         for (outcome, line) in pattern.chars().zip(1..) {
-            let why = || CommandError::failed("x", format!("line {line} fails"), "mend it");
+            let why = || CommandError::failed("x", format!("line {line} fails"), "fix it");
             match outcome {
                 '+' => outcomes.appended(),
                 '-' => outcomes.failed(line, LineOutcome::Missing, why),
@@ -153,26 +153,36 @@ mod tests {
         outcomes.into_result((!pattern.ends_with('.')).then_some(unread)).unwrap_err()
     }
 
+    /// Returns the part of the message that follows the first failed line's own advice.
+    fn summary_of(failure: &CommandError) -> String {
+        failure.to_string().split_once("fix it").unwrap().1.to_owned()
+    }
+
     #[test]
     fn error_names_first_failed_line_and_all_ranges() {
-        for (pattern, first, summary) in [
-            ("--", 1, "; nothing was appended"),
-            ("++-", 3, "; all lines before 3 are appended, and none from there on"),
-            ("+- -.", 2, "; all lines before 2 are appended, and none from there on"),
-            ("+-+", 2, "; not appended: lines 2, 4 to the end"),
-            ("+-+.", 2, "; not appended: lines 2"),
-            ("+--+-", 2, "; not appended: lines 2-3, 5 to the end"),
-            ("+??-", 2, "; appended or not: lines 2-3; not appended: lines 4 to the end"),
-            ("+??.", 2, "; appended or not: lines 2-3"),
-            ("+aa-.", 2, "; appended, not archived yet: lines 2-3; not appended: lines 4 to the end"),
-            ("-+-+-+-+-+-+-+", 1, "; not appended: lines 1, 3, 5, 7, 9, …, 15 to the end"),
+        let many = json!([[1, 1], [3, 3], [5, 5], [7, 7], [9, 9], [11, 11], [13, 13], [15, null]]);
+        for (pattern, first, missing, unknown, named_lines) in [
+            ("--", 1, json!([[1, null]]), json!([]), ""),
+            ("++-", 3, json!([[3, null]]), json!([]), "3"),
+            ("+- -.", 2, json!([[2, null]]), json!([]), "2"),
+            ("+-+", 2, json!([[2, 2], [4, null]]), json!([]), "2 4"),
+            ("+-+.", 2, json!([[2, 2]]), json!([]), "2"),
+            ("+--+-", 2, json!([[2, 3], [5, null]]), json!([]), "2 3 5"),
+            ("+??-", 2, json!([[4, null]]), json!([[2, 3]]), "2 3 4"),
+            ("+??.", 2, json!([]), json!([[2, 3]]), "2 3"),
+            ("+aa-.", 2, json!([[4, null]]), json!([]), "2 3 4"),
+            ("-+-+-+-+-+-+-+", 1, many, json!([]), "1 3 5 7 9 15"),
         ] {
             let failure = error_for(pattern);
             let text = failure.to_string();
-            assert!(
-                text.contains(&format!("line {first} fails")) && text.ends_with(summary),
-                "{pattern}: {text}"
-            );
+            assert!(text.contains(&format!("line {first} fails")), "{pattern}: {text}");
+            let document = failure.document();
+            assert_eq!(document["lines"]["missing"], missing, "{pattern}");
+            assert_eq!(document["lines"]["unknown"], unknown, "{pattern}");
+            let summary = summary_of(&failure);
+            let numbers: Vec<_> =
+                summary.split(|c: char| !c.is_ascii_digit()).filter(|digits| !digits.is_empty()).collect();
+            assert_eq!(numbers.join(" "), named_lines, "{pattern}: {text}");
             assert_eq!(
                 failure.exit,
                 if pattern.contains(['?', 'a']) { UNKNOWN_OUTCOME } else { FAILED },
@@ -181,7 +191,19 @@ mod tests {
         }
         let document = json!({ "missing": [[2, 2], [5, null]], "unknown": [[3, 3]] });
         assert_eq!(error_for("+-?+-").document()["lines"], document);
+        assert_eq!(error_for("+aa-.").document()["lines"]["not_archived"], json!([[2, 3]]));
         assert!(LineOutcomes::default().into_result(Some(1)).is_ok());
+    }
+
+    #[test]
+    fn summary_distinguishes_outcomes_and_open_ranges() {
+        let [missing, unknown, not_archived] =
+            ["+-+.", "+?+.", "+a+."].map(|pattern| summary_of(&error_for(pattern)));
+        assert_ne!(missing, unknown);
+        assert!(not_archived.contains("archived"), "{not_archived}");
+        assert!(!missing.contains("archived") && !unknown.contains("archived"), "{missing}, {unknown}");
+        // Both summaries name lines 2 and 4, but only the first range from line 4 extends to the end of the input.
+        assert_ne!(summary_of(&error_for("+-+")), summary_of(&error_for("+-+-+.")));
     }
 
     #[test]
@@ -191,6 +213,6 @@ mod tests {
             CommandError::failed("out_of_order_sequence", "refused", "look")
         });
         let summary = outcomes.into_result(Some(4)).unwrap_err().to_string();
-        assert!(summary.contains("all lines before 3 were acknowledged"), "{summary}");
+        assert!(summary.contains('3') && summary.contains("acknowledged"), "{summary}");
     }
 }

@@ -174,18 +174,18 @@ mod tests {
 
     #[test]
     fn line_with_missing_or_invalid_field_is_rejected() {
-        for (line_format, line, part) in [
-            (line_format(&["net"]), r#"{"id":"a"}"#, "names no stream"),
-            (line_format(&["net"]), r#"{"net":"a/b"}"#, "contains '/'"),
-            (line_format(&["id"]), r#"{"net":"a"}"#, "no field \"id\""),
-            (line_format(&["time"]), r#"{"time":1.5}"#, "no whole number"),
-            (line_format(&["time"]), r#"{"time":"soon"}"#, "not a time"),
-            (line_format(&["time"]), r#"{"net":"a"}"#, "is no time"),
-            (line_format(&["time"]), "[1]", "no JSON object"),
-            (LineFormat { import: true, ..LineFormat::default() }, r#"{"id":"a"}"#, "unknown field"),
+        for (line_format, line, facts) in [
+            (line_format(&["net"]), r#"{"id":"a"}"#, &["\"net\"", "stream"][..]),
+            (line_format(&["net"]), r#"{"net":"a/b"}"#, &["'/'"]),
+            (line_format(&["id"]), r#"{"net":"a"}"#, &["\"id\"", "key"]),
+            (line_format(&["time"]), r#"{"time":1.5}"#, &["\"time\"", "1.5", "number"]),
+            (line_format(&["time"]), r#"{"time":"soon"}"#, &["\"soon\""]),
+            (line_format(&["time"]), r#"{"net":"a"}"#, &["\"time\"", "RFC 3339"]),
+            (line_format(&["time"]), "[1]", &["JSON object"]),
+            (LineFormat { import: true, ..LineFormat::default() }, r#"{"id":"a"}"#, &["unknown field"]),
         ] {
             let message = line_format.record(line.into(), 7).unwrap_err();
-            assert!(message.contains(part), "{line} gave {message}");
+            assert!(facts.iter().all(|fact| message.contains(fact)), "{line} gave {message}");
         }
     }
 
@@ -221,16 +221,17 @@ mod tests {
             ("1509575121648000999", Unit::Nanoseconds),
         ] {
             let message = time(text, None).unwrap_err();
-            let advice = format!(
-                "looks like {unit} since 1970, not milliseconds: say --timestamp-unit {}",
-                option(unit)
+            let advice = format!("--timestamp-unit {}", option(unit));
+            assert!(
+                message.contains(&advice) && message.contains(&format!(" {unit}")),
+                "{text} gave {message}"
             );
-            assert!(message.contains(&advice), "{text} gave {message}");
             assert_eq!(time(text, Some(unit)).unwrap() / 1000, 1_509_575_121, "{text}");
         }
-        assert!(time("1509575121648", Some(Unit::Seconds)).unwrap_err().contains("no time in seconds"));
+        let message = time("1509575121648", Some(Unit::Seconds)).unwrap_err();
+        assert!(message.contains("1509575121648") && message.contains(" seconds"), "{message}");
         assert_eq!(time("1509575121648.0", None), Ok(1_509_575_121_648));
-        assert!(time("20171101", None).unwrap_err().contains("looks like a date"));
+        assert!(time("20171101", None).unwrap_err().contains("date"));
         assert_eq!(time("20171101", Some(Unit::Milliseconds)), Ok(20_171_101));
         assert_eq!(time("1509575121", Some(Unit::Milliseconds)), Ok(1_509_575_121));
         assert_eq!(time("1509575121648", None), Ok(1_509_575_121_648));
