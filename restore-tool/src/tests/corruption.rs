@@ -48,6 +48,9 @@ async fn everything() -> World {
     world
 }
 
+/// Stands for an `UnknownBranch` error in the result of [`found`].
+const UNKNOWN_BRANCH: &str = "UnknownBranch";
+
 /// The findings of each branch, or the error that prevented its verification.
 async fn found(world: &World, depth: Depth) -> Vec<String> {
     let options = VerifyOptions { record: false, ..VerifyOptions::new(depth) };
@@ -58,6 +61,9 @@ async fn found(world: &World, depth: Depth) -> Vec<String> {
                 let findings = report.verdict.findings.into_iter();
                 found.extend(findings.map(|finding| format!("{}: {}", finding.key, finding.problem)));
             }
+            Err(crate::Error::Archive(duramen_archive::Error::UnknownBranch { .. })) => {
+                found.push(UNKNOWN_BRANCH.to_owned());
+            }
             Err(error) => found.push(error.to_string()),
         }
     }
@@ -67,13 +73,8 @@ async fn found(world: &World, depth: Depth) -> Vec<String> {
 fn names(found: &[String], key: &ObjectKey) -> bool {
     let text = key.to_string();
     // A branch that other objects refer to must not be reported as unknown.
-    let is_known = !found.iter().any(|found| found.contains("has no branch"));
-    is_known
-        && found.iter().any(|found| match key {
-            // Without the identity, verification can't start.
-            ObjectKey::Archive => found.contains(&text) || found.contains("there is no archive"),
-            _ => found.contains(&text),
-        })
+    let is_known = !found.iter().any(|found| found == UNKNOWN_BRANCH);
+    is_known && found.iter().any(|found| found.contains(&text))
 }
 
 /// Whether another object would reveal the deletion of this one.
@@ -253,7 +254,7 @@ async fn corrupt_report_disables_incremental_verify() {
         let found = report.verdict.findings.iter().find(|finding| finding.key == key.to_string());
         assert!(found.is_some(), "{key}: {report:?}");
     }
-    let has_hint = report.verdict.findings.iter().any(|finding| finding.problem.contains("or delete it"));
+    let has_hint = report.verdict.findings.iter().any(|finding| finding.problem.contains("delete"));
     assert!(has_hint, "{report:?}");
 }
 

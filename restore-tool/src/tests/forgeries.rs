@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use duramen_archive::{Branch, Closed, ClosedShard, Depth, ObjectKey, StreamFilter};
+use duramen_text::when;
 use duramen_types::{HybridTime, Index, ManifestNumber, NodeId, ShardId, Term};
 use flate2::Crc;
 
@@ -44,12 +45,12 @@ async fn found(world: &World, branch: &str, depth: Depth) -> (BTreeSet<String>, 
     (findings.into_iter().map(|finding| finding.key).collect(), text)
 }
 
-/// Asserts that both depths report this object and no other.
-async fn assert_only_finding(world: &World, branch: &str, key: &ObjectKey, what: &str) {
+/// Asserts that both depths report this object and no other, and name all `facts`.
+async fn assert_only_finding(world: &World, branch: &str, key: &ObjectKey, facts: &[&str]) {
     for depth in [Depth::Quick, Depth::Full] {
         let (keys, text) = found(world, branch, depth).await;
         assert_eq!(keys, BTreeSet::from([key.to_string()]), "{depth:?}: {text}");
-        assert!(text.contains(what), "{depth:?}: {text}");
+        assert!(facts.iter().all(|fact| text.contains(fact)), "{depth:?}: {text}");
     }
 }
 
@@ -73,17 +74,17 @@ async fn verify_reports_manifest_filter_that_hides_a_stream() {
     world.archive_as(shard, false, |row| row.streams = StreamFilter::of([])).await;
     let folder = format!("main/shard-{shard:04}/manifest/");
     let manifest = world.keys().await.into_iter().rfind(|key| key.to_string().starts_with(&folder)).unwrap();
-    assert_only_finding(&world, "main", &manifest, "reads pass over its records").await;
+    assert_only_finding(&world, "main", &manifest, &["/segments/", "stream"]).await;
 }
 
 #[tokio::test]
 async fn verify_reports_identity_with_wrong_shard_count() {
     let (world, _) = World::filled().await;
     let good = world.read(&ObjectKey::Archive).await;
-    for (shards, what) in [("1", "closes 0 to 2"), ("3", "closes 0 to 2")] {
+    for shards in ["1", "3"] {
         let forged = reworded(&good, "\"shards\":2", &format!("\"shards\":{shards}"));
         world.replace(&ObjectKey::Archive, Some(forged)).await;
-        assert_only_finding(&world, "main", &ObjectKey::Archive, what).await;
+        assert_only_finding(&world, "main", &ObjectKey::Archive, &["main/closed/", "0 to 2"]).await;
     }
     // Without closed timestamps, the placement of the streams reveals the wrong count.
     for key in world.keys().await {
@@ -105,14 +106,14 @@ async fn verify_reports_only_identity_if_archive_id_is_wrong() {
     let other = own.replace(|c: char| c.is_ascii_digit(), "0");
     assert_ne!(own, other);
     world.replace(&ObjectKey::Archive, Some(reworded(&good, &own, &other))).await;
-    assert_only_finding(&world, "main", &ObjectKey::Archive, &own).await;
+    assert_only_finding(&world, "main", &ObjectKey::Archive, &[own.as_str()]).await;
     world.replace(&ObjectKey::Archive, None).await;
     let error = verify(&world.store, &name("main"), &VerifyOptions::new(Depth::Full)).await.unwrap_err();
     assert!(error.is_damage(), "{error}");
-    assert!(
-        error.to_string().contains("archive.json of memory: is missing, and branches/main.json is there"),
-        "{error}"
-    );
+    let crate::Error::Archive(duramen_archive::Error::MissingIdentity { found: object, .. }) = &error else {
+        panic!("{error}")
+    };
+    assert_eq!(&**object, "branches/main.json");
 }
 
 #[tokio::test]
@@ -127,15 +128,15 @@ async fn verify_reports_closed_timestamps_that_contradict_history() {
     };
     let hour = HybridTime::from_micros(world.now().as_micros() + 3_600_000_000);
     let last = HybridTime::from_micros(latest.as_micros() + 1000);
-    for (forged, what) in [
-        (all(&|shard| world.end(shard), hour), "which has not come yet"),
-        (all(&|_| Index::new(1), last), "has nothing until"),
-        // Omit the last user entry.
-        (all(&|shard| world.states[shard].user_end().previous().unwrap_or_default(), last), "is not later"),
+    for (forged, time, fact) in [
+        (all(&|shard| world.end(shard), hour), hour, "entry"),
+        (all(&|_| Index::new(1), last), last, "index 1"),
+        // Omit the last user entry. The finding names it as `index@term`.
+        (all(&|shard| world.states[shard].user_end().previous().unwrap_or_default(), last), last, "@"),
     ] {
         let key = forged.key(&name("main"));
         forged.write(&world.store, &name("main")).await.unwrap();
-        assert_only_finding(&world, "main", &key, what).await;
+        assert_only_finding(&world, "main", &key, &[when::format(time).as_str(), fact]).await;
         world.replace(&key, None).await;
     }
     assert_clean(&world).await;
@@ -161,7 +162,7 @@ async fn verify_reports_branch_with_wrong_fork_point() {
     ] {
         world.replace(&key, None).await;
         forged.create(&world.store).await.unwrap();
-        assert_only_finding(&world, "kid", &key, "cut").await;
+        assert_only_finding(&world, "kid", &key, &["cut"]).await;
     }
     world.replace(&key, None).await;
     good.create(&world.store).await.unwrap();
@@ -179,11 +180,11 @@ async fn verify_distinguishes_stray_from_missing_manifests() {
     let good = world.read(&key(5)).await;
     for (number, forged) in [(1 << 40, good.clone()), (100, renumbered(&good, 100))] {
         world.store.create(&key(number), forged).await.unwrap();
-        assert_only_finding(&world, "main", &key(number), "").await;
+        assert_only_finding(&world, "main", &key(number), &[]).await;
         world.replace(&key(number), None).await;
     }
     world.replace(&key(5), None).await;
-    assert_only_finding(&world, "main", &key(5), "it is missing").await;
+    assert_only_finding(&world, "main", &key(5), &["missing"]).await;
     world.replace(&key(5), Some(good)).await;
     assert_clean(&world).await;
 }

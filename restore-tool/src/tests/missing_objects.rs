@@ -117,5 +117,6 @@ async fn list_reports_missing_branch_description() {
     let listed = list(&world.store).await.unwrap().branches;
     assert_eq!(listed.len(), 1, "{listed:?}");
     assert_eq!(listed[0].name, name("main"));
-    assert!(listed[0].problems.concat().contains("branches/main.json is missing"), "{listed:?}");
+    let problems = listed[0].problems.concat();
+    assert!(problems.contains("branches/main.json") && problems.contains("missing"), "{listed:?}");
 }

@@ -57,13 +57,15 @@ async fn plan_rejects_foreign_chain_and_invalid_positions() {
     let mut planned = plan(&view, &Target::Latest).await.unwrap();
     planned.shards[1].cut.chain = planned.shards[0].cut.chain;
     let error = plan(&view, &Target::Position(Position::from(&planned))).await.unwrap_err();
-    assert!(error.to_string().contains("shard 1 has another history at index"), "{error}");
+    let Error::Position { reason } = &error else { panic!("{error}") };
+    let index = format!("index {}", planned.shards[1].cut.end);
+    assert!(reason.contains("shard 1") && reason.contains(&index), "{error}");
     for (text, part) in [
-        ("", "is not `shard:index`"),
-        ("0:1,1:2", "it says nothing of shard 2"),
-        ("0:1,0:2,1:1", "shard 0 is named twice"),
-        ("0:1,1:2,2:3,3:4", "the archive has no shard 3"),
-        ("{\"no\":\"plan\"}", "it is no plan"),
+        ("", "shard:index"),
+        ("0:1,1:2", "shard 2"),
+        ("0:1,0:2,1:1", "shard 0"),
+        ("0:1,1:2,2:3,3:4", "shard 3"),
+        ("{\"no\":\"plan\"}", "plan"),
     ] {
         let error = match text.parse::<Position>() {
             Ok(position) => plan(&view, &Target::Position(position)).await.unwrap_err(),

@@ -235,8 +235,11 @@ async fn repair_rejects_wal_that_diverged_from_archive() {
     node(&world, dir.path());
     damage(dir.path(), 1, Index::new(2));
     let before = std::fs::read_dir(dir.path()).unwrap().count();
-    let error = repair(&world.store, dir.path(), &RepairOptions::default()).await.unwrap_err().to_string();
-    assert!(error.contains(&format!("entry {} of shard 1 is another one", theirs.id)), "{error}");
+    let error = repair(&world.store, dir.path(), &RepairOptions::default()).await.unwrap_err();
+    let Error::NotRepairable { reason, .. } = &error else { panic!("{error}") };
+    for fact in [theirs.id.to_string().as_str(), "shard 1", "duramen-restore hydrate"] {
+        assert!(reason.contains(fact), "{fact}: {error}");
+    }
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), before, "nothing was changed");
 }
 
@@ -244,11 +247,13 @@ async fn repair_rejects_wal_that_diverged_from_archive() {
 async fn repair_rejects_directory_of_another_cluster() {
     let mut world = world().await;
     let dir = tempfile::tempdir().unwrap();
+    let owner = world.cluster.to_string();
     world.cluster = duramen_types::ClusterId::from_bytes([5; 16]);
     node(&world, dir.path());
     damage(dir.path(), 1, Index::new(2));
     let error = repair(&world.store, dir.path(), &RepairOptions::default()).await.unwrap_err();
-    assert!(error.to_string().contains("branch main is written by cluster"), "{error}");
+    let Error::NotRepairable { reason, .. } = &error else { panic!("{error}") };
+    assert!(reason.contains(&owner) && reason.contains(&world.cluster.to_string()), "{error}");
     let error =
         repair(&world.store, &dir.path().join("nowhere"), &RepairOptions::default()).await.unwrap_err();
     assert!(matches!(error, Error::Io { action: "list", .. }), "{error}");
