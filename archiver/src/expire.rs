@@ -52,9 +52,9 @@ async fn confirm(store: &Store, options: &Options<'_>) -> anyhow::Result<()> {
         return Err(Error::Usage(format!("{warning}. Nothing was changed: give --yes to go on")).into());
     }
     eprint!("{report}\n\n{warning}.\nGo on? [y/N] ");
-    let mut answer = String::new();
-    stdin().read_line(&mut answer)?;
-    match answer.trim().to_lowercase().as_str() {
+    let mut reply = String::new();
+    stdin().read_line(&mut reply)?;
+    match reply.trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
         _ => Err(Error::Usage("nothing was changed".to_owned()).into()),
     }

@@ -162,9 +162,10 @@ impl CommandError {
         if self.what.is_empty() {
             return;
         }
-        let said = if as_json { json!({ "error": self.document() }).to_string() } else { self.to_string() };
+        let message =
+            if as_json { json!({ "error": self.document() }).to_string() } else { self.to_string() };
         // The message may echo the command line, which could contain a misplaced token.
-        eprintln!("{}", duramen_types::access::redacted(&said));
+        eprintln!("{}", duramen_types::access::redacted(&message));
     }
 
     /// Returns the error as JSON.

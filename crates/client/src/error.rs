@@ -272,9 +272,9 @@ mod tests {
         let (near, _far) = tokio::io::duplex(1 << 16);
         let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near));
         let (mut sender, connection) = handshake.await.unwrap();
-        let answer = sender.send_request(hyper::Request::new(Body::empty()));
+        let response = sender.send_request(hyper::Request::new(Body::empty()));
         drop(connection);
-        let status = Status::from_error(answer.await.unwrap_err().into());
+        let status = Status::from_error(response.await.unwrap_err().into());
         let error = Error::from_status("the append", Effect::Once, "http://node", &status);
         assert!(error.is_retryable() && !error.may_have_had_effect(), "{error}");
     }

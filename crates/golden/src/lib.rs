@@ -119,12 +119,12 @@ where
     value
 }
 
-/// Asserts that every truncation and every single-bit flip of `bytes` decodes without a panic and in bounded memory, even after `mend` has
-/// recomputed the checksums. A decoder must not rely on checksums for its safety.
+/// Asserts that every truncation and every single-bit flip of `bytes` decodes without a panic and in bounded memory, even after
+/// `fix_checksums` has recomputed the checksums. A decoder must not rely on checksums for its safety.
 #[track_caller]
 pub fn assert_total_behind_checksums<T, E>(
     bytes: &[u8],
-    mend: impl Fn(&mut Vec<u8>),
+    fix_checksums: impl Fn(&mut Vec<u8>),
     decode: impl Fn(&[u8]) -> Result<T, E>,
 ) where
     E: Debug,
@@ -132,7 +132,7 @@ pub fn assert_total_behind_checksums<T, E>(
     let (_, limit) = decode_intact(bytes, &decode);
     for_each_damage(bytes, |damaged, what| {
         let mut patched = damaged.to_vec();
-        mend(&mut patched);
+        fix_checksums(&mut patched);
         drop(decode_within_limit(&patched, limit, what, &decode));
     });
 }

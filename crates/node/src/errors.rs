@@ -106,7 +106,7 @@ pub fn rejected_in_meta(what: &str, rejection: &Rejection) -> Error {
         Rejection::TooMany { .. } => Code::LimitReached,
         _ => Code::Internal,
     };
-    let refused = match rejection {
+    let failure = match rejection {
         Rejection::RestorePointExists(time) => {
             let time = duramen_replication::time::rfc3339(*time);
             Error::new(
@@ -118,12 +118,12 @@ pub fn rejected_in_meta(what: &str, rejection: &Rejection) -> Error {
     };
     match rejection {
         Rejection::TooMany { limit, .. } => {
-            refused.with_more(More { limit: u64::try_from(*limit).ok(), ..More::default() })
+            failure.with_more(More { limit: u64::try_from(*limit).ok(), ..More::default() })
         }
         Rejection::RestorePointExists(time) => {
-            refused.with_more(More { time: Some(*time), ..More::default() })
+            failure.with_more(More { time: Some(*time), ..More::default() })
         }
-        _ => refused,
+        _ => failure,
     }
 }
 

@@ -43,9 +43,9 @@ impl Monitor {
             self.probe.check(&self.local).await,
             self.check("disk_space", || match self.local.wal.check_space() {
                 Ok(()) => {
-                    let room = self.local.wal.space().headroom;
+                    let headroom = self.local.wal.space().headroom;
                     let detail = format!(
-                        "{} bytes are free, and appends have room for {room}",
+                        "{} bytes are free, and appends have room for {headroom}",
                         self.local.available()
                     );
                     (Condition::Ok, detail)

@@ -141,7 +141,7 @@ fn start<'a>(
                 std::io::Error::new(error.kind(), format!("cannot create {}: {error}", folder.display()))
             })?;
         }
-        let room = Arc::new(DiskSpace::default());
+        let disk_space = Arc::new(DiskSpace::default());
         let context = ShardContext {
             node: description.node,
             disk: Arc::clone(&disk),
@@ -153,7 +153,7 @@ fn start<'a>(
             metrics: Arc::clone(&metrics),
             checkpoint_bytes: config.wal.checkpoint_bytes.as_u64(),
             blocking,
-            room: Arc::clone(&room),
+            room: Arc::clone(&disk_space),
             peers: peers.as_ref().map(|(peers, _)| Arc::clone(peers)),
             lease: config.cluster.lease,
             window: peers.as_ref().map(|_| WindowScope {
@@ -189,7 +189,7 @@ fn start<'a>(
                 archive: config.archive.clone(),
                 local_retention: config.local_retention.clone(),
                 blocking,
-                room: Arc::clone(&room),
+                room: Arc::clone(&disk_space),
             };
             ArchiveTask::spawn(
                 binding.store,
@@ -210,7 +210,7 @@ fn start<'a>(
             directory: parking_lot::Mutex::new(Some(directory)),
             disk,
             wal,
-            disk_space: room,
+            disk_space,
             blocking,
             clock: hybrid,
             started: clock.monotonic(),

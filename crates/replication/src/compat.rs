@@ -77,8 +77,8 @@ pub mod peers {
             self.record_status(greeting, at).map_err(|conflict| conflict.to_string())
         }
 
-        pub fn heard_of(&self, told: &Known) {
-            self.merge(told);
+        pub fn heard_of(&self, peer: &Known) {
+            self.merge(peer);
         }
 
         pub fn kept(&self, replica: u64, shard: ShardId) -> u64 {

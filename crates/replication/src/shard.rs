@@ -104,7 +104,7 @@ pub struct Shard {
     peers: Option<Arc<Peers>>,
     lease: Duration,
     wal: Wal,
-    room: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
     contact: parking_lot::Mutex<Contact>,
     pub tail_guard: TailGuard,
     window: Option<Arc<Window>>,
@@ -222,7 +222,7 @@ impl Shard {
             view: Arc::clone(&view),
             clock: Arc::clone(&context.clock),
             wal: context.wal.clone(),
-            room: Arc::clone(&context.room),
+            disk_space: Arc::clone(&context.room),
             jobs: queue,
             own_jobs: jobs.downgrade(),
             window: window.clone(),
@@ -241,7 +241,7 @@ impl Shard {
             peers,
             lease: context.lease,
             wal: context.wal.clone(),
-            room: Arc::clone(&context.room),
+            disk_space: Arc::clone(&context.room),
             contact: parking_lot::Mutex::default(),
             in_flight,
             window,
@@ -254,7 +254,7 @@ impl Shard {
     /// Queues a job, which fixes its order among the shard's jobs.
     pub fn submit(&self, job: Job) {
         if let Err(mpsc::error::SendError(job)) = self.jobs.send(job) {
-            job.refuse(NotProposed::ShuttingDown);
+            job.reject(NotProposed::ShuttingDown);
         }
     }
 

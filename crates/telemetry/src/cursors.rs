@@ -68,8 +68,8 @@ impl ShownCursors {
             found.furthest.into_iter().filter(|(_, id)| !self.shown.contains_key(id)).collect();
         new.sort_unstable_by(|one, other| other.cmp(one));
         let mut new = new.into_iter();
-        let room = self.limit.saturating_sub(self.shown.len());
-        let fitting: Vec<_> = new.by_ref().take(room).collect();
+        let free_slots = self.limit.saturating_sub(self.shown.len());
+        let fitting: Vec<_> = new.by_ref().take(free_slots).collect();
         let mut nearest: Vec<_> = self.shown.iter().map(|(id, behind)| (*behind, id.clone())).collect();
         nearest.sort_unstable();
         self.shown.extend(fitting.into_iter().map(|(behind, id)| (id, behind)));

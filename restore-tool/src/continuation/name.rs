@@ -34,8 +34,8 @@ pub(crate) fn numbered(parent: &BranchName, time: HybridTime, copy: bool, number
     // A branch of a copy is not itself a copy, so it doesn't inherit the prefix.
     let parent = base(parent.strip_prefix(Branch::COPY).filter(|rest| !rest.is_empty()).unwrap_or(parent));
     let kind = if copy { Branch::COPY } else { "" };
-    let room = MAX_NAME_LEN.saturating_sub(kind.len()).saturating_sub(end.len()).saturating_sub(1);
-    let parent: String = parent.chars().take(room).collect();
+    let max_parent_len = MAX_NAME_LEN.saturating_sub(kind.len()).saturating_sub(end.len()).saturating_sub(1);
+    let parent: String = parent.chars().take(max_parent_len).collect();
     BranchName::parse(&format!("{kind}{parent}-{end}"))
         .expect("a branch name, digits and hyphens make a branch name")
 }

@@ -82,8 +82,11 @@ async fn default_branch_follows_repeated_restores() {
     let written = first.write().await;
     let mut second = restored(&first, Target::Latest, None).await;
     assert_eq!(second.successor("main").await, first.name());
-    let told = second.meant("main").await.last_record.unwrap();
-    assert!(told < written && told > first.view.branch().created, "the record's own time, not the round's");
+    let reported = second.meant("main").await.last_record.unwrap();
+    assert!(
+        reported < written && reported > first.view.branch().created,
+        "the record's own time, not the round's"
+    );
     second.write().await;
     let mut third = restored(&second, Target::LatestPerShard, None).await;
     third.write().await;

@@ -81,10 +81,10 @@ async fn hydrate_resumes_after_kill_at_any_object() {
         let to = dir.path().join("data");
         let (seen, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(Notify::new()));
         let mut interrupted = options();
-        let (counted, told) = (Arc::clone(&seen), Arc::clone(&stop));
+        let (counted, stop_signal) = (Arc::clone(&seen), Arc::clone(&stop));
         interrupted.observer = Observer::new(move |_| {
             if counted.fetch_add(1, Ordering::SeqCst) + 1 == steps {
-                told.notify_one();
+                stop_signal.notify_one();
             }
         });
         let run = {

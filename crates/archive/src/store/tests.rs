@@ -366,8 +366,8 @@ async fn s3_errors_are_classified_and_carry_hints() {
         "{listed}"
     );
     let nobody = open("s3://bucket/p?endpoint=http://127.0.0.1:1&anonymous=true").await;
-    let refused = nobody.get(&check_key(1), 10).await.unwrap_err();
-    assert!(matches!(refused, Error::Unavailable { .. }) && !refused.may_have_had_effect(), "{refused}");
+    let failure = nobody.get(&check_key(1), 10).await.unwrap_err();
+    assert!(matches!(failure, Error::Unavailable { .. }) && !failure.may_have_had_effect(), "{failure}");
 }
 
 #[tokio::test]
@@ -394,9 +394,9 @@ async fn wrong_credentials_are_reported_and_later_probes_skipped() {
 #[tokio::test]
 async fn missing_azure_account_names_its_variable() {
     let clock = Arc::new(SystemClock::new());
-    let refused =
+    let failure =
         Store::open("az://container/p", &StoreOptions::default(), clock, Random::from_seed(8)).await;
-    let error = refused.unwrap_err().to_string();
+    let error = failure.unwrap_err().to_string();
     assert!(error.contains("AZURE_STORAGE_ACCOUNT_NAME"), "{error}");
 }
 

@@ -221,15 +221,15 @@ async fn closed_timestamps_are_limited_by_the_archived_ends() {
 #[tokio::test]
 async fn stalled_closed_timestamp_costs_no_extra_requests() {
     let (store, main) = archive().await;
-    let answered = || store.requests().map(|(_, count)| count.answered).sum::<u64>();
+    let responses = || store.requests().map(|(_, count)| count.answered).sum::<u64>();
     // The first call opens the manifest logs, which stay cached.
     ClosedTimes::of(&main).await.unwrap();
     let mut costs = Vec::new();
     for round in [600, 700, 800] {
         write_closed(&store, 1, &[(0, 0, round), (1, 0, 501), (2, 0, round + 1)]).await;
-        let before = answered();
+        let before = responses();
         assert_eq!(ClosedTimes::of(&main).await.unwrap().latest(), at(501));
-        costs.push(answered() - before);
+        costs.push(responses() - before);
     }
     assert!(costs.iter().all(|cost| *cost == costs[0]), "{costs:?}");
 }

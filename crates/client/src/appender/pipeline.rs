@@ -226,7 +226,7 @@ impl Pipeline {
     }
 
     /// Whether another batch could be sent immediately.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.drain.is_none() && self.queue.is_empty() && self.in_flight.len() < self.max_in_flight
     }
 
@@ -254,8 +254,8 @@ impl Pipeline {
         }
         let mut batch = self.queue.pop_front_if(|batch| {
             // The stream must still remember the oldest unacknowledged batch if that batch is resent.
-            let unanswered = [self.in_flight.front(), self.to_resend.front()].into_iter().flatten();
-            let oldest = unanswered.map(|other| other.number).min().unwrap_or(batch.number);
+            let unacknowledged = [self.in_flight.front(), self.to_resend.front()].into_iter().flatten();
+            let oldest = unacknowledged.map(|other| other.number).min().unwrap_or(batch.number);
             !self.idempotent || batch.number.saturating_sub(oldest) < REMEMBERED_BATCHES as u64
         })?;
         if self.halted_at.is_some_and(|at| batch.number > at) && !batch.is_in_doubt {

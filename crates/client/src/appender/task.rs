@@ -192,7 +192,7 @@ impl Task {
                     Err(_) if !self.pipeline.is_in_flight() => return SessionEnd::Idle,
                     Err(status) => return SessionEnd::Broken(self.client.error(APPEND, Effect::Once, &status)),
                 },
-                batch = self.buffer.next(), if is_open && self.pipeline.has_room() => match batch {
+                batch = self.buffer.next(), if is_open && self.pipeline.has_capacity() => match batch {
                     Some(batch) => self.pipeline.push(batch),
                     None => is_open = false,
                 },

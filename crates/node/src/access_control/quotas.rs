@@ -121,7 +121,7 @@ impl Throttle {
 
     /// Charges a call that is rejected rather than throttled.
     pub(crate) fn take(&self, amount: u64) -> Result<()> {
-        let refused = self.with(|[all, single], rate| {
+        let rejected = self.with(|[all, single], rate| {
             let wait = single.wait(None, rate);
             if wait.is_none() {
                 all.charge(amount);
@@ -129,7 +129,7 @@ impl Throttle {
             }
             wait.map(|wait| self.quotas.limit_error(&self.name, self.limit, rate, Some(wait)))
         });
-        refused.flatten().map_or(Ok(()), Err)
+        rejected.flatten().map_or(Ok(()), Err)
     }
 
     pub(crate) fn refund(&self, amount: u64) {

@@ -44,7 +44,7 @@ async fn rejected_append_creates_no_stream() {
     let never = ProducerId::new(u64::MAX);
     appended(&node, one_record("orders")).await.unwrap();
     node.delete_stream(&stream("orders")).await.unwrap();
-    let refused = [
+    let rejected = [
         (AppendRequest { match_offset: Some(Offset::new(3)), ..one_record("orders") }, Code::OffsetMismatch),
         (AppendRequest { producer: producer(9), ..one_record("orders") }, Code::UnknownProducer),
         (
@@ -60,7 +60,7 @@ async fn rejected_append_creates_no_stream() {
         ),
         (sized("orders", 9 << 20), Code::RecordTooLarge),
     ];
-    for (request, code) in refused {
+    for (request, code) in rejected {
         let error = appended(&node, request).await.unwrap_err();
         assert_eq!(error.code, code, "{error}");
         assert!(!error.code.may_have_had_effect());

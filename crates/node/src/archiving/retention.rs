@@ -27,16 +27,16 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Removes archived WAL segments whenever disk space runs low, regardless of `local_retention`.
 pub(super) async fn free_space_on_demand(shared: Arc<Shared>, opened: Arc<OpenArchive>) {
-    let room = &shared.settings.room;
+    let disk_space = &shared.settings.room;
     // The first result tells the sequencers that waiting for space is worthwhile.
     let (mut waiting, mut freed) = (0, Freed::Nothing);
     let mut last_warning: Option<Instant> = None;
     loop {
-        room.answer(waiting, freed);
+        disk_space.answer(waiting, freed);
         let pause = if freed == Freed::Some { Duration::ZERO } else { RETRY_DELAY };
-        waiting = room.wanted(pause).await;
+        waiting = disk_space.wanted(pause).await;
         if shared.has_competing_writer() {
-            room.answer(waiting, Freed::Unknown);
+            disk_space.answer(waiting, Freed::Unknown);
             return;
         }
         freed = shared.free(&opened).await;

@@ -38,7 +38,7 @@ impl Shared {
         {
             return;
         }
-        let before = self.trouble_with_expiry();
+        let before = self.expiry_error();
         match tokio::time::timeout(STORE_TIMEOUT, Floor::look(&self.store)).await {
             Ok(Ok(Some(floor))) => {
                 let kept = floor.kept(opened.view.branch());
@@ -57,12 +57,12 @@ impl Shared {
             Ok(Ok(None)) | Err(_) => {}
         }
         self.schedule.outcome.lock().horizon_read_at = Some(now);
-        if let Some(detail) = self.trouble_with_expiry().filter(|_| before.is_none()) {
+        if let Some(detail) = self.expiry_error().filter(|_| before.is_none()) {
             tracing::warn!(detail, "the archive keeps less than this node relies on");
         }
     }
 
-    fn trouble_with_expiry(&self) -> Option<String> {
+    fn expiry_error(&self) -> Option<String> {
         if self.schedule.outcome().expiry?.has_lapsed {
             return Some("this node's branch is a copy that has lapsed, and its archived history may be gone: make a new copy".to_owned());
         }
@@ -81,7 +81,7 @@ impl Shared {
 impl ArchiveTask {
     /// A description of the problem, if the archive retains less than the node promises.
     pub fn trouble_with_expiry(&self) -> Option<String> {
-        self.shared.trouble_with_expiry()
+        self.shared.expiry_error()
     }
 
     /// The time until which `time` can be restored at least. `None` if nothing is known to expire.

@@ -69,8 +69,8 @@ pub(super) fn problems(status: &ClusterStatus, facts: &Facts) -> Vec<Finding> {
 
 fn node_problems(status: &ClusterStatus, member: &MemberStatus) -> Vec<Finding> {
     let (node, mut found) = (member.node, Vec::new());
-    if let Some(trouble) = &member.trouble {
-        found.push(of_node("node_ineligible", node, format_args!(": {trouble}")));
+    if let Some(error) = &member.trouble {
+        found.push(of_node("node_ineligible", node, format_args!(": {error}")));
     }
     if member.state != "up" {
         found.push(of_node("node_unreachable", node, format_args!(" at {} is unreachable", member.address)));

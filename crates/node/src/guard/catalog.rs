@@ -35,7 +35,7 @@ impl Guard {
                 }
                 self.check_stream(&[Admin], stream)?;
             }
-            let _room = node.access().quotas.reserve_stream(stream).await?;
+            let _reservation = node.access().quotas.reserve_stream(stream).await?;
             node.create_stream(stream, config).await
         };
         self.change(Entry::on("create_stream", stream), &[Admin, Append], stream, create).await

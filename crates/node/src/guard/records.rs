@@ -39,9 +39,9 @@ impl Guard {
         let (throttle, bytes) =
             (self.node().access().quotas.throttle(&request.stream.tenant, Limit::AppendRate), cost(&request));
         throttle.take(bytes)?;
-        let room = self.node().access().quotas.reserve_stream(&request.stream).await?;
+        let reservation = self.node().access().quotas.reserve_stream(&request.stream).await?;
         let pending = self.node().admit_or_refuse(request).await?;
-        drop(room);
+        drop(reservation);
         acknowledged(pending, throttle, bytes).await
     }
 
@@ -106,7 +106,7 @@ impl Session {
             }
         };
         throttle.charge(bytes);
-        let _room = node.access().quotas.reserve_stream(&request.stream).await?;
+        let _reservation = node.access().quotas.reserve_stream(&request.stream).await?;
         Ok(acknowledged(node.admit(request).await?, throttle.clone(), bytes))
     }
 }

@@ -179,19 +179,19 @@ impl HotIndex {
             let mut kept: Option<(Row, bool)> = None;
             let mut last: Option<Row> = None;
             let mut look = |rows: &[Row]| {
-                let refused = rows.partition_point(|row| !limit.keeps(row));
-                known |= refused > 0;
+                let rejected = rows.partition_point(|row| !limit.keeps(row));
+                known |= rejected > 0;
                 last = rows.last().copied().or(last);
-                kept = rows.get(refused).map(|row| (*row, known));
+                kept = rows.get(rejected).map(|row| (*row, known));
                 kept.is_none()
             };
             let part = |part: &SealedChunk, item: &StreamItem, look: &mut dyn FnMut(&[Row]) -> bool| {
-                let refused = self.partition(part, item, |row| !limit.keeps(row))?;
-                let before = match refused.checked_sub(1) {
+                let rejected = self.partition(part, item, |row| !limit.keeps(row))?;
+                let before = match rejected.checked_sub(1) {
                     Some(before) => look(&[self.row(part, item, before)?]),
                     None => true,
                 };
-                Ok(before && (refused == item.rows || look(&[self.row(part, item, refused)?])))
+                Ok(before && (rejected == item.rows || look(&[self.row(part, item, rejected)?])))
             };
             self.walk(parts, stream, |end| limit.may_keep(end), part, &mut look)?;
             Ok(match kept {

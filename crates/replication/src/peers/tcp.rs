@@ -97,7 +97,7 @@ impl Transport for Tcp {
         let mut links = self.0.lock();
         let Link { small, large, dead } = links.entry(address.to_owned()).or_default();
         let connection = if request.len() <= MAX_SMALL_REQUEST_BYTES { small } else { large };
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let mut call = Call { request, limit, reply };
         let connect = || {
             let (calls, queue) = mpsc::unbounded_channel();
@@ -107,7 +107,7 @@ impl Transport for Tcp {
         // The second attempt uses a new connection.
         for _ in 0..2 {
             let Err(closed) = connection.get_or_insert_with(connect).send(call) else {
-                return await_response(address.to_owned(), limit, answer).boxed();
+                return await_response(address.to_owned(), limit, response).boxed();
             };
             call = closed.0;
             *connection = None;
@@ -119,10 +119,10 @@ impl Transport for Tcp {
 async fn await_response(
     address: String,
     limit: Duration,
-    answer: oneshot::Receiver<Result<Bytes, RpcError>>,
+    response: oneshot::Receiver<Result<Bytes, RpcError>>,
 ) -> Result<Bytes, RpcError> {
-    match tokio::time::timeout(limit, answer).await {
-        Ok(Ok(answer)) => answer,
+    match tokio::time::timeout(limit, response).await {
+        Ok(Ok(response)) => response,
         Ok(Err(_)) => Err(RpcError::Lost(format!("the connection to {address} broke"))),
         Err(_) => Err(RpcError::Lost(format!("{address} gave no answer within {limit:?}"))),
     }

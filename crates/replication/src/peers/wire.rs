@@ -133,22 +133,22 @@ impl Request {
 /// A response: a body, or the reason for the rejection.
 pub type PeerResponse = Result<Bytes, String>;
 
-pub fn encode_response(time: HybridTime, answer: &PeerResponse) -> Bytes {
-    let body = match answer {
+pub fn encode_response(time: HybridTime, response: &PeerResponse) -> Bytes {
+    let body = match response {
         Ok(body) => &body[..],
-        Err(refusal) => refusal.as_bytes(),
+        Err(rejection) => rejection.as_bytes(),
     };
     let mut out = Writer::with_capacity(body.len() + 16);
-    out.bool(answer.is_err()).u64(time.as_micros()).put(body);
+    out.bool(response.is_err()).u64(time.as_micros()).put(body);
     append_checksum(out)
 }
 
 pub fn decode_response(bytes: &Bytes) -> Result<(HybridTime, PeerResponse), DecodeError> {
     let body = verify_checksum(bytes)?;
     let mut reader = Reader::new(WHAT, &body);
-    let (is_refused, time) = (reader.bool()?, HybridTime::from_micros(reader.u64()?));
+    let (is_rejected, time) = (reader.bool()?, HybridTime::from_micros(reader.u64()?));
     let body = body.slice(reader.position()..);
-    Ok((time, if is_refused { Err(String::from_utf8_lossy(&body).into_owned()) } else { Ok(body) }))
+    Ok((time, if is_rejected { Err(String::from_utf8_lossy(&body).into_owned()) } else { Ok(body) }))
 }
 
 fn append_checksum(out: Writer) -> Bytes {
@@ -175,9 +175,9 @@ mod tests {
 
     #[test]
     fn envelopes_round_trip() {
-        for answer in [Ok(Bytes::from_static(b"body")), Err("no".to_owned())] {
+        for response in [Ok(Bytes::from_static(b"body")), Err("no".to_owned())] {
             let time = HybridTime::from_micros(5);
-            assert_eq!(decode_response(&encode_response(time, &answer)).unwrap(), (time, answer));
+            assert_eq!(decode_response(&encode_response(time, &response)).unwrap(), (time, response));
         }
         for kind in RequestKind::ALL {
             let body = Bytes::from_static(b"entry");

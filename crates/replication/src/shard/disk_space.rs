@@ -54,7 +54,7 @@ impl DiskSpace {
                     }
                     return Ok(reservation);
                 }
-                refused => return refused,
+                rejected => return rejected,
             }
         }
     }
@@ -76,11 +76,11 @@ impl DiskSpace {
             *waiting += 1;
             number = *waiting;
         });
-        let answer = attempts.wait_for(|answer| answer.waiting >= number);
-        if let Ok(answer) = tokio::time::timeout_at(deadline, answer).await {
-            return answer.is_ok_and(|answer| answer.freed == Freed::Some);
+        let next_attempt = attempts.wait_for(|attempt| attempt.waiting >= number);
+        if let Ok(attempt) = tokio::time::timeout_at(deadline, next_attempt).await {
+            return attempt.is_ok_and(|attempt| attempt.freed == Freed::Some);
         }
-        self.last_attempt.send_modify(|answer| answer.freed = Freed::Unknown);
+        self.last_attempt.send_modify(|attempt| attempt.freed = Freed::Unknown);
         false
     }
 

@@ -126,7 +126,7 @@ impl Shard {
         let _reservation = if request.entries.is_empty() {
             None
         } else {
-            Some(self.room.reserve(&self.wal, bytes, keep).await?)
+            Some(self.disk_space.reserve(&self.wal, bytes, keep).await?)
         };
         let response = self.raft.append_entries(request).await?;
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
@@ -161,7 +161,7 @@ impl Shard {
             return Err(Rejection::Fenced(peers.fence(Fence::Contradicted { shard: self.id })));
         }
         // A checkpoint that fails would stop the shard.
-        let _reservation = self.room.reserve(&self.wal, state.encode().len(), Keep::Eighth).await?;
+        let _reservation = self.disk_space.reserve(&self.wal, state.encode().len(), Keep::Eighth).await?;
         let meta = SnapshotMeta { last_log_id: Some(log_id(last)), last_membership: membership };
         let snapshot = Snapshot { meta, snapshot: Some(Box::new(state)) };
         Ok(self.raft.install_full_snapshot(vote, snapshot).await?.vote.encode())

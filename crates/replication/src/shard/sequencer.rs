@@ -73,7 +73,7 @@ impl Job {
         waiting.since
     }
 
-    pub(super) fn refuse(self, reason: NotProposed) {
+    pub(super) fn reject(self, reason: NotProposed) {
         match self {
             Self::Append(_, waiting)
             | Self::Control(_, waiting)
@@ -123,7 +123,7 @@ pub(super) struct Sequencer {
     pub view: Arc<View>,
     pub clock: Arc<HybridClock>,
     pub wal: Wal,
-    pub room: Arc<DiskSpace>,
+    pub disk_space: Arc<DiskSpace>,
     pub jobs: mpsc::UnboundedReceiver<Job>,
     /// The sending end of `jobs`.
     pub own_jobs: mpsc::WeakUnboundedSender<Job>,
@@ -246,7 +246,7 @@ impl Sequencer {
             let permit = match self.in_flight_permit().await {
                 Ok(permit) => permit,
                 Err(error) => {
-                    job.refuse(NotProposed::Log(Arc::new(error)));
+                    job.reject(NotProposed::Log(Arc::new(error)));
                     continue;
                 }
             };
@@ -323,16 +323,16 @@ impl Sequencer {
             });
         }
         let entry = Draft::entry(body, *last);
-        let error = match self.room.reserve(&self.wal, entry.payload().len(), keep).await {
+        let error = match self.disk_space.reserve(&self.wal, entry.payload().len(), keep).await {
             Ok(place) => {
                 shares.iter_mut().for_each(|share| drop(share.waiting.place.take()));
                 return self.propose(term, entry, shares, permit, place).await;
             }
             Err(error) => Arc::new(error),
         };
-        let (promised, refused) =
+        let (promised, rejected) =
             Draft::from_entry(&entry, shares, keep, |share| share.waiting.place.is_some());
-        refused.into_iter().for_each(|share| share.waiting.refuse(NotProposed::Log(Arc::clone(&error))));
+        rejected.into_iter().for_each(|share| share.waiting.refuse(NotProposed::Log(Arc::clone(&error))));
         let Draft { body, mut shares, .. } = promised;
         let places = shares.iter_mut().filter_map(|share| share.waiting.place.take());
         if let Some(place) = places.reduce(Reservation::and) {

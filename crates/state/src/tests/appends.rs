@@ -214,7 +214,7 @@ fn cursor_limit_still_allows_commits_to_existing_cursors() {
     for number in 0..MAX_CURSORS_PER_STREAM {
         assert_eq!(driver.control(commit(number.to_string(), 0)), Ok(ControlResult::Done));
     }
-    let refused = driver.control(commit("one more".to_owned(), 0));
-    assert!(matches!(refused, Err(Rejection::TooMany { limit: MAX_CURSORS_PER_STREAM, .. })));
+    let rejected = driver.control(commit("one more".to_owned(), 0));
+    assert!(matches!(rejected, Err(Rejection::TooMany { limit: MAX_CURSORS_PER_STREAM, .. })));
     assert_eq!(driver.control(commit("77".to_owned(), 1)), Ok(ControlResult::Done));
 }

@@ -98,11 +98,11 @@ fn compress_gzip(records: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
 
 fn compress_snappy(records: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
     let mut encoder = snap::raw::Encoder::new();
-    let mut room = vec![0; snap::raw::max_compress_len(XERIAL_BLOCK)];
+    let mut buffer = vec![0; snap::raw::max_compress_len(XERIAL_BLOCK)];
     out.extend_from_slice(XERIAL_HEADER);
     for block in records.chunks(XERIAL_BLOCK) {
-        let len = encoder.compress(block, &mut room)?;
-        let compressed = room.get(..len).unwrap_or_default();
+        let len = encoder.compress(block, &mut buffer)?;
+        let compressed = buffer.get(..len).unwrap_or_default();
         out.extend(u32::try_from(len).map_err(io::Error::other)?.to_be_bytes());
         out.extend_from_slice(compressed);
     }
@@ -233,8 +233,8 @@ fn append_snappy_block(block: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<
         return Err(DecompressError::corrupt("a block states more bytes than it can hold"));
     }
     out.resize(end, 0);
-    let room = out.get_mut(start..).unwrap_or_default();
-    snap::raw::Decoder::new().decompress(block, room).map(drop).map_err(DecompressError::corrupt)
+    let buffer = out.get_mut(start..).unwrap_or_default();
+    snap::raw::Decoder::new().decompress(block, buffer).map(drop).map_err(DecompressError::corrupt)
 }
 
 /// Decompresses in one call, and retries with a larger buffer if the buffer is too small. Streaming would need a window buffer in addition
@@ -249,15 +249,15 @@ fn decompress_zstd(data: &[u8], limit: usize) -> Result<Vec<u8>, DecompressError
         return Err(DecompressError::TooLarge);
     }
     let max_len = stated.unwrap_or(limit);
-    let mut room = data.len().saturating_mul(ZSTD_INITIAL_RATIO).max(ZSTD_MIN_CAPACITY).min(max_len);
+    let mut capacity = data.len().saturating_mul(ZSTD_INITIAL_RATIO).max(ZSTD_MIN_CAPACITY).min(max_len);
     let mut context =
         zstd_safe::DCtx::try_create().ok_or_else(|| DecompressError::corrupt("no memory for its context"))?;
     loop {
-        let mut out = Vec::with_capacity(room);
+        let mut out = Vec::with_capacity(capacity);
         match context.decompress(&mut out, data) {
             Ok(_) => return Ok(out),
             Err(code) if !is_buffer_too_small(code) => return Err(zstd_error(code)),
-            Err(_) if room < max_len => room = room.saturating_mul(4).min(max_len),
+            Err(_) if capacity < max_len => capacity = capacity.saturating_mul(4).min(max_len),
             Err(_) if stated.is_some() => {
                 return Err(DecompressError::corrupt("it holds more than its header states"));
             }

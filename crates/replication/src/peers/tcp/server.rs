@@ -31,7 +31,7 @@ impl Port for Listener {
 
     fn serve(
         self: Box<Self>,
-        answers: Arc<dyn RequestHandler>,
+        handler: Arc<dyn RequestHandler>,
         stop: CancellationToken,
     ) -> BoxFuture<'static, ()> {
         async move {
@@ -41,7 +41,7 @@ impl Port for Listener {
                     Ok((connection, _)) => drop(connections.spawn(serve(
                         connection,
                         Arc::clone(&self.1),
-                        Arc::clone(&answers),
+                        Arc::clone(&handler),
                         stop.clone(),
                     ))),
                     Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
@@ -50,7 +50,7 @@ impl Port for Listener {
             }
             // Connections in the kernel's backlog also learn that none of their requests was read.
             while let Some(Ok((connection, _))) = self.0.accept().now_or_never() {
-                connections.spawn(serve(connection, Arc::clone(&self.1), Arc::clone(&answers), stop.clone()));
+                connections.spawn(serve(connection, Arc::clone(&self.1), Arc::clone(&handler), stop.clone()));
             }
             drop(self);
             while connections.join_next().await.is_some() {}
@@ -62,7 +62,7 @@ impl Port for Listener {
 async fn serve(
     connection: TcpStream,
     handshakes: Arc<Handshakes>,
-    answers: Arc<dyn RequestHandler>,
+    handler: Arc<dyn RequestHandler>,
     stop: CancellationToken,
 ) -> io::Result<()> {
     let (mut from, mut to) = handshakes.accept(connection).await?;
@@ -74,8 +74,8 @@ async fn serve(
         {
             let Frame { number, limit, body } = frame?;
             let permit = owe.clone().reserve_owned().await.map_err(io::Error::other)?;
-            let answer = timeout(limit, answers.answer(body));
-            tokio::spawn(answer.map(move |body| drop(body.map(|body| permit.send((number, body))))));
+            let response = timeout(limit, handler.answer(body));
+            tokio::spawn(response.map(move |body| drop(body.map(|body| permit.send((number, body))))));
             taken = number;
         }
         owe.send((taken, Bytes::new())).await.map_err(io::Error::other)?;

@@ -54,9 +54,9 @@ impl Link {
         F: Future<Output = Result<T, E>>,
         E: std::fmt::Display,
     {
-        let answer = call(self.reach()?).await.map_err(|error| unreachable(error.to_string()))?;
+        let response = call(self.reach()?).await.map_err(|error| unreachable(error.to_string()))?;
         self.reach()?;
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -236,8 +236,8 @@ async fn partitioned_leader_is_replaced_and_rejoins() {
         assert!(["first", "second", "third"].iter().all(|tenant| shard.has(tenant)));
         assert!(!shard.has("displaced"));
     }
-    let refused = group.replicas[&1].create("fourth").await.unwrap();
-    assert!(matches!(refused, Err(NotProposed::NotLeader(_))), "{refused:?}");
+    let rejected = group.replicas[&1].create("fourth").await.unwrap();
+    assert!(matches!(rejected, Err(NotProposed::NotLeader(_))), "{rejected:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
