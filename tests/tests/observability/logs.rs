@@ -86,7 +86,7 @@ fn log_lines_have_the_fields_that_documented_queries_use() -> Result<()> {
     ureq::delete(format!("{streams}/made")).call()?;
     // Cause a line about a shard, and an error.
     ureq::post(format!("{streams}/s/records?ack=archived")).send("a record")?;
-    // A rename is atomic, whereas deleting the files would race with the node's uploads.
+    #[expect(clippy::disallowed_methods, reason = "deleting the files would race with the node's uploads")]
     std::fs::rename(&archive, directory.path().join("lost-archive"))?;
     ureq::post(format!("{streams}/s/records")).send("another record")?;
     wait_for_log(&mut node, is_archiving_error)?;

@@ -285,7 +285,7 @@ fn streams_are_copied_to_a_new_node_after_bucket_loss() -> Result<()> {
     let mut machine = Machine::new()?;
     let node = machine.node()?;
     Tool::ctl(&node)?.line("archive flush").succeed()?;
-    // A rename is atomic, whereas deleting the files would race with the node's uploads.
+    #[expect(clippy::disallowed_methods, reason = "deleting the files would race with the node's uploads")]
     std::fs::rename(machine.path("archive"), machine.path("lost-archive"))?;
 
     let new_archive = format!("file://{}", machine.path("new-archive").display());

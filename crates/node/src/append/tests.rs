@@ -103,7 +103,8 @@ async fn unarchived_append_reports_its_offsets() {
     })
     .await;
     appended(&node, one_record("s")).await.unwrap();
-    // Replace the store's directory with a file. Deleting it would race with the node's uploads.
+    // Replace the store's directory with a file.
+    #[expect(clippy::disallowed_methods, reason = "deleting the files would race with the node's uploads")]
     std::fs::rename(&archive, directory.path().join("lost-archive")).unwrap();
     std::os::unix::fs::symlink("/dev/null", &archive).unwrap();
     let request = AppendRequest { acknowledgement: Some(Acknowledgement::Archived), ..one_record("s") };
