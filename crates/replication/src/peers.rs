@@ -188,7 +188,7 @@ impl Peers {
         self.address.read().clone()
     }
 
-    /// Takes this node out of its cluster: it sends and accepts nothing any more, and exits. Repermits the message of the first fence.
+    /// Takes this node out of its cluster: it sends and accepts nothing any more, and exits. Returns the message of the first fence.
     pub fn fence(&self, fence: Fence) -> String {
         let fence = self.fence.get_or_init(|| fence);
         let node = self.id();
@@ -205,7 +205,7 @@ impl Peers {
         self.fence.get()
     }
 
-    /// Sends a request to a peer, and repermits the body of its response.
+    /// Sends a request to a peer, and returns the body of its response.
     pub async fn send(
         &self,
         replica: ReplicaId,
@@ -261,7 +261,7 @@ impl Peers {
         response.map_err(RpcError::Refused)
     }
 
-    /// Sends this node's encoded status to `address`, and repermits the status of the node there.
+    /// Sends this node's encoded status to `address`, and returns the status of the node there.
     pub async fn exchange_status(
         &self,
         address: &str,
