@@ -1,10 +1,11 @@
-//! `duramenctl` against a node that accepts connections but never responds.
+//! The timeout of `duramenctl`, mostly against a node that accepts connections but never responds.
 
 use std::net::TcpListener;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use duramen_tests::{Ran, Tool, programs};
+use duramen_tests::{Deadline, NodeSettings, Process, Ran, Tool, programs};
 use duramen_types::{Clock as _, SystemClock};
 
 /// Starts a listener that accepts every connection and keeps it open without responding. Returns its URL.
@@ -62,5 +63,26 @@ fn json_mode_and_short_waits_print_no_waiting_notice() -> Result<()> {
     // Only the error and its hint, without a notice before them.
     ensure!(ran.code == 3 && ran.stderr.lines().count() == 2, "{ran:?}");
     ensure!(clock.monotonic() < Duration::from_secs(10), "{:?}", clock.monotonic());
+    Ok(())
+}
+
+#[test]
+fn following_an_idle_stream_does_not_time_out() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let node = NodeSettings::in_directory(&directory.path().join("data")).start()?;
+    Tool::ctl(&node)?.line("append orders").input("earlier\n").succeed()?;
+    let mut follow = Command::new(&programs()?.duramenctl);
+    follow.args("read orders --from 1 --follow --limit 1 --timeout 8s --endpoint".split(' '));
+    let mut reader = Process::start("the tailing reader", follow.arg(node.client_url()))?;
+
+    // A read that starts later, with a longer timeout, still times out if the node never responds.
+    let silent = ctl(&silent_listener()?, "read orders --follow --timeout 9s")?;
+    ensure!(silent.code == 1 && silent.stderr.contains("[unavailable]"), "{silent:?}");
+
+    Tool::ctl(&node)?.line("append orders").input("later\n").succeed()?;
+    reader.wait_for_line(Deadline::after_secs(60), |line| line.ends_with("\tlater").then_some(()))?;
+    ensure!(reader.wait(Deadline::after_secs(60))?.success(), "{}", reader.output());
+    // A read of no records ends without a response from the node.
+    ensure!(Tool::ctl(&node)?.line("read orders --follow --limit 0").succeed()?.is_empty());
     Ok(())
 }

@@ -143,3 +143,22 @@ async fn pending_append_and_read_keep_their_node_alive() {
     drop(session);
     assert_eq!(components.strong_count(), 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn producer_that_differs_from_the_encoded_batch_is_rejected() {
+    let node = node_with(&SimDisk::new(1), |_| {}).await;
+    let producer = Producer { id: node.allocate_producer().await.unwrap(), epoch: 0, sequence: 0 };
+    let request = |in_batch, in_request| {
+        let mut encoder = node.encoder(stream("s"));
+        encoder.push(Record::default()).unwrap();
+        let payload = AppendPayload::Encoded(encoder.finish(in_batch).unwrap().into_bytes());
+        AppendRequest { producer: in_request, ..AppendRequest::new(stream("s"), payload) }
+    };
+    for in_batch in [None, Some(Producer { sequence: 1, ..producer })] {
+        let error = appended(&node, request(in_batch, Some(producer))).await.unwrap_err();
+        assert_eq!(error.code, Code::InvalidArgument, "{error}");
+    }
+    let first = appended(&node, request(Some(producer), Some(producer))).await.unwrap();
+    let retry = appended(&node, request(Some(producer), None)).await.unwrap();
+    assert_eq!((first.first, first.duplicate, retry.duplicate), (Offset::ZERO, false, true));
+}
