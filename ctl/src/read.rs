@@ -64,7 +64,15 @@ pub async fn run(
     as_json: bool,
 ) -> Result<(), CommandError> {
     let follows = options.follow;
+    let is_empty = options.limit_records == Some(0);
     let mut reader = client.reader(stream, options);
+    if follows && !is_empty {
+        // The first response says whether the reader is already at the tail.
+        let what = || format!("records of {stream}");
+        let awaited =
+            AwaitedResponse { what: &what, why: &|| SLOW_READ_REASONS.to_owned(), is_change: false };
+        waiter.wait(awaited, reader.start()).await??;
+    }
     let mut out = io::BufWriter::with_capacity(64 << 10, io::stdout());
     loop {
         // A tailing reader that has caught up may wait indefinitely, so no timeout applies.
