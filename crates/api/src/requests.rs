@@ -103,7 +103,7 @@ pub struct AppendRequest {
     /// Append only if the tail is at this offset.
     pub match_offset: Option<Offset>,
     pub fencing_token: Option<FencingToken>,
-    /// For plain records; an encoded batch carries its own.
+    /// The producer of plain records. An encoded batch contains its producer, and a different one here is rejected.
     pub producer: Option<Producer>,
     /// The highest hybrid time that the session has seen.
     pub seen: HybridTime,

@@ -318,9 +318,20 @@ impl Appends {
         producer: Option<Producer>,
     ) -> Result<Batch> {
         match payload {
-            AppendPayload::Encoded(bytes) => batch::normalise(bytes)
-                .and_then(|(_, bytes)| validate(bytes, &self.local.settings.limits))
-                .map_err(|error| invalid_batch(stream, &error)),
+            AppendPayload::Encoded(bytes) => {
+                let batch = batch::normalise(bytes)
+                    .and_then(|(_, bytes)| validate(bytes, &self.local.settings.limits))
+                    .map_err(|error| invalid_batch(stream, &error))?;
+                // Ignoring the field would leave the client's retries without deduplication.
+                if producer.is_some() && producer != batch.producer() {
+                    let message = format!(
+                        "append to {stream}: `producer` differs from the producer in the encoded batch; encode the producer \
+                         in the batch, and leave the field out"
+                    );
+                    return Err(Error::new(Code::InvalidArgument, message));
+                }
+                Ok(batch)
+            }
             AppendPayload::Records(records) => {
                 let mut encoder = self.encoder(stream.clone());
                 records.into_iter().try_for_each(|record| encoder.push(record))?;
