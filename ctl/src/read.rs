@@ -64,9 +64,8 @@ pub async fn run(
     as_json: bool,
 ) -> Result<(), CommandError> {
     let follows = options.follow;
-    let is_empty = options.limit_records == Some(0);
     let mut reader = client.reader(stream, options);
-    if follows && !is_empty {
+    if follows {
         // The first response says whether the reader is already at the tail.
         let what = || format!("records of {stream}");
         let awaited =

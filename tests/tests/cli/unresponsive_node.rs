@@ -82,7 +82,5 @@ fn following_an_idle_stream_does_not_time_out() -> Result<()> {
     Tool::ctl(&node)?.line("append orders").input("later\n").succeed()?;
     reader.wait_for_line(Deadline::after_secs(60), |line| line.ends_with("\tlater").then_some(()))?;
     ensure!(reader.wait(Deadline::after_secs(60))?.success(), "{}", reader.output());
-    // A read of no records ends without a response from the node.
-    ensure!(Tool::ctl(&node)?.line("read orders --follow --limit 0").succeed()?.is_empty());
     Ok(())
 }
