@@ -3,9 +3,10 @@
 _default:
     @just --list
 
-# What a change must pass, except that the tests may do without MinIO
+# The static checks and all tests, with larger simulation samples than in CI. Run it before you resolve an issue
 check: && test
     cargo fmt --all --check
+    cargo check --locked --manifest-path fuzz/Cargo.toml
     cargo clippy --workspace --all-targets -- -D warnings
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items
 
