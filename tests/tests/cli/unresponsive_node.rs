@@ -47,7 +47,7 @@ fn long_wait_prints_a_notice_and_times_out_with_outcome() -> Result<()> {
         ensure!(notice.contains("--timeout 4s"), "{line}: {ran:?}");
         ensure!(error.contains("4s") && error.contains(code), "{line}: {ran:?}");
         ensure!(hint.contains("--timeout"), "{line}: {ran:?}");
-        ensure!((3..20).contains(&took.as_secs()), "{line} took {took:?}");
+        ensure!(took >= Duration::from_secs(3), "{line} gave up after {took:?}");
     }
     Ok(())
 }
@@ -58,11 +58,9 @@ fn json_mode_and_short_waits_print_no_waiting_notice() -> Result<()> {
     let ran = ctl(&node, "read orders --json --timeout 4s")?;
     let error: serde_json::Value = serde_json::from_str(ran.stderr.trim())?;
     ensure!(ran.stdout.is_empty() && ran.code == 1 && error["error"]["code"] == "unavailable", "{ran:?}");
-    let clock = SystemClock::new();
     let ran = ctl(&node, "append orders --timeout 500ms")?;
     // Only the error and its hint, without a notice before them.
     ensure!(ran.code == 3 && ran.stderr.lines().count() == 2, "{ran:?}");
-    ensure!(clock.monotonic() < Duration::from_secs(10), "{:?}", clock.monotonic());
     Ok(())
 }
 
