@@ -223,7 +223,7 @@ impl<'a> Deployment<'a> {
             self.model.lock().lines[branch].moments.choose(&mut self.random).cloned().context("a moment")?;
         let recovery_window = self.config.archive.recovery_window;
         match observe::as_of(node, moment.time, STREAMS.map(String::from)).await {
-            // A time before the recovery window gets the same code, but for a reason other than expiry.
+            // A time before the recovery window gets the same code, although the cause is not expiry.
             Err(error)
                 if earliest_readable(&error).is_some_and(|earliest| moment.time < earliest)
                     && moment.time >= self.now().before(recovery_window)
