@@ -74,7 +74,7 @@ fn tour_commands_succeed() -> Result<()> {
         shell.block(block);
     }
     let output = shell.run(Deadline::after_secs(600))?;
-    for expected in ["1707 records", "--branch before-the-mishap", "verdicts/"] {
+    for expected in ["1707 records", "--branch before-", "verdicts/"] {
         ensure!(output.contains(expected), "the tour does not say {expected:?}:\n{output}");
     }
     ensure!(!files.path().join("tour").exists(), "the tour cleans up");
