@@ -1,4 +1,4 @@
-# The archive of a node that runs somewhere else: give the node's machine the policy node_policy_arn.
+# An archive for a node that runs elsewhere. Attach the policy node_policy_arn to that node's user or role.
 
 module "archive" {
   source = "../../modules/archive"

@@ -1,14 +1,14 @@
 output "archive_url" {
-  description = "archive.url of the node."
+  description = "URL of the archive. Use it as `archive.url` of the node."
   value       = module.archive.url
 }
 
 output "node_policy_arn" {
-  description = "Attach it to the user or role of the node."
+  description = "IAM policy to attach to the node's user or role."
   value       = module.archive.node_policy_arn
 }
 
 output "restore_policy_arn" {
-  description = "Attach it to those who only look at the archive."
+  description = "IAM policy for read-only access to the archive."
   value       = module.archive.restore_policy_arn
 }

@@ -1,4 +1,4 @@
-# One node as an ECS service, with its archive, its logs and its alarms.
+# One node as an ECS service, with an archive, logs and alarms.
 
 module "archive" {
   source = "../../modules/archive"

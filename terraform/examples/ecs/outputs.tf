@@ -1,14 +1,14 @@
 output "endpoints" {
-  description = "Where clients in the VPC find the node."
+  description = "Endpoint for clients in the VPC, by node number."
   value       = module.node.endpoints
 }
 
 output "load_balancer_dns_name" {
-  description = "Where other clients find it."
+  description = "DNS name of the load balancer, for clients that can't resolve the private DNS namespace."
   value       = module.node.load_balancer_dns_name
 }
 
 output "archive_url" {
-  description = "The archive, for duramen-restore."
+  description = "URL of the archive, for duramen-restore."
   value       = module.archive.url
 }

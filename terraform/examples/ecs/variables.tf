@@ -5,106 +5,106 @@ variable "region" {
 
   validation {
     condition     = can(regex("^[a-z]{2}(-[a-z]+)+-[0-9]+$", var.region))
-    error_message = "A region, like eu-central-1."
+    error_message = "The value must be an AWS region, like eu-central-1."
   }
 }
 
 variable "name" {
-  description = "Name of the cluster; begins the names of what is made here."
+  description = "Name of the cluster, used as the prefix of resource names."
   type        = string
   default     = "duramen"
 
   validation {
     condition     = can(regex("^[a-z]([a-z0-9-]{0,29}[a-z0-9])?$", var.name))
-    error_message = "Up to 31 lower-case letters, digits and hyphens, beginning with a letter and not ending with a hyphen."
+    error_message = "The name must be up to 31 lower-case letters, digits and hyphens, beginning with a letter and not ending with a hyphen."
   }
 
   validation {
     condition     = !startswith(var.name, "internal-")
-    error_message = "A load balancer's name may not begin with internal-, which AWS keeps for itself."
+    error_message = "The name may not begin with internal-, because AWS reserves that prefix for load balancers."
   }
 }
 
 variable "bucket_name" {
-  description = "Name of the archive's bucket; unique in the world."
+  description = "Name of the archive bucket. It must be globally unique."
   type        = string
 
   validation {
     condition     = can(regex("^[a-z0-9][a-z0-9-]{1,61}[a-z0-9]$", var.bucket_name))
-    error_message = "A bucket's name has 3 to 63 lower-case letters, digits and hyphens (no dots: TLS wildcards don't cover them)."
+    error_message = "The bucket name must be 3 to 63 lower-case letters, digits and hyphens, with no dots. The wildcard TLS certificates of S3 don't cover names with dots."
   }
 }
 
 variable "subnet_id" {
-  description = "A private subnet with a way to S3, SSM and EC2 (a NAT gateway or endpoints)."
+  description = "ID of a private subnet that can reach S3, SSM and EC2 through a NAT gateway or VPC endpoints."
   type        = string
 
   validation {
     condition     = can(regex("^subnet-[0-9a-f]+$", var.subnet_id))
-    error_message = "The id of a subnet, like subnet-0123456789abcdef0."
+    error_message = "The value must be a subnet ID, like subnet-0123456789abcdef0."
   }
 }
 
 variable "access_secret_arn" {
-  description = "A secret of Secrets Manager with certificates and the first token (terraform/README.md). With it, nodes speak TLS and require tokens."
+  description = "ARN of a Secrets Manager secret with the certificates and the bootstrap token (see terraform/README.md). If set, nodes use TLS and require tokens."
   type        = string
   default     = null
 
   validation {
     condition     = var.access_secret_arn == null || can(regex("^arn:[a-z-]+:secretsmanager:[a-z0-9-]+:[0-9]{12}:secret:[A-Za-z0-9/_+=.@-]+$", var.access_secret_arn))
-    error_message = "Give the whole ARN of a secret of Secrets Manager, or leave it out."
+    error_message = "The value must be null or the complete ARN of a Secrets Manager secret."
   }
 }
 
 variable "client_cidrs" {
-  description = "Networks whose clients may use the node."
+  description = "CIDR blocks that may reach the client port (7700). Without `access_secret_arn`, anyone in these networks can read and write all streams."
   type        = list(string)
 
   validation {
     condition     = alltrue([for cidr in var.client_cidrs : can(cidrhost(cidr, 0)) && !endswith(cidr, "/0")])
-    error_message = "CIDR blocks of private networks, and never the whole internet."
+    error_message = "Each value must be the CIDR block of a private network, and never the whole internet (/0)."
   }
 }
 
 variable "operator_cidrs" {
-  description = "Networks of Prometheus and of operators."
+  description = "CIDR blocks that may reach the admin port (7702), for metrics and administration."
   type        = list(string)
   default     = []
 
   validation {
     condition     = alltrue([for cidr in var.operator_cidrs : can(cidrhost(cidr, 0)) && !endswith(cidr, "/0")])
-    error_message = "CIDR blocks of private networks, and never the whole internet."
+    error_message = "Each value must be the CIDR block of a private network, and never the whole internet (/0)."
   }
 }
 
 variable "alarm_actions" {
-  description = "ARNs that alarms go to."
+  description = "ARNs to notify when an alarm fires or clears, such as an SNS topic."
   type        = list(string)
   default     = []
 
   validation {
     condition     = alltrue([for arn in var.alarm_actions : can(regex("^arn:[a-z-]+:[a-z0-9-]+:[a-z0-9-]*:([0-9]{12})?:.", arn))])
-    error_message = "ARNs, such as of an SNS topic."
+    error_message = "Each value must be an ARN, such as the ARN of an SNS topic."
   }
 }
 
 variable "image" {
-  description = "The image of deploy/docker/Dockerfile, pinned."
+  description = "Container image built from deploy/docker/Dockerfile, in a registry that ECS can reach. Pin it by digest or by an immutable tag."
   type        = string
 
   validation {
     condition     = can(regex("(@sha256:[0-9a-f]{64}|:[A-Za-z0-9_][A-Za-z0-9_.-]*)$", var.image)) && !endswith(var.image, ":latest")
-    error_message = "Name a digest, or a tag other than latest: a restarted task must be what was deployed."
+    error_message = "The image must have a digest or a tag other than latest, so that a restarted task runs the deployed version."
   }
 }
 
 variable "window_days" {
-  description = "How far back restores reach. With it, what no such restore needs is deleted; without, the archive keeps everything."
+  description = "Number of days that restores can go back. If set, archive expiry deletes segments that no such restore needs. If unset, the archive keeps everything."
   type        = number
   default     = null
 
   validation {
     condition     = var.window_days == null || can(regex("^[1-9][0-9]{0,3}$", var.window_days))
-    error_message = "A whole number from 1 to 9999."
+    error_message = "The value must be a whole number from 1 to 9999."
   }
 }

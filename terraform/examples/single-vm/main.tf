@@ -1,4 +1,4 @@
-# One node on a virtual machine, with its archive and its alarms.
+# One node on an EC2 instance, with an archive and alarms.
 
 module "archive" {
   source = "../../modules/archive"

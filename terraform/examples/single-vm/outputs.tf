@@ -1,9 +1,9 @@
 output "archive_url" {
-  description = "The archive, for duramen-restore."
+  description = "URL of the archive, for duramen-restore."
   value       = module.archive.url
 }
 
 output "autoscaling_groups" {
-  description = "Where the node's machine is found."
+  description = "Auto Scaling group names by node number."
   value       = module.node.autoscaling_groups
 }

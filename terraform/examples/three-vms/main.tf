@@ -1,4 +1,4 @@
-# Three nodes on virtual machines in three zones, which are one log, with its archive and alarms.
+# A three-node cluster on EC2 instances in three availability zones, with an archive and alarms.
 
 module "archive" {
   source = "../../modules/archive"

@@ -1,14 +1,14 @@
 output "archive_url" {
-  description = "The archive, for duramen-restore."
+  description = "URL of the archive, for duramen-restore."
   value       = module.archive.url
 }
 
 output "endpoints" {
-  description = "All nodes, for clients: what DURAMEN_ENDPOINT and the Rust client take."
+  description = "Client endpoints of all nodes, in the format that DURAMEN_ENDPOINT and the Rust client accept."
   value       = join(",", values(module.node.endpoints))
 }
 
 output "autoscaling_groups" {
-  description = "Where the nodes' machines are found."
+  description = "Auto Scaling group names by node number."
   value       = module.node.autoscaling_groups
 }

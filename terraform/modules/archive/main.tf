@@ -1,4 +1,5 @@
-# The bucket of an archive, and policies for those who work with it: a node, expiry, restores, and verification.
+# The archive bucket, and IAM policies for nodes, expiry, restores and verification.
+# Don't reword the policies' descriptions: a changed description makes Terraform replace the policy.
 
 data "aws_partition" "current" {}
 
@@ -6,7 +7,7 @@ locals {
   bucket_arn = "arn:${data.aws_partition.current.partition}:s3:::${var.bucket_name}"
   objects    = "${local.bucket_arn}/${var.prefix}/*"
 
-  # Who may create and read needs the key as well; who deletes doesn't.
+  # Creating and reading objects requires access to the KMS key. Deleting them does not.
   key_statements = var.kms_key_arn == null ? [] : [
     {
       Sid      = "UseTheKey"
@@ -32,7 +33,7 @@ locals {
     },
   ]
 
-  # A hold keeps expiry away from what is being read. It lapses by itself, so nobody needs to remove one.
+  # A hold stops expiry from deleting objects that are being read. Holds lapse on their own, so no delete permission is needed.
   hold_statements = [
     {
       Sid       = "PlaceHolds"
@@ -47,7 +48,7 @@ locals {
     Version = "2012-10-17"
     Statement = concat(local.read_statements, [
       {
-        # With If-None-Match S3 refuses to replace an object: the node can add to the history and not change it.
+        # With If-None-Match, S3 rejects overwrites. The node can add to the history but can't change it.
         Sid       = "CreateOnly"
         Effect    = "Allow"
         Action    = "s3:PutObject"
@@ -61,7 +62,7 @@ locals {
     Version = "2012-10-17"
     Statement = concat(local.read_statements, [
       {
-        # Floors, and notes of what has expired.
+        # Expiry writes the retention horizon and the lists of expired segments.
         Sid       = "CreateOnly"
         Effect    = "Allow"
         Action    = "s3:PutObject"
@@ -69,7 +70,7 @@ locals {
         Condition = { Null = { "s3:if-none-match" = "false" } }
       },
       {
-        # The current version only: s3:DeleteObjectVersion is given to nobody, so a mistake can be undone.
+        # This covers only the current version. No policy grants s3:DeleteObjectVersion, so a mistaken deletion can be undone.
         Sid      = "Delete"
         Effect   = "Allow"
         Action   = "s3:DeleteObject"
@@ -87,7 +88,7 @@ locals {
     Version = "2012-10-17"
     Statement = concat(local.read_statements, local.hold_statements, [
       {
-        # What it found, beside what it looked at.
+        # Verification reports are stored in the archive.
         Sid       = "RecordVerdicts"
         Effect    = "Allow"
         Action    = "s3:PutObject"
@@ -99,8 +100,8 @@ locals {
 }
 
 resource "aws_s3_bucket" "archive" {
-  #checkov:skip=CKV2_AWS_62:Nothing is to happen when an object is created; the node says what it archives
-  #checkov:skip=CKV_AWS_144:Replication to another region is a choice with a price; the runbook says what it is for
+  #checkov:skip=CKV2_AWS_62:Nothing consumes event notifications, and the node reports its own uploads
+  #checkov:skip=CKV_AWS_144:Cross-region replication costs extra, so it is left to the operator
   bucket              = var.bucket_name
   object_lock_enabled = var.object_lock_days > 0
   force_destroy       = var.force_destroy
@@ -160,7 +161,7 @@ resource "aws_s3_bucket_lifecycle_configuration" "archive" {
     }
   }
 
-  # Never an expiration of current objects: what may go is for Duramen's expiry to say, which knows what a restore needs.
+  # Never expire current objects here. Only Duramen's archive expiry knows which objects a restore still needs.
   rule {
     id     = "old-versions"
     status = "Enabled"

@@ -1,34 +1,34 @@
 output "url" {
-  description = "The archive's URL: archive.url of a node, --archive of duramen-restore."
+  description = "URL of the archive. Use it as `archive.url` of a node and as `--archive` of duramen-restore."
   value       = "s3://${aws_s3_bucket.archive.bucket}/${var.prefix}"
 }
 
 output "bucket_name" {
-  description = "The bucket."
+  description = "Name of the bucket."
   value       = aws_s3_bucket.archive.bucket
 }
 
 output "bucket_arn" {
-  description = "The bucket's ARN."
+  description = "ARN of the bucket."
   value       = aws_s3_bucket.archive.arn
 }
 
 output "node_policy_arn" {
-  description = "For a node: it may create and read, and never delete or replace."
+  description = "IAM policy for a node. It allows creating, reading and listing objects, but not deleting or overwriting them."
   value       = aws_iam_policy.node.arn
 }
 
 output "expiry_policy_arn" {
-  description = "For duramen-archiver where it deletes."
+  description = "IAM policy for archive expiry. It is the only policy that allows deleting objects."
   value       = aws_iam_policy.expiry.arn
 }
 
 output "restore_policy_arn" {
-  description = "For duramen-restore where it only reads. To branch or hydrate it also needs what a node may."
+  description = "IAM policy for the read-only commands of duramen-restore. `branch` and `hydrate` also need the node policy."
   value       = aws_iam_policy.restore.arn
 }
 
 output "verify_policy_arn" {
-  description = "For duramen-restore verify: it may read, and record its verdict."
+  description = "IAM policy for `duramen-restore verify`. It allows reading the archive and storing the verification report."
   value       = aws_iam_policy.verify.arn
 }

@@ -1,76 +1,76 @@
 variable "bucket_name" {
-  description = "Name of the bucket. It is part of every archive's URL, so it can't change later."
+  description = "Name of the bucket. It is part of the archive URL, so it can't be changed later."
   type        = string
 
   validation {
     condition     = can(regex("^[a-z0-9][a-z0-9-]{1,61}[a-z0-9]$", var.bucket_name))
-    error_message = "A bucket's name has 3 to 63 lower-case letters, digits and hyphens (no dots: TLS wildcards don't cover them)."
+    error_message = "The bucket name must be 3 to 63 lower-case letters, digits and hyphens, with no dots. The wildcard TLS certificates of S3 don't cover names with dots."
   }
 }
 
 variable "prefix" {
-  description = "Prefix of the archive in the bucket, without slashes at its ends. The policies allow nothing outside of it."
+  description = "Key prefix of the archive, without a leading or trailing slash. The policies grant no access outside this prefix."
   type        = string
   default     = "duramen"
 
   validation {
     condition     = can(regex("^[A-Za-z0-9_-]+(/[A-Za-z0-9_-]+)*$", var.prefix))
-    error_message = "Use letters, digits, '-', '_' and single slashes between them: other characters have a meaning in policies."
+    error_message = "The prefix may contain only letters, digits, '-', '_' and single slashes between them. Other characters have a special meaning in IAM policies."
   }
 }
 
 variable "kms_key_arn" {
-  description = "Customer-managed KMS key for SSE-KMS. Without one S3 encrypts with its own keys (SSE-S3)."
+  description = "ARN of a customer-managed KMS key for SSE-KMS. If unset, S3 encrypts with its own keys (SSE-S3)."
   type        = string
   default     = null
 
   validation {
     condition     = var.kms_key_arn == null || can(regex("^arn:[a-z-]+:kms:[a-z0-9-]+:[0-9]{12}:key/[A-Za-z0-9-]+$", var.kms_key_arn))
-    error_message = "Give the ARN of a KMS key, not of an alias, or leave it out."
+    error_message = "The value must be null or the ARN of a KMS key, not of an alias."
   }
 }
 
 variable "old_version_days" {
-  description = "Days for which deleted and overwritten objects can be brought back. Nothing is ever overwritten by Duramen."
+  description = "Number of days for which S3 keeps deleted or overwritten objects as noncurrent versions. Duramen itself never overwrites an object."
   type        = number
   default     = 30
 
   validation {
     condition     = var.old_version_days >= 1
-    error_message = "At least 1: a deletion by mistake has to be noticed first."
+    error_message = "The value must be at least 1, so that an accidental deletion can be undone."
   }
 }
 
 variable "object_lock_days" {
-  description = "Governance-mode object lock for this many days after an object was written, so that not even an administrator deletes it by mistake. 0 is none. Must be shorter than what expiry is to delete. Only for a new bucket."
+  description = "Object Lock retention in days (governance mode), or 0 for none. It protects objects from accidental deletion, even by an administrator. It must be shorter than the age at which archive expiry deletes objects. Set it only on a new bucket."
   type        = number
   default     = 0
 
   validation {
     condition     = var.object_lock_days >= 0 && floor(var.object_lock_days) == var.object_lock_days
-    error_message = "A whole number of days, or 0."
+    error_message = "The value must be a whole number of days, or 0 to disable Object Lock."
   }
 }
 
 variable "access_log_bucket" {
-  description = "Bucket that gets the server access logs of this one, or null."
+  description = "Bucket that receives the server access logs of the archive bucket. If unset, access logging is off."
   type        = string
   default     = null
 
   validation {
     condition     = var.access_log_bucket == null || can(regex("^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$", var.access_log_bucket))
-    error_message = "A bucket's name, or nothing."
+    error_message = "The value must be null or a valid bucket name."
   }
 }
 
 variable "force_destroy" {
-  description = "Lets `terraform destroy` delete a bucket with objects in it. For tests."
+  description = "Whether `terraform destroy` may delete the bucket while it contains objects. Use it only for tests."
   type        = bool
   default     = false
 }
 
 variable "tags" {
-  description = "Tags of everything made here."
+  description = "Tags for all resources."
   type        = map(string)
   default     = {}
 }

@@ -1,4 +1,4 @@
-# TLS and tokens. The machine fetches the secret itself, so that none of it is in Terraform's state or in user data.
+# TLS and tokens. The instance fetches the secret itself, which keeps it out of the Terraform state and the user data.
 
 locals {
   secure = var.access_secret_arn != null

@@ -1,4 +1,4 @@
-# Daily expiry of the archive, if var.expiry asks for it. It runs as the verification does, with the only role that may delete.
+# Daily archive expiry, if var.expiry is set. It runs on Fargate like verification, with the only role that may delete objects.
 
 locals {
   expiry_family = "${var.name}-expire"
@@ -69,7 +69,7 @@ resource "aws_iam_role_policy" "run_expiry" {
 }
 
 resource "aws_scheduler_schedule" "expiry" {
-  #checkov:skip=CKV_AWS_297:It says when and what to run; there is nothing in it to keep secret
+  #checkov:skip=CKV_AWS_297:The schedule contains no secrets
   count = length(aws_iam_role.expiry)
 
   name                = local.expiry_family

@@ -1,5 +1,5 @@
-# For the day on which a volume is lost: a task that rebuilds the node's directory from the archive, on the node's machine and with the
-# node's role, because it makes a branch. Nothing starts it but a person; see README.md.
+# A task that rebuilds the data directory from the archive after a volume is lost. It runs on the node's instance, and uses the node's
+# role because it creates a branch. An operator starts it manually; see README.md.
 
 locals {
   hydrate_containers = { for number, _ in var.nodes : number => [merge(local.container, local.with_archive, local.with_data, local.restore, local.logs["hydrate"], {

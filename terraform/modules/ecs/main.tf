@@ -1,5 +1,5 @@
-# One node as an ECS service on EC2 capacity: one machine per node with a volume that outlives it, bind-mounted into the task. A task
-# that is replaced stops before its successor starts, because a data directory has one owner.
+# Runs one node as an ECS service on its own EC2 instance. The data volume outlives the instance and is bind-mounted into the task. A task
+# stops before its replacement starts, because only one process may use a data directory.
 
 data "aws_partition" "current" {}
 data "aws_region" "current" {}
@@ -27,12 +27,12 @@ locals {
     "telemetry.log_format" = "json"
     "archive.url"          = var.archive_url
     "archive.region"       = data.aws_region.current.region
-    # What the alarms and the dashboard of the module monitoring watch.
+    # The monitoring module's alarms and dashboard use these metrics.
     "cloudwatch.emf"     = "true"
     "cloudwatch.cluster" = var.name
   }, local.access_settings, var.settings)
 
-  # Who attaches an encrypted volume needs its key: EC2 is given a grant of it, and makes the data key with it.
+  # Attaching an encrypted volume requires access to its key. EC2 receives a grant and uses it to generate the data key.
   key_statements = [for statement in [
     {
       Sid       = "GrantTheKeyToTheVolume"
@@ -50,11 +50,11 @@ locals {
     },
   ] : statement if var.kms_key_arn != null]
 
-  # How long a stop may take: requests under way and then the archiver have shutdown.timeout each.
+  # During shutdown, in-flight requests and then the archiver may each take up to shutdown.timeout.
   shutdown     = regex("^([0-9]+) *(ms|s|m|h)$", lookup(var.settings, "shutdown.timeout", "30s"))
   stop_seconds = max(90, 2 * ceil(tonumber(local.shutdown[0]) * { ms = 0.001, s = 1, m = 60, h = 3600 }[local.shutdown[1]]) + 30)
 
-  # What every container has: the image's user, nothing to write but what is mounted, no capability.
+  # Every container runs as the image's user, with a read-only root file system and no capabilities.
   container = {
     image                  = var.image
     essential              = true
@@ -62,14 +62,14 @@ locals {
     readonlyRootFilesystem = true
     linuxParameters        = { capabilities = { drop = ["ALL"], add = [] }, initProcessEnabled = false }
   }
-  # What works with the archive: every container.
+  # Every container accesses the archive and needs the secrets.
   with_archive = { secrets = [for name, arn in var.secrets : { name = name, valueFrom = arn }] }
-  # What has the node's data: itself, and the task that rebuilds it.
+  # Only the node and the hydrate task mount the data directory.
   with_data = {
     mountPoints = [{ sourceVolume = "data", containerPath = "/var/lib/duramen", readOnly = false }]
     ulimits     = [{ name = "nofile", softLimit = 65536, hardLimit = 65536 }]
   }
-  # What duramen-restore has, which reads no setting.
+  # duramen-restore reads these variables instead of the node's settings.
   restore = {
     entryPoint = ["/usr/bin/duramen-restore"]
     environment = [
@@ -78,7 +78,7 @@ locals {
       { name = "AWS_REGION", value = local.settings["archive.region"] },
     ]
   }
-  # By the beginning of their streams.
+  # Log configuration by log stream prefix.
   logs = { for prefix in concat([for number, _ in var.nodes : "node-${number}"], ["hydrate", "verify", "expire"]) : prefix => {
     logConfiguration = {
       logDriver = "awslogs"
@@ -92,7 +92,7 @@ locals {
   cpu_architecture = var.architecture == "arm64" ? "ARM64" : "X86_64"
   subnets          = distinct([for node in var.nodes : node.subnet_id])
 
-  # Who takes the role of a task: ECS, for this account.
+  # Only ECS tasks in this account may assume the task roles.
   task_trust = jsonencode({
     Version = "2012-10-17"
     Statement = [{
@@ -123,7 +123,7 @@ locals {
   })] }
 }
 
-# The machine's files, as cloud-init reads it.
+# The files that cloud-init writes on the instance.
 locals {
   files = { for number, _ in var.nodes : number => merge(local.access_files, {
     "/etc/ecs/ecs.config" = {
@@ -166,12 +166,12 @@ resource "aws_ebs_volume" "data" {
   tags              = local.node_tags[each.key]
 
   lifecycle {
-    # It holds what isn't archived yet. To give a node up for good, take this out first.
+    # The volume holds unarchived records. Remove this protection before you decommission a node.
     prevent_destroy = true
   }
 }
 
-# The machine: joins the cluster and attaches the volume. What the node itself may is the task's role.
+# The instance's role joins the ECS cluster and attaches the volume. The node's own permissions are in the task role.
 resource "aws_iam_role" "machine" {
   name = "${var.name}-machine"
   tags = var.tags
@@ -215,7 +215,7 @@ resource "aws_iam_instance_profile" "machine" {
   tags = var.tags
 }
 
-# ECS itself: pulls the image, writes logs, reads secrets.
+# The execution role lets ECS pull the image, write logs and read secrets.
 resource "aws_iam_role" "execution" {
   name = "${var.name}-execution"
   tags = var.tags
@@ -247,7 +247,7 @@ resource "aws_iam_role_policy" "secrets" {
       Sid    = "ReadSecrets"
       Effect = "Allow"
       Action = ["ssm:GetParameters", "secretsmanager:GetSecretValue"]
-      # A secret's ARN has seven parts, a parameter's six; what follows says which of its values and versions ECS takes.
+      # A secret's ARN has seven parts and a parameter's has six. Any further parts select a JSON key or a version.
       Resource = distinct([for arn in values(var.secrets) :
         join(":", slice(split(":", arn), 0, strcontains(arn, ":secretsmanager:") ? 7 : 6))
       ])
@@ -353,7 +353,7 @@ resource "aws_launch_template" "machine" {
     tags          = local.node_tags[each.key]
   }
 
-  # The machine's first disk. EC2 takes no empty list of tags; "duramen:node" would let a machine attach it.
+  # Tags of the root volume. EC2 rejects an empty tag list, and "duramen:node" would allow an instance to attach this volume.
   tag_specifications {
     resource_type = "volume"
     tags          = merge(var.tags, { Name = "${var.name}-${each.key}-root" })
@@ -443,7 +443,7 @@ resource "aws_ecs_service" "node" {
   task_definition = aws_ecs_task_definition.node[each.key].arn
   launch_type     = "EC2"
   desired_count   = 1
-  # The old task ends before the new one starts.
+  # The old task stops before the new one starts.
   deployment_minimum_healthy_percent = 0
   deployment_maximum_percent         = 100
   health_check_grace_period_seconds  = var.load_balancer ? 300 : null
@@ -502,7 +502,7 @@ resource "aws_service_discovery_service" "node" {
 }
 
 resource "aws_lb" "clients" {
-  #checkov:skip=CKV_AWS_91:A network load balancer logs only connections whose TLS it ends, and here the node does that
+  #checkov:skip=CKV_AWS_91:A Network Load Balancer logs only TLS connections that it terminates, and here the node terminates TLS
   count = var.load_balancer ? 1 : 0
 
   name                             = var.name
@@ -522,10 +522,10 @@ resource "aws_lb_target_group" "clients" {
   target_type = "ip"
   port        = 7700
   protocol    = "TCP"
-  # Of targets by address it is off by default: then everybody behind the load balancer comes from its addresses, and client_cidrs would
-  # have to let all of them in.
+  # This is off by default for IP targets. All clients would then appear to come from the load balancer, and client_cidrs could not filter
+  # them.
   preserve_client_ip = true
-  # A stopping node refuses new work at once and finishes what it has.
+  # A stopping node rejects new requests immediately and finishes those in flight.
   deregistration_delay = 30
   tags                 = var.tags
 

@@ -1,24 +1,24 @@
 output "cluster_name" {
-  description = "The ECS cluster."
+  description = "Name of the ECS cluster."
   value       = aws_ecs_cluster.this.name
 }
 
 output "endpoints" {
-  description = "Where clients in the VPC find each node."
+  description = "Endpoint for clients in the VPC, by node number."
   value       = { for number, _ in var.nodes : number => format("%s://node-%s.%s:7700", local.secure ? "https" : "http", number, var.namespace) }
 }
 
 output "load_balancer_dns_name" {
-  description = "The load balancer's name, or null."
+  description = "DNS name of the load balancer, or null if there is none."
   value       = var.load_balancer ? aws_lb.clients[0].dns_name : null
 }
 
 output "autoscaling_groups" {
-  description = "Names of the autoscaling groups by node, for the module monitoring."
+  description = "Auto Scaling group names by node number. Pass them to the monitoring module."
   value       = { for number, group in aws_autoscaling_group.machine : number => group.name }
 }
 
 output "volume_ids" {
-  description = "The data volumes by node."
+  description = "Data volume IDs by node number."
   value       = { for number, volume in aws_ebs_volume.data : number => volume.id }
 }

@@ -1,178 +1,178 @@
 variable "name" {
-  description = "Name of the cluster; begins the names of everything made here."
+  description = "Name of the cluster, used as the prefix of resource names."
   type        = string
   default     = "duramen"
 
   validation {
     condition     = can(regex("^[a-z]([a-z0-9-]{0,29}[a-z0-9])?$", var.name))
-    error_message = "Up to 31 lower-case letters, digits and hyphens, beginning with a letter and not ending with a hyphen."
+    error_message = "The name must be up to 31 lower-case letters, digits and hyphens, beginning with a letter and not ending with a hyphen."
   }
 
   validation {
     condition     = !startswith(var.name, "internal-")
-    error_message = "A load balancer's name may not begin with internal-, which AWS keeps for itself."
+    error_message = "The name may not begin with internal-, because AWS reserves that prefix for load balancers."
   }
 }
 
 variable "nodes" {
-  description = "The nodes by number (node.id), each with the subnet that it lives in: its volume stays in that subnet's zone."
+  description = "Subnet of the node, by node number (`node.id`). The node's volume stays in the availability zone of its subnet."
   type        = map(object({ subnet_id = string }))
 
   validation {
     condition     = length(var.nodes) == 1
-    error_message = "This module runs one node. For a cluster of three use the module vm."
+    error_message = "This module runs one node. Use the vm module for a cluster."
   }
 
   validation {
     condition     = alltrue([for number in keys(var.nodes) : can(regex("^[1-9][0-9]*$", number))])
-    error_message = "Nodes are numbered from 1."
+    error_message = "Each key must be a node number of 1 or higher."
   }
 
   validation {
     condition     = alltrue([for node in values(var.nodes) : can(regex("^subnet-[0-9a-f]+$", node.subnet_id))])
-    error_message = "The id of a subnet, like subnet-0123456789abcdef0."
+    error_message = "The value must be a subnet ID, like subnet-0123456789abcdef0."
   }
 }
 
 variable "image" {
-  description = "The image of deploy/docker/Dockerfile in a registry that the cluster reaches, pinned by digest or by a tag that never moves."
+  description = "Container image built from deploy/docker/Dockerfile, in a registry that ECS can reach. Pin it by digest or by an immutable tag."
   type        = string
 
   validation {
     condition     = can(regex("(@sha256:[0-9a-f]{64}|:[A-Za-z0-9_][A-Za-z0-9_.-]*)$", var.image)) && !endswith(var.image, ":latest")
-    error_message = "Name a digest, or a tag other than latest: a restarted task must be what was deployed."
+    error_message = "The image must have a digest or a tag other than latest, so that a restarted task runs the deployed version."
   }
 }
 
 variable "archive_url" {
-  description = "archive.url of the node, the output `url` of the module archive."
+  description = "URL of the archive (`archive.url`). Pass the `url` output of the archive module."
   type        = string
 
   validation {
     condition     = can(regex("^s3://[a-z0-9][a-z0-9.-]+[a-z0-9](/[A-Za-z0-9_-]+)*$", var.archive_url))
-    error_message = "An s3:// URL of a bucket and a prefix, like s3://acme-duramen/duramen."
+    error_message = "The value must be an s3:// URL of a bucket and a prefix, like s3://acme-duramen/duramen."
   }
 }
 
 variable "policy_arns" {
-  description = "Policies of the task by a name of your choice: at least the output `node_policy_arn` of the module archive."
+  description = "IAM policy ARNs for the node's task, keyed by any name. Include the `node_policy_arn` output of the archive module."
   type        = map(string)
 
   validation {
     condition     = length(var.policy_arns) > 0 && alltrue([for arn in values(var.policy_arns) : can(regex("^arn:[a-z-]+:iam::([0-9]{12}|aws):policy/[A-Za-z0-9+=,.@_/-]+$", arn))])
-    error_message = "ARNs of IAM policies, at least one: without any the node may do nothing."
+    error_message = "The values must be ARNs of IAM policies, and at least one is required. Otherwise the node has no permissions."
   }
 }
 
 variable "verify_policy_arns" {
-  description = "Policies of the verification by a name of your choice: at least the output `verify_policy_arn` of the module archive."
+  description = "IAM policy ARNs for the verification task, keyed by any name. Include the `verify_policy_arn` output of the archive module."
   type        = map(string)
 
   validation {
     condition     = length(var.verify_policy_arns) > 0 && alltrue([for arn in values(var.verify_policy_arns) : can(regex("^arn:[a-z-]+:iam::([0-9]{12}|aws):policy/[A-Za-z0-9+=,.@_/-]+$", arn))])
-    error_message = "ARNs of IAM policies, at least one: without any the verification may do nothing."
+    error_message = "The values must be ARNs of IAM policies, and at least one is required. Otherwise the verification task has no permissions."
   }
 }
 
 variable "expiry" {
-  description = "Deletes daily what no restore of the last `window_days` needs, with the output `expiry_policy_arn` of the module archive. All nodes and tools must be newer than 0.1.0. See docs/EXPIRY.md."
+  description = "Enables daily archive expiry, which deletes segments that no restore within the last `window_days` days needs. Set `policy_arn` to the `expiry_policy_arn` output of the archive module. All nodes and tools must be newer than 0.1.0. See docs/operations/retention.md."
   type        = object({ window_days = number, policy_arn = string })
   default     = null
 
   validation {
     condition     = var.expiry == null || can(regex("^[1-9][0-9]{0,3}$", var.expiry.window_days))
-    error_message = "window_days is a whole number from 1 to 9999."
+    error_message = "The window_days attribute must be a whole number from 1 to 9999."
   }
 }
 
 variable "verify_schedule" {
-  description = "When what is new in the archive is verified, as EventBridge Scheduler writes it, in UTC; it begins within six hours after. An alarm complains after eight days without."
+  description = "Schedule for verifying new archive objects, as an EventBridge Scheduler expression in UTC. The task starts up to six hours later. An alarm fires after eight days without a verification."
   type        = string
   default     = "cron(0 2 ? * SUN *)"
 
   validation {
     condition     = can(regex("^(cron|rate)[(].+[)]$", var.verify_schedule))
-    error_message = "cron(minute hour day month weekday year) or rate(number unit)."
+    error_message = "The schedule must have the form cron(minute hour day month weekday year) or rate(number unit)."
   }
 }
 
 variable "verify_all_schedule" {
-  description = "When all of the archive is verified, what was verified before too, as EventBridge Scheduler writes it, in UTC; it begins within six hours after. It reads everything, which S3 and the task are paid for."
+  description = "Schedule for verifying the whole archive, as an EventBridge Scheduler expression in UTC. The task starts up to six hours later. It reads every object, which incurs S3 and Fargate charges."
   type        = string
   default     = "cron(0 2 1 * ? *)"
 
   validation {
     condition     = can(regex("^(cron|rate)[(].+[)]$", var.verify_all_schedule))
-    error_message = "cron(minute hour day month weekday year) or rate(number unit)."
+    error_message = "The schedule must have the form cron(minute hour day month weekday year) or rate(number unit)."
   }
 }
 
 variable "settings" {
-  description = "More of the node's settings, as `section.key` to value, like { \"local_retention.bytes\" = \"20GiB\" }. See docs/CONFIGURATION.md."
+  description = "Additional node settings by `section.key`, like { \"local_retention.bytes\" = \"20GiB\" }. See docs/reference/configuration.md."
   type        = map(string)
   default     = {}
 
   validation {
     condition     = alltrue([for key in keys(var.settings) : can(regex("^[a-z_]+\\.[a-z_]+$", key))])
-    error_message = "Keys are section.key, as in docs/CONFIGURATION.md."
+    error_message = "Each key must have the form section.key. See docs/reference/configuration.md."
   }
 
   validation {
     condition     = alltrue([for value in values(var.settings) : !can(regex("[[:cntrl:]]", value))])
-    error_message = "A value is one line."
+    error_message = "Each value must be a single line without control characters."
   }
 
   validation {
     condition     = can(regex("^[0-9]+ *(ms|s|m|h)$", lookup(var.settings, "shutdown.timeout", "30s")))
-    error_message = "shutdown.timeout is a duration like \"45s\" or \"2m\": what stops the node waits for twice as long."
+    error_message = "The setting shutdown.timeout must be a duration like \"45s\" or \"2m\". The module derives the stop timeout from it."
   }
 }
 
 variable "restore_branch" {
-  description = "Where duramen-restore begins to look for the branch that it verifies and restores. It finds by itself where the log went on after a lost disk; only a restore to an earlier instant needs its new branch here. The node doesn't read it, its directory knows its branch."
+  description = "Branch from which duramen-restore starts looking for the branch to verify or restore. It follows successor branches after a disk loss, so change this only after a point-in-time restore. The node ignores it, because its data directory records its branch."
   type        = string
   default     = "main"
 
   validation {
     condition     = can(regex("^[a-z0-9-]{1,63}$", var.restore_branch))
-    error_message = "A branch's name: up to 63 lower-case letters, digits and hyphens."
+    error_message = "The branch name must be up to 63 lower-case letters, digits and hyphens."
   }
 
   validation {
     condition     = lookup(var.settings, "archive.branch", var.restore_branch) == var.restore_branch
-    error_message = "archive.branch in settings is for a new node, and is then named here too; a directory that hydrate made refuses it: take it out of settings."
+    error_message = "The setting archive.branch differs from restore_branch. For a new node, set both to the same branch. After a restore, remove archive.branch from settings, because the restored data directory records its own branch."
   }
 }
 
 variable "secrets" {
-  description = "Environment variables from SSM Parameter Store or Secrets Manager: name to ARN. For credentials of a store that is not S3; S3 needs none."
+  description = "ARNs of SSM parameters or Secrets Manager secrets, by the name of the environment variable that receives each value. Use them for the credentials of an object store other than Amazon S3."
   type        = map(string)
   default     = {}
 
   validation {
     condition     = alltrue([for arn in values(var.secrets) : can(regex("^arn:[a-z-]+:(ssm|secretsmanager):[a-z0-9-]+:[0-9]{12}:", arn))])
-    error_message = "ARNs of parameters of SSM or of secrets."
+    error_message = "The values must be ARNs of SSM parameters or Secrets Manager secrets."
   }
 
   validation {
     condition     = alltrue([for name in keys(var.secrets) : can(regex("^[A-Za-z_][A-Za-z0-9_]*$", name))])
-    error_message = "Names of environment variables."
+    error_message = "The keys must be valid environment variable names."
   }
 }
 
 variable "secrets_kms_key_arns" {
-  description = "Customer-managed KMS keys with which var.secrets are encrypted, if they are."
+  description = "ARNs of the customer-managed KMS keys that encrypt `secrets`, if any."
   type        = list(string)
   default     = []
 
   validation {
     condition     = alltrue([for arn in var.secrets_kms_key_arns : can(regex("^arn:[a-z-]+:kms:[a-z0-9-]+:[0-9]{12}:key/[A-Za-z0-9-]+$", arn))])
-    error_message = "ARNs of KMS keys, not of aliases."
+    error_message = "Each value must be the ARN of a KMS key, not of an alias."
   }
 }
 
 variable "log_group" {
-  description = "CloudWatch log group of the nodes: name and ARN, outputs of the module monitoring."
+  description = "CloudWatch log group for the tasks. Pass the `log_group` output of the monitoring module."
   type = object({
     name = string
     arn  = string
@@ -180,12 +180,12 @@ variable "log_group" {
 
   validation {
     condition     = can(regex("^arn:[a-z-]+:logs:[a-z0-9-]+:[0-9]{12}:log-group:[A-Za-z0-9_/.#-]+$", var.log_group.arn)) && endswith(var.log_group.arn, ":log-group:${var.log_group.name}")
-    error_message = "The name of a log group, and the ARN of the same one, without \":*\" at its end."
+    error_message = "The name and the ARN must refer to the same log group, and the ARN must not end with \":*\"."
   }
 }
 
 variable "task" {
-  description = "CPU units and MiB of memory of a task; what the machine's type has, less some for the agent and the page cache."
+  description = "CPU units and memory (MiB) of the node's task. Leave some of the instance's capacity for the ECS agent and the page cache."
   type = object({
     cpu    = optional(number, 1792)
     memory = optional(number, 3072)
@@ -194,34 +194,34 @@ variable "task" {
 
   validation {
     condition     = var.task.cpu >= 256 && var.task.memory >= 512 && floor(var.task.cpu) == var.task.cpu && floor(var.task.memory) == var.task.memory
-    error_message = "Whole numbers: at least 256 CPU units (a quarter of a core) and 512 MiB."
+    error_message = "The task needs at least 256 CPU units (a quarter of a core) and 512 MiB, both as whole numbers."
   }
 }
 
 variable "architecture" {
-  description = "arm64 or x86_64: of the machines and of the container image."
+  description = "CPU architecture of the instance and of the container image: arm64 or x86_64."
   type        = string
   default     = "arm64"
 
   validation {
     condition     = contains(["arm64", "x86_64"], var.architecture)
-    error_message = "arm64 or x86_64."
+    error_message = "The architecture must be arm64 or x86_64."
   }
 }
 
 variable "instance_type" {
-  description = "Type of the instances, of var.architecture."
+  description = "EC2 instance type. It must match `architecture`."
   type        = string
   default     = "m7g.large"
 
   validation {
     condition     = can(regex("^[a-z][a-z0-9-]*[.][a-z0-9-]+$", var.instance_type))
-    error_message = "A family and a size, like m7g.large."
+    error_message = "The value must be an EC2 instance type, like m7g.large."
   }
 }
 
 variable "volume" {
-  description = "The data volume of each node (gp3): GiB, IOPS, MiB/s."
+  description = "Size (GiB), IOPS and throughput (MiB/s) of each node's gp3 data volume."
   type = object({
     size       = optional(number, 50)
     iops       = optional(number, 3000)
@@ -231,77 +231,77 @@ variable "volume" {
 
   validation {
     condition     = var.volume.size >= 10 && var.volume.iops >= 3000 && var.volume.iops <= 16000 && var.volume.throughput >= 125 && var.volume.throughput <= 2000
-    error_message = "gp3 has 3000 to 16000 IOPS and 125 to 2000 MiB/s; less than 10 GiB leaves no room for an outage of the store."
+    error_message = "The volume needs 3000 to 16000 IOPS, 125 to 2000 MiB/s and at least 10 GiB. A smaller volume has no space to buffer an object store outage."
   }
 
   validation {
     condition     = var.volume.throughput * 4 <= var.volume.iops && var.volume.iops <= var.volume.size * 500
-    error_message = "EC2 gives gp3 at most a MiB/s for each 4 IOPS, and 500 IOPS for each GiB: raise iops for the throughput, or size for the iops."
+    error_message = "A gp3 volume allows at most 1 MiB/s per 4 IOPS, and at most 500 IOPS per GiB. Raise iops to get more throughput, or size to get more IOPS."
   }
 }
 
 variable "kms_key_arn" {
-  description = "KMS key of the volumes; without one, the account's default key for EBS."
+  description = "ARN of the KMS key that encrypts the volumes. If unset, the account's default EBS key is used."
   type        = string
   default     = null
 
   validation {
     condition     = var.kms_key_arn == null || can(regex("^arn:[a-z-]+:kms:[a-z0-9-]+:[0-9]{12}:key/[A-Za-z0-9-]+$", var.kms_key_arn))
-    error_message = "Give the ARN of a KMS key, not of an alias, or leave it out."
+    error_message = "The value must be null or the ARN of a KMS key, not of an alias."
   }
 }
 
 variable "namespace" {
-  description = "Private DNS name in which nodes are found as node-NUMBER.NAMESPACE."
+  description = "Private DNS namespace. Each node is registered as node-NUMBER.NAMESPACE."
   type        = string
   default     = "duramen.internal"
 
   validation {
     condition     = can(regex("^[a-z0-9]([a-z0-9-]*[a-z0-9])?([.][a-z0-9]([a-z0-9-]*[a-z0-9])?)*$", var.namespace))
-    error_message = "A DNS name in lower-case letters."
+    error_message = "The namespace must be a lower-case DNS name."
   }
 }
 
 variable "load_balancer" {
-  description = "Whether an internal network load balancer stands before the nodes, for clients outside of the private DNS."
+  description = "Whether to create an internal Network Load Balancer, for clients that can't resolve the private DNS namespace."
   type        = bool
   default     = true
 }
 
 variable "access_secret_arn" {
-  description = "A secret of Secrets Manager with certificates and the first token (terraform/README.md). With it, nodes speak TLS and require tokens."
+  description = "ARN of a Secrets Manager secret with the certificates and the bootstrap token (see terraform/README.md). If set, nodes use TLS and require tokens."
   type        = string
   default     = null
 
   validation {
     condition     = var.access_secret_arn == null || can(regex("^arn:[a-z-]+:secretsmanager:[a-z0-9-]+:[0-9]{12}:secret:[A-Za-z0-9/_+=.@-]+$", var.access_secret_arn))
-    error_message = "Give the whole ARN of a secret of Secrets Manager, or leave it out."
+    error_message = "The value must be null or the complete ARN of a Secrets Manager secret."
   }
 }
 
 variable "client_cidrs" {
-  description = "Networks whose clients may use the node (port 7700). Without access_secret_arn, whoever is let in may read and write everything."
+  description = "CIDR blocks that may reach the client port (7700). Without `access_secret_arn`, anyone in these networks can read and write all streams."
   type        = list(string)
 
   validation {
     condition     = alltrue([for cidr in var.client_cidrs : can(cidrhost(cidr, 0)) && !endswith(cidr, "/0")])
-    error_message = "CIDR blocks of private networks, and never the whole internet."
+    error_message = "Each value must be the CIDR block of a private network, and never the whole internet (/0)."
   }
 }
 
 variable "operator_cidrs" {
-  description = "Networks that may scrape metrics and operate the node (port 7702)."
+  description = "CIDR blocks that may reach the admin port (7702), for metrics and administration."
   type        = list(string)
   default     = []
 
   validation {
     condition     = alltrue([for cidr in var.operator_cidrs : can(cidrhost(cidr, 0)) && !endswith(cidr, "/0")])
-    error_message = "CIDR blocks of private networks, and never the whole internet."
+    error_message = "Each value must be the CIDR block of a private network, and never the whole internet (/0)."
   }
 }
 
 variable "tags" {
-  description = "Tags of everything made here."
+  description = "Tags for all resources."
   type        = map(string)
   default     = {}
 }

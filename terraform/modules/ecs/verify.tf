@@ -1,6 +1,6 @@
-# A proof of every byte of the archive that is new, once a week, and of every byte, once a month, by a task that may read and record its
-# verdict. It runs on Fargate: it reads much, and the node's machine is for the node. The node shows the verdict, and alarms tell of a bad
-# one and of none for eight days.
+# Verifies new archive objects weekly and the whole archive monthly. The task may read the archive and store its report. It runs on
+# Fargate, so that its reads don't compete with the node. The node exports the result as metrics, and alarms fire if a verification fails
+# or none has run for eight days.
 
 locals {
   verify_family = "${var.name}-verify"
@@ -9,15 +9,15 @@ locals {
     name    = "verify"
     command = ["verify", "--full", "--since"]
 
-    # Again only after exit code 6: the store was away for longer than the program waits for it. The scheduler starts a task, and doesn't
-    # look at how it ends.
+    # Exit code 6 means that the object store was unreachable for too long, and is the only case worth a retry. The scheduler only starts
+    # the task and never checks its exit code.
     restartPolicy = { enabled = true, ignoredExitCodes = [0, 1, 2, 3, 4, 5], restartAttemptPeriod = 60 }
   })
 
-  # Both start the same task; `words` are in place of the container's, if there are any.
+  # Both schedules start the same task. If `words` is set, it overrides the container's command.
   verify_schedules = {
-    weekly  = { suffix = "", expression = var.verify_schedule, words = null, about = "Weekly verification of what is new in the archive" }
-    monthly = { suffix = "-all", expression = var.verify_all_schedule, words = ["verify", "--full"], about = "Monthly verification of all of the archive: what was proved once may rot later" }
+    weekly  = { suffix = "", expression = var.verify_schedule, words = null, about = "Weekly verification of new archive objects" }
+    monthly = { suffix = "-all", expression = var.verify_all_schedule, words = ["verify", "--full"], about = "Monthly verification of the whole archive" }
   }
 }
 
@@ -35,7 +35,7 @@ resource "aws_iam_role_policy_attachment" "verify" {
 }
 
 resource "aws_security_group" "verify" {
-  #checkov:skip=CKV2_AWS_5:The scheduler gives it to the task that it starts
+  #checkov:skip=CKV2_AWS_5:The scheduler attaches the group to each task that it starts
   name        = local.verify_family
   description = "Verification of the archive: nobody connects to it"
   vpc_id      = local.first.vpc_id
@@ -68,7 +68,7 @@ resource "aws_ecs_task_definition" "verify" {
   }
 }
 
-# The schedule itself: it may start that task in that cluster, and give it its roles.
+# The scheduler's role may start the task in this cluster and pass the task's roles to it.
 resource "aws_iam_role" "scheduler" {
   name = "${var.name}-scheduler"
   tags = var.tags
@@ -110,7 +110,7 @@ resource "aws_iam_role_policy" "scheduler" {
 }
 
 resource "aws_scheduler_schedule" "verify" {
-  #checkov:skip=CKV_AWS_297:It says when and what to run; there is nothing in it to keep secret
+  #checkov:skip=CKV_AWS_297:The schedule contains no secrets
   for_each = local.verify_schedules
 
   name                = "${local.verify_family}${each.value.suffix}"

@@ -1,66 +1,66 @@
-# What CloudWatch knows of a node: the metrics that the node writes into its log (cloudwatch.emf), what else its log says, its machine and
-# its volume. The limits are those of grafana/alerts.
+# CloudWatch alarms and a dashboard for each node's embedded metrics (cloudwatch.emf), server log, instance and volume. The thresholds
+# match those in grafana/alerts.
 
 data "aws_region" "current" {}
 
 locals {
-  # Of a node with the settings that the modules vm and ecs give it.
+  # The vm and ecs modules leave cloudwatch.namespace at this default.
   namespace = "Duramen"
 
-  # By name: what is too much of a metric, minute by minute, and for how many minutes. A percentile is absent while nothing happens.
+  # Alarms by name. Each fires when its metric exceeds `above` for `minutes` consecutive minutes. An idle node reports no percentiles.
   limits = {
-    unhealthy           = { metric = "health", statistic = "Maximum", above = 1, minutes = 5, missing = "breaching", about = "is unhealthy, or says nothing: RUNBOOK.md#node-down" }
-    append-slow         = { metric = "append_duration_p99", statistic = "Maximum", above = 0.1, minutes = 5, missing = "notBreaching", about = "acknowledges appends slowly, p99 over 100 ms: RUNBOOK.md#high-append-latency" }
-    wal-slow            = { metric = "wal_fsync_duration_p99", statistic = "Maximum", above = 0.05, minutes = 5, missing = "notBreaching", about = "has slow fsyncs, p99 over 50 ms: RUNBOOK.md#wal-slow" }
-    errors              = { metric = "errors", statistic = "Sum", above = 10, minutes = 3, missing = "notBreaching", about = "answers more than 10 operations a minute with errors of its own: RUNBOOK.md#errors" }
-    corruption          = { metric = "corruption_errors", statistic = "Sum", above = 0, minutes = 1, missing = "notBreaching", about = "met damaged bytes: RUNBOOK.md#corruption" }
-    clock-refused       = { metric = "clock_refused_errors", statistic = "Sum", above = 0, minutes = 1, missing = "notBreaching", about = "refused times ahead of its own: RUNBOOK.md#clock-refused" }
-    disk-filling        = { metric = "disk_used", statistic = "Maximum", above = 85, minutes = 5, missing = "notBreaching", about = "uses more than 85 % of its disk: RUNBOOK.md#disk-full" }
-    disk-full           = { metric = "disk_full", statistic = "Maximum", above = 0, minutes = 1, missing = "notBreaching", about = "refuses appends for want of disk: RUNBOOK.md#disk-full" }
-    archive-lag-entries = { metric = "archive_lag_entries", statistic = "Minimum", above = 10000, minutes = 3, missing = "notBreaching", about = "has more than 10,000 entries that are not in the archive: RUNBOOK.md#archive-lag" }
-    upload-slow         = { metric = "archive_upload_duration_p99", statistic = "Maximum", above = 30, minutes = 5, missing = "notBreaching", about = "uploads slowly, p99 over 30 s: RUNBOOK.md#archive-lag" }
-    archive-failing     = { metric = "archive_failing", statistic = "Minimum", above = 0, minutes = 5, missing = "notBreaching", about = "can't use its archive: RUNBOOK.md#object-store-outage" }
-    snapshot-old        = { metric = "snapshot_age", statistic = "Minimum", above = 86400, minutes = 3, missing = "notBreaching", about = "has shards without a snapshot for a day: RUNBOOK.md#snapshot-old" }
-    verification-failed = { metric = "verification_findings", statistic = "Minimum", above = 0, minutes = 1, missing = "notBreaching", about = "has an archive with altered or missing objects: RUNBOOK.md#verification-failed" }
-    expiry-stalled      = { metric = "expiry_age", statistic = "Minimum", above = 259200, minutes = 3, missing = "notBreaching", about = "has an archive whose expiry has not worked for three days: RUNBOOK.md#nothing-expires" }
-    verification-old    = { metric = "verification_age", statistic = "Minimum", above = 691200, minutes = 3, missing = "notBreaching", about = "has an archive that was not verified in full for eight days: RUNBOOK.md#verification-failed" }
+    unhealthy           = { metric = "health", statistic = "Maximum", above = 1, minutes = 5, missing = "breaching", about = "is unhealthy or has stopped reporting: RUNBOOK.md#node-down" }
+    append-slow         = { metric = "append_duration_p99", statistic = "Maximum", above = 0.1, minutes = 5, missing = "notBreaching", about = "has a p99 append latency above 100 ms: RUNBOOK.md#high-append-latency" }
+    wal-slow            = { metric = "wal_fsync_duration_p99", statistic = "Maximum", above = 0.05, minutes = 5, missing = "notBreaching", about = "has a p99 fsync latency above 50 ms: RUNBOOK.md#wal-slow" }
+    errors              = { metric = "errors", statistic = "Sum", above = 10, minutes = 3, missing = "notBreaching", about = "returns more than 10 server errors per minute: RUNBOOK.md#errors" }
+    corruption          = { metric = "corruption_errors", statistic = "Sum", above = 0, minutes = 1, missing = "notBreaching", about = "detected corrupt data: RUNBOOK.md#corruption" }
+    clock-refused       = { metric = "clock_refused_errors", statistic = "Sum", above = 0, minutes = 1, missing = "notBreaching", about = "rejected client timestamps that are ahead of its clock: RUNBOOK.md#clock-refused" }
+    disk-filling        = { metric = "disk_used", statistic = "Maximum", above = 85, minutes = 5, missing = "notBreaching", about = "uses more than 85% of its disk: RUNBOOK.md#disk-full" }
+    disk-full           = { metric = "disk_full", statistic = "Maximum", above = 0, minutes = 1, missing = "notBreaching", about = "rejects appends because its disk is full: RUNBOOK.md#disk-full" }
+    archive-lag-entries = { metric = "archive_lag_entries", statistic = "Minimum", above = 10000, minutes = 3, missing = "notBreaching", about = "has more than 10,000 unarchived entries: RUNBOOK.md#archive-lag" }
+    upload-slow         = { metric = "archive_upload_duration_p99", statistic = "Maximum", above = 30, minutes = 5, missing = "notBreaching", about = "has a p99 upload latency above 30 s: RUNBOOK.md#archive-lag" }
+    archive-failing     = { metric = "archive_failing", statistic = "Minimum", above = 0, minutes = 5, missing = "notBreaching", about = "can't access its archive: RUNBOOK.md#object-store-outage" }
+    snapshot-old        = { metric = "snapshot_age", statistic = "Minimum", above = 86400, minutes = 3, missing = "notBreaching", about = "has changed shards with no snapshot in the last day: RUNBOOK.md#snapshot-old" }
+    verification-failed = { metric = "verification_findings", statistic = "Minimum", above = 0, minutes = 1, missing = "notBreaching", about = "reports altered or missing archive objects: RUNBOOK.md#verification-failed" }
+    expiry-stalled      = { metric = "expiry_age", statistic = "Minimum", above = 259200, minutes = 3, missing = "notBreaching", about = "reports no successful archive expiry run in three days: RUNBOOK.md#nothing-expires" }
+    verification-old    = { metric = "verification_age", statistic = "Minimum", above = 691200, minutes = 3, missing = "notBreaching", about = "reports no full archive verification in eight days: RUNBOOK.md#verification-failed" }
   }
   nodes = keys(var.autoscaling_groups)
   alarms = merge([for number in local.nodes : {
     for name, limit in local.limits : "${number}-${name}" => merge(limit, { node = number })
   }]...)
-  # The oldest entry that is not in the archive, as a multiple of the age at which it should be.
+  # The age of the oldest unarchived entry is divided by archive.segment_age.
   lag = ["archive_lag_age", "archive_segment_age"]
 
-  # By name: the pattern of log lines that are counted, and how many in five minutes are too many. Only the log has these.
+  # Alarms on events that only the server log shows. Each fires when more than `threshold` lines match within five minutes.
   patterns = {
-    error-lines = { pattern = "{ $.level = \"ERROR\" }", threshold = 10, about = "Error lines in the log" }
-    node-ended  = { pattern = "\"the node ends, its restart recovers\"", threshold = 0, about = "The node ended because it can promise nothing more: RUNBOOK.md#node-down" }
+    error-lines = { pattern = "{ $.level = \"ERROR\" }", threshold = 10, about = "More than 10 errors in the server log within five minutes" }
+    node-ended  = { pattern = "\"the node ends, its restart recovers\"", threshold = 0, about = "A node exited after a fatal failure: RUNBOOK.md#node-down" }
   }
   counts_of_lines = "Duramen/${var.name}"
 
   widgets = [
-    { title = "Appends a minute", metrics = ["appends", "append_records"], statistic = "Sum" },
-    { title = "Reads a minute", metrics = ["reads"], statistic = "Sum" },
-    { title = "Bytes a minute", metrics = ["append_bytes", "read_bytes"], statistic = "Sum" },
-    { title = "Errors a minute", metrics = ["errors", "corruption_errors", "clock_refused_errors"], statistic = "Sum" },
-    { title = "p99 of appends, fsyncs and uploads, seconds", metrics = ["append_duration_p99", "wal_fsync_duration_p99", "archive_upload_duration_p99"], statistic = "Maximum" },
-    { title = "At risk now (RPO), seconds", metrics = ["archive_lag_age", "archive_segment_age", "recovery_point_age"], statistic = "Maximum" },
-    { title = "Entries not in the archive", metrics = ["archive_lag_entries"], statistic = "Maximum" },
-    { title = "Bytes not in the archive", metrics = ["archive_lag_bytes"], statistic = "Maximum" },
-    { title = "Health (0 is well) and what fails", metrics = ["health", "archive_failing", "disk_full", "verification_findings"], statistic = "Maximum" },
-    { title = "Since the last snapshot and verification, seconds", metrics = ["snapshot_age", "verification_age"], statistic = "Maximum" },
+    { title = "Appends per minute", metrics = ["appends", "append_records"], statistic = "Sum" },
+    { title = "Reads per minute", metrics = ["reads"], statistic = "Sum" },
+    { title = "Bytes per minute", metrics = ["append_bytes", "read_bytes"], statistic = "Sum" },
+    { title = "Errors per minute", metrics = ["errors", "corruption_errors", "clock_refused_errors"], statistic = "Sum" },
+    { title = "p99 latency of appends, fsyncs and uploads, seconds", metrics = ["append_duration_p99", "wal_fsync_duration_p99", "archive_upload_duration_p99"], statistic = "Maximum" },
+    { title = "Archive lag (RPO), seconds", metrics = ["archive_lag_age", "archive_segment_age", "recovery_point_age"], statistic = "Maximum" },
+    { title = "Unarchived entries", metrics = ["archive_lag_entries"], statistic = "Maximum" },
+    { title = "Unarchived bytes", metrics = ["archive_lag_bytes"], statistic = "Maximum" },
+    { title = "Health and failures (0 is healthy)", metrics = ["health", "archive_failing", "disk_full", "verification_findings"], statistic = "Maximum" },
+    { title = "Age of the last snapshot and verification, seconds", metrics = ["snapshot_age", "verification_age"], statistic = "Maximum" },
     { title = "Disk used, percent", metrics = ["disk_used"], statistic = "Maximum" },
     { title = "Memory, bytes", metrics = ["resident_memory"], statistic = "Maximum" },
   ]
-  # Two in a row, then the volumes, then the log.
+  # The layout has two metric widgets per row, then the volumes, then the log.
   rows_of_metrics = ceil(length(local.widgets) / 2)
   rows            = local.rows_of_metrics + ceil(length(var.volume_ids) / 2)
 }
 
 resource "aws_cloudwatch_log_group" "node" {
-  #checkov:skip=CKV_AWS_338:How long logs are kept is for the one who pays to say; the default is 90 days
-  #checkov:skip=CKV_AWS_158:A key is a variable; without one CloudWatch encrypts with its own
+  #checkov:skip=CKV_AWS_338:Log retention is a variable, and defaults to 90 days
+  #checkov:skip=CKV_AWS_158:The KMS key is a variable, and by default CloudWatch uses its own key
   name              = "/duramen/${var.name}"
   retention_in_days = var.log_retention_days
   kms_key_id        = var.kms_key_arn
@@ -125,7 +125,7 @@ resource "aws_cloudwatch_metric_alarm" "archive_lag_age" {
   for_each = toset(local.nodes)
 
   alarm_name          = "${var.name}-${each.key}-archive-lag-age"
-  alarm_description   = "Node ${each.key} has entries that are not in the archive, older than five times archive.segment_age: RUNBOOK.md#archive-lag"
+  alarm_description   = "Node ${each.key} has unarchived entries older than five times archive.segment_age: RUNBOOK.md#archive-lag"
   evaluation_periods  = 3
   comparison_operator = "GreaterThanThreshold"
   threshold           = 5
@@ -137,7 +137,7 @@ resource "aws_cloudwatch_metric_alarm" "archive_lag_age" {
   metric_query {
     id          = "times"
     expression  = join(" / ", local.lag)
-    label       = "Times archive.segment_age"
+    label       = "Lag as a multiple of archive.segment_age"
     return_data = true
   }
 
@@ -162,7 +162,7 @@ resource "aws_cloudwatch_metric_alarm" "machine_missing" {
   for_each = var.autoscaling_groups
 
   alarm_name          = "${var.name}-${each.key}-machine-missing"
-  alarm_description   = "Node ${each.key} has no machine in service: RUNBOOK.md#node-down"
+  alarm_description   = "Node ${each.key} has no instance in service: RUNBOOK.md#node-down"
   namespace           = "AWS/AutoScaling"
   metric_name         = "GroupInServiceInstances"
   dimensions          = { AutoScalingGroupName = each.value }
@@ -181,7 +181,7 @@ resource "aws_cloudwatch_metric_alarm" "machine_failing" {
   for_each = var.autoscaling_groups
 
   alarm_name          = "${var.name}-${each.key}-machine-failing"
-  alarm_description   = "The machine of node ${each.key} fails its status checks: RUNBOOK.md#node-down"
+  alarm_description   = "The instance of node ${each.key} is failing its status checks: RUNBOOK.md#node-down"
   namespace           = "AWS/EC2"
   metric_name         = "StatusCheckFailed"
   dimensions          = { AutoScalingGroupName = each.value }
@@ -200,7 +200,7 @@ resource "aws_cloudwatch_metric_alarm" "volume_busy" {
   for_each = var.volume_ids
 
   alarm_name          = "${var.name}-${each.key}-volume-busy"
-  alarm_description   = "Requests queue at the data volume of node ${each.key}: RUNBOOK.md#wal-slow"
+  alarm_description   = "The data volume of node ${each.key} has a long I/O queue: RUNBOOK.md#wal-slow"
   namespace           = "AWS/EBS"
   metric_name         = "VolumeQueueLength"
   dimensions          = { VolumeId = each.value }

@@ -1,5 +1,5 @@
 output "log_group" {
-  description = "The log group: name and ARN, for the modules vm and ecs."
+  description = "Name and ARN of the log group. Pass it as `log_group` to the vm or ecs module."
   value = {
     name = aws_cloudwatch_log_group.node.name
     arn  = aws_cloudwatch_log_group.node.arn
@@ -7,6 +7,6 @@ output "log_group" {
 }
 
 output "dashboard_name" {
-  description = "The CloudWatch dashboard."
+  description = "Name of the CloudWatch dashboard."
   value       = aws_cloudwatch_dashboard.this.dashboard_name
 }

@@ -1,5 +1,5 @@
-# Each node on a virtual machine of its own. An autoscaling group of size one brings a lost instance back, in the zone where its volume is,
-# and the new instance attaches the volume and goes on. Groups never grow: a cluster has as many of them as nodes.
+# Runs each node on its own EC2 instance. An Auto Scaling group of size one replaces a lost instance in the zone of its volume, and the
+# new instance attaches that volume. Groups never grow: a cluster has one group per node.
 
 data "aws_partition" "current" {}
 data "aws_region" "current" {}
@@ -21,7 +21,7 @@ locals {
   first     = data.aws_subnet.node[keys(var.nodes)[0]]
   node_tags = { for number, _ in var.nodes : number => merge(var.tags, { Name = "${var.name}-${number}", "duramen:node" = "${var.name}-${number}" }) }
 
-  # The nodes of a cluster, which need addresses that are known before their machines and outlive them. A lone node needs none.
+  # Cluster members need addresses that are known before their instances start and that outlive them. A single node doesn't.
   members = length(var.nodes) > 1 ? var.nodes : {}
   peers   = { for number, _ in local.members : number => "${aws_network_interface.node[number].private_ip}:7701" }
   cluster = { for number, _ in var.nodes : number => length(var.nodes) > 1 ? {
@@ -30,10 +30,10 @@ locals {
     "listen.advertise_peers" = local.peers[number]
     "node.zone"              = data.aws_subnet.node[number].availability_zone
   } : {} }
-  # All nodes have the same archive, and one of them verifies it.
+  # The nodes share one archive, so only one of them verifies it.
   verifier = keys(var.nodes)[0]
 
-  # Whether the journal goes to CloudWatch.
+  # Whether the journal is shipped to CloudWatch.
   ships = var.log_group != null
 
   settings = merge({
@@ -42,12 +42,12 @@ locals {
     "archive.url"    = var.archive_url
     "archive.region" = data.aws_region.current.region
     }, local.ships ? {
-    # What the alarms and the dashboard of the module monitoring watch.
+    # The monitoring module's alarms and dashboard use these metrics.
     "cloudwatch.emf"     = "true"
     "cloudwatch.cluster" = var.name
   } : {}, local.access_settings, var.settings)
 
-  # Who attaches an encrypted volume needs its key: EC2 is given a grant of it, and makes the data key with it.
+  # Attaching an encrypted volume requires access to its key. EC2 receives a grant and uses it to generate the data key.
   key_statements = [for statement in [
     {
       Sid       = "GrantTheKeyToTheVolume"
@@ -65,24 +65,24 @@ locals {
     },
   ] : statement if var.kms_key_arn != null]
 
-  # As environment variables: what is set so wins over duramen.toml.
+  # Settings are passed as environment variables, which override duramen.toml.
   variables = { for number, _ in var.nodes : number => merge(
     { for key, value in merge(local.cluster[number], local.settings, { "node.id" = number }) : "DURAMEN_${upper(replace(key, ".", "__"))}" => value },
-    # For duramen-restore, which reads no setting; the branch is for it alone.
+    # duramen-restore reads these variables instead of the node's settings. The node ignores DURAMEN_BRANCH.
     { DURAMEN_ARCHIVE = var.archive_url, DURAMEN_BRANCH = var.restore_branch, AWS_REGION = data.aws_region.current.region },
   ) }
-  # In double quotes, with a backslash before each of the four characters that mean something there: systemd and a shell read that alike.
-  # Outside of the text's ${}, where checkov can't read quotes that are escaped.
+  # systemd and shells parse a value alike if it is double-quoted and its four special characters are escaped. The pattern is defined
+  # outside the template, because checkov can't parse escaped quotes inside ${}.
   special = "/([\"\\\\$`])/"
   environment = { for number, variables in local.variables : number => join("", [
     for name, value in variables : format("%s=\"%s\"\n", name, replace(value, local.special, "\\$1"))
   ]) }
 
-  # How long a stop may take: requests under way and then the archiver have shutdown.timeout each.
+  # During shutdown, in-flight requests and then the archiver may each take up to shutdown.timeout.
   shutdown     = regex("^([0-9]+) *(ms|s|m|h)$", lookup(var.settings, "shutdown.timeout", "30s"))
   stop_seconds = max(90, 2 * ceil(tonumber(local.shutdown[0]) * { ms = 0.001, s = 1, m = 60, h = 3600 }[local.shutdown[1]]) + 30)
 
-  # The agent reads files and not the journal; duramen-journal makes one of it.
+  # The CloudWatch agent can't read the journal, so duramen-journal copies it to a file.
   agent = { for number, _ in var.nodes : number => jsonencode({
     logs = {
       force_flush_interval = 5
@@ -123,7 +123,7 @@ locals {
     }
   }) }
 
-  # The volume, the programs and the service are the business of duramen-boot.
+  # duramen-boot mounts the volume, installs the binaries and starts the service.
   cloud_config = { for number, files in local.files : number => join("\n", ["#cloud-config", jsonencode({
     write_files = [for path, file in files : { path = path, permissions = file.mode, content = file.content }]
     runcmd = [
@@ -147,12 +147,12 @@ resource "aws_ebs_volume" "data" {
   tags              = local.node_tags[each.key]
 
   lifecycle {
-    # It holds what isn't archived yet. To give a node up for good, take this out first.
+    # The volume holds unarchived records. Remove this protection before you decommission a node.
     prevent_destroy = true
   }
 }
 
-# The machine's second one: it goes from a lost machine to the next with its address.
+# The instance's second network interface. It moves to a replacement instance and keeps its address.
 resource "aws_network_interface" "node" {
   for_each = local.members
 
@@ -183,7 +183,7 @@ resource "aws_iam_role_policy_attachment" "archive" {
   policy_arn = each.value
 }
 
-# A shell on the machine without SSH, keys or an open port.
+# Session Manager provides a shell without SSH keys or an open port.
 resource "aws_iam_role_policy_attachment" "ssm" {
   role       = aws_iam_role.node.name
   policy_arn = "${local.arn}:iam::aws:policy/AmazonSSMManagedInstanceCore"
@@ -203,7 +203,7 @@ resource "aws_iam_role_policy" "boot" {
         Resource = "${local.arn}:s3:::${var.package.bucket}/${var.package.key}"
       },
       {
-        # Of volumes and instances alike only those that carry this cluster's tag.
+        # Both the volume and the instance must carry this cluster's tag.
         Sid       = "AttachTheVolume"
         Effect    = "Allow"
         Action    = "ec2:AttachVolume"
@@ -272,7 +272,7 @@ resource "aws_vpc_security_group_ingress_rule" "operators" {
   to_port           = 7702
 }
 
-# Nobody but the nodes reaches this port.
+# Only the nodes can reach the peer port.
 resource "aws_vpc_security_group_ingress_rule" "peers" {
   count = length(var.nodes) > 1 ? 1 : 0
 
@@ -317,7 +317,7 @@ resource "aws_launch_template" "node" {
   lifecycle {
     precondition {
       condition     = length(local.user_data[each.key]) / 4 * 3 <= 16384
-      error_message = "EC2 gives a machine 16,384 bytes, compressed, and these settings make more: put some of them into an image of your own, or shorten them."
+      error_message = "The compressed user data exceeds the EC2 limit of 16,384 bytes. Shorten the settings, or move some of them into your own AMI."
     }
   }
 
@@ -352,7 +352,7 @@ resource "aws_launch_template" "node" {
     tags          = local.node_tags[each.key]
   }
 
-  # The machine's first disk. EC2 takes no empty list of tags; "duramen:node" would let a machine attach it.
+  # Tags of the root volume. EC2 rejects an empty tag list, and "duramen:node" would allow an instance to attach this volume.
   tag_specifications {
     resource_type = "volume"
     tags          = merge(var.tags, { Name = "${var.name}-${each.key}-root" })
@@ -366,7 +366,7 @@ resource "aws_autoscaling_group" "node" {
   min_size            = 1
   max_size            = 1
   vpc_zone_identifier = [each.value.subnet_id]
-  # The instance's own checks: a node that is busy recovering must not be shot.
+  # Use only EC2 status checks, so that an instance is not terminated while its node is recovering.
   health_check_type         = "EC2"
   health_check_grace_period = 300
   enabled_metrics           = ["GroupInServiceInstances"]

@@ -1,36 +1,36 @@
 variable "name" {
-  description = "Name of the cluster; begins the names of everything made here."
+  description = "Name of the cluster, used as the prefix of resource names."
   type        = string
   default     = "duramen"
 
   validation {
     condition     = can(regex("^[a-z]([a-z0-9-]{0,29}[a-z0-9])?$", var.name))
-    error_message = "Up to 31 lower-case letters, digits and hyphens, beginning with a letter and not ending with a hyphen."
+    error_message = "The name must be up to 31 lower-case letters, digits and hyphens, beginning with a letter and not ending with a hyphen."
   }
 }
 
 variable "nodes" {
-  description = "The nodes by number (node.id), each with the subnet that it lives in: its volume stays in that subnet's zone. One, or three, five or seven in zones of their own, which are a cluster."
+  description = "Subnet of each node, by node number (`node.id`). A node's volume stays in the availability zone of its subnet. List one node, or a cluster of three, five or seven nodes in separate zones."
   type        = map(object({ subnet_id = string }))
 
   validation {
     condition     = contains([1, 3, 5, 7], length(var.nodes))
-    error_message = "One node, or a cluster of three, five or seven: one more would not bear another loss."
+    error_message = "List one node, or a cluster of three, five or seven. An even number of nodes tolerates no more failures than the odd number below it."
   }
 
   validation {
     condition     = alltrue([for number in keys(var.nodes) : can(regex("^[1-9][0-9]*$", number))])
-    error_message = "Nodes are numbered from 1."
+    error_message = "Each key must be a node number of 1 or higher."
   }
 
   validation {
     condition     = alltrue([for node in values(var.nodes) : can(regex("^subnet-[0-9a-f]+$", node.subnet_id))])
-    error_message = "The id of a subnet, like subnet-0123456789abcdef0."
+    error_message = "The value must be a subnet ID, like subnet-0123456789abcdef0."
   }
 }
 
 variable "package" {
-  description = "A .tar.gz with the programs duramen, duramen-archiver, duramen-restore and duramenctl at its top, in S3, and its SHA-256. Built for the image's C library and var.architecture."
+  description = "S3 location and SHA-256 of a .tar.gz file with the binaries duramen, duramen-archiver, duramen-restore and duramenctl at its top level. Build them for the AMI's C library and for `architecture`."
   type = object({
     bucket = string
     key    = string
@@ -39,74 +39,74 @@ variable "package" {
 
   validation {
     condition     = can(regex("^[0-9a-f]{64}$", var.package.sha256))
-    error_message = "sha256 is the 64 hexadecimal digits that sha256sum prints."
+    error_message = "The sha256 attribute must be 64 hexadecimal digits, as printed by sha256sum."
   }
 
   validation {
     condition     = can(regex("^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$", var.package.bucket)) && can(regex("^[A-Za-z0-9_.=/+@-]+$", var.package.key))
-    error_message = "A bucket's name, and a key of letters, digits and _.=/+@-: both stand in a script."
+    error_message = "The bucket must be a valid bucket name, and the key may contain only letters, digits and _.=/+@- because both are used in a shell script."
   }
 }
 
 variable "archive_url" {
-  description = "archive.url of the node, the output `url` of the module archive."
+  description = "URL of the archive (`archive.url`). Pass the `url` output of the archive module."
   type        = string
 
   validation {
     condition     = can(regex("^s3://[a-z0-9][a-z0-9.-]+[a-z0-9](/[A-Za-z0-9_-]+)*$", var.archive_url))
-    error_message = "An s3:// URL of a bucket and a prefix, like s3://acme-duramen/duramen."
+    error_message = "The value must be an s3:// URL of a bucket and a prefix, like s3://acme-duramen/duramen."
   }
 }
 
 variable "policy_arns" {
-  description = "Policies of the node by a name of your choice: at least the output `node_policy_arn` of the module archive."
+  description = "IAM policy ARNs for the node, keyed by any name. Include the `node_policy_arn` output of the archive module."
   type        = map(string)
 
   validation {
     condition     = length(var.policy_arns) > 0 && alltrue([for arn in values(var.policy_arns) : can(regex("^arn:[a-z-]+:iam::([0-9]{12}|aws):policy/[A-Za-z0-9+=,.@_/-]+$", arn))])
-    error_message = "ARNs of IAM policies, at least one: without any the node may do nothing."
+    error_message = "The values must be ARNs of IAM policies, and at least one is required. Otherwise the node has no permissions."
   }
 }
 
 variable "settings" {
-  description = "More of the node's settings, as `section.key` to value, like { \"local_retention.bytes\" = \"20GiB\" }. See docs/CONFIGURATION.md."
+  description = "Additional node settings by `section.key`, like { \"local_retention.bytes\" = \"20GiB\" }. See docs/reference/configuration.md."
   type        = map(string)
   default     = {}
 
   validation {
     condition     = alltrue([for key in keys(var.settings) : can(regex("^[a-z_]+\\.[a-z_]+$", key))])
-    error_message = "Keys are section.key, as in docs/CONFIGURATION.md."
+    error_message = "Each key must have the form section.key. See docs/reference/configuration.md."
   }
 
   validation {
     condition     = alltrue([for value in values(var.settings) : !can(regex("[[:cntrl:]]", value))])
-    error_message = "A value is one line."
+    error_message = "Each value must be a single line without control characters."
   }
 
   validation {
     condition     = can(regex("^[0-9]+ *(ms|s|m|h)$", lookup(var.settings, "shutdown.timeout", "30s")))
-    error_message = "shutdown.timeout is a duration like \"45s\" or \"2m\": what stops the node waits for twice as long."
+    error_message = "The setting shutdown.timeout must be a duration like \"45s\" or \"2m\". The module derives the stop timeout from it."
   }
 }
 
 variable "restore_branch" {
-  description = "Where duramen-restore begins to look for the branch that it verifies and restores. It finds by itself where the log went on after a lost disk; only a restore to an earlier instant needs its new branch here. The node doesn't read it, its directory knows its branch."
+  description = "Branch from which duramen-restore starts looking for the branch to verify or restore. It follows successor branches after a disk loss, so change this only after a point-in-time restore. The node ignores it, because its data directory records its branch."
   type        = string
   default     = "main"
 
   validation {
     condition     = can(regex("^[a-z0-9-]{1,63}$", var.restore_branch))
-    error_message = "A branch's name: up to 63 lower-case letters, digits and hyphens."
+    error_message = "The branch name must be up to 63 lower-case letters, digits and hyphens."
   }
 
   validation {
     condition     = lookup(var.settings, "archive.branch", var.restore_branch) == var.restore_branch
-    error_message = "archive.branch in settings is for a new node, and is then named here too; a directory that hydrate made refuses it: take it out of settings."
+    error_message = "The setting archive.branch differs from restore_branch. For a new node, set both to the same branch. After a restore, remove archive.branch from settings, because the restored data directory records its own branch."
   }
 }
 
 variable "log_group" {
-  description = "CloudWatch log group that gets the node's journal with its metrics: name and ARN, outputs of the module monitoring. Without one the journal stays on the machine."
+  description = "CloudWatch log group for the node's journal and metrics. Pass the `log_group` output of the monitoring module. If unset, the journal stays on the instance."
   type = object({
     name = string
     arn  = string
@@ -115,45 +115,45 @@ variable "log_group" {
 
   validation {
     condition     = var.log_group == null || try(can(regex("^arn:[a-z-]+:logs:[a-z0-9-]+:[0-9]{12}:log-group:[A-Za-z0-9_/.#-]+$", var.log_group.arn)) && endswith(var.log_group.arn, ":log-group:${var.log_group.name}"), false)
-    error_message = "The name of a log group, and the ARN of the same one, without \":*\" at its end."
+    error_message = "The name and the ARN must refer to the same log group, and the ARN must not end with \":*\"."
   }
 }
 
 variable "architecture" {
-  description = "arm64 or x86_64: of the image, and of the programs in var.package."
+  description = "CPU architecture of the AMI and of the binaries in `package`: arm64 or x86_64."
   type        = string
   default     = "arm64"
 
   validation {
     condition     = contains(["arm64", "x86_64"], var.architecture)
-    error_message = "arm64 or x86_64."
+    error_message = "The architecture must be arm64 or x86_64."
   }
 }
 
 variable "instance_type" {
-  description = "Type of the instances, of var.architecture. For var.storage = \"nvme\" one with an instance store."
+  description = "EC2 instance type. It must match `architecture`, and it needs an instance store if `storage` is \"nvme\"."
   type        = string
   default     = "m7g.large"
 
   validation {
     condition     = can(regex("^[a-z][a-z0-9-]*[.][a-z0-9-]+$", var.instance_type))
-    error_message = "A family and a size, like m7g.large."
+    error_message = "The value must be an EC2 instance type, like m7g.large."
   }
 }
 
 variable "storage" {
-  description = "\"ebs\": a volume per node that outlives its instance. \"nvme\": the instance store; faster, and a lost instance of a lone node costs what wasn't archived and has to be rebuilt by hand."
+  description = "Storage for the data directory. \"ebs\" gives each node a volume that outlives its instance. \"nvme\" uses the faster instance store: a single node that loses its instance then loses its unarchived records and must be restored manually."
   type        = string
   default     = "ebs"
 
   validation {
     condition     = contains(["ebs", "nvme"], var.storage)
-    error_message = "ebs or nvme."
+    error_message = "The storage must be ebs or nvme."
   }
 }
 
 variable "volume" {
-  description = "The data volume of each node (gp3): GiB, IOPS, MiB/s."
+  description = "Size (GiB), IOPS and throughput (MiB/s) of each node's gp3 data volume."
   type = object({
     size       = optional(number, 50)
     iops       = optional(number, 3000)
@@ -163,60 +163,60 @@ variable "volume" {
 
   validation {
     condition     = var.volume.size >= 10 && var.volume.iops >= 3000 && var.volume.iops <= 16000 && var.volume.throughput >= 125 && var.volume.throughput <= 2000
-    error_message = "gp3 has 3000 to 16000 IOPS and 125 to 2000 MiB/s; less than 10 GiB leaves no room for an outage of the store."
+    error_message = "The volume needs 3000 to 16000 IOPS, 125 to 2000 MiB/s and at least 10 GiB. A smaller volume has no space to buffer an object store outage."
   }
 
   validation {
     condition     = var.volume.throughput * 4 <= var.volume.iops && var.volume.iops <= var.volume.size * 500
-    error_message = "EC2 gives gp3 at most a MiB/s for each 4 IOPS, and 500 IOPS for each GiB: raise iops for the throughput, or size for the iops."
+    error_message = "A gp3 volume allows at most 1 MiB/s per 4 IOPS, and at most 500 IOPS per GiB. Raise iops to get more throughput, or size to get more IOPS."
   }
 }
 
 variable "kms_key_arn" {
-  description = "KMS key of the volumes; without one, the account's default key for EBS."
+  description = "ARN of the KMS key that encrypts the volumes. If unset, the account's default EBS key is used."
   type        = string
   default     = null
 
   validation {
     condition     = var.kms_key_arn == null || can(regex("^arn:[a-z-]+:kms:[a-z0-9-]+:[0-9]{12}:key/[A-Za-z0-9-]+$", var.kms_key_arn))
-    error_message = "Give the ARN of a KMS key, not of an alias, or leave it out."
+    error_message = "The value must be null or the ARN of a KMS key, not of an alias."
   }
 }
 
 variable "access_secret_arn" {
-  description = "A secret of Secrets Manager with certificates and the first token (terraform/README.md). With it, nodes speak TLS and require tokens."
+  description = "ARN of a Secrets Manager secret with the certificates and the bootstrap token (see terraform/README.md). If set, nodes use TLS and require tokens."
   type        = string
   default     = null
 
   validation {
     condition     = var.access_secret_arn == null || can(regex("^arn:[a-z-]+:secretsmanager:[a-z0-9-]+:[0-9]{12}:secret:[A-Za-z0-9/_+=.@-]+$", var.access_secret_arn))
-    error_message = "Give the whole ARN of a secret of Secrets Manager, or leave it out."
+    error_message = "The value must be null or the complete ARN of a Secrets Manager secret."
   }
 }
 
 variable "client_cidrs" {
-  description = "Networks whose clients may use the nodes (port 7700). Without access_secret_arn, whoever is let in may read and write everything."
+  description = "CIDR blocks that may reach the client port (7700). Without `access_secret_arn`, anyone in these networks can read and write all streams."
   type        = list(string)
 
   validation {
     condition     = alltrue([for cidr in var.client_cidrs : can(cidrhost(cidr, 0)) && !endswith(cidr, "/0")])
-    error_message = "CIDR blocks of private networks, and never the whole internet."
+    error_message = "Each value must be the CIDR block of a private network, and never the whole internet (/0)."
   }
 }
 
 variable "operator_cidrs" {
-  description = "Networks that may scrape metrics and operate the nodes (port 7702)."
+  description = "CIDR blocks that may reach the admin port (7702), for metrics and administration."
   type        = list(string)
   default     = []
 
   validation {
     condition     = alltrue([for cidr in var.operator_cidrs : can(cidrhost(cidr, 0)) && !endswith(cidr, "/0")])
-    error_message = "CIDR blocks of private networks, and never the whole internet."
+    error_message = "Each value must be the CIDR block of a private network, and never the whole internet (/0)."
   }
 }
 
 variable "tags" {
-  description = "Tags of everything made here."
+  description = "Tags for all resources."
   type        = map(string)
   default     = {}
 }

@@ -279,14 +279,19 @@ fn vm_boot_fails_without_a_usable_volume_or_package() -> Result<()> {
     let script = rendered_boot(&terraform.apply("single-vm", "acme-duramen")?, "node")?;
     let without = Machine::new(&script, "blank")?;
     without.set("attached-after", "1000")?;
-    let calls = without.boot_failing(&["there is no data volume vol-0123456789abcdef0", "VolumeInUse"])?;
+    let calls = without
+        .boot_failing(&["cannot find or attach the data volume vol-0123456789abcdef0", "VolumeInUse"])?;
     // With the sleeps between attempts, this takes ten minutes.
     ensure!(count(&calls, "aws ec2 attach-volume") == 120, "{calls:#?}");
     ensure_no_changes(&calls)?;
 
     for (volume, code) in [("several", "8"), ("unreadable", "4")] {
         let strange = Machine::new(&script, volume)?;
-        let calls = strange.boot_failing(&["can't be told", &format!("blkid ends with {code}"), VOLUME])?;
+        let calls = strange.boot_failing(&[
+            "cannot identify the contents",
+            &format!("blkid exited with {code}"),
+            VOLUME,
+        ])?;
         ensure_no_changes(&calls)?;
         ensure!(strange.file("state/volume")? == volume, "the volume is altered");
     }
@@ -301,7 +306,7 @@ fn vm_boot_fails_without_a_usable_volume_or_package() -> Result<()> {
     let silent = Machine::new(&script, "xfs")?;
     silent.set("install", "1")?;
     let (succeeded, output, calls) = silent.boot()?;
-    ensure!(succeeded && output.contains("the log does not go to CloudWatch"), "{output}");
+    ensure!(succeeded && output.contains("cannot set up the CloudWatch agent"), "{output}");
     in_order(
         &calls,
         &["dnf -q -y install amazon-cloudwatch-agent", "systemctl start --no-block duramen.service"],
@@ -323,7 +328,7 @@ fn vm_with_an_instance_store_uses_the_whole_device() -> Result<()> {
     let script = rendered_boot(&terraform.apply("single-vm", "acme-duramen")?, "node")?;
     let store = "nvme-Amazon_EC2_NVMe_Instance_Storage_AWS1";
     let machine = Machine::new(&script, "blank")?;
-    let without = machine.boot_failing(&["there is no data volume"])?;
+    let without = machine.boot_failing(&["cannot find or attach the data volume"])?;
     ensure_no_changes(&without)?;
     for name in [store, &format!("{store}-ns-1"), &format!("{store}-part1")] {
         symlink(machine.at("state/volume"), machine.at("dev/disk/by-id").join(name))?;
@@ -410,8 +415,8 @@ fn ecs_agent_starts_only_after_the_volume_is_mounted() -> Result<()> {
     in_order(&calls, &["mount /var/lib/duramen"])?;
 
     for (volume, after, says) in [
-        ("blank", "1000", "there is no data volume vol-0123456789abcdef0"),
-        ("several", "1", "can't be told"),
+        ("blank", "1000", "cannot find or attach the data volume vol-0123456789abcdef0"),
+        ("several", "1", "cannot identify the contents"),
     ] {
         let without = Machine::new(&script, volume)?;
         without.set("attached-after", after)?;

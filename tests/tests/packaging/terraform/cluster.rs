@@ -127,7 +127,7 @@ fn replacement_vm_attaches_the_nodes_network_interface() -> Result<()> {
 
     let without = Machine::new(&script, "xfs")?;
     without.set("interface-after", "1000")?;
-    let calls = without.boot_failing(&["there is no network interface eni-0123456789abcdef0"])?;
+    let calls = without.boot_failing(&["cannot attach the network interface eni-0123456789abcdef0"])?;
     ensure!(count(&calls, attach) == 120 && count(&calls, "systemctl") == 0, "{calls:#?}");
     Ok(())
 }

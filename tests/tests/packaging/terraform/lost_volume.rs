@@ -142,9 +142,11 @@ fn restore_branch_is_passed_to_tools_but_not_the_node() -> Result<()> {
     }
 
     // A new node may be configured with a branch, but a restored node must not start with the branch from before the restore.
-    for (restore_branch, rejection) in
-        [("back", None), (branch, Some("take it out of settings")), ("Back", Some("A branch's name"))]
-    {
+    for (restore_branch, rejection) in [
+        ("back", None),
+        (branch, Some("remove archive.branch from settings")),
+        ("Back", Some("branch name must be")),
+    ] {
         let terraform = Terraform::find()?.context("it was there")?;
         for example in ["single-vm", "ecs"] {
             let arguments = format!(

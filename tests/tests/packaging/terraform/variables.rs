@@ -56,7 +56,7 @@ fn examples_reject_invalid_values_before_aws_does() -> Result<()> {
         ("subnet_id=vpc-1", "like subnet-"),
         ("client_cidrs=[\"0.0.0.0/0\"]", "never the whole internet"),
         ("operator_cidrs=[\"everybody\"]", "never the whole internet"),
-        ("alarm_actions=[\"me@acme.example\"]", "such as of an SNS topic"),
+        ("alarm_actions=[\"me@acme.example\"]", "the ARN of an SNS topic"),
         ("image=registry.example/duramen:latest", "a tag other than latest"),
     ] {
         let error = terraform.apply_with("ecs", "acme-duramen", &[&format!("-var={invalid_values}")]);
@@ -110,18 +110,18 @@ fn invalid_values(module: &str) -> Vec<(&'static str, String, &'static str)> {
     let of_a_node = vec![
         text("policy_arns", "{ archive = \"acme-duramen-node\" }", "ARNs of IAM policies"),
         text("policy_arns", "{ archive = \"arn:aws:s3:::acme-duramen\" }", "ARNs of IAM policies"),
-        text("policy_arns", "{}", "the node may do nothing"),
-        ("log_group", group("/duramen/duramen", "/duramen/duramen"), "and the ARN of the same one"),
-        ("log_group", group("/duramen/duramen", &format!("{GROUP}:*")), "and the ARN of the same one"),
-        ("log_group", group("/duramen/other", GROUP), "and the ARN of the same one"),
+        text("policy_arns", "{}", "the node has no permissions"),
+        ("log_group", group("/duramen/duramen", "/duramen/duramen"), "the same log group"),
+        ("log_group", group("/duramen/duramen", &format!("{GROUP}:*")), "the same log group"),
+        ("log_group", group("/duramen/other", GROUP), "the same log group"),
         text("kms_key_arn", "arn:aws:kms:eu-central-1:123456789012:0123", "ARN of a KMS key"),
         // A policy that names an alias allows nothing.
         text("kms_key_arn", "arn:aws:kms:eu-central-1:123456789012:alias/volumes", "not of an alias"),
-        text("settings", "{ \"shutdown.timeout\" = \"soon\" }", "shutdown.timeout is a duration"),
+        text("settings", "{ \"shutdown.timeout\" = \"soon\" }", "must be a duration"),
         text("name", "acme-", "not ending with a hyphen"),
-        text("archive_url", "s3://acme-duramen/it's", "An s3:// URL of a bucket and a prefix"),
-        text("nodes", "{ \"1\" = { subnet_id = \"vpc-1\" } }", "The id of a subnet"),
-        text("settings", "{ \"node.id\" = \"1\\nDURAMEN_X=2\" }", "A value is one line"),
+        text("archive_url", "s3://acme-duramen/it's", "an s3:// URL of a bucket and a prefix"),
+        text("nodes", "{ \"1\" = { subnet_id = \"vpc-1\" } }", "must be a subnet ID"),
+        text("settings", "{ \"node.id\" = \"1\\nDURAMEN_X=2\" }", "must be a single line"),
     ];
     match module {
         "archive" => vec![
@@ -136,8 +136,8 @@ fn invalid_values(module: &str) -> Vec<(&'static str, String, &'static str)> {
                 format!("{{ bucket = \"{bucket}\", key = \"{key}\", sha256 = \"{}\" }}", "a".repeat(64))
             };
             let more = vec![
-                ("package", package("acme", "it's.tar.gz"), "both stand in a script"),
-                ("package", package("acme; reboot", "a.tar.gz"), "both stand in a script"),
+                ("package", package("acme", "it's.tar.gz"), "used in a shell script"),
+                ("package", package("acme; reboot", "a.tar.gz"), "used in a shell script"),
                 ("nodes", two_nodes, "a cluster of three, five or seven"),
             ];
             [of_a_node, more].concat()
@@ -147,14 +147,14 @@ fn invalid_values(module: &str) -> Vec<(&'static str, String, &'static str)> {
                 text("name", "internal-acme", "may not begin with internal-"),
                 text("verify_policy_arns", "{ archive = \"made-up\" }", "ARNs of IAM policies"),
                 text("expiry", "{ window_days = 0, policy_arn = \"a\" }", "whole number"),
-                text("verify_policy_arns", "{}", "the verification may do nothing"),
+                text("verify_policy_arns", "{}", "verification task has no permissions"),
                 text("task", "{ cpu = 2 }", "at least 256 CPU units"),
                 text("task", "{ memory = 1024.5 }", "at least 256 CPU units"),
-                text("secrets", "{ TOKEN = \"arn:aws:ssm:token\" }", "ARNs of parameters"),
+                text("secrets", "{ TOKEN = \"arn:aws:ssm:token\" }", "ARNs of SSM parameters"),
                 text(
                     "secrets",
                     "{ \"A TOKEN\" = \"arn:aws:ssm:eu-central-1:123456789012:parameter/a\" }",
-                    "Names of environment",
+                    "environment variable names",
                 ),
                 text(
                     "secrets_kms_key_arns",
@@ -167,7 +167,7 @@ fn invalid_values(module: &str) -> Vec<(&'static str, String, &'static str)> {
         _ => vec![
             text("name", "acme-", "not ending with a hyphen"),
             text("autoscaling_groups", "{ \"1\" = \"arn:aws:autoscaling:x\" }", "not their ARNs"),
-            text("alarm_actions", "[\"arn:aws:sns:\"]", "such as of an SNS topic"),
+            text("alarm_actions", "[\"arn:aws:sns:\"]", "the ARN of an SNS topic"),
             text("kms_key_arn", "arn:aws:kms:", "ARN of a KMS key"),
             text("kms_key_arn", "arn:aws:kms:eu-central-1:123456789012:alias/logs", "not of an alias"),
         ],
