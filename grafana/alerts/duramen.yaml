@@ -1,6 +1,6 @@
-# Alerts for Prometheus. Each has one page section: docs/operations/RUNBOOK.md#<anchor>. Where that page lies on the web for
-# you, make the links absolute: sed -i 's#docs/operations/#https://git.example/duramen/docs/operations/#' duramen.yaml
-# `critical` wants a person now, `warning` in working hours. Tested with tests/duramen.yaml.
+# Prometheus alerting rules, tested by the files in tests/. Severity `critical` needs immediate attention; `warning` can wait for working
+# hours. Each alert links to a section of docs/operations/RUNBOOK.md. To make the links absolute, run:
+# sed -i 's#docs/operations/#https://git.example/duramen/docs/operations/#' duramen.yaml
 groups:
   - name: duramen-node
     rules:
@@ -10,53 +10,54 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has not answered for a minute (up is {{ $value }})"
-          description: "Appends and reads of this node fail. What is archived is safe, and what was acknowledged is on its disk."
+          summary: "{{ $labels.instance }} has been down for a minute (up is {{ $value }})"
+          description: "Prometheus can't scrape this node, and its clients probably can't reach it. Acknowledged records are still on its disk."
           runbook_url: docs/operations/RUNBOOK.md#node-down
 
       - alert: DuramenNodesMissing
-        # A target that service discovery names no more has no `up` at all. It is counted by cluster, so that a node which came back
-        # under another address is not missed; the last part speaks up where there has been none for a day, or never one.
+        # A target that service discovery has dropped has no `up` series. Counting by cluster ignores a node that returned under another
+        # address. The last term fires if there has been no target for a day, or if there never was one.
         expr: count by (cluster, job) (last_over_time(up{job="duramen"}[1d])) unless count by (cluster, job) (up{job="duramen"}) or 0 * absent_over_time(up{job="duramen"}[1d])
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: "Prometheus is told of no node{{ with $labels.cluster }} of cluster {{ . }}{{ end }}; in the last day it had {{ $value }}"
-          description: "Nobody watches it, whether it works or not. Look at the service discovery of Prometheus as well as at the node."
+          summary: "Prometheus has no Duramen targets{{ with $labels.cluster }} in cluster {{ . }}{{ end }} (seen in the last day: {{ $value }})"
+          description: "The nodes are not being monitored. Check the service discovery in Prometheus, and check the nodes themselves."
           runbook_url: docs/operations/RUNBOOK.md#node-down
 
       - alert: DuramenAppendSlow
-        # `archived` waits for an upload, so it is not measured against this.
+        # Appends with ack=archived wait for an upload, so they are excluded.
         expr: histogram_quantile(0.99, sum by (cluster, instance, ack, le) (rate(duramen_append_duration_seconds_bucket{ack!="archived"}[5m]))) > 0.1
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "p99 of appends with {{ $labels.ack }} on {{ $labels.instance }} is {{ $value | humanizeDuration }}, over 100 ms"
+          summary: "p99 append latency on {{ $labels.instance }} is {{ $value | humanizeDuration }} for ack={{ $labels.ack }}, above 100 ms"
           runbook_url: docs/operations/RUNBOOK.md#high-append-latency
 
       - alert: DuramenErrors
-        # Codes by which the node says that it can't, not that the client was wrong; all of them together.
+        # Sums the error codes that indicate a server problem rather than a client mistake.
         expr: 60 * sum by (cluster, instance) (rate(duramen_errors_total{code=~"unavailable|unknown_outcome|resource_exhausted|disk_full|corruption|internal"}[5m])) > 10
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} answers {{ $value | humanize }} operations a minute with errors of its own"
+          summary: "{{ $labels.instance }} is returning {{ $value | humanize }} server errors per minute"
           description: >-
-            By code, a minute:{{ range $i, $of := query (printf "topk(3, 60 * sum by (code) (rate(duramen_errors_total{cluster=%q,instance=%q,code=~\"unavailable|unknown_outcome|resource_exhausted|disk_full|corruption|internal\"}[5m])) > 0)" $labels.cluster $labels.instance) | sortByLabel "code" }}{{ if $i }},{{ end }} {{ $of.Labels.code }} {{ $of.Value | humanize }}{{ end }}
+            Errors per minute by code:{{ range $i, $of := query (printf "topk(3, 60 * sum by (code) (rate(duramen_errors_total{cluster=%q,instance=%q,code=~\"unavailable|unknown_outcome|resource_exhausted|disk_full|corruption|internal\"}[5m])) > 0)" $labels.cluster $labels.instance) | sortByLabel "code" }}{{ if $i }},{{ end }} {{ $of.Labels.code }} {{ $of.Value | humanize }}{{ end }}
           runbook_url: docs/operations/RUNBOOK.md#errors
 
       - alert: DuramenCorruption
-        # Of local damage the archive may serve what was asked for: then nothing was refused, and the disk is to be distrusted all the same.
+        # A read of a corrupt local file may succeed from the archive without an error. The disk is still suspect, so both counters are
+        # checked.
         expr: >-
           sum by (cluster, instance) (increase(duramen_local_damage_total[15m])) > 0
           or sum by (cluster, instance) (increase(duramen_errors_total{code="corruption"}[15m])) > 0
         labels:
           severity: critical
         annotations:
-          summary: '{{ $labels.instance }} met damaged bytes, {{ printf "%.0f" $value }} times in 15 minutes'
+          summary: '{{ $labels.instance }} detected corrupt data (occurrences in 15 minutes: {{ printf "%.0f" $value }})'
           runbook_url: docs/operations/RUNBOOK.md#corruption
 
       - alert: DuramenClockRefused
@@ -64,7 +65,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }} refused times that are more than 500 ms ahead of its own, {{ printf "%.0f" $value }} times in 15 minutes'
+          summary: '{{ $labels.instance }} rejected client timestamps more than 500 ms ahead of its clock (occurrences in 15 minutes: {{ printf "%.0f" $value }})'
           runbook_url: docs/operations/RUNBOOK.md#clock-refused
 
       - alert: DuramenLogTimeAhead
@@ -73,23 +74,23 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The log's time is {{ $value | humanizeDuration }} ahead of the clock of {{ $labels.instance }}"
-          description: "If every node reports it, a clock jump has moved the log's time, and recent records can't be restored by time."
+          summary: "Log time is {{ $value | humanizeDuration }} ahead of the clock on {{ $labels.instance }}"
+          description: "If every node reports this, a clock jump has moved log time forward, and point-in-time recovery can't target recent records by timestamp."
           runbook_url: docs/operations/RUNBOOK.md#log-time-ahead
 
       - alert: DuramenConsumerBehind
-        # One that works through what has piled up comes nearer, and one that is up to date has no more than its last batches before it.
+        # A consumer that is clearing a backlog has a falling lag. A caught-up consumer is only a few batches behind.
         expr: duramen_cursor_lag_records and delta(duramen_cursor_lag_records[15m]) >= 0 and min_over_time(duramen_cursor_lag_records[15m]) > 1000
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "Cursor {{ $labels.cursor }} of {{ $labels.tenant }}/{{ $labels.stream }} is {{ $value | humanize }} records behind, and comes no nearer"
-          description: "Its consumer has stopped, or takes less than is appended. Nothing is lost as long as the stream is not trimmed."
+          summary: "Cursor {{ $labels.cursor }} of {{ $labels.tenant }}/{{ $labels.stream }} is {{ $value | humanize }} records behind and is not catching up"
+          description: "The consumer has stopped or is slower than the producers. No records are lost unless the stream is trimmed."
           runbook_url: docs/operations/RUNBOOK.md#consumer-behind
 
   - name: duramen-cluster
-    # A node without others has no such series.
+    # A single node exports none of these series.
     rules:
       - alert: DuramenShardWithoutLeader
         expr: sum by (cluster, instance) (duramen_cluster_shard_leaderless) > 0
@@ -97,19 +98,19 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} hears of no leader for {{ $value }} of its shards"
-          description: "It refuses their appends and reads. A majority of the cluster's nodes has to be up, and to reach each other."
+          summary: "{{ $labels.instance }} sees no leader for {{ $value }} of its shards"
+          description: "The node rejects appends and reads for these shards. A majority of the nodes must be running and able to reach each other."
           runbook_url: docs/operations/RUNBOOK.md#cluster-majority-lost
 
       - alert: DuramenNodeAway
-        # Also if only one of the others can't reach it.
+        # Fires even if only one peer can't reach the node.
         expr: max by (cluster, peer) (duramen_cluster_peer_silent_seconds) > 15
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "Other nodes have not heard from node {{ $labels.peer }} for {{ $value | humanizeDuration }}"
-          description: "The cluster goes on, and bears the loss of fewer nodes than before."
+          summary: "Node {{ $labels.peer }} has been unreachable from at least one peer for {{ $value | humanizeDuration }}"
+          description: "The cluster remains available while it has a majority, but it tolerates fewer additional failures."
           runbook_url: docs/operations/RUNBOOK.md#cluster-node-lost
 
       - alert: DuramenFollowerBehind
@@ -118,8 +119,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.peer }} lacks {{ $value | humanize }} entries that the leaders have"
-          description: "It is away, or takes less than is appended. What it lacks is on fewer disks."
+          summary: "Node {{ $labels.peer }} is {{ $value | humanize }} entries behind the shard leaders"
+          description: "The node is unreachable or can't keep up with appends. The missing entries have fewer replicas than usual."
           runbook_url: docs/operations/RUNBOOK.md#cluster-node-lost
 
       - alert: DuramenRecordsPossiblyLost
@@ -128,8 +129,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Records are possibly lost{{ with $labels.cluster }} in cluster {{ . }}{{ end }}"
-          description: "A node that answered local appends before their commit is not back. Keep its disk."
+          summary: "Acknowledged records may have been lost{{ with $labels.cluster }} in cluster {{ . }}{{ end }}"
+          description: "A node failed after acknowledging appends with ack=local before they were committed, and has not returned. Do not wipe its disk."
           runbook_url: docs/operations/RUNBOOK.md#records-possibly-lost
 
       - alert: DuramenVotersMissing
@@ -139,7 +140,7 @@ groups:
           severity: warning
         annotations:
           summary: "Voters missing{{ with $labels.cluster }} in cluster {{ . }}{{ end }}: {{ $value }}"
-          description: "It bears the loss of fewer nodes than it was set up for."
+          description: "The cluster has fewer voters than cluster.join lists, so it tolerates fewer failures than intended."
           runbook_url: docs/operations/RUNBOOK.md#cluster-node-replaced
 
   - name: duramen-disk
@@ -150,7 +151,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "p99 of fsyncs on {{ $labels.instance }} is {{ $value | humanizeDuration }}, over 50 ms"
+          summary: "p99 fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}, above 50 ms"
           runbook_url: docs/operations/RUNBOOK.md#wal-slow
 
       - alert: DuramenDiskFilling
@@ -159,16 +160,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanize }} % of the disk of {{ $labels.instance }} is in use"
+          summary: "The disk of {{ $labels.instance }} is {{ $value | humanize }}% full"
           runbook_url: docs/operations/RUNBOOK.md#disk-full
 
       - alert: DuramenDiskFull
-        # The first part is for the value in the summary.
+        # The first operand supplies the value for the summary.
         expr: duramen_disk_available_bytes and duramen_disk_full == 1
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} refuses appends: only the reserve of its disk is left, {{ $value | humanize1024 }}B"
+          summary: "{{ $labels.instance }} is rejecting appends because its disk is full ({{ $value | humanize1024 }}B of reserved space left)"
           runbook_url: docs/operations/RUNBOOK.md#disk-full
 
   - name: duramen-archive
@@ -179,7 +180,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanize }} entries of {{ $labels.instance }} are not in the archive"
+          summary: "{{ $labels.instance }} has {{ $value | humanize }} unarchived entries"
           runbook_url: docs/operations/RUNBOOK.md#archive-lag
 
       - alert: DuramenArchiveLagAge
@@ -188,8 +189,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The oldest record of {{ $labels.instance }} that is not in the archive is {{ $value | humanizeDuration }} old"
-          description: "The loss of this disk would cost that much. Appends go on as long as the disk has room."
+          summary: "The oldest unarchived record on {{ $labels.instance }} is {{ $value | humanizeDuration }} old"
+          description: "A single node would lose its unarchived records if its disk failed now. Appends continue while the disk has free space."
           runbook_url: docs/operations/RUNBOOK.md#archive-lag
 
       - alert: DuramenUploadSlow
@@ -198,18 +199,18 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "p99 of uploads of {{ $labels.instance }} is {{ $value | humanizeDuration }}, over 30 s"
+          summary: "p99 upload latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}, above 30 s"
           runbook_url: docs/operations/RUNBOOK.md#archive-lag
 
       - alert: DuramenArchiveFailing
-        # The first part is for the value in the summary.
+        # The first operand supplies the value for the summary.
         expr: duramen_archive_lag_seconds and duramen_archive_failing == 1
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} can't use its archive; the oldest record that is not in it is {{ $value | humanizeDuration }} old"
-          description: "Nothing has been archived for five minutes, or the archive can't be opened. Its last error is in `duramenctl archive status`."
+          summary: "{{ $labels.instance }} can't access its archive, and its oldest unarchived record is {{ $value | humanizeDuration }} old"
+          description: "Archiving has failed for five minutes, or the archive can't be opened. Run `duramenctl archive status` to see the last error."
           runbook_url: docs/operations/RUNBOOK.md#object-store-outage
 
       - alert: DuramenSnapshotOld
@@ -217,7 +218,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Shards of {{ $labels.instance }} have had no snapshot for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }} has not completed a scheduled snapshot run for {{ $value | humanizeDuration }}"
           runbook_url: docs/operations/RUNBOOK.md#snapshot-old
 
       - alert: DuramenVerificationFailed
@@ -225,8 +226,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value }} objects of the archive of {{ $labels.instance }} were found altered or missing"
-          description: "They count until a verification at least as deep no longer finds them: put true copies back, then run `duramen-restore verify --full`."
+          summary: "Verification found altered or missing objects in the archive of {{ $labels.instance }}: {{ $value }}"
+          description: "Restore intact copies of the objects, then run `duramen-restore verify --full`. A quick verification does not clear the findings of a full one."
           runbook_url: docs/operations/RUNBOOK.md#verification-failed
 
       - alert: DuramenExpiryStalled
@@ -235,18 +236,18 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The floor of the archive of {{ $labels.instance }} has not moved for three days"
+          summary: "Archive expiry has not advanced the retention horizon of {{ $labels.instance }} for three days"
           runbook_url: docs/operations/RUNBOOK.md#nothing-expires
 
       - alert: DuramenVerificationOld
-        # Full verifications only, also those of what is new (`--full --since`, the weekly timer). A branch that never had one counts from the
-        # start of its node; a node without an archive has no age.
+        # Only full verifications count, including incremental ones (`--full --since`). If a branch has never had one, the age counts from
+        # the node's start. Nodes without an archive are excluded.
         expr: time() - ((duramen_archive_verification_timestamp_seconds > 0 or duramen_process_start_time_seconds) and (duramen_archive_segment_age_seconds > 0)) > 691200
         labels:
           severity: warning
         annotations:
-          summary: "The archive of {{ $labels.instance }} has not been verified in full for {{ $value | humanizeDuration }}"
-          description: "`duramen-restore verify --full --since` counts, which the packaged timers run weekly; a quick `verify` does not."
+          summary: "The archive of {{ $labels.instance }} has had no full verification for {{ $value | humanizeDuration }}"
+          description: "Check duramen-verify.timer, which runs `duramen-restore verify --full --since` weekly. A quick `verify` does not clear this alert."
           runbook_url: docs/operations/RUNBOOK.md#verification-failed
 
   - name: duramen-access
@@ -257,7 +258,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The certificate of {{ $labels.instance }} for {{ $labels.port }} expires in {{ $value | humanizeDuration }}"
+          summary: "The TLS certificate for the {{ $labels.port }} port of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           runbook_url: docs/operations/RUNBOOK.md#certificate-renewal
 
       - alert: DuramenCertificateUnusable
@@ -266,7 +267,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} could not start with its certificate files for {{ $labels.port }}"
+          summary: "{{ $labels.instance }} can't load the new TLS certificate for its {{ $labels.port }} port, and would fail to restart"
           runbook_url: docs/operations/RUNBOOK.md#certificate-renewal
 
       - alert: DuramenTokenExpires
@@ -284,5 +285,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} fails to write its audit trail"
+          summary: "{{ $labels.instance }} is failing to write its audit log"
           runbook_url: docs/operations/RUNBOOK.md#audit-failing

@@ -1,4 +1,4 @@
-# Alerts about ages of hours and days, evaluated less often so that they are quick. See duramen.yaml.
+# Tests of alerts on ages of hours or days. A longer evaluation interval keeps them fast. See duramen.yaml.
 rule_files:
   - ../duramen.yaml
 evaluation_interval: 1h
@@ -17,7 +17,7 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'Shards of n1 have had no snapshot for 1d 1h 0m 0s'
+              summary: 'n1 has not completed a scheduled snapshot run for 1d 1h 0m 0s'
               runbook_url: docs/operations/RUNBOOK.md#snapshot-old
   - name: DuramenSnapshotOld is silent
     interval: 1h
@@ -54,16 +54,16 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'The archive of n1 has not been verified in full for 8d 1h 0m 0s'
-              description: '`duramen-restore verify --full --since` counts, which the packaged timers run weekly; a quick `verify` does not.'
+              summary: 'The archive of n1 has had no full verification for 8d 1h 0m 0s'
+              description: 'Check duramen-verify.timer, which runs `duramen-restore verify --full --since` weekly. A quick `verify` does not clear this alert.'
               runbook_url: docs/operations/RUNBOOK.md#verification-failed
           - exp_labels:
               severity: warning
               cluster: prod
               instance: n2
             exp_annotations:
-              summary: 'The archive of n2 has not been verified in full for 8d 1h 0m 0s'
-              description: '`duramen-restore verify --full --since` counts, which the packaged timers run weekly; a quick `verify` does not.'
+              summary: 'The archive of n2 has had no full verification for 8d 1h 0m 0s'
+              description: 'Check duramen-verify.timer, which runs `duramen-restore verify --full --since` weekly. A quick `verify` does not clear this alert.'
               runbook_url: docs/operations/RUNBOOK.md#verification-failed
   - name: DuramenVerificationOld is silent
     interval: 1h
@@ -84,7 +84,7 @@ tests:
       - eval_time: 8d2h
         alertname: DuramenVerificationOld
         exp_alerts: []
-  - name: DuramenNodesMissing fires for a day and then says that there is none
+  - name: DuramenNodesMissing fires for a day and then reports zero targets
     interval: 1h
     input_series:
       - series: 'up{job="duramen", cluster="prod", instance="n1"}'
@@ -98,8 +98,8 @@ tests:
               cluster: prod
               job: duramen
             exp_annotations:
-              summary: 'Prometheus is told of no node of cluster prod; in the last day it had 1'
-              description: 'Nobody watches it, whether it works or not. Look at the service discovery of Prometheus as well as at the node.'
+              summary: 'Prometheus has no Duramen targets in cluster prod (seen in the last day: 1)'
+              description: 'The nodes are not being monitored. Check the service discovery in Prometheus, and check the nodes themselves.'
               runbook_url: docs/operations/RUNBOOK.md#node-down
       - eval_time: 26h
         alertname: DuramenNodesMissing
@@ -108,8 +108,8 @@ tests:
               severity: critical
               job: duramen
             exp_annotations:
-              summary: 'Prometheus is told of no node; in the last day it had 0'
-              description: 'Nobody watches it, whether it works or not. Look at the service discovery of Prometheus as well as at the node.'
+              summary: 'Prometheus has no Duramen targets (seen in the last day: 0)'
+              description: 'The nodes are not being monitored. Check the service discovery in Prometheus, and check the nodes themselves.'
               runbook_url: docs/operations/RUNBOOK.md#node-down
   - name: DuramenExpiryStalled fires
     interval: 4m
@@ -122,7 +122,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: n1 }
             exp_annotations:
-              summary: "The floor of the archive of n1 has not moved for three days"
+              summary: "Archive expiry has not advanced the retention horizon of n1 for three days"
               runbook_url: docs/operations/RUNBOOK.md#nothing-expires
   - name: DuramenExpiryStalled is silent
     interval: 4m

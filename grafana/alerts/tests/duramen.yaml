@@ -1,6 +1,6 @@
-# A firing and a silent case for each alert: promtool test rules duramen.yaml ages.yaml
-# Times begin at 0 (1970), so a timestamp of N seconds is N seconds after the start. Cases lie close to the limits on both sides, and
-# look at an alert just before and just when it fires: each number in the rules that changes by a tenth makes one of them fail.
+# A firing case and a silent case for each alert. Run: promtool test rules duramen.yaml ages.yaml
+# Time starts at 0 (1970). Cases sit just above and just below each threshold, and check an alert just before and just after it fires.
+# Changing any number in the rules by 10% makes a case fail.
 rule_files:
   - ../duramen.yaml
 evaluation_interval: 6s
@@ -23,8 +23,8 @@ tests:
               instance: n1
               job: duramen
             exp_annotations:
-              summary: 'n1 has not answered for a minute (up is 0)'
-              description: 'Appends and reads of this node fail. What is archived is safe, and what was acknowledged is on its disk.'
+              summary: 'n1 has been down for a minute (up is 0)'
+              description: "Prometheus can't scrape this node, and its clients probably can't reach it. Acknowledged records are still on its disk."
               runbook_url: docs/operations/RUNBOOK.md#node-down
   - name: DuramenNodeDown is silent
     interval: 30s
@@ -61,10 +61,10 @@ tests:
               cluster: prod
               job: duramen
             exp_annotations:
-              summary: 'Prometheus is told of no node of cluster prod; in the last day it had 2'
-              description: 'Nobody watches it, whether it works or not. Look at the service discovery of Prometheus as well as at the node.'
+              summary: 'Prometheus has no Duramen targets in cluster prod (seen in the last day: 2)'
+              description: 'The nodes are not being monitored. Check the service discovery in Prometheus, and check the nodes themselves.'
               runbook_url: docs/operations/RUNBOOK.md#node-down
-  - name: DuramenNodesMissing fires where there is none at all
+  - name: DuramenNodesMissing fires if there never was a target
     interval: 30s
     input_series:
       - series: 'up{job="other", cluster="prod", instance="n9"}'
@@ -80,11 +80,11 @@ tests:
               severity: critical
               job: duramen
             exp_annotations:
-              summary: 'Prometheus is told of no node; in the last day it had 0'
-              description: 'Nobody watches it, whether it works or not. Look at the service discovery of Prometheus as well as at the node.'
+              summary: 'Prometheus has no Duramen targets (seen in the last day: 0)'
+              description: 'The nodes are not being monitored. Check the service discovery in Prometheus, and check the nodes themselves.'
               runbook_url: docs/operations/RUNBOOK.md#node-down
   - name: DuramenNodesMissing is silent
-    # It went, and came back under another address before five minutes were over.
+    # The node returns under another address within five minutes.
     interval: 30s
     input_series:
       - series: 'up{job="duramen", cluster="prod", instance="n1"}'
@@ -99,7 +99,7 @@ tests:
         alertname: DuramenNodesMissing
         exp_alerts: []
   - name: DuramenAppendSlow fires
-    # The share of slow ones changes at 10 minutes: the percentile in the summary holds for a window of just this length.
+    # The share of slow operations changes at 10 minutes, so the expected percentile pins the length of the rate window.
     interval: 30s
     input_series:
       - series: 'duramen_append_duration_seconds_bucket{cluster="prod", instance="n1", ack="local", le="0.1"}'
@@ -121,7 +121,7 @@ tests:
               instance: n1
               ack: local
             exp_annotations:
-              summary: 'p99 of appends with local on n1 is 113.6ms, over 100 ms'
+              summary: 'p99 append latency on n1 is 113.6ms for ack=local, above 100 ms'
               runbook_url: docs/operations/RUNBOOK.md#high-append-latency
       - eval_time: 14m24s
         alertname: DuramenAppendSlow
@@ -132,7 +132,7 @@ tests:
               instance: n1
               ack: local
             exp_annotations:
-              summary: 'p99 of appends with local on n1 is 105.5ms, over 100 ms'
+              summary: 'p99 append latency on n1 is 105.5ms for ack=local, above 100 ms'
               runbook_url: docs/operations/RUNBOOK.md#high-append-latency
   - name: DuramenAppendSlow is silent
     # The p99 is 98 ms.
@@ -155,7 +155,7 @@ tests:
         alertname: DuramenAppendSlow
         exp_alerts: []
   - name: DuramenErrors fires
-    # There are 12 a minute, and 10.4 from the tenth minute on.
+    # The rate is 12 errors per minute, then 10.4 from the tenth minute.
     interval: 30s
     input_series:
       - series: 'duramen_errors_total{cluster="prod", instance="n1", code="unavailable"}'
@@ -172,8 +172,8 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'n1 answers 12 operations a minute with errors of its own'
-              description: 'By code, a minute: unavailable 12'
+              summary: 'n1 is returning 12 server errors per minute'
+              description: 'Errors per minute by code: unavailable 12'
               runbook_url: docs/operations/RUNBOOK.md#errors
       - eval_time: 14m24s
         alertname: DuramenErrors
@@ -183,11 +183,11 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'n1 answers 10.58 operations a minute with errors of its own'
-              description: 'By code, a minute: unavailable 10.58'
+              summary: 'n1 is returning 10.58 server errors per minute'
+              description: 'Errors per minute by code: unavailable 10.58'
               runbook_url: docs/operations/RUNBOOK.md#errors
   - name: DuramenErrors fires for codes that are each below the limit
-    # The description has the three most frequent ones.
+    # The description lists the three most frequent codes.
     interval: 30s
     input_series:
       - series: 'duramen_errors_total{cluster="prod", instance="n1", code="unavailable"}'
@@ -211,8 +211,8 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'n1 answers 11 operations a minute with errors of its own'
-              description: 'By code, a minute: internal 3, unavailable 4, unknown_outcome 2.5'
+              summary: 'n1 is returning 11 server errors per minute'
+              description: 'Errors per minute by code: internal 3, unavailable 4, unknown_outcome 2.5'
               runbook_url: docs/operations/RUNBOOK.md#errors
   - name: DuramenErrors is silent
     interval: 30s
@@ -242,7 +242,7 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'n1 met damaged bytes, 1 times in 15 minutes'
+              summary: 'n1 detected corrupt data (occurrences in 15 minutes: 1)'
               runbook_url: docs/operations/RUNBOOK.md#corruption
       - eval_time: 19m24s
         alertname: DuramenCorruption
@@ -252,12 +252,12 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'n1 met damaged bytes, 1 times in 15 minutes'
+              summary: 'n1 detected corrupt data (occurrences in 15 minutes: 1)'
               runbook_url: docs/operations/RUNBOOK.md#corruption
       - eval_time: 19m42s
         alertname: DuramenCorruption
         exp_alerts: []
-  - name: DuramenCorruption fires where the archive stood in
+  - name: DuramenCorruption fires if the archive served the read
     interval: 30s
     input_series:
       - series: 'duramen_errors_total{cluster="prod", instance="n1", code="corruption"}'
@@ -276,7 +276,7 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'n1 met damaged bytes, 2 times in 15 minutes'
+              summary: 'n1 detected corrupt data (occurrences in 15 minutes: 2)'
               runbook_url: docs/operations/RUNBOOK.md#corruption
   - name: DuramenCorruption is silent
     interval: 30s
@@ -306,7 +306,7 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'n1 refused times that are more than 500 ms ahead of its own, 2 times in 15 minutes'
+              summary: 'n1 rejected client timestamps more than 500 ms ahead of its clock (occurrences in 15 minutes: 2)'
               runbook_url: docs/operations/RUNBOOK.md#clock-refused
       - eval_time: 19m24s
         alertname: DuramenClockRefused
@@ -316,7 +316,7 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'n1 refused times that are more than 500 ms ahead of its own, 2 times in 15 minutes'
+              summary: 'n1 rejected client timestamps more than 500 ms ahead of its clock (occurrences in 15 minutes: 2)'
               runbook_url: docs/operations/RUNBOOK.md#clock-refused
       - eval_time: 19m42s
         alertname: DuramenClockRefused
@@ -347,8 +347,8 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: "The log's time is 1h 0m 0s ahead of the clock of n1"
-              description: "If every node reports it, a clock jump has moved the log's time, and recent records can't be restored by time."
+              summary: "Log time is 1h 0m 0s ahead of the clock on n1"
+              description: "If every node reports this, a clock jump has moved log time forward, and point-in-time recovery can't target recent records by timestamp."
               runbook_url: docs/operations/RUNBOOK.md#log-time-ahead
   - name: DuramenLogTimeAhead is silent
     interval: 30s
@@ -360,7 +360,7 @@ tests:
         alertname: DuramenLogTimeAhead
         exp_alerts: []
   - name: DuramenConsumerBehind fires
-    # It stops at two minutes, where it is 1,080 records behind; a little is appended later on.
+    # The consumer stops at two minutes, 1,080 records behind. A few more records are appended later.
     interval: 30s
     input_series:
       - series: 'duramen_cursor_lag_records{cluster="prod", instance="n1", tenant="acme", stream="orders", cursor="billing"}'
@@ -380,11 +380,11 @@ tests:
               stream: orders
               cursor: billing
             exp_annotations:
-              summary: 'Cursor billing of acme/orders is 1.1k records behind, and comes no nearer'
-              description: 'Its consumer has stopped, or takes less than is appended. Nothing is lost as long as the stream is not trimmed.'
+              summary: 'Cursor billing of acme/orders is 1.1k records behind and is not catching up'
+              description: 'The consumer has stopped or is slower than the producers. No records are lost unless the stream is trimmed.'
               runbook_url: docs/operations/RUNBOOK.md#consumer-behind
   - name: DuramenConsumerBehind is silent
-    # One is 920 records behind, one works through what has piled up, one catches up now and then.
+    # One cursor is 920 records behind, one is clearing a backlog, and one catches up periodically.
     interval: 30s
     input_series:
       - series: 'duramen_cursor_lag_records{cluster="prod", instance="n1", tenant="acme", stream="orders", cursor="little"}'
@@ -404,7 +404,7 @@ tests:
         alertname: DuramenConsumerBehind
         exp_alerts: []
   - name: DuramenWalSlow fires
-    # The share of slow ones changes at 10 minutes: the percentile in the summary holds for a window of just this length.
+    # The share of slow operations changes at 10 minutes, so the expected percentile pins the length of the rate window.
     interval: 30s
     input_series:
       - series: 'duramen_wal_fsync_duration_seconds_bucket{cluster="prod", instance="n1", le="0.05"}'
@@ -425,7 +425,7 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'p99 of fsyncs on n1 is 54.55ms, over 50 ms'
+              summary: 'p99 fsync latency on n1 is 54.55ms, above 50 ms'
               runbook_url: docs/operations/RUNBOOK.md#wal-slow
       - eval_time: 14m24s
         alertname: DuramenWalSlow
@@ -435,7 +435,7 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'p99 of fsyncs on n1 is 52.23ms, over 50 ms'
+              summary: 'p99 fsync latency on n1 is 52.23ms, above 50 ms'
               runbook_url: docs/operations/RUNBOOK.md#wal-slow
   - name: DuramenWalSlow is silent
     # The p99 is 49 ms.
@@ -470,7 +470,7 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: '86 % of the disk of n1 is in use'
+              summary: 'The disk of n1 is 86% full'
               runbook_url: docs/operations/RUNBOOK.md#disk-full
   - name: DuramenDiskFilling is silent
     interval: 30s
@@ -502,7 +502,7 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'n1 refuses appends: only the reserve of its disk is left, 256MiB'
+              summary: 'n1 is rejecting appends because its disk is full (256MiB of reserved space left)'
               runbook_url: docs/operations/RUNBOOK.md#disk-full
   - name: DuramenDiskFull is silent
     interval: 30s
@@ -532,7 +532,7 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: '10k entries of n1 are not in the archive'
+              summary: 'n1 has 10k unarchived entries'
               runbook_url: docs/operations/RUNBOOK.md#archive-lag
   - name: DuramenArchiveLagEntries is silent
     interval: 30s
@@ -562,8 +562,8 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'The oldest record of n1 that is not in the archive is 26s old'
-              description: 'The loss of this disk would cost that much. Appends go on as long as the disk has room.'
+              summary: 'The oldest unarchived record on n1 is 26s old'
+              description: 'A single node would lose its unarchived records if its disk failed now. Appends continue while the disk has free space.'
               runbook_url: docs/operations/RUNBOOK.md#archive-lag
   - name: DuramenArchiveLagAge is silent
     interval: 30s
@@ -581,7 +581,7 @@ tests:
         alertname: DuramenArchiveLagAge
         exp_alerts: []
   - name: DuramenUploadSlow fires
-    # The share of slow ones changes at 15 minutes: the percentile in the summary holds for a window of just this length.
+    # The share of slow uploads changes at 15 minutes, so the expected percentile pins the length of the rate window.
     interval: 30s
     input_series:
       - series: 'duramen_archive_upload_duration_seconds_bucket{cluster="prod", instance="n1", le="30"}'
@@ -602,7 +602,7 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'p99 of uploads of n1 is 32.73s, over 30 s'
+              summary: 'p99 upload latency on n1 is 32.73s, above 30 s'
               runbook_url: docs/operations/RUNBOOK.md#archive-lag
       - eval_time: 24m24s
         alertname: DuramenUploadSlow
@@ -612,7 +612,7 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'p99 of uploads of n1 is 31.24s, over 30 s'
+              summary: 'p99 upload latency on n1 is 31.24s, above 30 s'
               runbook_url: docs/operations/RUNBOOK.md#archive-lag
   - name: DuramenUploadSlow is silent
     # The p99 is 29 s.
@@ -647,8 +647,8 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'n1 can''t use its archive; the oldest record that is not in it is 30s old'
-              description: 'Nothing has been archived for five minutes, or the archive can''t be opened. Its last error is in `duramenctl archive status`.'
+              summary: "n1 can't access its archive, and its oldest unarchived record is 30s old"
+              description: "Archiving has failed for five minutes, or the archive can't be opened. Run `duramenctl archive status` to see the last error."
               runbook_url: docs/operations/RUNBOOK.md#object-store-outage
   - name: DuramenArchiveFailing is silent
     interval: 30s
@@ -681,8 +681,8 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: '3 objects of the archive of n1 were found altered or missing'
-              description: 'They count until a verification at least as deep no longer finds them: put true copies back, then run `duramen-restore verify --full`.'
+              summary: 'Verification found altered or missing objects in the archive of n1: 3'
+              description: 'Restore intact copies of the objects, then run `duramen-restore verify --full`. A quick verification does not clear the findings of a full one.'
               runbook_url: docs/operations/RUNBOOK.md#verification-failed
   - name: DuramenVerificationFailed is silent
     interval: 30s
@@ -716,8 +716,8 @@ tests:
               cluster: prod
               instance: n1
             exp_annotations:
-              summary: 'n1 hears of no leader for 2 of its shards'
-              description: 'It refuses their appends and reads. A majority of the cluster''s nodes has to be up, and to reach each other.'
+              summary: 'n1 sees no leader for 2 of its shards'
+              description: 'The node rejects appends and reads for these shards. A majority of the nodes must be running and able to reach each other.'
               runbook_url: docs/operations/RUNBOOK.md#cluster-majority-lost
   - name: DuramenShardWithoutLeader is silent
     interval: 30s
@@ -757,8 +757,8 @@ tests:
               cluster: prod
               peer: '3'
             exp_annotations:
-              summary: 'Other nodes have not heard from node 3 for 16s'
-              description: 'The cluster goes on, and bears the loss of fewer nodes than before.'
+              summary: 'Node 3 has been unreachable from at least one peer for 16s'
+              description: 'The cluster remains available while it has a majority, but it tolerates fewer additional failures.'
               runbook_url: docs/operations/RUNBOOK.md#cluster-node-lost
   - name: DuramenNodeAway is silent
     interval: 30s
@@ -796,8 +796,8 @@ tests:
               cluster: prod
               peer: '3'
             exp_annotations:
-              summary: 'Node 3 lacks 11k entries that the leaders have'
-              description: 'It is away, or takes less than is appended. What it lacks is on fewer disks.'
+              summary: 'Node 3 is 11k entries behind the shard leaders'
+              description: "The node is unreachable or can't keep up with appends. The missing entries have fewer replicas than usual."
               runbook_url: docs/operations/RUNBOOK.md#cluster-node-lost
   - name: DuramenFollowerBehind is silent
     interval: 30s
@@ -837,7 +837,7 @@ tests:
               cluster: prod
             exp_annotations:
               summary: 'Voters missing in cluster prod: 1'
-              description: 'It bears the loss of fewer nodes than it was set up for.'
+              description: 'The cluster has fewer voters than cluster.join lists, so it tolerates fewer failures than intended.'
               runbook_url: docs/operations/RUNBOOK.md#cluster-node-replaced
   - name: DuramenVotersMissing is silent
     interval: 30s
@@ -877,8 +877,8 @@ tests:
               severity: critical
               cluster: prod
             exp_annotations:
-              summary: 'Records are possibly lost in cluster prod'
-              description: 'A node that answered local appends before their commit is not back. Keep its disk.'
+              summary: 'Acknowledged records may have been lost in cluster prod'
+              description: 'A node failed after acknowledging appends with ack=local before they were committed, and has not returned. Do not wipe its disk.'
               runbook_url: docs/operations/RUNBOOK.md#records-possibly-lost
   - name: DuramenRecordsPossiblyLost is silent
     interval: 30s
@@ -900,7 +900,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: n1, port: peers }
             exp_annotations:
-              summary: "The certificate of n1 for peers expires in 1d 0h 0m 0s"
+              summary: "The TLS certificate for the peers port of n1 expires in 1d 0h 0m 0s"
               runbook_url: docs/operations/RUNBOOK.md#certificate-renewal
   - name: DuramenCertificateExpires is silent
     interval: 30s
@@ -922,7 +922,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: n1, port: peers }
             exp_annotations:
-              summary: "n1 could not start with its certificate files for peers"
+              summary: "n1 can't load the new TLS certificate for its peers port, and would fail to restart"
               runbook_url: docs/operations/RUNBOOK.md#certificate-renewal
   - name: DuramenCertificateUnusable is silent
     interval: 30s
@@ -966,7 +966,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: n1 }
             exp_annotations:
-              summary: "n1 fails to write its audit trail"
+              summary: "n1 is failing to write its audit log"
               runbook_url: docs/operations/RUNBOOK.md#audit-failing
   - name: DuramenAuditFailing is silent
     interval: 30s

@@ -5,5 +5,5 @@ datasources:
     access: proxy
     url: http://prometheus:9090
     isDefault: true
-    # The scrape interval of deploy/docker/prometheus.yml: rates are taken over at least four of them.
+    # Matches the scrape interval in deploy/docker/prometheus.yml. Rates cover at least four intervals.
     jsonData: { timeInterval: 15s }

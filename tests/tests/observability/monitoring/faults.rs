@@ -17,7 +17,7 @@ use super::{dashboards, expand_variables, is_cluster_query, panels, workspace};
 /// How long a node is paused each time. It exceeds the alert thresholds for append and fsync latency.
 const STALL_DURATION: Duration = Duration::from_millis(110);
 
-/// Environment variable that names a directory. If it is set, the final state of the dashboards is plotted there (for docs/images).
+/// Environment variable that names a directory. If it is set, the final state of the dashboards is plotted there.
 const PICTURES_VARIABLE: &str = "DURAMEN_TEST_PICTURES";
 
 #[test]
