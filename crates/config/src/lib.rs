@@ -2,7 +2,7 @@
 //! precedence.
 //!
 //! Every setting is declared once, in `sections.rs`, with its type, default, range and documentation. The loader, the validation, `duramen
-//! --validate` and `docs/CONFIGURATION.md` are all derived from those declarations.
+//! --validate` and `docs/reference/configuration.md` are all derived from those declarations.
 
 mod address;
 mod compat;
@@ -99,7 +99,8 @@ impl Config {
             return Ok(());
         }
         Err(format!(
-            "the lowest append rate is {lowest} a second, a fifth of log.batch_limit: lower that first"
+            "the append rate must be at least {lowest} per second, which is a fifth of log.batch_limit; \
+             for a lower rate, reduce log.batch_limit first"
         ))
     }
 

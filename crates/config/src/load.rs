@@ -156,7 +156,7 @@ impl Loader {
             rest.eq_ignore_ascii_case(&with_one).then(|| (setting.key, variable(setting.key)))
         });
         if let Some((key, meant)) = meant {
-            let message = format!("is not read: the variable is {meant}, with two underscores");
+            let message = format!("unknown variable; use {meant}, with two underscores");
             self.report(Source::Environment(name.to_owned()), key, message);
         }
     }
@@ -210,13 +210,13 @@ impl Loader {
                 _ if broken.contains(&source) => {}
                 DeValue::Table(_) => {
                     let message = unavailable_feature_message(name).unwrap_or_else(|| {
-                        format!("there is no section of this name; there are {}", section_names().join(", "))
+                        format!("unknown section; the sections are {}", section_names().join(", "))
                     });
                     self.report(source, name, message);
                 }
                 _ => {
                     let message = unavailable_feature_message(name)
-                        .unwrap_or_else(|| "belongs into a section, like [node] or [log]".to_owned());
+                        .unwrap_or_else(|| "must be inside a section, such as [node] or [log]".to_owned());
                     self.report(source, name, message);
                 }
             }
@@ -237,7 +237,7 @@ impl Loader {
         match wanted {
             Some(kind) if kind.toml != value.type_str() => {
                 let message = format!(
-                    "is {} {}, expected {}",
+                    "found {} {}, expected {}",
                     article(value.type_str()),
                     value.type_str(),
                     kind.description
@@ -290,15 +290,17 @@ fn known_section(name: &str) -> bool {
 /// The error message for a key that names a planned feature. Setting such a key must not appear to enable the feature.
 fn unavailable_feature_message(key: &str) -> Option<String> {
     if key.starts_with("archive.") && key.contains("expir") {
-        return Some("expiry is no setting of a node: `duramen-archiver expire` does it".to_owned());
+        return Some(
+            "archive expiry is not a node setting; run `duramen-archiver expire` instead".to_owned(),
+        );
     }
     let planned = [
-        ("encrypt", "encryption of the archive"),
-        ("kms", "encryption of the archive"),
+        ("encrypt", "archive encryption"),
+        ("kms", "archive encryption"),
         ("merg", "merging of archived segments"),
     ];
     let (_, feature) = planned.into_iter().find(|(part, _)| key.contains(part))?;
-    Some(format!("{feature} is not available in this version: take the setting out to start without it"))
+    Some(format!("{feature} is not available in this version; remove the setting"))
 }
 
 fn unknown_key_message(key: &str, config: &mut Config) -> String {
@@ -307,7 +309,7 @@ fn unknown_key_message(key: &str, config: &mut Config) -> String {
     }
     let (section, name) = super::split(key);
     if !known_section(section) {
-        return format!("there is no section {section:?}; there are {}", section_names().join(", "));
+        return format!("unknown section {section:?}; the sections are {}", section_names().join(", "));
     }
     let names: Vec<_> = config
         .settings()
@@ -317,8 +319,8 @@ fn unknown_key_message(key: &str, config: &mut Config) -> String {
         .map(|(_, name)| name)
         .collect();
     match names.iter().find(|known| is_similar(known, name)) {
-        Some(known) => format!("there is no such setting; did you mean {section}.{known}?"),
-        None => format!("there is no such setting; [{section}] has {}", names.join(", ")),
+        Some(known) => format!("unknown setting; did you mean {section}.{known}?"),
+        None => format!("unknown setting; the settings in [{section}] are {}", names.join(", ")),
     }
 }
 

@@ -14,24 +14,24 @@ pub(super) fn memory(config: &Config) -> String {
     let uploads = u64::try_from(config.archive.uploads).unwrap_or(u64::MAX);
     let mut parts = vec![
         (config.wal.cache.as_u64(), "wal.cache"),
-        (config.log.byte_budget.as_u64().saturating_mul(2), "twice log.byte_budget"),
-        (readers, "listen.readers, 4 MiB each"),
+        (config.log.byte_budget.as_u64().saturating_mul(2), "2 x log.byte_budget"),
+        (readers, "listen.readers x 4 MiB, for WAL reads"),
     ];
     if config.archive.url.is_some() {
         parts.extend([
             (config.archive.cache.as_u64(), "archive.cache"),
             (
                 config.archive.segment_size.as_u64().saturating_mul(uploads),
-                "archive.uploads of archive.segment_size",
+                "archive.uploads x archive.segment_size",
             ),
-            (readers, "listen.readers again, for the archive"),
+            (readers, "listen.readers x 4 MiB, for archive reads"),
         ]);
     }
     let sum = parts.iter().fold(0_u64, |sum, (bytes, _)| sum.saturating_add(*bytes));
-    let mut text = format!("# Memory that these settings permit: {} MiB\n", sum.div_ceil(MIB));
+    let mut text = format!("# Maximum memory use with these settings: {} MiB\n", sum.div_ceil(MIB));
     for (bytes, what) in parts {
         writeln!(text, "# {:>8} MiB  {what}", bytes.div_ceil(MIB)).expect("writing to a String can't fail");
     }
-    text.push_str("# besides 30 MiB for the program, and 1 KiB for each stream\n");
+    text.push_str("# Add 30 MiB for the process itself, and 1 KiB per stream.\n");
     text
 }

@@ -14,7 +14,7 @@ impl Patterns {
             match (parts.next(), parts.next(), parts.next()) {
                 (Some(tenant), Some(stream), Some(cursor)) => Ok([tenant, stream, cursor]),
                 _ => Err(format!(
-                    "{pattern:?} is not tenant/stream/cursor, like \"*/orders/*\" or \"acme/*/billing-*\""
+                    "{pattern:?} is not a tenant/stream/cursor pattern, such as \"*/orders/*\" or \"acme/*/billing-*\""
                 )),
             }
         });

@@ -1,4 +1,4 @@
-//! Declares every setting of a node with its unit, default and effect. `docs/CONFIGURATION.md` is generated from this file.
+//! Declares every setting of a node with its default and description. `docs/reference/configuration.md` is generated from this file.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -19,15 +19,16 @@ const fn loopback(port: u16) -> SocketAddr {
 }
 
 section! {
-    /// Which node this is, and where its files are.
+    /// The node's identity and data directory.
     Node ["node"] {
-        /// The node's number in logs, traces and CloudWatch: give each node of a cluster its own. It is written into the
-        /// data directory when that is made; a lone node refuses to start on another node's directory.
+        /// The ID that labels this node in logs, traces and CloudWatch. Give each node of a cluster a different ID. It can differ from the
+        /// node number in `duramenctl cluster status`, because the cluster assigns a number to each node that joins. The ID is stored in
+        /// the data directory when the directory is created, and a single node does not start on a directory that has another ID.
         id: u64 = 1, in 1 => (1 << 48) - 1;
-        /// The directory that holds everything the node keeps on the local disk; created if absent. One process
-        /// at a time may use it.
+        /// The data directory, which holds all of the node's local files. It is created if it doesn't exist. Only one process can use it at
+        /// a time.
         data: PathBuf = PathBuf::from("./duramen-data");
-        /// Where the machine stands, like `eu-west-1a`. `duramenctl cluster status` shows it.
+        /// The node's location, such as `eu-west-1a`. `duramenctl cluster status` shows it.
         zone: Option<String> = None;
     }
 }
@@ -36,277 +37,295 @@ section! {
 pub const DEFAULT_SHARDS: u16 = 8;
 
 section! {
-    /// The shards, and how several nodes keep them.
+    /// Sharding and replication.
     Cluster ["cluster"] {
-        /// How many data shards the cluster has; streams are spread over them by the hash of their names. Each
-        /// is a log of its own, so more shards allow more parallelism and cost more objects in the archive. It
-        /// can't be changed once there is data: a node refuses to start with another number. When absent: as the data
-        /// directory or the archive has it, and 8 where both are new.
+        /// The number of data shards. Each stream is assigned to a shard by the hash of its name. Each shard is a separate Raft log, so
+        /// more shards allow more parallelism but create more objects in the archive. The number can't be changed later, and a node does
+        /// not start with a different one. If unset, it is taken from the data directory or the archive, and is 8 if both are new.
         shards: Option<u16> = None, in Some(1) => Some(256);
-        /// The peers' addresses of all nodes of the cluster, this one's too, with commas between them: `10.0.0.1:7701,10.0.0.2:7701,…`. The same on
-        /// each. A new node then joins the cluster that it finds there; where there is none yet, one of them founds it, and it
-        /// takes appends once a majority of them is ready. Absent for a node that is alone.
-        /// Each address is `host:port`, not a URL, and is listed once. The host is an IP address or a DNS name.
+        /// The comma-separated peer addresses of all nodes in the cluster, including this node, such as
+        /// `10.0.0.1:7701,10.0.0.2:7701,10.0.0.3:7701`. Use the same list on every node, and leave it unset on a single node. Write each
+        /// address once, as `host:port` with an IP address or a DNS name, and not as a URL. A new node joins the cluster that it finds at
+        /// these addresses. If there is no cluster yet, one of the nodes bootstraps it. The new cluster accepts appends once a majority of
+        /// the listed nodes is ready.
         join: Option<String> = None;
-        /// How long the leader of a shard may be silent before the other nodes elect another one, which takes about as long again. Shorter
-        /// means shorter pauses after a failure; longer bears slower disks and networks, and busier machines. The same on each node.
+        /// The leader lease: how long a shard's leader may be silent before the other nodes start an election. The election takes about the
+        /// same time again. A shorter lease gives faster failover, and a longer lease tolerates slow disks, slow networks and busy
+        /// machines. Use the same value on every node.
         lease: Duration = Duration::from_millis(250), in Duration::from_millis(100) => 30 * SECOND;
-        /// How much of one shard may be unreplicated while `local` appends are answered ahead of the commit. This much is lost at most
-        /// with a leader's disk. With 0, every append waits for the commit.
+        /// The maximum size of a shard's provisional window: the `local` appends that the leader has acknowledged but not yet replicated.
+        /// If the leader's disk is lost, at most this much data per shard is lost with it. With 0, every append waits until it is
+        /// committed.
         window_bytes: ByteSize = ByteSize::mib(16), in ByteSize::b(0) => ByteSize::gib(1);
-        /// How old the oldest unreplicated entry may be meanwhile.
+        /// The maximum age of the oldest unreplicated entry in a shard's provisional window.
         window_age: Duration = SECOND, in Duration::from_millis(1) => 60 * SECOND;
-        /// Whether nodes hand shards over until each leads about as many. The same on each node.
+        /// Whether nodes transfer shard leadership until every node leads about the same number of shards. Use the same value on every
+        /// node.
         spread_leaders: bool = true;
     }
 }
 
 section! {
-    /// Addresses, and how connections are treated.
+    /// Listen addresses, TLS and connection limits.
     Listen ["listen"] {
-        /// The address for clients: gRPC and HTTP/JSON on one port. Port 0 takes a free one.
+        /// The address of the client port, which serves both gRPC and HTTP/JSON. Port 0 selects a free port.
         clients: SocketAddr = loopback(7700);
-        /// The address for operators: `/health`, `/ready`, `/live`, `/metrics`, `/status`, `/stats` and `/admin/*`.
-        /// Port 0 takes a free one.
+        /// The address of the admin port, which serves health checks, metrics and the [admin API](admin-api.md). Port 0 selects a free
+        /// port.
         admin: SocketAddr = loopback(7702);
-        /// The address for the other nodes of the cluster. When absent: `127.0.0.1:7701` for a node of a cluster, and none for one that is
-        /// alone; set it there to let others join.
+        /// The address of the peer port, which the other nodes of the cluster connect to. If unset, a cluster member listens on
+        /// `127.0.0.1:7701`, and a single node has no peer port. Set it on a single node to let other nodes join it.
         peers: Option<String> = None;
-        /// Where other nodes reach this one, as `host:port`, if that is not what `listen.peers` says.
+        /// The `host:port` at which other nodes reach this node, if that differs from `listen.peers`.
         advertise_peers: Option<String> = None;
-        /// A PEM file with the node's certificate, followed by any intermediate ones. With it, the ports for clients and operators speak
-        /// TLS; health probes are answered without too. The file is read again when it changes.
+        /// A PEM file with the node's certificate, followed by any intermediate certificates. Setting it enables TLS on the client port and
+        /// the admin port. Health probes also work without TLS. The file is reloaded when it changes.
         certificate: Option<PathBuf> = None;
-        /// A PEM file with that certificate's private key, not encrypted.
+        /// A PEM file with the unencrypted private key for `listen.certificate`.
         key: Option<PathBuf> = None;
-        /// Permits addresses other than loopback without TLS or without required tokens: for a protected network, or behind a proxy
-        /// that ends TLS.
+        /// Whether the node may listen on a non-loopback address without TLS or without requiring tokens. Use it only on a trusted network,
+        /// or behind a proxy that terminates TLS.
         allow_insecure: bool = false;
-        /// Connections open at once on each port. For one more, the idlest connection of the host with the most is closed.
+        /// The maximum number of open connections on each port. When another connection arrives, the node closes the most idle connection
+        /// of the host that has the most connections.
         connections: usize = 4096, in 1 => 1_000_000;
-        /// Calls open at once on the port for clients, follows and sessions among them. One more is refused with `rate_limited`.
+        /// The maximum number of open requests on the client port, including tailing reads and append sessions. Further requests are
+        /// rejected with `rate_limited`.
         calls: usize = 100_000, in 1 => 100_000_000;
-        /// How long a client may take to send a request's headers before its connection is closed. A body or a gRPC message is
-        /// refused where it pauses for longer than this, or comes slower than 64 KiB/s for longer than this.
+        /// How long a client may take to send a request's headers before its connection is closed. A request body or gRPC message is
+        /// rejected if it stalls, or arrives at less than 64 KiB/s, for longer than this.
         header_timeout: Duration = 10 * SECOND, in SECOND => 600 * SECOND;
-        /// The largest header block of a request, in bytes; a larger one is refused.
+        /// The maximum size of a request's headers. A request with larger headers is rejected.
         header_limit: ByteSize = ByteSize::kib(32), in ByteSize::kib(8) => ByteSize::mib(1);
-        /// How often an idle HTTP/2 connection is pinged. One that doesn't answer within the same time is closed,
-        /// so that a peer which vanished holds nothing for longer than twice this.
+        /// The interval between pings on an idle HTTP/2 connection. The connection is closed if the client doesn't respond within one more
+        /// interval. A client that has disappeared therefore holds resources for at most two intervals.
         keep_alive: Duration = 20 * SECOND, in SECOND => 3600 * SECOND;
-        /// Appends of one gRPC session that wait for their acknowledgement at once; at this number the node stops
-        /// reading from the session until one is acknowledged.
+        /// The maximum number of unacknowledged appends in one gRPC append session. At the limit, the node stops reading from the session
+        /// until an append is acknowledged.
         session_appends: usize = 256, in 1 => 65_536;
-        /// Reads of the local log that serve records at once, and as many of the archive, in memory of 1 to 4 MiB each, more with
-        /// larger batches. Others wait, and the next place is for the tenant with the fewest (without tokens: the host); followers
-        /// that have all do not count. Where one has to wait, reads whose client has taken nothing for `header_timeout` are
-        /// ended; it can go on from where it was.
+        /// The maximum number of reads that are served from the WAL at the same time. The same limit applies separately to reads from the
+        /// archive. Each read uses 1 to 4 MiB of memory, or more if batches are larger. Caught-up tailing readers use no slot. Further
+        /// reads wait, and the next free slot goes to the tenant with the fewest slots (or to the client host with the fewest, if tokens
+        /// are off). While reads are waiting, the node cancels reads whose client has consumed nothing for `listen.header_timeout`. That
+        /// client can resume from its last offset.
         readers: usize = 64, in 1 => 1_000_000;
     }
 }
 
 section! {
-    /// Mutual TLS between the nodes of a cluster. Set the three files on all nodes, or on none. They are read again when they change.
+    /// Mutual TLS between the nodes of a cluster. Set all three files on every node, or set none of them. The files are reloaded when they
+    /// change.
     Peers ["peers"] {
-        /// A PEM file with this node's certificate, for `peers.name`, and valid both for a server and for a client.
+        /// A PEM file with this node's certificate. It must be issued for `peers.name`, and be valid for both server and client
+        /// authentication.
         certificate: Option<PathBuf> = None;
-        /// A PEM file with its private key.
+        /// A PEM file with the private key for `peers.certificate`.
         key: Option<PathBuf> = None;
-        /// A PEM file with the authorities that sign nodes' certificates. Use one that signs nothing else: such a certificate can do
-        /// everything.
+        /// A PEM file with the certificate authorities that sign the nodes' certificates. Use a dedicated authority, because a node
+        /// certificate gives full access to the cluster.
         ca: Option<PathBuf> = None;
-        /// The DNS name in every node's certificate, whatever its address is.
+        /// The DNS name that every node's certificate must contain, regardless of the node's address.
         name: String = "duramen-peer".to_owned();
     }
 }
 
 section! {
-    /// Tokens and the audit trail; see [Access](ACCESS.md).
+    /// Authentication and the audit log. See [Security](../operations/security.md).
     Access ["access"] {
-        /// `off` lets everybody in. `accept` does too, and counts what `require` would refuse. When absent: `off`, but a node that has
-        /// required tokens refuses to start.
+        /// The authentication mode. `off` allows every request, and `require` rejects requests that lack a suitable token. `accept` allows
+        /// every request, and counts the requests that `require` would reject. If unset, the mode is `off`, except that a node that
+        /// previously ran with `require` does not start.
         tokens: Option<Tokens> = None;
-        /// A file with the node's first token, which allows everything. When absent, the node makes `admin.token` in its data
-        /// directory. SIGHUP reads it again.
+        /// A file with the node's bootstrap token, which has every permission. If unset, the node creates `admin.token` in its data
+        /// directory. SIGHUP reloads the file.
         admin_token_file: Option<PathBuf> = None;
-        /// Whether a restored cluster takes its parent's tokens by itself, as with `duramenctl token accept-restored`.
+        /// Whether a restored cluster automatically accepts the tokens and limits of its parent branch, as `duramenctl token
+        /// accept-restored` does.
         accept_restored: bool = false;
-        /// How long audit records are kept. The same on each node.
+        /// How long audit records are kept. Use the same value on every node.
         audit_retention: Duration = 400 * DAY, in DAY => 36_500 * DAY;
     }
 }
 
 section! {
-    /// What each tenant may take, unless `duramenctl tenant limit` says otherwise. An absent one is no limit. Rates and calls count on
-    /// each node by itself. SIGHUP applies changes.
+    /// The default quotas of each tenant, which `duramenctl tenant limit` overrides. An unset quota is unlimited. Each node enforces the
+    /// rates and `limits.calls` separately. SIGHUP applies changes. See [Quotas](../operations/quotas.md).
     Limits ["limits"] {
-        /// Bytes appended a second, at least a fifth of `log.batch_limit`. An append counts as 1 KiB or more. Over it, a single append is
-        /// refused with `rate_limited` and a session is slowed.
+        /// The maximum number of bytes appended per second. It must be at least a fifth of `log.batch_limit`. Each append counts as at
+        /// least 1 KiB. Above the limit, individual appends are rejected with `rate_limited`, and append sessions are throttled.
         append_rate: Option<ByteSize> = None;
-        /// Bytes read a second. Over it, reads are slowed.
+        /// The maximum number of bytes read per second. Above the limit, reads are throttled.
         read_rate: Option<ByteSize> = None, in Some(ByteSize::b(1)) => Some(ByteSize::tib(1));
-        /// Other requests a second that write to the log: commits of cursors, new producers, changes of streams, and anything with `as_of`.
+        /// The maximum number of other write operations per second: cursor commits, producer allocations, changes to streams, and all
+        /// requests with `as_of`.
         operation_rate: Option<u64> = None, in Some(1) => Some(1_000_000_000);
-        /// Streams. One more is refused with `limit_reached`.
+        /// The maximum number of streams. Creating another stream fails with `limit_reached`.
         streams: Option<u64> = None;
-        /// Open calls, follows and sessions among them. One more is refused with `rate_limited`.
+        /// The maximum number of open requests, including tailing reads and append sessions. Further requests are rejected with
+        /// `rate_limited`.
         calls: Option<u64> = None;
     }
 }
 
 section! {
-    /// The local write-ahead log, in `wal/` of the data directory. A disk of its own can be mounted there.
+    /// The local write-ahead log (WAL). It is stored in `wal/` in the data directory, where you can mount a dedicated disk.
     Wal ["wal"] {
-        /// Size of a segment file, in bytes. The next file is usually filled with zeros ahead, so the disk must have
-        /// room for two; smaller ones free space sooner, larger ones mean fewer files. A segment holds the largest
-        /// batch at least twice.
+        /// The size of a WAL segment file. It must be at least twice `log.batch_limit`. The next segment is usually preallocated, so the
+        /// disk needs space for two segments. Smaller segments free disk space sooner, and larger segments mean fewer files.
         segment_size: ByteSize = ByteSize::mib(128), in ByteSize::mib(1) => ByteSize::gib(1);
-        /// `always` syncs before anything is acknowledged. `interval` syncs in the background: faster, but a
-        /// power cut takes what was acknowledged since the last sync with it.
+        /// When the WAL is fsynced. `always` fsyncs before every acknowledgement. `interval` fsyncs in the background, which is faster, but
+        /// a power failure then loses the appends that were acknowledged since the last fsync. A cluster requires `always`.
         fsync: Fsync = Fsync::Always;
-        /// The time between two syncs with `fsync = "interval"`, and the most that a power cut then takes.
-        /// Without effect with `always`.
+        /// The time between fsyncs if `wal.fsync` is `interval`. A power failure loses at most the appends of one interval. The setting is
+        /// ignored with `always`.
         fsync_interval: Duration = Duration::from_millis(100), in Duration::from_millis(1) => 60 * SECOND;
-        /// How long the log's writer looks for the next append before it sleeps, as long as single appends follow each other that closely. This
-        /// trades up to half a core for lower latency, and costs nothing while the node is idle. `0s` turns it off.
+        /// How long the WAL writer busy-waits for the next append before it sleeps. The writer only does so while individual appends arrive
+        /// within this time of each other. This lowers latency at the cost of up to half a CPU core, and costs nothing on an idle node.
+        /// `0s` disables it.
         spin: Duration = Duration::from_micros(300), in Duration::ZERO => Duration::from_millis(2);
-        /// Free disk space, in bytes, that appends leave alone: where no archived segment is left to give back, they are refused with
-        /// `disk_full`, while reads go on. Files that the log has filled ahead count as free. It keeps room for what the node must still
-        /// write to recover by itself, and for small operations like commits of cursors and trims.
+        /// The free disk space that appends may not use. It is kept for recovery, and for small operations such as cursor commits and
+        /// trims. If only the reserve is left and no archived segment can be deleted, appends are rejected with `disk_full`, and reads
+        /// continue. Preallocated WAL files count as free space.
         reserve: ByteSize = ByteSize::mib(256), in ByteSize::mib(1) => ByteSize::tib(1);
-        /// Memory, in bytes, for the newest entries of all shards. Followers that keep up are served from it and
-        /// touch no disk.
+        /// The size of the in-memory cache for the newest entries of all shards. Caught-up tailing readers are served from this cache
+        /// without disk reads.
         cache: ByteSize = ByteSize::mib(64), in ByteSize::mib(1) => ByteSize::tib(1);
-        /// Bytes of committed entries of one shard after which its state is saved, so that a restart replays no more
-        /// than that. Saving takes about as long as writing the shard's catalogue once.
+        /// How many bytes of committed entries a shard applies between two checkpoints of its state. A restart replays at most this much
+        /// per shard. A checkpoint takes about as long as writing the shard's catalogue once.
         checkpoint_bytes: ByteSize = ByteSize::mib(256), in ByteSize::mib(1) => ByteSize::tib(1);
     }
 }
 
 section! {
-    /// Streams and appends.
+    /// Streams and appends. For the server log, see `[telemetry]`.
     Log ["log"] {
-        /// The largest record, in bytes as encoded: key, value and headers. A larger one is refused with
-        /// `record_too_large`.
+        /// The maximum encoded size of a record, including its key, value and headers. A larger record is rejected with `record_too_large`.
         record_limit: ByteSize = ByteSize::mib(1), in ByteSize::kib(1) => ByteSize::b(MAX_BATCH_BYTES as u64);
-        /// The largest batch, in bytes as sent. It also bounds the messages and bodies that are accepted. A larger
-        /// one is refused with `batch_too_large`.
+        /// The maximum size of a batch as the client sends it. It also determines the largest gRPC message and HTTP body that the node
+        /// accepts. A larger batch is rejected with `batch_too_large`.
         batch_limit: ByteSize = ByteSize::mib(10), in ByteSize::kib(1) => ByteSize::b(MAX_BATCH_BYTES as u64);
-        /// Memory, in bytes, for appends that are received and not yet acknowledged, in the whole process, and as much
-        /// again for requests that are not received completely. Over it, a single append is refused with
-        /// `resource_exhausted` and a session has to wait.
+        /// The total memory for appends that have been received but not yet acknowledged. Partly received requests have a separate budget
+        /// of the same size. When the budget is used up, individual appends are rejected with `resource_exhausted`, and append sessions
+        /// wait.
         byte_budget: ByteSize = ByteSize::mib(128), in ByteSize::mib(1) => ByteSize::tib(1);
-        /// What an append waits for when neither it nor its stream says: `local` (fsynced by the leader), `quorum` (by a majority of the
-        /// nodes) or `archived` (in the object store too). With `cluster.join` or `listen.peers`, the default is `quorum`.
+        /// The acknowledgement level that applies if neither the append nor its stream sets one: `local` (fsynced by the leader), `quorum`
+        /// (fsynced by a majority of the nodes) or `archived` (also uploaded to the object store). The default is `quorum` if
+        /// `cluster.join` or `listen.peers` is set.
         default_acknowledgement: Acknowledgement = Acknowledgement::Local;
-        /// Whether the first append to an unknown stream creates it. When false, it is refused with
-        /// `unknown_stream`.
+        /// Whether an append to a stream that doesn't exist creates the stream. If false, the append is rejected with `unknown_stream`.
         auto_create_streams: bool = true;
-        /// How long an append waits for its acknowledgement. After that it is answered with `unknown_outcome`: it
-        /// may still happen.
+        /// How long an append waits for its acknowledgement. After this time it fails with `unknown_outcome`, which means that the records
+        /// may still be appended.
         append_timeout: Duration = 10 * SECOND, in Duration::from_millis(100) => 3600 * SECOND;
     }
 }
 
 section! {
-    /// The archive in the object store.
+    /// The archive in object storage. See [Object storage](../operations/object-storage.md).
     Archive ["archive"] {
-        /// Where the archive is: `s3://bucket/prefix`, `gs://…`, `az://…`, `file:///directory`, or `memory:` for a
-        /// try. Without one nothing leaves this disk: there is no restore, no `as_of` into the past beyond what is
-        /// here, no `archived` acknowledgement, and local segments are never deleted. Credentials don't belong in
-        /// it: they come from the environment, the profile or the instance.
+        /// The location of the archive: `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix`, `file:///directory`, a plain
+        /// directory path (`/…`, `./…` or `../…`), or `memory:` for experiments. Don't put credentials in the URL; they are read from the
+        /// environment, the profile or the instance metadata. Without an archive there is no backup, no restore and no `archived`
+        /// acknowledgement. WAL segments are then never deleted, and `as_of` reads use local data only.
         url: Option<String> = None;
-        /// The branch that this node writes; exactly one cluster owns a branch. When absent: the one that the data
-        /// directory is bound to, and `main` for a new directory.
+        /// The archive branch that this node writes to. Each branch is owned by exactly one cluster. If unset, the node uses the branch
+        /// that its data directory belongs to, or `main` for a new directory.
         branch: Option<BranchName> = None;
-        /// The store's endpoint, for stores other than the provider's own, like `http://127.0.0.1:9000`.
+        /// The endpoint of a self-hosted or third-party object store, such as `http://127.0.0.1:9000`.
         endpoint: Option<String> = None;
-        /// The bucket's region; when absent, as the environment or the profile says.
+        /// The bucket's region. If unset, it is read from the environment or the profile.
         region: Option<String> = None;
-        /// Addresses buckets as `endpoint/bucket` rather than `bucket.endpoint`; most self-hosted stores need it.
-        /// When absent: true with an endpoint, else false.
+        /// Whether buckets are addressed as `endpoint/bucket` instead of `bucket.endpoint`. Most self-hosted object stores need this. If
+        /// unset, it is true when an endpoint is set, and false otherwise.
         path_style: Option<bool> = None;
-        /// Permits an endpoint with `http://` that is not this machine: what is stored and the requests' signatures
-        /// then travel in the clear.
+        /// Whether an `http://` endpoint on another machine is allowed. The archived data and the request signatures are then sent
+        /// unencrypted.
         allow_http: bool = false;
-        /// Bytes of committed entries of one shard that are cut and uploaded at once, at the latest.
+        /// The size limit that triggers an upload: a shard's unarchived entries are uploaded as one archive segment when they reach this
+        /// size.
         segment_size: ByteSize = ByteSize::mib(64), in ByteSize::kib(64) => ByteSize::mib(64);
-        /// How old the oldest committed record of a shard may become before it is cut and uploaded. It is, with
-        /// the time of two uploads, what the loss of this disk costs; halving it doubles the number of requests.
+        /// The age limit that triggers an upload: a shard's unarchived entries are uploaded when the oldest one reaches this age. This age
+        /// plus the duration of two uploads is the recovery point objective (RPO) if the local data is lost. Halving it doubles the number
+        /// of requests to the object store.
         segment_age: Duration = 5 * SECOND, in SECOND => 3600 * SECOND;
-        /// How many segments are built or uploaded at once; each is held in memory. Raise it if the store answers slowly. It doesn't
-        /// help if the store's throughput or this machine's cores are the limit.
+        /// The maximum number of archive segments that are built or uploaded concurrently. Each of them is held in memory. Raise it if the
+        /// object store has high latency. It doesn't help if the store's throughput or the node's CPU is the bottleneck.
         uploads: usize = 2, in 1 => 64;
-        /// When snapshots are taken of shards that changed since their last one: a cron expression with seconds, in UTC. More snapshots
-        /// make a restore's plan shorter; they hold the catalogue, never records.
+        /// The schedule for snapshots, as a cron expression with a seconds field, in UTC. Only shards that changed since their last
+        /// snapshot get a new one. A snapshot contains the shard's catalogue and no records. With more frequent snapshots, a restore has
+        /// less to replay.
         snapshot_schedule: String = "0 0 * * * *".to_owned();
-        /// How often the node asks its store whether it answers, for its metrics and alerts: one request each time, also of an
-        /// idle node. `/health` and `/ready` ask by themselves, at most once in ten seconds.
+        /// How often the node checks that the object store is reachable, for its metrics and alerts. Each check is one request, even on an
+        /// idle node. `/health` and `/ready` make their own check, at most once every ten seconds.
         check_interval: Duration = 60 * SECOND, in 10 * SECOND => DAY;
-        /// Memory, in bytes, for blocks read from the archive.
+        /// The size of the in-memory cache for blocks that are read from the archive.
         cache: ByteSize = ByteSize::mib(64), in ByteSize::mib(1) => ByteSize::tib(1);
-        /// How far back `as_of` may go. Restores go back as far as the archive does. Keep it within the window of expiry, if that runs.
+        /// How far into the past `as_of` reads may go. If you run archive expiry, keep this no longer than its retention window. The
+        /// setting doesn't limit restores, which can go back to the archive's retention horizon, or to its beginning if expiry has never
+        /// run.
         recovery_window: Duration = 30 * DAY, in 60 * SECOND => 36_500 * DAY;
     }
 }
 
 section! {
-    /// How long sealed segments stay on the local disk once they are archived; reads of older records go to the
-    /// archive. What is not archived is never deleted.
+    /// How long sealed WAL segments stay on the local disk after they are archived. Older records are read from the archive. Unarchived
+    /// segments are never deleted.
     LocalRetention ["local_retention"] {
-        /// Bytes of archived segments to keep; the oldest beyond them go. They go earlier where the disk is nearly full.
+        /// The total size of the archived WAL segments to keep. Above this size, the oldest segments are deleted. They are deleted earlier
+        /// if the disk is nearly full.
         bytes: ByteSize = ByteSize::gib(4), in ByteSize::b(0) => ByteSize::pib(1);
-        /// Age, by their newest record, after which archived segments go even where `bytes` has room; without it
-        /// only `bytes` counts.
+        /// The maximum age of an archived WAL segment, measured from its newest record. Older segments are deleted even if the total size
+        /// is below `local_retention.bytes`. If unset, only the size limit applies.
         age: Option<Duration> = None;
     }
 }
 
 section! {
-    /// Logs and traces of the process.
+    /// The server log, cursor metrics and traces.
     Telemetry ["telemetry"] {
-        /// `text` for people, `json` for one object a line. Both go to standard error.
+        /// The format of the server log: `text` for human-readable lines, or `json` for one JSON object per line. The log is written to
+        /// standard error.
         log_format: LogFormat = LogFormat::Text;
-        /// What is logged: `error`, `warn`, `info`, `debug`, `trace`, or directives like `info,duramen=debug`.
+        /// The log level: `error`, `warn`, `info`, `debug` or `trace`, or a list of directives such as `info,duramen=debug`.
         log_level: String = "info".to_owned();
-        /// How many consumers' cursors have a series of their own in `/metrics` (`duramen_cursor_lag_records`). Where there are more,
-        /// those furthest behind have one.
+        /// The maximum number of cursors that get their own `duramen_cursor_lag_records` series in `/metrics`. If there are more cursors,
+        /// those with the highest lag are reported.
         cursor_series: usize = 100, in 0 => 10_000;
-        /// Which cursors may have one: `tenant/stream/cursor`, where `*` stands for any characters; several with commas between them,
-        /// like `*/orders/*,acme/*/billing-*`.
+        /// The cursors that may get their own series, as comma-separated `tenant/stream/cursor` patterns in which `*` matches any
+        /// characters. For example: `*/orders/*,acme/*/billing-*`.
         cursors: String = "*/*/*".to_owned();
-        /// Where traces of appends and of archiving go: a collector that takes OTLP over gRPC, like
-        /// `http://127.0.0.1:4317`. It is reached without TLS: let it run beside the node. Without one nothing is traced.
-        /// A collector that is away costs its traces and nothing else.
+        /// The OTLP/gRPC collector that receives traces of appends and archiving, such as `http://127.0.0.1:4317`. If unset, tracing is
+        /// off. The connection doesn't use TLS, so run the collector next to the node. If the collector is unreachable, traces are dropped
+        /// and nothing else is affected.
         otlp_endpoint: Option<String> = None;
-        /// The share of traces that is sent, in percent. It is of those that begin here: a client that sends W3C trace
-        /// context along (`traceparent`) has decided for its own.
+        /// The percentage of traces to sample. It applies only to traces that start on this node. If a client sends a W3C `traceparent`
+        /// header, the client's sampling decision is used.
         trace_percent: u16 = 100, in 0 => 100;
     }
 }
 
 section! {
-    /// Metrics for CloudWatch: lines in its Embedded Metric Format on standard output, for what brings the process's output
-    /// to CloudWatch Logs (the container's `awslogs`, or the agent). docs/METRICS.md has their names; each is billed as a
-    /// custom metric. Logs go to standard error as ever.
+    /// CloudWatch metrics, which are written to standard output in the Embedded Metric Format (EMF). Forward that output to CloudWatch Logs
+    /// with the `awslogs` driver or the CloudWatch agent. Each of the [metrics](metrics.md#cloudwatch) is billed as a custom metric. The
+    /// server log still goes to standard error.
     CloudWatch ["cloudwatch"] {
-        /// Whether they are written.
+        /// Whether the node writes CloudWatch metrics.
         emf: bool = false;
-        /// The time between two lines. CloudWatch keeps values by the minute.
+        /// The time between two lines of metrics. CloudWatch stores values at a resolution of one minute.
         interval: Duration = 60 * SECOND, in SECOND => 3600 * SECOND;
-        /// The namespace of the metrics.
+        /// The CloudWatch namespace of the metrics.
         namespace: String = "Duramen".to_owned();
-        /// The dimension `cluster` of the metrics, a name that tells this cluster from others; the other dimension is
-        /// `node`, from `node.id`.
+        /// The value of the `cluster` dimension, which distinguishes this cluster from others. The other dimension is `node`, whose value
+        /// is `node.id`.
         cluster: String = "duramen".to_owned();
     }
 }
 
 section! {
-    /// The end of a node that is told to stop.
+    /// Graceful shutdown.
     Shutdown ["shutdown"] {
-        /// How long requests under way, and then the archiver, may take to finish after SIGTERM or SIGINT. What is
-        /// not archived by then is kept on the local disk.
+        /// How long the node waits for in-flight requests after SIGTERM or SIGINT. It then waits up to the same time again for the last
+        /// uploads to the archive. Records that are still unarchived stay on the local disk.
         timeout: Duration = 30 * SECOND, in Duration::ZERO => 3600 * SECOND;
     }
 }

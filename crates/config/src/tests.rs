@@ -311,11 +311,15 @@ fn schedules_and_log_levels_are_checked() {
 
 #[test]
 fn committed_reference_page_is_up_to_date() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/CONFIGURATION.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
+    if std::env::var_os("DURAMEN_REGENERATE_DOCS").is_some_and(|value| value == "1") {
+        #[expect(clippy::disallowed_methods, reason = "a page of the manual needs no durability")]
+        std::fs::write(path, reference()).unwrap();
+    }
     let committed = std::fs::read_to_string(path).unwrap_or_default();
     assert!(
         committed == reference(),
-        "docs/CONFIGURATION.md is out of date; run: cargo run -p duramen -- config-reference > docs/CONFIGURATION.md"
+        "docs/reference/configuration.md is out of date; run: DURAMEN_REGENERATE_DOCS=1 cargo test -p duramen-config"
     );
 }
 

@@ -112,10 +112,10 @@ impl Certificate {
         if bytes != self.loaded.load().bytes {
             let loaded = self.files.parse(bytes)?;
             if !loaded.valid.contains(&UnixTime::now().as_secs()) {
-                return Err(format!("{file} has expired, or is not valid yet"));
+                return Err(format!("the certificate in {file} has expired or is not valid yet"));
             }
             self.loaded.store(Arc::new(loaded));
-            tracing::info!(%file, "a new certificate is in use");
+            tracing::info!(%file, "loaded a new TLS certificate");
         }
         Ok(())
     }
@@ -162,9 +162,7 @@ impl CertificateFiles {
     fn read(&self) -> Result<[Vec<u8>; 3], String> {
         let read = |setting, file: &PathBuf| match std::fs::read(file) {
             Ok(bytes) => Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec()),
-            Err(error) => {
-                Err(format!("{}.{setting}: {} can't be read: {error}", self.section, file.display()))
-            }
+            Err(error) => Err(format!("{}.{setting}: cannot read {}: {error}", self.section, file.display())),
         };
         let authorities = self.mutual.as_ref().map(|(ca, _)| read("ca", ca)).transpose()?;
         Ok([
@@ -177,22 +175,23 @@ impl CertificateFiles {
     /// Builds the rustls configurations. Errors never quote a file's contents, which could be the private key.
     fn parse(&self, bytes: [Vec<u8>; 3]) -> Result<TlsConfigs, String> {
         let (section, file, key_file) = (self.section, self.certificate.display(), self.key.display());
-        let no_certificate = || format!("{section}.certificate: {file} is not a whole certificate in PEM");
+        let no_certificate =
+            || format!("{section}.certificate: {file} does not contain a complete PEM certificate");
         let chain = certificates(&bytes[0]).ok_or_else(no_certificate)?;
         let own = x509_cert::Certificate::from_der(&chain[0]).map_err(|_| no_certificate())?;
         let validity = own.tbs_certificate().validity();
         let valid =
             validity.not_before.to_unix_duration().as_secs()..validity.not_after.to_unix_duration().as_secs();
         let key = PrivateKeyDer::from_pem_slice(&bytes[1]).map_err(|_| {
-            format!("{section}.key: {key_file} is not a private key in PEM without a password")
+            format!("{section}.key: {key_file} does not contain an unencrypted PEM private key")
         })?;
         let unusable = |error| match error {
             rustls::Error::InconsistentKeys(_) => {
-                format!("{section}.key: {key_file} is not the key of {file}")
+                format!("{section}.key: {key_file} does not match the certificate in {file}")
             }
             error => format!(
-                "{section}.certificate: {file} and its key can't be used ({error}): it takes X.509 version 3, \
-                 with RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519"
+                "{section}.certificate: cannot use {file} and its key ({error}). Use an X.509 version 3 \
+                 certificate with an RSA (2048 to 4096 bits), P-256, P-384 or Ed25519 key"
             ),
         };
         let provider = || Arc::new(rustls::crypto::ring::default_provider());
@@ -204,7 +203,8 @@ impl CertificateFiles {
             server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
             return Ok(TlsConfigs { bytes, server: Arc::new(server), client: None, valid });
         };
-        let no_authority = || format!("peers.ca: {} has no whole certificates in PEM", ca.display());
+        let no_authority =
+            || format!("peers.ca: {} does not contain complete PEM certificates", ca.display());
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates(&bytes[2]).ok_or_else(no_authority)?);
         let roots = Arc::new(roots);
@@ -218,7 +218,7 @@ impl CertificateFiles {
             .and_then(|_| client_verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()))
             .map_err(|error| {
                 format!(
-                    "peers.certificate: other nodes would refuse {file} ({error}). It must be signed by \
+                    "peers.certificate: other nodes would reject {file} ({error}). It must be signed by \
                      peers.ca, have the DNS name {}, and allow both serverAuth and clientAuth",
                     name.to_str()
                 )

@@ -44,7 +44,7 @@ fn access(config: &Config, found: &mut Vec<(&'static str, String)>) {
     for files in [&of_ports[..], &of_peers] {
         let (set, absent): (Vec<_>, Vec<_>) = files.iter().copied().partition(|(_, file)| file.is_some());
         if let Some((key, _)) = set.first() {
-            found.extend(absent.iter().map(|(other, _)| (*key, format!("needs {other} too"))));
+            found.extend(absent.iter().map(|(other, _)| (*key, format!("requires {other} to be set too"))));
         }
     }
     if let Some(Err(message)) = config.limits.append_rate.map(|rate| config.check_append_rate(rate)) {
@@ -63,7 +63,7 @@ fn log_level(config: &Config, found: &mut Vec<(&'static str, String)>) {
     if let Some(part) = level.split(',').find(|part| !is_level(part)) {
         let levels = "off, error, warn, info, debug or trace";
         let message = format!(
-            "{part:?} is no level: write {levels}, or a part of the program with its own, as in \"info,duramen=debug\""
+            "{part:?} is not a log level; use {levels}, or set a level per module, as in \"info,duramen=debug\""
         );
         found.push(("telemetry.log_level", message));
     }
@@ -74,8 +74,7 @@ fn collector(config: &Config, found: &mut Vec<(&'static str, String)>) {
     let fits = Url::parse(endpoint).is_ok_and(|url| url.scheme() == "http" && has_valid_host(&url));
     if !fits || endpoint.parse::<http::Uri>().is_err() {
         // The endpoint may contain a vendor's API key, so the message doesn't quote it.
-        let message =
-            "this is not the address of a collector like \"http://127.0.0.1:4317\" (https is not available)";
+        let message = "must be a collector URL such as \"http://127.0.0.1:4317\" (https is not supported)";
         found.push(("telemetry.otlp_endpoint", message.to_owned()));
     }
 }
@@ -85,14 +84,15 @@ fn listeners(config: &Config, found: &mut Vec<(&'static str, String)>) {
     if listen.clients == listen.admin && listen.clients.port() != 0 {
         found.push((
             "listen.admin",
-            format!("{} is the address for clients too; choose another", listen.admin),
+            format!("{} is also the address of listen.clients; choose another", listen.admin),
         ));
     }
     let mut check = |key: &'static str, address: SocketAddr, lacks: Option<&str>| {
         if let Some(lacks) = lacks.filter(|_| !address.ip().is_loopback() && !listen.allow_insecure) {
             let message = format!(
-                "{address} can be reached from other machines: set {lacks} (docs/ACCESS.md), listen on \
-                 127.0.0.1, or say --allow-insecure-listen where the network itself is protected"
+                "{address} is reachable from other machines, but is not secured. Set {lacks} (see \
+                 docs/operations/security.md), listen on 127.0.0.1, or pass --allow-insecure-listen if the \
+                 network is trusted"
             );
             found.push((key, message));
         }
@@ -117,8 +117,8 @@ fn listeners(config: &Config, found: &mut Vec<(&'static str, String)>) {
         found.push(("listen.peers", message));
     }
     if config.is_for_cluster() && config.wal.fsync == Fsync::Interval {
-        let message = "with several nodes it must be \"always\": a node that forgets in a power cut \
-                       whom it voted for can make two leaders"
+        let message = "must be \"always\" in a cluster, because a node that loses its vote in a power \
+            failure could help to elect two leaders"
             .to_owned();
         found.push(("wal.fsync", message));
     }
@@ -147,15 +147,16 @@ fn sizes(config: &Config, found: &mut Vec<(&'static str, String)>) {
     if log.record_limit > log.batch_limit {
         found.push((
             "log.record_limit",
-            "must not exceed log.batch_limit: a batch holds whole records".to_owned(),
+            "must not exceed log.batch_limit, because a record must fit in one batch".to_owned(),
         ));
     }
     if log.batch_limit > log.byte_budget {
-        let message = "must be at least log.batch_limit: else the largest batch never fits".to_owned();
+        let message = "must be at least log.batch_limit, so that the largest batch fits".to_owned();
         found.push(("log.byte_budget", message));
     }
     if wal.segment_size.as_u64() < log.batch_limit.as_u64().saturating_mul(2) {
-        let message = "must be at least twice log.batch_limit: an entry never spans two segments".to_owned();
+        let message = "must be at least twice log.batch_limit, because an entry cannot span two WAL segments"
+            .to_owned();
         found.push(("wal.segment_size", message));
     }
 }
@@ -176,13 +177,12 @@ fn archive(config: &Config, found: &mut Vec<(&'static str, String)>) {
     }
     if let Some(endpoint) = archive.endpoint.as_deref() {
         match Url::parse(endpoint) {
-            Ok(url) if url.scheme() == "http" && !archive.allow_http && !is_loopback_url(&url) => {
-                found.push((
-                    "archive.endpoint",
-                    "is not encrypted: use https://, or set archive.allow_http = true in a protected network"
-                        .to_owned(),
-                ))
-            }
+            Ok(url) if url.scheme() == "http" && !archive.allow_http && !is_loopback_url(&url) => found
+                .push((
+                "archive.endpoint",
+                "is not encrypted; use https://, or set archive.allow_http = true if the network is trusted"
+                    .to_owned(),
+            )),
             Ok(url) if matches!(url.scheme(), "http" | "https") && has_valid_host(&url) => {}
             _ => found.push((
                 "archive.endpoint",
@@ -200,7 +200,7 @@ fn archive(config: &Config, found: &mut Vec<(&'static str, String)>) {
     if config.log.default_acknowledgement == duramen_types::Acknowledgement::Archived && archive.url.is_none()
     {
         let message =
-            "\"archived\" needs an archive: set archive.url, or choose \"local\" or \"quorum\"".to_owned();
+            "\"archived\" requires an archive; set archive.url, or choose \"local\" or \"quorum\"".to_owned();
         found.push(("log.default_acknowledgement", message));
     }
 }
@@ -215,8 +215,8 @@ fn cloudwatch(config: &Config, found: &mut Vec<(&'static str, String)>) {
         let valid = |c: char| c.is_ascii_alphanumeric() || "._-/#".contains(c);
         if name.is_empty() || name.len() > 255 || !name.chars().all(valid) || name.starts_with("AWS/") {
             let message = format!(
-                "{name:?} is no name for CloudWatch: it must have 1 to 255 letters, digits and . _ - / #, and not \
-                 begin with AWS/"
+                "{name:?} is not a valid CloudWatch name; use 1 to 255 letters, digits and the characters \
+                 . _ - / #, and do not start with AWS/"
             );
             found.push((key, message));
         }
@@ -244,20 +244,21 @@ fn is_loopback_url(url: &Url) -> bool {
 
 /// Validates the archive URL. The message never quotes the URL, because it may contain a secret.
 fn check_url(text: &str) -> Result<(), String> {
-    let example =
-        "write s3://bucket/prefix, gs://bucket/prefix, az://container/prefix, file:///directory or memory:";
-    let url = Url::parse(text).map_err(|error| format!("is not a URL ({error}); {example}"))?;
+    let example = duramen_archive::LOCATION_HINT;
+    let url = duramen_archive::parse_location(text).map_err(|error| error.to_string())?;
     if !url.username().is_empty() || url.password().is_some() {
         return Err(
-            "must not hold credentials: they come from the environment, the profile or the instance".into()
+            "must not contain credentials; provide them through the environment, the profile or the instance metadata".into()
         );
     }
     match url.scheme() {
         "s3" | "gs" | "az" if url.host_str().is_none_or(str::is_empty) => {
-            Err(format!("names no bucket; {example}"))
+            Err(format!("has no bucket name; {example}"))
         }
-        "file" if url.path() == "/" => Err("is the root directory; name a directory of its own".into()),
+        "file" if url.path() == "/" => {
+            Err("must not be the root directory; use a dedicated directory".into())
+        }
         "s3" | "gs" | "az" | "file" | "memory" => Ok(()),
-        other => Err(format!("{other:?} is no kind of store known here; {example}")),
+        other => Err(format!("unsupported URL scheme {other:?}; {example}")),
     }
 }

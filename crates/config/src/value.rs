@@ -64,7 +64,7 @@ parsed!("string", "an address and port like \"127.0.0.1:7700\" or \"[::1]:7700\"
 
 impl Value for String {
     fn kind(&self) -> ValueType {
-        ValueType { toml: "string", description: "a text" }
+        ValueType { toml: "string", description: "a string" }
     }
 
     fn set(&mut self, text: &str) -> Result<(), String> {
@@ -84,10 +84,10 @@ impl Value for PathBuf {
 
     fn set(&mut self, text: &str) -> Result<(), String> {
         if text.is_empty() {
-            return Err("an empty path names no directory".to_owned());
+            return Err("the path must not be empty".to_owned());
         }
         if text.contains("-----BEGIN") || redacted(text) != text {
-            return Err("this takes the path of a file, not what is in it".to_owned());
+            return Err("expected the path of a file, not the file's contents".to_owned());
         }
         *self = PathBuf::from(text);
         Ok(())
