@@ -17,7 +17,7 @@ pub(super) fn write<'a>(
     };
     line(format_args!("# HELP {0} {1}\n# TYPE {0} {kind}\n", metric.name, metric.help));
     for (values, value) in series {
-        debug_assert_eq!(metric.labels.len(), values.len(), "{} has other labels", metric.name);
+        debug_assert_eq!(metric.labels.len(), values.len(), "wrong number of labels for {}", metric.name);
         let labels = metric.labels.iter().zip(values);
         let labels: Vec<_> =
             labels.map(|((label, _), value)| format!("{label}=\"{}\"", escaped(value))).collect();

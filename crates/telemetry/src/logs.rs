@@ -19,21 +19,21 @@ use super::traces::Traces;
 /// Why logging could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("telemetry.log_level {level:?} is not understood")]
+    #[error("invalid telemetry.log_level {level:?}")]
     Level {
         level: String,
         #[source]
         source: tracing_subscriber::filter::ParseError,
     },
-    #[error("telemetry.otlp_endpoint {endpoint:?} can't be used")]
+    #[error("cannot use telemetry.otlp_endpoint {endpoint:?}")]
     Traces {
         endpoint: String,
         #[source]
         source: opentelemetry_otlp::ExporterBuildError,
     },
-    #[error("the log level can't be changed any more")]
+    #[error("cannot change the log level")]
     Reload(#[source] reload::Error),
-    #[error("logging was started before in this process")]
+    #[error("logging is already initialised in this process")]
     Started(#[from] tracing_subscriber::util::TryInitError),
 }
 

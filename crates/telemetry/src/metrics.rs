@@ -335,7 +335,7 @@ impl Registry {
 
     /// The metric's key with these label values, in declaration order.
     fn key(metric: Metric, values: &[&'static str]) -> metrics::Key {
-        debug_assert_eq!(metric.labels.len(), values.len(), "{} has other labels", metric.name);
+        debug_assert_eq!(metric.labels.len(), values.len(), "wrong number of labels for {}", metric.name);
         let labels = metric.labels.iter().zip(values);
         let labels: Vec<_> =
             labels.map(|((label, _), value)| Label::from_static_parts(label, value)).collect();
@@ -352,7 +352,7 @@ impl Registry {
 
     /// The metric's key with values that are only known at run time.
     fn key_with(metric: Metric, values: &[&str]) -> metrics::Key {
-        debug_assert_eq!(metric.labels.len(), values.len(), "{} has other labels", metric.name);
+        debug_assert_eq!(metric.labels.len(), values.len(), "wrong number of labels for {}", metric.name);
         let labels = metric.labels.iter().zip(values);
         let labels: Vec<_> =
             labels.map(|((label, _), value)| Label::new(*label, (*value).to_owned())).collect();

@@ -1,4 +1,4 @@
-//! Generates `docs/METRICS.md` from the metrics' declarations.
+//! Generates `docs/reference/metrics.md` from the metrics' declarations.
 
 use std::fmt::Write as _;
 
@@ -8,25 +8,33 @@ use super::names::{ALL, MetricType};
 const INTRODUCTION: &str = "\
 # Metrics
 
-`GET /metrics` on the operators' port (7702) gives these in Prometheus' text format. Units are base units; counters
-start at 0 with the process; a histogram `x` has the series `x_bucket`, `x_sum` and `x_count`, which appear with the
-first observation.
+`GET /metrics` on the admin port (7702 by default) returns the metrics below in the Prometheus text format. For dashboards and alerts,
+see [Monitoring](../operations/monitoring.md).
 
-This page is generated from the declarations: `duramen metrics-reference > docs/METRICS.md`.
+- Values are in base units: seconds and bytes. Timestamps are in seconds since the Unix epoch.
+- Counters start at 0 when the process starts.
+- A histogram `x` has the series `x_bucket`, `x_sum` and `x_count`. They appear after the first observation.
+- A single node has none of the metrics that start with `duramen_cluster_`.
 
-| metric | kind | unit | labels | meaning |
+This page is generated from the declarations in `crates/telemetry`. To update it, run
+`DURAMEN_REGENERATE_DOCS=1 cargo test -p duramen-telemetry`.
+
+| Metric | Type | Unit | Labels | Description |
 | --- | --- | --- | --- | --- |
 ";
 
 const CLOUDWATCH_INTRODUCTION: &str = "
 ## CloudWatch
 
-With `cloudwatch.emf = true` the node writes one line of CloudWatch's Embedded Metric Format on standard output each
-`cloudwatch.interval`. In the namespace `cloudwatch.namespace`, with the dimensions `cluster` and `node`, CloudWatch then has
-the metrics below, which terraform/modules/monitoring watches. Counts and bytes are of the interval: take their sum. The
-99th percentiles are estimated from the histograms above and absent where nothing happened: take their maximum.
+With `cloudwatch.emf = true`, the node writes one line in CloudWatch's Embedded Metric Format to standard output every
+`cloudwatch.interval`. CloudWatch stores the metrics below in the namespace `cloudwatch.namespace`, with the dimensions `cluster` and
+`node`. The Terraform module `terraform/modules/monitoring` creates alarms for them.
 
-| metric | unit | with | meaning |
+- Counts and bytes of traffic and errors cover one interval, so aggregate them with `Sum`.
+- The 99th percentiles are estimated from the histograms above. Aggregate them with `Maximum`. They are omitted for an interval without
+  observations.
+
+| Metric | Unit | Only on a node with | Description |
 | --- | --- | --- | --- |
 ";
 

@@ -8,11 +8,15 @@ use super::*;
 
 #[test]
 fn committed_metrics_page_is_up_to_date() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/METRICS.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
+    if std::env::var_os("DURAMEN_REGENERATE_DOCS").is_some_and(|value| value == "1") {
+        #[expect(clippy::disallowed_methods, reason = "a page of the manual needs no durability")]
+        std::fs::write(path, metrics_reference()).unwrap();
+    }
     let committed = std::fs::read_to_string(path).unwrap_or_default();
     assert!(
         committed == metrics_reference(),
-        "docs/METRICS.md is out of date; run: cargo run -p duramen -- metrics-reference > docs/METRICS.md"
+        "docs/reference/metrics.md is out of date; run: DURAMEN_REGENERATE_DOCS=1 cargo test -p duramen-telemetry"
     );
 }
 

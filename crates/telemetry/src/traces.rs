@@ -85,7 +85,7 @@ impl Traces {
     /// Exports the remaining spans, and waits for that up to the export timeout.
     pub fn finish(&self) {
         if let Err(error) = self.0.shutdown_with_timeout(EXPORT_TIMEOUT) {
-            tracing::warn!(%error, "the last traces could not be sent");
+            tracing::warn!(%error, "failed to export the remaining traces");
         }
     }
 }

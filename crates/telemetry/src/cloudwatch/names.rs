@@ -62,64 +62,66 @@ macro_rules! metrics {
 
 metrics! {
     "health", "None", Source::Health, Scope::AllNodes,
-        "0 ok, 1 degraded, 2 unhealthy, as `/health` says.";
+        "The node's health as reported by `/health`: 0 is ok, 1 is degraded, and 2 is unhealthy.";
     "appends", "Count", Source::Increase(prometheus::APPENDS, &[]), Scope::AllNodes,
-        "Appends acknowledged.";
+        "Acknowledged appends.";
     "append_records", "Count", Source::Increase(prometheus::APPEND_RECORDS, &[]), Scope::AllNodes,
-        "Their records.";
+        "Records in acknowledged appends.";
     "append_bytes", "Bytes", Source::Increase(prometheus::APPEND_BYTES, &[]), Scope::AllNodes,
-        "Their bytes, as encoded.";
+        "Encoded size of acknowledged batches.";
     "append_duration_p99", "Seconds", Source::P99(prometheus::APPEND_DURATION, &["local", "quorum"]), Scope::AllNodes,
-        "From an append's admission to its acknowledgement with `local` or `quorum`; `archived` waits for an upload.";
+        "99th percentile of the latency of `local` and `quorum` appends. `archived` appends are excluded, \
+         because they wait for an upload.";
     "reads", "Count", Source::Increase(prometheus::READS, &[]), Scope::AllNodes,
-        "Reads begun.";
+        "Reads started.";
     "read_bytes", "Bytes", Source::Increase(prometheus::READ_BYTES, &[]), Scope::AllNodes,
-        "Bytes of batches served to readers.";
+        "Size of the batches served to readers.";
     "errors", "Count", Source::Increase(prometheus::ERRORS, SERVER_ERROR_CODES), Scope::AllNodes,
-        "Operations answered with an error by which the node says that it can't: `unavailable`, `unknown_outcome`, \
-         `resource_exhausted`, `disk_full`, `corruption`, `internal`.";
+        "Operations that failed with a server-side error: `unavailable`, `unknown_outcome`, \
+         `resource_exhausted`, `disk_full`, `corruption` or `internal`.";
     "corruption_errors", "Count", Source::Increase(prometheus::ERRORS, &["corruption"]), Scope::AllNodes,
-        "Those that met damaged bytes.";
+        "Operations that failed with `corruption`.";
     "clock_refused_errors", "Count", Source::Increase(prometheus::ERRORS, &["clock_refused"]), Scope::AllNodes,
-        "Operations refused because their time was too far ahead of the node's.";
+        "Operations that were rejected because their time was too far ahead of the node's clock.";
     "wal_fsync_duration_p99", "Seconds", Source::P99(prometheus::WAL_FSYNC_DURATION, &[]), Scope::AllNodes,
-        "Duration of a group commit's fsync.";
+        "99th percentile of the WAL's fsync latency.";
     "disk_used", "Percent", Source::DiskUsed, Scope::AllNodes,
-        "Of the data directory's file system.";
+        "Used space on the file system of the data directory.";
     "disk_full", "None", Source::Now(prometheus::DISK_FULL), Scope::AllNodes,
-        "1 while appends are refused because only the reserve is left.";
+        "1 while appends are rejected because only `wal.reserve` is left on the disk, otherwise 0.";
     "resident_memory", "Bytes", Source::Now(prometheus::PROCESS_MEMORY), Scope::AllNodes,
-        "Memory of the process that is in RAM.";
+        "Resident memory of the process.";
     "archive_lag_entries", "Count", Source::Now(prometheus::ARCHIVE_LAG_ENTRIES), Scope::Archive,
-        "Entries committed and not yet archived.";
+        "Committed entries that are not archived yet.";
     "archive_lag_bytes", "Bytes", Source::Now(prometheus::ARCHIVE_LAG_BYTES), Scope::Archive,
-        "Their bytes.";
+        "Size of the committed entries that are not archived yet.";
     "archive_lag_age", "Seconds", Source::Now(prometheus::ARCHIVE_LAG), Scope::Archive,
-        "Age of the oldest of them: what the loss of this disk would cost now (RPO).";
+        "Age of the oldest unarchived entry, which is the current recovery point (RPO) if the local data is lost.";
     "archive_segment_age", "Seconds", Source::Now(prometheus::ARCHIVE_SEGMENT_AGE), Scope::Archive,
-        "The setting `archive.segment_age`, to compare that age with.";
+        "The value of `archive.segment_age`, for comparison with `archive_lag_age`.";
     "archive_failing", "None", Source::Now(prometheus::ARCHIVE_FAILING), Scope::Archive,
-        "1 while the archive isn't open or the last attempt to archive failed.";
+        "1 while the archive is not open or the last attempt to archive has failed, otherwise 0.";
     "archive_upload_duration_p99", "Seconds", Source::P99(prometheus::ARCHIVE_UPLOAD_DURATION, &[]), Scope::Archive,
-        "Duration of an upload with its retries.";
+        "99th percentile of the upload duration, including retries.";
     "recovery_point_age", "Seconds", Source::Age(prometheus::ARCHIVE_CLOSED), Scope::Archive,
-        "How long ago the latest instant is that can be restored.";
+        "Age of the latest point in time that can be restored.";
     "snapshot_age", "Seconds", Source::Age(prometheus::ARCHIVE_SNAPSHOT), Scope::Archive,
-        "Since every changed shard had a snapshot.";
+        "Time since the last scheduled snapshot run that covered every changed shard.";
     "expiry_age", "Seconds", Source::Age(prometheus::ARCHIVE_EXPIRED), Scope::Archive,
-        "Since expiry last wrote a floor; absent where it has never run.";
+        "Time since archive expiry last wrote a retention horizon. Omitted if expiry has never run.";
     "verification_age", "Seconds", Source::VerificationAge, Scope::Archive,
-        "Since the last full verification of the branch that the node knows of; before the first, since the node started.";
+        "Time since the last full verification of the branch, or since the node started if it knows of no verification.";
     "verification_findings", "Count", Source::Now(prometheus::ARCHIVE_FINDINGS), Scope::Archive,
-        "Objects that were found altered or missing, until a verification at least as deep no longer finds them.";
+        "Archive objects that a verification found altered or missing. They count until an equally \
+         thorough verification finds them intact.";
     "shards_without_leader", "None", Source::Now(prometheus::CLUSTER_LEADERLESS), Scope::Cluster,
-        "Shards for which this node hears of no leader that has a majority.";
+        "Shards for which this node knows of no leader that is supported by a majority.";
     "peer_silence", "Seconds", Source::Max(prometheus::CLUSTER_SILENT), Scope::Cluster,
-        "For how long the node that has been silent longest has not been heard here.";
+        "The longest time since this node last heard from any one of its peers.";
     "peers_behind_entries", "None", Source::Now(prometheus::CLUSTER_BEHIND), Scope::Cluster,
-        "Entries that other nodes lack of the shards that this one leads, all together.";
+        "Total replication lag of all peers in entries, for the shards that this node leads.";
     "possibly_lost_windows", "None", Source::Now(prometheus::CLUSTER_POSSIBLY_LOST), Scope::Cluster,
-        "Terms of shards whose leader failed while it answered `local` ahead, and is not back.";
+        "Provisional windows whose leader failed and has not returned, so that acknowledged `local` appends may be lost.";
     "voters_missing", "None", Source::Shortfall(prometheus::CLUSTER_VOTERS, prometheus::CLUSTER_EXPECTED), Scope::Cluster,
-        "By how many the nodes that count for a majority are fewer than those that `cluster.join` names.";
+        "The number of nodes in `cluster.join` minus the number of voters.";
 }
