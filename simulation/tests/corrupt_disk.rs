@@ -1,7 +1,8 @@
 //! Bit flips and read errors in every kind of file in a data directory, before the node starts and while it runs.
 //!
 //! The node must never serve wrong data. Either the fault has no effect, or the node names the file and the remedy. After a repair from the
-//! archive, all data must be back except what the repair reports as lost, which must never include archived data. See docs/TESTING.md.
+//! archive, all data must be back except what the repair reports as lost, which must never include archived data. See
+//! docs/internals/testing.md.
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 
@@ -50,7 +51,7 @@ fn main() -> Result<()> {
         let restored = seed.is_multiple_of(RESTORED_SEED_INTERVAL);
         let kinds = if restored { RESTORED_KINDS } else { KINDS };
         for kind in kinds {
-            ensure!(counts.contains_key(*kind), "there was no {kind} to damage: {counts:?}");
+            ensure!(counts.contains_key(*kind), "there was no {kind} to corrupt: {counts:?}");
         }
     }
     Ok(())
@@ -114,10 +115,10 @@ impl Harness {
     }
 
     fn play(mut self, bits: usize) -> Result<BTreeMap<&'static str, Counts>> {
-        self.operate().context("before any damage")?;
+        self.operate().context("before any corruption")?;
         self.world.disk.kill();
         if self.seed.is_multiple_of(RESTORED_SEED_INTERVAL) {
-            self.restore().context("before any damage")?;
+            self.restore().context("before any corruption")?;
         }
         let mut random = StdRng::seed_from_u64(self.seed);
         let mut counts: BTreeMap<&'static str, Counts> = BTreeMap::new();
@@ -352,7 +353,7 @@ fn names_file_and_remedy(report: &str, file: &Path) -> bool {
 fn names_identity_and_remedy(report: &str) -> bool {
     let whose = ["node", "cluster", "archive", "branch", "format version"];
     let todo = [
-        "use that one's",
+        "matching data directory",
         "archive.url",
         "archive.branch",
         "cluster.shards",

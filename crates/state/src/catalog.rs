@@ -41,7 +41,7 @@ impl ShardState {
                 let stream = self.stream_mut(*stream)?;
                 check_within_tail(stream, *offset)?;
                 if !stream.cursors.contains_key(cursor) {
-                    check_limit(stream.cursors.len(), "cursors of the stream", MAX_CURSORS_PER_STREAM)?;
+                    check_limit(stream.cursors.len(), "cursors in the stream", MAX_CURSORS_PER_STREAM)?;
                 }
                 stream.cursors.insert(cursor.clone(), Cursor { offset: *offset, committed: time });
                 Ok(ControlResult::Done)

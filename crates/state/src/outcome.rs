@@ -60,43 +60,43 @@ pub enum ControlResult {
 pub enum Rejection {
     #[error("stream {0} does not exist")]
     UnknownStream(StreamId),
-    #[error("the stream exists already")]
+    #[error("the stream already exists")]
     StreamExists(StreamId),
-    #[error("the append expected the tail at offset {expected}, it is at {tail}")]
+    #[error("the append expected the tail at offset {expected}, but the tail is at {tail}")]
     OffsetMismatch { expected: Offset, tail: Offset },
-    #[error("the fencing token does not match the stream's")]
+    #[error("the fencing token does not match the stream's current token")]
     Fenced { current: Option<FencingToken> },
-    #[error("producer epoch {found} is fenced: epoch {current} has taken over")]
+    #[error("producer epoch {found} was fenced by epoch {current}")]
     ProducerFenced { found: u16, current: u16 },
-    #[error("producer sequence {found} is out of order: {expected} was expected")]
+    #[error("producer sequence {found} is out of order (expected {expected})")]
     OutOfOrderSequence { found: u32, expected: u32 },
-    #[error("producer {0} is not known to the stream: begin anew with sequence 0")]
+    #[error("producer {0} is unknown to the stream; start again with sequence 0")]
     UnknownProducer(ProducerId),
-    #[error("the stream's configuration was changed meanwhile")]
+    #[error("the stream's configuration was changed concurrently")]
     ConfigChanged(Box<StreamConfig>),
     #[error("offset {offset} is beyond the tail {tail}")]
     BeyondTail { offset: Offset, tail: Offset },
     #[error("the cursor does not exist")]
     UnknownCursor,
-    #[error("the tenant exists already")]
+    #[error("the tenant already exists")]
     TenantExists,
-    #[error("the restore point exists already")]
+    #[error("the restore point already exists")]
     RestorePointExists(HybridTime),
     #[error("the restore point does not exist")]
     UnknownRestorePoint,
-    #[error("there are {limit} {what} already, which is as many as there can be")]
+    #[error("the limit of {limit} {what} has been reached")]
     TooMany { what: &'static str, limit: usize },
-    #[error("the operation belongs to the {0} shard")]
+    #[error("the operation is only valid on the {0} shard")]
     WrongShard(&'static str),
 }
 
 /// An entry doesn't continue this shard's log. This indicates corruption or a bug in the caller.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
-    #[error("entry {found} does not follow the applied log, whose end is {expected}")]
+    #[error("entry {found} is out of order: the next index to apply is {expected}")]
     NotNext { expected: Index, found: EntryId },
     #[error("entry {found} has a lower term than its predecessor {previous}")]
     TermRegressed { previous: EntryId, found: EntryId },
-    #[error("entry {found} has time {time}, not after its predecessor's {previous}")]
+    #[error("entry {found} has time {time}, which is not after its predecessor's time {previous}")]
     TimeRegressed { found: EntryId, time: HybridTime, previous: HybridTime },
 }

@@ -93,7 +93,7 @@ impl ShardState {
         };
         let mut reader = Reader::new(FORMAT_NAME, body);
         if reader.array()? != *MAGIC {
-            return reader.invalid("it does not begin with DURSTATE");
+            return reader.invalid("the magic number is not DURSTATE");
         }
         let stored = Reader::new(FORMAT_NAME, crc).u32()?;
         let computed = crc32fast::hash(body);
@@ -148,7 +148,7 @@ fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<ShardState, Deco
         let windows =
             decode_sorted(reader, 62, |reader| Ok((Term::new(reader.u64()?), decode_window(reader)?)))?;
         if windows.is_empty() {
-            return reader.invalid("version 3 has at least one window");
+            return reader.invalid("version 3 requires at least one provisional window");
         }
         state.windows = windows.into_iter().collect();
     }
@@ -166,7 +166,7 @@ fn decode_sorted<K: Ord, V>(
     for _ in 0..count {
         let item = read(reader)?;
         if items.last().is_some_and(|last| last.0 >= item.0) {
-            return reader.invalid("a list is not in the order of its keys");
+            return reader.invalid("a list is not sorted by key");
         }
         items.push(item);
     }
@@ -185,7 +185,7 @@ fn check_terms(reader: &Reader<'_>, state: &ShardState) -> Result<(), DecodeErro
     if starts_at_zero && ordered && reaches_applied && state.user_end <= state.end() {
         Ok(())
     } else {
-        reader.invalid("its terms are not those of a log through the last applied entry")
+        reader.invalid("its terms are inconsistent with the last applied entry")
     }
 }
 
@@ -247,7 +247,7 @@ fn decode_producer(reader: &mut Reader<'_>, version: u32) -> Result<ProducerStat
     let last_seen = time(reader)?;
     let count = usize::from(reader.u8()?);
     if count == 0 || count > REMEMBERED_BATCHES {
-        return reader.invalid(format!("a producer remembers {count} batches"));
+        return reader.invalid(format!("a producer has an invalid number of remembered batches ({count})"));
     }
     let mut batches = VecDeque::with_capacity(REMEMBERED_BATCHES);
     for _ in 0..count {
@@ -281,7 +281,7 @@ fn decode_window(reader: &mut Reader<'_>) -> Result<Window, DecodeError> {
         0 => WindowState::Open,
         1 => WindowState::Settled,
         2 => WindowState::GivenUp,
-        other => return reader.invalid(format!("state {other} of a window is unknown")),
+        other => return reader.invalid(format!("unknown provisional window state {other}")),
     };
     let (ended, refused) = (reader.option(time)?, reader.u64()?);
     let rescued = decode_sorted(reader, 30, |reader| {

@@ -27,7 +27,7 @@ pub struct Secret(String);
 
 /// The text is not a valid token. The error never includes the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is not a token, which is \"duramen_\" and 64 hexadecimal digits")]
+#[error("the token is malformed: expected \"duramen_\" followed by 64 hexadecimal digits")]
 pub struct NotAToken;
 
 impl Secret {
@@ -172,7 +172,9 @@ pub struct TokenHash([u8; 32]);
 impl TryFrom<String> for TokenHash {
     type Error = &'static str;
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        blake3::Hash::from_hex(text).map(|hash| Self(hash.into())).or(Err("a hash has 64 hexadecimal digits"))
+        blake3::Hash::from_hex(text)
+            .map(|hash| Self(hash.into()))
+            .or(Err("a token hash must have 64 hexadecimal digits"))
     }
 }
 
@@ -198,7 +200,7 @@ impl Streams {
                 Ok(Self::Prefix(prefix.to_owned()))
             }
             None if is_name(text) => Ok(Self::One(text.to_owned())),
-            _ => Err("write a stream's name, or a prefix that ends in \".*\", \"-*\" or \"_*\"".to_owned()),
+            _ => Err("expected a stream name, or a prefix that ends in \".*\", \"-*\" or \"_*\"".to_owned()),
         }
     }
 

@@ -59,7 +59,7 @@ impl std::str::FromStr for Hash {
 
     /// Reads 64 hexadecimal digits.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let invalid = || crate::DecodeError::invalid("hash", "it is not 64 hexadecimal digits");
+        let invalid = || crate::DecodeError::invalid("hash", "expected 64 hexadecimal digits");
         let (pairs, rest) = text.as_bytes().as_chunks::<2>();
         let pairs: &[[u8; 2]; 32] = pairs.try_into().map_err(|_| invalid())?;
         if !rest.is_empty() {

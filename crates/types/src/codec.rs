@@ -74,7 +74,7 @@ impl<'a> Reader<'a> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            other => Err(DecodeError::invalid(self.what, format!("a flag is {other}, not 0 or 1"))),
+            other => Err(DecodeError::invalid(self.what, format!("a flag is {other} (expected 0 or 1)"))),
         }
     }
 
@@ -87,7 +87,8 @@ impl<'a> Reader<'a> {
     /// `u16` length, then that many bytes of UTF-8.
     pub fn short_text(&mut self) -> Result<&'a str, DecodeError> {
         let what = self.what;
-        std::str::from_utf8(self.short_bytes()?).map_err(|_| DecodeError::invalid(what, "text is not UTF-8"))
+        std::str::from_utf8(self.short_bytes()?)
+            .map_err(|_| DecodeError::invalid(what, "a string is not valid UTF-8"))
     }
 
     /// `u32` length, then that many bytes.

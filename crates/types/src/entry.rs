@@ -203,19 +203,22 @@ impl EntryHead {
                 manifest: ManifestNumber::new(reader.u64()?),
                 end: Index::new(reader.u64()?),
             },
-            other => return reader.invalid(format!("entry kind {other} is unknown")),
+            other => return reader.invalid(format!("unknown entry kind {other}")),
         };
         reader.finish()?;
         if body.is_timed() == (time == HybridTime::ZERO) {
             return Err(DecodeError::invalid(
                 FORMAT_NAME,
-                format!("time {time} does not fit entry kind {kind}"),
+                format!("time {time} is not valid for entry kind {kind}"),
             ));
         }
         if let EntryBody::Rescue { batches, .. } = &body
             && batches.windows(2).any(|pair| pair.first().map(|b| b.stream) != pair.last().map(|b| b.stream))
         {
-            return Err(DecodeError::invalid(FORMAT_NAME, "a rescue holds batches of more than one stream"));
+            return Err(DecodeError::invalid(
+                FORMAT_NAME,
+                "a rescue entry has batches of more than one stream",
+            ));
         }
         Ok(Self { time, body })
     }
@@ -236,7 +239,7 @@ fn encode_headers(headers: &[BatchHeader], out: &mut Writer) {
 fn decode_headers(reader: &mut Reader<'_>) -> Result<Vec<BatchHeader>, DecodeError> {
     let count = reader.count(MIN_BATCH_HEADER_LEN)?;
     if count == 0 {
-        return reader.invalid("an entry that carries batches has none");
+        return reader.invalid("the entry must have at least one batch");
     }
     let mut headers = Vec::with_capacity(count);
     for _ in 0..count {
@@ -273,7 +276,7 @@ impl BatchHeader {
         let hash = Hash::from_bytes(reader.array()?);
         let flags = reader.u8()?;
         if flags > 7 {
-            return reader.invalid(format!("batch header flags {flags:#04x} are unknown"));
+            return reader.invalid(format!("unknown batch header flags {flags:#04x}"));
         }
         if records == 0 || bytes == 0 {
             return reader.invalid(format!("a batch has {records} records in {bytes} bytes"));
@@ -363,7 +366,8 @@ impl Entry {
         let stated: u64 = head.body.batches().iter().map(|batch| u64::from(batch.bytes)).sum();
         let found = u64::try_from(reader.remaining()).unwrap_or(u64::MAX);
         if stated != found {
-            return reader.invalid(format!("its headers state {stated} bytes of batches, {found} are there"));
+            return reader
+                .invalid(format!("its headers declare {stated} bytes of batches, but it has {found}"));
         }
         Ok(Self { payload, head: std::sync::Arc::new(head), head_len })
     }

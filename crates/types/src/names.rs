@@ -89,7 +89,7 @@ name!(
     |name| {
         check("branch", name, 63, "[a-z0-9-]", |c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')?;
         if matches!(name, "branches" | "holds" | "verdicts" | "checks") {
-            return Err(NameError::new("branch", name, "is a folder of the archive itself: choose another"));
+            return Err(NameError::new("branch", name, "is reserved for a folder in the archive; choose another name"));
         }
         Ok(())
     }
@@ -141,14 +141,18 @@ fn check(
         return Err(NameError::new(kind, name, "is empty"));
     }
     if name.len() > max_len {
-        let reason = format!("is {} bytes long, the limit is {max_len}", name.len());
+        let reason = format!("is {} bytes long, which exceeds the limit of {max_len}", name.len());
         return Err(NameError::new(kind, name, reason));
     }
     if name.contains('~') {
-        return Err(NameError::new(kind, name, "contains '~', which belongs to the system"));
+        return Err(NameError::new(kind, name, "contains '~', which is reserved for system names"));
     }
     if let Some(bad) = name.chars().find(|&c| !allowed(c)) {
-        return Err(NameError::new(kind, name, format!("contains {bad:?}; allowed are {alphabet}")));
+        return Err(NameError::new(
+            kind,
+            name,
+            format!("contains {bad:?}; the allowed characters are {alphabet}"),
+        ));
     }
     Ok(())
 }
@@ -166,7 +170,7 @@ fn check_text(kind: &'static str, name: &str, max_len: usize) -> Result<(), Name
         return Err(NameError::new(kind, name, "is empty"));
     }
     if name.len() > max_len {
-        let reason = format!("is {} bytes long, the limit is {max_len}", name.len());
+        let reason = format!("is {} bytes long, which exceeds the limit of {max_len}", name.len());
         return Err(NameError::new(kind, name, reason));
     }
     match name.chars().find(|c| c.is_control()) {

@@ -18,7 +18,7 @@ use crate::{
 choice! {
     /// The durability level that an append must reach before it is acknowledged.
     pub enum Acknowledgement {
-        /// Fsynced on the shard's leader. On a lone node that is committed.
+        /// Fsynced on the shard's leader. On a single node, this means committed.
         Local = "local",
         /// Committed: fsynced on a majority of the shard's voters.
         Quorum = "quorum",
@@ -291,7 +291,7 @@ impl ControlOp {
             13 => Self::Window(WindowOp::Close),
             14 => Self::Window(WindowOp::Settle(Term::new(reader.u64()?))),
             15 => Self::Window(WindowOp::GiveUp(Term::new(reader.u64()?))),
-            other => return reader.invalid(format!("control operation {other} is unknown")),
+            other => return reader.invalid(format!("unknown control operation {other}")),
         })
     }
 }
@@ -345,7 +345,7 @@ impl StreamConfig {
             1 => Some(Acknowledgement::Local),
             2 => Some(Acknowledgement::Quorum),
             3 => Some(Acknowledgement::Archived),
-            other => return reader.invalid(format!("acknowledgement level {other} is unknown")),
+            other => return reader.invalid(format!("unknown acknowledgement level {other}")),
         };
         let age_seconds = reader.option(Reader::u64)?;
         let bytes = reader.option(Reader::u64)?;
@@ -353,19 +353,19 @@ impl StreamConfig {
             0 => None,
             1 => Some(Compression::Zstd),
             2 => Some(Compression::None),
-            other => return reader.invalid(format!("archive compression {other} is unknown")),
+            other => return reader.invalid(format!("unknown archive compression {other}")),
         };
         let timestamps = match reader.u8()? {
             0 => None,
             1 => Some(TimestampPolicy::ClientPreferred),
             2 => Some(TimestampPolicy::Arrival),
-            other => return reader.invalid(format!("timestamp policy {other} is unknown")),
+            other => return reader.invalid(format!("unknown timestamp policy {other}")),
         };
         let rescue = match reader.u8()? {
             0 => None,
             1 => Some(RescuePolicy::Separate),
             2 => Some(RescuePolicy::Append),
-            other => return reader.invalid(format!("rescue policy {other} is unknown")),
+            other => return reader.invalid(format!("unknown rescue policy {other}")),
         };
         Ok(Self {
             acknowledgement,

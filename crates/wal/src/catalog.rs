@@ -190,7 +190,7 @@ impl Catalog {
             let mut expected = log.first();
             for (first, extent) in &log.extents {
                 if *first != expected {
-                    return Err(format!("shard {shard} has no entries {expected} to {first}"));
+                    return Err(format!("shard {shard} is missing entries {expected} to {first}"));
                 }
                 expected = extent.end;
             }
@@ -254,7 +254,7 @@ impl ShardLog {
             .collect();
         if let Some((first, extent)) = overlapping.iter().find(|(_, extent)| extent.term != term) {
             return Err(format!(
-                "entries {}..{} of term {term} meet {first}..{} of term {}",
+                "entries {}..{} of term {term} overlap entries {first}..{} of term {}",
                 range.start, range.end, extent.end, extent.term
             ));
         }

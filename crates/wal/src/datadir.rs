@@ -73,43 +73,48 @@ pub enum Error {
     },
     /// Another process uses the directory.
     #[error(
-        "{dir} is in use{}: stop that process, or use another data directory",
+        "{dir} is in use{}; stop that process, or use another data directory",
         holder.map(|pid| format!(" by process {pid}")).unwrap_or_default()
     )]
     InUse { dir: PathBuf, holder: Option<u32> },
     /// A file in the directory is malformed.
     #[error(
-        "{file} can't be read: {reason}; restore it from a copy. Otherwise rebuild a single node with \
-         `duramen-restore hydrate`, or replace a cluster member (runbook, \"Cluster node replaced\")"
+        "cannot read {file}: {reason}. Restore the file from a backup. If there is none, rebuild a single \
+         node with `duramen-restore hydrate`, or replace a cluster member (runbook, \"Cluster node \
+         replaced\")"
     )]
     Malformed { file: PathBuf, reason: String },
     /// A newer release wrote the directory.
-    #[error("{dir} has format version {found}, this program reads up to {newest}: use a newer release")]
+    #[error(
+        "{dir} has format version {found}, but this release only reads versions up to {newest}; use a newer release"
+    )]
     Newer { dir: PathBuf, found: u32, newest: u32 },
     /// The directory belongs to another node, cluster or archive.
-    #[error("{dir} belongs to {what} {found}, but this is {what} {expected}: use that one's data directory")]
+    #[error(
+        "{dir} belongs to {what} {found}, but {what} {expected} was expected; use the matching data directory"
+    )]
     Foreign { dir: PathBuf, what: &'static str, found: String, expected: String },
     /// The directory was created with a different number of shards.
     #[error(
-        "{dir} belongs to a cluster with shard count {found}, and cluster.shards is {expected}: leave \
-         cluster.shards out. The number is fixed when a cluster is created; the runbook's section \"More \
-         shards\" says how to move to a new one"
+        "{dir} belongs to a cluster with shard count {found}, but cluster.shards is {expected}. The shard \
+         count is fixed when a cluster is created, so remove cluster.shards, or migrate to a new cluster \
+         (runbook, \"More shards\")"
     )]
     Shards { dir: PathBuf, found: u16, expected: u16 },
     /// A restore into the directory has not finished.
     #[error(
-        "{dir} is half restored (from {from}, {progress}): run `duramen-restore hydrate --to {dir}` again, \
-         which goes on where it stopped"
+        "{dir} is only partly restored (from {from}, {progress}); run `duramen-restore hydrate --to {dir}` \
+         again to resume the restore"
     )]
     HalfRestored { dir: PathBuf, from: String, progress: String },
     /// The directory belongs to no node and contains unrelated files.
     #[error(
-        "{dir} is no node's data directory, and has other things in it ({found:?}): name an empty \
-         directory or a new one (--data), and a node is made there"
+        "{dir} is not a Duramen data directory, and contains other files ({found:?}); to create a node, \
+         set --data to an empty or new directory"
     )]
     Occupied { dir: PathBuf, found: String },
     /// A restore would overwrite a directory that is already in use.
-    #[error("{dir} is not empty: it belongs to node {node}; restore into an empty directory")]
+    #[error("{dir} is not empty: it is the data directory of node {node}. Restore into an empty directory")]
     NotEmpty { dir: PathBuf, node: NodeId },
 }
 

@@ -43,7 +43,7 @@ pub fn read_file(disk: &dyn Disk, path: &Path, limit: u64) -> io::Result<Vec<u8>
     if len > limit {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("it has {len} bytes where at most {limit} are expected"),
+            format!("the file has {len} bytes, which exceeds the limit of {limit}"),
         ));
     }
     let len = usize::try_from(len).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
@@ -118,7 +118,7 @@ pub fn remove_file(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 /// which leaves the state unknown.
 pub(crate) fn publish_segment(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> {
     disk.rename(from, to).map_err(|source| Error::io("rename", from, source))?;
-    disk.sync_dir(directory_of(to)).map_err(|source| Error::io("fsync the name of", to, source))
+    disk.sync_dir(directory_of(to)).map_err(|source| Error::io("fsync the directory of", to, source))
 }
 
 /// Renames `from`, whose content the caller has fsynced, to `to` in the same directory; durable when it returns.

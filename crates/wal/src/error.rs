@@ -21,48 +21,48 @@ pub enum Error {
     },
     /// Bytes that were once acknowledged can't be read back as they were written.
     #[error(
-        "{file} is damaged at byte {offset}: {reason}; nothing was changed. On a single node stop it and run \
-         `duramen-restore repair --data DIR`, a replica is rebuilt from its peers"
+        "{file} is corrupt at byte {offset}: {reason}; nothing was changed. On a single node, stop the \
+         node and run `duramen-restore repair --data DIR`. A cluster member is rebuilt from its peers"
     )]
     Corrupt { file: PathBuf, offset: u64, reason: String },
     /// Files or entries that the WAL needs are missing.
     #[error(
-        "{dir} lacks a part of the log: {reason}; nothing was changed. On a single node run \
-         `duramen-restore repair --data DIR`, a replica is rebuilt from its peers"
+        "the WAL in {dir} is incomplete: {reason}; nothing was changed. On a single node, run \
+         `duramen-restore repair --data DIR`. A cluster member is rebuilt from its peers"
     )]
     Incomplete { dir: PathBuf, reason: String },
     /// A file was written by a newer release, or belongs to another node.
-    #[error("{file} can't be used: {reason}")]
+    #[error("cannot use {file}: {reason}")]
     Foreign { file: PathBuf, reason: String },
     /// A new entry would eat into the disk's reserve; nothing was queued.
     #[error(
-        "the disk with {dir} is full: {available} bytes are free, {reserve} stay in reserve, and an append needs room for \
-         a whole batch above them; appends go on by themselves once space is freed"
+        "the disk with {dir} is full: {available} bytes are free, and an append needs space for a whole \
+         batch on top of the reserve of {reserve} bytes. Appends resume automatically once space is freed"
     )]
     DiskFull { dir: PathBuf, available: u64, reserve: u64 },
     /// An earlier failure stopped the WAL permanently. The state on disk is unknown until the process restarts.
-    #[error("the log stopped after a failure: restart the process, which recovers it")]
+    #[error("the WAL stopped after a failure; restart the process to recover")]
     Stopped {
         #[source]
         cause: Arc<Error>,
     },
     /// The WAL was shut down.
-    #[error("the log is shut down")]
+    #[error("the WAL is shut down")]
     Closed,
     /// An entry doesn't follow the last one of its shard; nothing was queued.
-    #[error("shard {shard}: entry {found} can't follow, index {expected} was expected")]
+    #[error("shard {shard}: entry {found} is out of order (expected index {expected})")]
     OutOfOrder { shard: ShardId, expected: Index, found: EntryId },
     /// A record refers to an entry that is not in the shard's log; nothing was queued.
-    #[error("shard {shard}: entry {id} is not in the log")]
+    #[error("shard {shard}: entry {id} is not in the WAL")]
     UnknownEntry { shard: ShardId, id: EntryId },
     /// The requested entries were purged.
-    #[error("shard {shard}: index {asked} is purged, the first one held here is {first}")]
+    #[error("shard {shard}: index {asked} was purged from the WAL, which now starts at index {first}")]
     Purged { shard: ShardId, asked: Index, first: Index },
     /// A record exceeds the size limit; nothing was queued.
-    #[error("a record of {size} bytes exceeds the limit of {limit}")]
+    #[error("a WAL record of {size} bytes exceeds the limit of {limit}")]
     TooLarge { size: u64, limit: u64 },
     /// An option has an invalid value.
-    #[error("the log's option {option} is invalid: {reason}")]
+    #[error("invalid WAL option {option}: {reason}")]
     Options { option: &'static str, reason: String },
 }
 

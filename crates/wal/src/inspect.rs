@@ -134,7 +134,7 @@ pub fn salvage(
 ) -> Result<(), Error> {
     let repair_headers = true;
     for (path, file, header) in open_all(disk, dir, &mut Report::default(), repair_headers)? {
-        let len = file.len().map_err(|source| Error::io("look at", &path, source))?;
+        let len = file.len().map_err(|source| Error::io("get the size of", &path, source))?;
         let scanned = segment::scan_all(&file, &path, &header, len, &mut |frame, valid| {
             if valid { visit_records(frame, &path, visit) } else { visit_entries(frame, &path, visit) }
         });
@@ -149,7 +149,7 @@ pub fn salvage(
 /// Converts a read error into a reason for the report, and passes any other error through.
 fn read_error_reason(error: Error) -> Result<String, Error> {
     match error {
-        Error::Io { action: "read", source, .. } => Ok(format!("it can't be read: {source}")),
+        Error::Io { action: "read", source, .. } => Ok(format!("cannot read the file: {source}")),
         error => Err(error),
     }
 }
@@ -250,7 +250,7 @@ fn inspect_segment(
     next_frame: Option<u64>,
     report: &mut Report,
 ) -> Result<SegmentTable, Error> {
-    let len = file.len().map_err(|source| Error::io("look at", path, source))?;
+    let len = file.len().map_err(|source| Error::io("get the size of", path, source))?;
     let footer = segment::read_footer(file, path, header, len)?;
     let frames_end = footer.as_ref().map_or(len, |footer| footer.trailer.footer_at);
     let mut table = SegmentTable::default();
@@ -273,7 +273,7 @@ fn inspect_segment(
         ScanEnd::Clean => format!("frame {} is missing", scan.end_frame),
     };
     if scan.end_frame < synced_end {
-        damage(scan.end, DamageKind::Frame, format!("{reason}, and it was fsynced"));
+        damage(scan.end, DamageKind::Frame, format!("{reason}, although it was fsynced"));
     } else if scan.tail != ScanEnd::Clean && footer.is_err() {
         report.cut = Some(TailCut {
             file: path.to_owned(),

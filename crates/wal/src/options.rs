@@ -120,7 +120,7 @@ impl WalOptions {
         if self.segment_bytes < 4 * BLOCK || !self.segment_bytes.is_multiple_of(BLOCK) {
             return fail(
                 "segment_bytes",
-                format!("{} is not a multiple of 4096 ≥ 16384", self.segment_bytes),
+                format!("{} must be a multiple of 4096, and at least 16384", self.segment_bytes),
             );
         }
         if self.segment_bytes > 1024 * MIB {

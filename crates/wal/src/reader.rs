@@ -191,7 +191,7 @@ impl Shared {
         }
         let missing = || Error::Incomplete {
             dir: self.dir.clone(),
-            reason: format!("shard {shard}: entry {} is in no segment", range.start),
+            reason: format!("shard {shard}: entry {} is not in any WAL segment", range.start),
         };
         let (_, extent) =
             state.catalog.shards.get(&shard).and_then(|log| log.extent(range.start)).ok_or_else(missing)?;
@@ -275,7 +275,8 @@ impl Shared {
     }
 
     fn missing_entry(&self, shard: ShardId, id: EntryId) -> Error {
-        let reason = format!("shard {shard}: entry {id} is not in the segment that should hold it");
+        let reason =
+            format!("shard {shard}: entry {id} is missing from the WAL segment that should contain it");
         Error::Incomplete { dir: self.dir.clone(), reason }
     }
 
@@ -311,7 +312,7 @@ impl PinnedSegment {
         }
         // The row page's checksum was valid, so this is the length of records that were really written, and it is bounded.
         let len = usize::try_from(end - start).unwrap_or(usize::MAX);
-        let file_len = self.file.len().map_err(|source| Error::io("look at", &self.path, source))?;
+        let file_len = self.file.len().map_err(|source| Error::io("get the size of", &self.path, source))?;
         if end > file_len {
             return Err(Error::corrupt(
                 &self.path,
@@ -350,7 +351,7 @@ impl PinnedSegment {
             _ => Err(Error::corrupt(
                 &self.path,
                 row.position,
-                format!("another record is where entry {id} of shard {shard} belongs"),
+                format!("expected entry {id} of shard {shard}, but found a different record"),
             )),
         }
     }

@@ -190,7 +190,7 @@ fn check_tail(dir: &Path, mark: &SyncMark, last: Option<&SegmentFile>) -> Result
         TailStatus::Intact => Ok(false),
         TailStatus::Suspect => Ok(true),
         TailStatus::Lost => {
-            let reason = format!("the WAL ends at frame {frame}, and frame {} was fsynced", mark.frame);
+            let reason = format!("the WAL ends at frame {frame}, but frame {} was fsynced", mark.frame);
             Err(match last {
                 Some(last) => Error::corrupt(&last.path, end, reason),
                 None => Error::Incomplete { dir: dir.to_owned(), reason },
@@ -219,13 +219,17 @@ fn examine_segments(
     for sequence in sequences {
         let path = segment::path(dir, sequence);
         let file = disk.open(&path).map_err(|source| Error::io("open", &path, source))?;
-        let len = file.len().map_err(|source| Error::io("look at", &path, source))?;
+        let len = file.len().map_err(|source| Error::io("get the size of", &path, source))?;
         let header = segment::read_header(&file, &path)?;
         if header.sequence != sequence {
-            return Err(Error::corrupt(&path, 0, format!("it holds segment {}", header.sequence)));
+            return Err(Error::corrupt(
+                &path,
+                0,
+                format!("its header identifies it as segment {}", header.sequence),
+            ));
         }
         if header.node != options.node {
-            let reason = format!("it belongs to node {}, this is node {}", header.node, options.node);
+            let reason = format!("it belongs to node {}, but this is node {}", header.node, options.node);
             return Err(Error::Foreign { file: path, reason });
         }
         opened.push((path, file, len, header));
@@ -256,7 +260,7 @@ fn examine_segment(
                 || next_frame.is_some_and(|next| next != end_frame)
             {
                 let reason =
-                    format!("its frames end at {end_frame}, the next segment begins at {next_frame:?}");
+                    format!("its frames end at {end_frame}, but the next segment starts at {next_frame:?}");
                 return Err(Error::corrupt(path, footer.trailer.footer_at, reason));
             }
             return Ok(SegmentContents::Sealed { summary: footer.summary, end_frame });
@@ -276,7 +280,7 @@ fn examine_segment(
             ScanEnd::Broken(reason) => reason,
             ScanEnd::Clean => format!("frame {} is missing", scan.end_frame),
         };
-        return Err(Error::corrupt(path, scan.end, format!("{reason}, and it was fsynced")));
+        return Err(Error::corrupt(path, scan.end, format!("{reason}, although it was fsynced")));
     }
     if next_frame.is_some_and(|next| next != scan.end_frame) {
         let (position, cause) = why_unsealed;
@@ -346,7 +350,7 @@ fn open_spares(
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             file => file.map_err(|source| Error::io("open", &path, source))?,
         };
-        let bytes = file.len().map_err(|source| Error::io("look at", &path, source))?;
+        let bytes = file.len().map_err(|source| Error::io("get the size of", &path, source))?;
         if bytes >= options.segment_bytes && bytes % BLOCK == 0 && spares.len() < options.max_spares() {
             // Whether the file was recycled is no longer known, so assume that it was.
             spares.push(Spare { number, path, file, bytes, preallocated: true, recycled: true });
@@ -375,7 +379,7 @@ fn free_space_for_rewrite(
     // Segments are rewritten one at a time and each copy replaces its original, so only the largest matters.
     let Some(needed) = unsealed.max() else { return Ok(()) };
     while !spares.is_empty() {
-        if disk.available(dir).map_err(|source| Error::io("look at the space of", dir, source))? >= needed {
+        if disk.available(dir).map_err(|source| Error::io("get the free space of", dir, source))? >= needed {
             break;
         }
         let Some(Spare { path, number, .. }) = spares.pop() else { break };

@@ -73,7 +73,8 @@ pub(crate) fn read_footer(
 ) -> Result<Result<Footer, (u64, DecodeError)>, Error> {
     let trailer_bytes = TRAILER_BYTES as u64;
     let Some(position) = len.checked_sub(trailer_bytes).filter(|_| len >= 2 * BLOCK) else {
-        let cause = DecodeError::invalid("WAL segment", format!("its {len} bytes can't hold a footer"));
+        let cause =
+            DecodeError::invalid("WAL segment", format!("{len} bytes are too few to contain a footer"));
         return Ok(Err((0, cause)));
     };
     let mut bytes = [0; TRAILER_BYTES];
@@ -197,7 +198,7 @@ pub(crate) fn scan(
             }
             FrameSlot::Frame(frame) => {
                 scan.tail = ScanEnd::Broken(format!(
-                    "frame {} is where frame {} belongs",
+                    "found frame {} where frame {} was expected",
                     frame.header.sequence, scan.end_frame
                 ));
             }
@@ -207,7 +208,7 @@ pub(crate) fn scan(
             }
             FrameSlot::NoFrame { zero, .. } if zero || header.recycled => {}
             FrameSlot::NoFrame { .. } => {
-                scan.tail = ScanEnd::Broken("neither a frame nor zeros are there".to_owned());
+                scan.tail = ScanEnd::Broken("expected a frame or zeros, but found other data".to_owned());
             }
         }
         break;
@@ -226,7 +227,7 @@ pub(crate) fn scan(
         Ok(())
     })?;
     if scan.unreachable > 0 && scan.tail == ScanEnd::Clean {
-        scan.tail = ScanEnd::Broken(format!("frame {} is missing before later ones", scan.end_frame));
+        scan.tail = ScanEnd::Broken(format!("frame {} is missing, but later frames exist", scan.end_frame));
     }
     Ok(scan)
 }
@@ -324,7 +325,7 @@ fn read_frame(
     if body_crc(&body) != frame.body_crc {
         return Ok(FrameSlot::Torn(
             frame,
-            format!("the records of frame {} fail their checksum", frame.sequence),
+            format!("checksum mismatch in the records of frame {}", frame.sequence),
         ));
     }
     Ok(FrameSlot::Frame(Frame { position, header: frame, body }))
@@ -343,8 +344,10 @@ pub(crate) fn fold(frame: &Frame, path: &Path, table: &mut SegmentTable) -> Resu
         records += 1;
     }
     if records != u64::from(frame.header.records) {
-        let reason =
-            format!("frame {} holds {records} records, not {}", frame.header.sequence, frame.header.records);
+        let reason = format!(
+            "frame {} has {records} records, but its header declares {}",
+            frame.header.sequence, frame.header.records
+        );
         return Err(Error::corrupt(path, frame.position, reason));
     }
     Ok(())
@@ -362,7 +365,11 @@ fn fill(file: &File, path: &Path, buffer: &mut [u8], offset: u64) -> Result<(), 
 
 fn read_error(path: &Path, length: usize, offset: u64, source: io::Error) -> Error {
     if source.kind() == io::ErrorKind::UnexpectedEof {
-        Error::corrupt(path, offset, format!("the file ends before the {length} bytes expected there"))
+        Error::corrupt(
+            path,
+            offset,
+            format!("the file is truncated: expected {length} bytes at this position"),
+        )
     } else {
         Error::io("read", path, source)
     }

@@ -29,8 +29,8 @@ impl SegmentMarker {
         let recorded = self.recorded?;
         let first = last.map_or(recorded, |last| last + 1);
         (first <= recorded).then(|| match recorded - first {
-            0 => format!("segment {recorded} is missing, which was the newest"),
-            _ => format!("segments {first} to {recorded} are missing, of which the last was the newest"),
+            0 => format!("segment {recorded} is missing, and was the newest segment"),
+            _ => format!("segments {first} to {recorded} are missing, including the newest segment"),
         })
     }
 

@@ -101,7 +101,7 @@ pub(crate) fn fill(file: &File, path: &Path, from: u64, to: u64) -> Result<(), E
     let mut at = from;
     while at < to {
         let part = &ZEROS.0[..ZEROS.0.len().min(usize::try_from(to - at).unwrap_or(usize::MAX))];
-        file.write_all_at(part, at).map_err(|source| Error::io("write ahead", path, source))?;
+        file.write_all_at(part, at).map_err(|source| Error::io("preallocate", path, source))?;
         at += part.len() as u64;
     }
     Ok(())

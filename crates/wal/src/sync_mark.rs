@@ -177,7 +177,7 @@ impl SyncMarkFile {
     fn store(&mut self, mark: SyncMark) -> Result<(), Error> {
         // Reported as a failed fsync, which is never retried: the frame is in the segment already.
         let written = self.file.write_all_at(&mark.encode(), 0);
-        written.map_err(|source| Error::io("fsync a new mark to", &self.path, source))?;
+        written.map_err(|source| Error::io("fsync the sync mark in", &self.path, source))?;
         (self.mark, self.is_dirty) = (mark, true);
         Ok(())
     }

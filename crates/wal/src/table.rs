@@ -181,7 +181,7 @@ impl ShardTable {
         if let Some((first, run)) = self.runs.range_mut(..=id.index).next_back() {
             let end = run.end(*first);
             if id.index < end {
-                return Err(format!("entry {id} is there twice"));
+                return Err(format!("entry {id} occurs twice"));
             }
             if id.index == end && run.term == id.term && run.rows.len() < MAX_RUN_ROWS {
                 run.rows.push(row);

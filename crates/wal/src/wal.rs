@@ -38,7 +38,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 ///
 /// Keep it until the entries have been submitted, and then drop it. From then on the queued entries are counted instead.
 #[derive(Debug)]
-#[must_use = "the space is given back when this is dropped"]
+#[must_use = "dropping the reservation releases the space"]
 pub struct Reservation {
     shared: Arc<Shared>,
     cost: u64,

@@ -350,7 +350,7 @@ impl Writer {
             let segment = catalog.segments.get_mut(&sequence).expect("the open segment is in the catalog");
             segment.end_frame = self.next_frame;
             let SegmentIndex::Open(table) = &mut segment.index else {
-                return Err(Error::corrupt(&open.path, at, "the segment written to is sealed"));
+                return Err(Error::corrupt(&open.path, at, "the segment being written is already sealed"));
             };
             table
                 .apply(&view, at)

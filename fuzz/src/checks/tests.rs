@@ -81,7 +81,7 @@ fn wal_with_fixed_checksums_reaches_record_decoder() {
         let is_misdirected = |error: &String| error.contains("WAL record fails its checksum");
         read_log(&bytes).into_iter().filter(|error| !is_misdirected(error)).collect()
     });
-    comes_from_decoders(&errors, &["WAL record is", "WAL row page has", "has no entries"]);
+    comes_from_decoders(&errors, &["WAL record is", "WAL row page has", "is missing entries"]);
 }
 
 #[test]

@@ -119,7 +119,7 @@ fn assert_rejects_out_of_order_entries(state: &mut ShardState) {
     let mut reject = |index: u64, term: u64, head: EntryHead| {
         let id = EntryId { index: Index::new(index), term: Term::new(term) };
         let error = state.apply(id, &head, &head.encode()).unwrap_err();
-        assert_eq!(*state, before, "a refused entry changed the state");
+        assert_eq!(*state, before, "a rejected entry changed the state");
         error
     };
     let (end, term, now) =

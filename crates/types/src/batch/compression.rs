@@ -156,7 +156,7 @@ impl DecompressError {
     fn reject_trailing(rest: &[u8]) -> Result<(), Self> {
         match rest.len() {
             0 => Ok(()),
-            extra => Err(Self::Corrupt(format!("{extra} bytes follow its end"))),
+            extra => Err(Self::Corrupt(format!("{extra} unexpected bytes after the compressed data"))),
         }
     }
 }
@@ -178,13 +178,13 @@ fn decompress_gzip(data: &[u8], limit: usize) -> Result<Vec<u8>, DecompressError
 
 fn decompress_lz4(data: &[u8], limit: usize) -> Result<Vec<u8>, DecompressError> {
     if !data.starts_with(&LZ4_MAGIC) {
-        return Err(DecompressError::corrupt("it is not an LZ4 frame"));
+        return Err(DecompressError::corrupt("not an LZ4 frame"));
     }
     let mut decoder = lz4_flex::frame::FrameDecoder::new(OverrunReader { rest: data, overrun: false });
     let out = read_all(&mut decoder, limit)?;
     let input = decoder.into_inner();
     if input.overrun {
-        return Err(DecompressError::corrupt("it has no end mark"));
+        return Err(DecompressError::corrupt("the end mark is missing"));
     }
     DecompressError::reject_trailing(input.rest)?;
     Ok(out)
@@ -210,12 +210,12 @@ fn decompress_snappy(data: &[u8], limit: usize) -> Result<Vec<u8>, DecompressErr
         return Ok(out);
     }
     let mut rest =
-        data.get(XERIAL_HEADER.len()..).ok_or_else(|| DecompressError::corrupt("its header is cut short"))?;
+        data.get(XERIAL_HEADER.len()..).ok_or_else(|| DecompressError::corrupt("the header is truncated"))?;
     while !rest.is_empty() {
         let (block, after) = rest
             .split_first_chunk()
             .and_then(|(len, after)| after.split_at_checked(usize::try_from(u32::from_be_bytes(*len)).ok()?))
-            .ok_or_else(|| DecompressError::corrupt("a block runs past its end"))?;
+            .ok_or_else(|| DecompressError::corrupt("a block is truncated"))?;
         rest = after;
         append_snappy_block(block, limit, &mut out)?;
     }
@@ -230,7 +230,7 @@ fn append_snappy_block(block: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<
         return Err(DecompressError::TooLarge);
     }
     if len > block.len().saturating_mul(SNAPPY_MAX_EXPANSION) {
-        return Err(DecompressError::corrupt("a block states more bytes than it can hold"));
+        return Err(DecompressError::corrupt("a block declares an impossible uncompressed size"));
     }
     out.resize(end, 0);
     let buffer = out.get_mut(start..).unwrap_or_default();
@@ -243,15 +243,15 @@ fn decompress_zstd(data: &[u8], limit: usize) -> Result<Vec<u8>, DecompressError
     let frame = zstd_safe::find_frame_compressed_size(data).map_err(zstd_error)?;
     DecompressError::reject_trailing(data.get(frame..).unwrap_or_default())?;
     let stated = zstd_safe::get_frame_content_size(data)
-        .map_err(|_| DecompressError::corrupt("its header is invalid"))?
+        .map_err(|_| DecompressError::corrupt("the header is invalid"))?
         .map(|size| usize::try_from(size).unwrap_or(usize::MAX));
     if stated.is_some_and(|size| size > limit) {
         return Err(DecompressError::TooLarge);
     }
     let max_len = stated.unwrap_or(limit);
     let mut capacity = data.len().saturating_mul(ZSTD_INITIAL_RATIO).max(ZSTD_MIN_CAPACITY).min(max_len);
-    let mut context =
-        zstd_safe::DCtx::try_create().ok_or_else(|| DecompressError::corrupt("no memory for its context"))?;
+    let mut context = zstd_safe::DCtx::try_create()
+        .ok_or_else(|| DecompressError::corrupt("cannot allocate a decompression context"))?;
     loop {
         let mut out = Vec::with_capacity(capacity);
         match context.decompress(&mut out, data) {
@@ -259,7 +259,7 @@ fn decompress_zstd(data: &[u8], limit: usize) -> Result<Vec<u8>, DecompressError
             Err(code) if !is_buffer_too_small(code) => return Err(zstd_error(code)),
             Err(_) if capacity < max_len => capacity = capacity.saturating_mul(4).min(max_len),
             Err(_) if stated.is_some() => {
-                return Err(DecompressError::corrupt("it holds more than its header states"));
+                return Err(DecompressError::corrupt("the data is larger than its header declares"));
             }
             Err(_) => return Err(DecompressError::TooLarge),
         }

@@ -161,16 +161,16 @@ fn parse_attributes(bits: u16) -> Result<(Codec, TimestampType), Error> {
         return reject("transactions are not supported");
     }
     if bits & CONTROL_BIT != 0 {
-        return reject("control batches are not accepted");
+        return reject("control batches are not supported");
     }
     if bits & DELETE_HORIZON_BIT != 0 {
-        return reject("a delete horizon is not accepted: it belongs to compacted logs");
+        return reject("delete horizons are not supported, because they apply only to compacted logs");
     }
     if bits & !(CODEC_BITS | ARRIVAL_BIT) != 0 {
         return reject("bits 7 to 15 must be 0");
     }
     let Some(codec) = Codec::from_id(bits & CODEC_BITS) else {
-        return reject("the codec is unknown: use none, gzip, snappy, lz4 or zstd");
+        return reject("unknown compression codec; use none, gzip, snappy, lz4 or zstd");
     };
     Ok((codec, if bits & ARRIVAL_BIT == 0 { TimestampType::Create } else { TimestampType::Arrival }))
 }

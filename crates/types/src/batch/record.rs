@@ -69,12 +69,10 @@ impl<'a> Headers<'a> {
     }
 
     fn step(&mut self) -> Result<(&'a str, Option<&'a [u8]>), &'static str> {
-        let key = take_length_prefixed(&mut self.rest)
-            .flatten()
-            .ok_or("a header's key is null or runs past the record's end")?;
-        let key = std::str::from_utf8(key).map_err(|_| "a header's key is not UTF-8")?;
-        let value =
-            take_length_prefixed(&mut self.rest).ok_or("a header's value runs past the record's end")?;
+        let key =
+            take_length_prefixed(&mut self.rest).flatten().ok_or("a header key is null or truncated")?;
+        let key = std::str::from_utf8(key).map_err(|_| "a header key is not valid UTF-8")?;
+        let value = take_length_prefixed(&mut self.rest).ok_or("a header value is truncated")?;
         Ok((key, value))
     }
 }
@@ -186,22 +184,22 @@ impl<'a> Iter<'a> {
 
     fn record(&mut self, index: u32) -> Result<RecordRef<'a>, &'static str> {
         let header = &self.records.header;
-        let length = varint::read_i32(&mut self.rest).ok_or("its length is cut short or too large")?;
+        let length = varint::read_i32(&mut self.rest).ok_or("its length field is truncated or too large")?;
         let encoded_len = usize::try_from(length).map_err(|_| "its length is negative")?;
-        let mut body = take(&mut self.rest, encoded_len).ok_or("it runs past the batch's end")?;
+        let mut body = take(&mut self.rest, encoded_len).ok_or("it extends past the end of the batch")?;
 
-        if take(&mut body, 1).ok_or("it has no attributes")? != [0] {
+        if take(&mut body, 1).ok_or("its attributes field is missing")? != [0] {
             return Err("its attributes are not 0");
         }
-        let delta = varint::read_i64(&mut body).ok_or("its timestamp delta is cut short or too large")?;
+        let delta = varint::read_i64(&mut body).ok_or("its timestamp delta is truncated or too large")?;
         let created = header.base_timestamp.checked_add(delta).ok_or("its timestamp is out of range")?;
-        let offset_delta = varint::read_i32(&mut body).ok_or("its offset delta is cut short or too large")?;
+        let offset_delta = varint::read_i32(&mut body).ok_or("its offset delta is truncated or too large")?;
         if u32::try_from(offset_delta) != Ok(index) {
-            return Err("its offset delta is not its position in the batch");
+            return Err("its offset delta does not match its position in the batch");
         }
-        let key = take_length_prefixed(&mut body).ok_or("its key runs past its end")?;
-        let value = take_length_prefixed(&mut body).ok_or("its value runs past its end")?;
-        let count = varint::read_i32(&mut body).ok_or("its header count is cut short or too large")?;
+        let key = take_length_prefixed(&mut body).ok_or("its key is truncated")?;
+        let value = take_length_prefixed(&mut body).ok_or("its value is truncated")?;
+        let count = varint::read_i32(&mut body).ok_or("its header count is truncated or too large")?;
         let count = u32::try_from(count).map_err(|_| "its header count is negative")?;
 
         let headers = Headers { rest: body, remaining: count };
@@ -210,7 +208,7 @@ impl<'a> Iter<'a> {
             check.step()?;
         }
         if !check.rest.is_empty() {
-            return Err("it has bytes after its last header");
+            return Err("it has unexpected bytes after its last header");
         }
         let timestamp = match header.timestamp_type {
             TimestampType::Create => created,

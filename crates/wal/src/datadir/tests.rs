@@ -158,7 +158,7 @@ fn half_restored_directory_opens_only_after_activation() {
     let dir = DataDir::open_unfinished(disk.clone(), Path::new("/data")).unwrap();
     dir.note_restore(&restore()).unwrap();
     dir.bind(&description()).unwrap();
-    dir.note_restore(&restore()).expect("the restore goes on in a directory that it bound itself");
+    dir.note_restore(&restore()).expect("the restore resumes in a directory that it bound itself");
     drop(dir);
     let error = DataDir::open(disk.clone(), Path::new("/data")).unwrap_err();
     assert!(matches!(error, Error::HalfRestored { .. }), "{error}");

@@ -6,11 +6,7 @@ use duramen_types::{DecodeError, EntryId, Index, Reader, Term};
 
 /// Reads a magic number, and fails unless it equals `magic`.
 pub(crate) fn expect_magic(input: &mut Reader<'_>, magic: &[u8]) -> Result<(), DecodeError> {
-    if input.take(magic.len())? == magic {
-        Ok(())
-    } else {
-        input.invalid("the magic number is not as expected")
-    }
+    if input.take(magic.len())? == magic { Ok(()) } else { input.invalid("wrong magic number") }
 }
 
 pub(crate) fn read_entry_id(input: &mut Reader<'_>) -> Result<EntryId, DecodeError> {

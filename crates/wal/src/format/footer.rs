@@ -149,7 +149,7 @@ impl ShardSummary {
     fn decode(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let flags = input.u8()?;
         if flags > 15 {
-            return Err(DecodeError::invalid(SUMMARY, format!("flags {flags:#x} are unknown")));
+            return Err(DecodeError::invalid(SUMMARY, format!("unknown flags {flags:#x}")));
         }
         let flag = |bit: u8| flags & bit != 0;
         let truncated_from = flag(1).then(|| input.u64().map(Index::new)).transpose()?;
@@ -195,7 +195,7 @@ fn decode_run(input: &mut Reader<'_>) -> Result<Run, DecodeError> {
         || u64::from(run.page_len) < u64::from(run.count).saturating_mul(2)
         || u64::from(run.page_len) > (MAX_RUN_ROWS as u64).saturating_mul(20)
     {
-        return Err(DecodeError::invalid(SUMMARY, format!("a run of {} entries is impossible", run.count)));
+        return Err(DecodeError::invalid(SUMMARY, format!("invalid run of {} entries", run.count)));
     }
     Ok(run)
 }
@@ -301,7 +301,7 @@ impl Trailer {
             || trailer.first_frame > trailer.end_frame
             || trailer.end_frame >= SEQUENCE_LIMIT
         {
-            return Err(DecodeError::invalid(TRAILER, "its positions contradict each other"));
+            return Err(DecodeError::invalid(TRAILER, "its positions are inconsistent"));
         }
         Ok(trailer)
     }

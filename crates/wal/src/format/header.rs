@@ -67,10 +67,10 @@ impl SegmentHeader {
             return Err(DecodeError::Checksum { what: FORMAT_NAME, stored, computed });
         }
         if version == 0 {
-            return Err(DecodeError::invalid(FORMAT_NAME, "version 0 was never used"));
+            return Err(DecodeError::invalid(FORMAT_NAME, "format version 0 does not exist"));
         }
         if header.sequence.max(header.first_frame) >= SEQUENCE_LIMIT {
-            return Err(DecodeError::invalid(FORMAT_NAME, "no log has so many segments or frames"));
+            return Err(DecodeError::invalid(FORMAT_NAME, "the segment or frame number is out of range"));
         }
         Ok(header)
     }

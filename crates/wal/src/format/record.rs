@@ -197,7 +197,7 @@ pub(crate) fn decode_record(bytes: &[u8]) -> Result<(RecordView<'_>, usize), Dec
         PURGED => RecordView::Purged { shard, id },
         RELEASED => RecordView::Released { shard, id },
         DISPLACED_COPY => RecordView::DisplacedCopy { shard, id, payload },
-        other => return Err(DecodeError::invalid(FORMAT_NAME, format!("kind {other} is unknown"))),
+        other => return Err(DecodeError::invalid(FORMAT_NAME, format!("unknown record kind {other}"))),
     };
     Ok((record, input.position()))
 }

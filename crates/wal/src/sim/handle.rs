@@ -39,7 +39,7 @@ impl SimFile {
         let inner = self.inner.lock();
         inner.check_power()?;
         if inner.generation != self.generation {
-            return Err(io::Error::other("the handle is from before a crash"));
+            return Err(io::Error::other("the file handle was opened before a crash"));
         }
         Ok(inner)
     }

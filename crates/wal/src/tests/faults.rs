@@ -96,7 +96,7 @@ fn full_disk_rejects_entries_but_accepts_votes_and_purges() {
     assert!(wal.check_space().is_err() && wal.space().full);
     assert!(disk.available(Path::new(DIR)).unwrap() >= 128 * 1024 - 4096, "the reserve is whole");
     assert!(index > 20);
-    assert_eq!(all(&wal, 1).len(), usize::try_from(index).unwrap(), "reads go on");
+    assert_eq!(all(&wal, 1).len(), usize::try_from(index).unwrap(), "reads continue");
     for _ in 0..10 {
         write(&wal, vec![Record::Vote { shard: shard(1), bytes: "vote".into() }]).unwrap();
     }
@@ -271,7 +271,7 @@ fn bit_flip_in_synced_frame_is_reported_with_its_position() {
             Ok(())
         })
         .unwrap();
-        assert_eq!(found, [0, 1, 3, 4], "frames behind the damage can be had");
+        assert_eq!(found, [0, 1, 3, 4], "frames after the corruption are readable");
     }
 }
 

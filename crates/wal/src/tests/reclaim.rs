@@ -33,7 +33,7 @@ fn purged_segments_are_recycled_and_stale_frames_ignored() {
     assert!(stale, "the file must be a recycled one with stale entries in it");
     disk.kill();
     let (wal, report) = open(&disk, options(), 2).unwrap();
-    assert_eq!(report.cut, None, "stale frames are no damage");
+    assert_eq!(report.cut, None, "stale frames are not corruption");
     let entries = all(&wal, 1);
     assert_eq!((entries[0].0, entries.len()), (id(99, 1), usize::try_from(end).unwrap() - 99));
 }

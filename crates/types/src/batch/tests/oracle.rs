@@ -93,5 +93,5 @@ fn kafka_protocol_reads_served_base_offset() {
 #[test]
 fn kafka_protocol_still_collapses_repeated_header_keys() {
     let decoded = kafka::RecordBatchDecoder::decode(&mut sample(Codec::None).into_bytes()).unwrap();
-    assert_eq!(decoded.records[0].headers.len(), 3, "if this changes, docs/adr/0001 may be reconsidered");
+    assert_eq!(decoded.records[0].headers.len(), 3, "if this changes, ADR 1 may be reconsidered");
 }

@@ -71,7 +71,7 @@ fn malformed_records_are_rejected_with_index_and_reason() {
     let good = [12, 0, 0, 0, 1, 1, 0];
     assert!(
         matches!(check(assemble(Codec::None, 1, &good)), Err(Error::MaxTimestamp { .. })),
-        "sound but for that"
+        "the record is otherwise valid"
     );
     let cases: &[(&[u8], &[&str])] = &[
         (&[], &["length", "large"]),
@@ -225,7 +225,7 @@ fn lz4_frame_without_end_mark_is_rejected() {
     let data = data(Codec::Lz4);
     for cut in 1..=4 {
         let result = check(assemble(Codec::Lz4, 3, &data[..data.len() - cut]));
-        let reason = "it has no end mark".to_owned();
+        let reason = "the end mark is missing".to_owned();
         assert_eq!(result, Err(Error::Decompress { codec: Codec::Lz4, reason }));
     }
 }
@@ -234,7 +234,7 @@ fn lz4_frame_without_end_mark_is_rejected() {
 fn legacy_lz4_frame_is_rejected() {
     let mut legacy = data(Codec::Lz4).to_vec();
     legacy[..4].copy_from_slice(&[0x02, 0x21, 0x4c, 0x18]);
-    let reason = "it is not an LZ4 frame".to_owned();
+    let reason = "not an LZ4 frame".to_owned();
     let result = check(assemble(Codec::Lz4, 3, &legacy));
     assert_eq!(result, Err(Error::Decompress { codec: Codec::Lz4, reason }));
 }
@@ -270,7 +270,8 @@ fn error_messages_state_problem_and_remedy() {
     let error = Error::RecordTooLarge { index: 4, size: 2_000_000, limit: 1_048_576 };
     assert_eq!(
         error.to_string(),
-        "record 4 of the batch is 2000000 bytes, the limit is 1048576: split it, or store it elsewhere"
+        "record 4 of the batch is 2000000 bytes, which exceeds the limit of 1048576; split the record, or store its \
+         value elsewhere"
     );
-    assert_eq!(Error::Empty.to_string(), "the batch has no records: send at least one");
+    assert_eq!(Error::Empty.to_string(), "the batch has no records; send at least one");
 }
