@@ -1,4 +1,4 @@
-//! Authentication, quotas and the audit trail. `docs/ACCESS.md` is the manual, and ADR 20 has the reasons.
+//! Authentication, quotas and the audit trail. See `docs/operations/security.md`, and ADR 20 for the design.
 //!
 //! The [`table`] says who may do what. [`store`] has this node's copy, which [`sync`] keeps up to date with the log. [`broadcast`] applies
 //! revocations on all nodes ahead of the log. Each operation is authorised one layer up, by its request's `Guard`.
@@ -132,7 +132,10 @@ impl Access {
         }
         match self.store.files.first_token() {
             Ok(hash) => self.store.known.write().set_bootstrap_token(hash),
-            Err(error) => tracing::error!(reason = error.to_string(), "the first token stays as it is"),
+            Err(error) => tracing::error!(
+                reason = error.to_string(),
+                "failed to reload the bootstrap token; keeping the current one"
+            ),
         }
         self.quotas.sweep();
         self.trail.record(&Entry::of_node("reload", if running.is_some() { "ok" } else { "refused" }));
@@ -161,7 +164,7 @@ impl Access {
             Ok(())
         });
         if let Err(error) = changed.await {
-            tracing::debug!(%error, "the table of tokens can't be written yet");
+            tracing::debug!(%error, "failed to write the token table; retrying");
         }
     }
 }

@@ -79,13 +79,13 @@ impl PendingAppend {
                 .instrument(traced!("commit"))
                 .await
                 .map_err(|_| {
-                    unknown(&stream, "the shard's leadership ended before the append was committed")
+                    unknown(&stream, "the shard's leader stepped down before the append was committed")
                 })?
                 .map_err(|reason| match not_proposed(&stream, &reason) {
                     // The node is shutting down.
                     error if created => Error::new(
                         Code::UnknownOutcome,
-                        format!("{}; the stream was created, and nothing was appended to it", error.message),
+                        format!("{}; the stream was created, but nothing was appended to it", error.message),
                     ),
                     error => error,
                 })?;
@@ -233,9 +233,9 @@ impl Appends {
         Err(Error::new(
             Code::InvalidArgument,
             format!(
-                "append to {stream}: producer {id} was never allocated: ask the node for an id \
-                 (AllocateProducer, POST /v1/producers), and use that. If the cluster was restored to a time \
-                 before it got this one, what it appended is gone"
+                "append to {stream}: producer {id} was never allocated; request a producer id with \
+                 AllocateProducer or POST /v1/producers. If the cluster was restored to a time before this \
+                 id was allocated, the producer's records are not in the restored log"
             ),
         ))
     }
@@ -244,8 +244,9 @@ impl Appends {
         if level != Acknowledgement::Archived || self.local.has_archive() {
             return Ok(());
         }
-        let message =
-            format!("stream {stream}: acknowledgement `archived` needs an archive: set archive.url");
+        let message = format!(
+            "stream {stream}: the acknowledgement level `archived` requires an archive; set archive.url"
+        );
         Err(Error::new(Code::InvalidArgument, message))
     }
 
@@ -285,7 +286,7 @@ impl Appends {
             }
             Stream::check_first(&stream.tenant, &stream.name, first).map_err(|rejection| {
                 let mut error = rejected(stream, &rejection);
-                error.message = format!("stream {stream} does not exist, and is not created: {rejection}");
+                error.message = format!("stream {stream} does not exist, and was not created: {rejection}");
                 error
             })?;
             let size = usize::try_from(first.bytes).unwrap_or(usize::MAX).saturating_add(HEADER_BYTES);
@@ -325,8 +326,8 @@ impl Appends {
                 // Ignoring the field would leave the client's retries without deduplication.
                 if producer.is_some() && producer != batch.producer() {
                     let message = format!(
-                        "append to {stream}: `producer` differs from the producer in the encoded batch; encode the producer \
-                         in the batch, and leave the field out"
+                        "append to {stream}: `producer` differs from the producer in the encoded batch; \
+                         encode the producer in the batch, and omit the field"
                     );
                     return Err(Error::new(Code::InvalidArgument, message));
                 }
@@ -371,8 +372,8 @@ impl Appends {
             TryAcquireError::NoPermits | TryAcquireError::Closed => Error::new(
                 Code::ResourceExhausted,
                 format!(
-                    "appends that are received or in flight take all of log.byte_budget, {} bytes: try \
-                     again, or use a session, which waits",
+                    "in-flight appends have used up log.byte_budget ({} bytes); try again, or use an \
+                     append session, which waits for memory",
                     self.local.settings.byte_budget
                 ),
             ),
@@ -396,8 +397,8 @@ fn unknown(stream: &StreamRef, what: &str) -> Error {
     Error::new(
         Code::UnknownOutcome,
         format!(
-            "append to {stream}: {what}; it may or may not have been appended. Read the tail, or retry as an \
-             idempotent producer, before you send it again"
+            "append to {stream}: {what}; the records may or may not have been appended. Read the end of \
+             the stream before you resend them, or retry as an idempotent producer"
         ),
     )
 }
@@ -405,9 +406,9 @@ fn unknown(stream: &StreamRef, what: &str) -> Error {
 /// The append is committed and readable at these offsets; only the archive doesn't have it yet.
 fn not_archived(stream: &StreamRef, offsets: Range<Offset>, when: &str) -> Error {
     let message = format!(
-        "append to {stream}: it is appended at offset {}, and was not archived {when}; the node goes on \
-         trying. Don't send it again, unless by the same idempotent producer, which then waits on. `duramenctl \
-         archive status` says what the archive waits for",
+        "append to {stream}: the records were appended at offset {}, but were not archived {when}. The \
+         node keeps trying to archive them; see `duramenctl archive status`. Do not resend them, except as \
+         a retry by the same idempotent producer, which waits for the archive again",
         offsets.start
     );
     Error::new(Code::UnknownOutcome, message).with_more(More { appended: Some(offsets), ..More::default() })
@@ -426,9 +427,10 @@ pub(crate) fn appended(stream: &StreamRef, outcome: &Outcome, records: u32) -> R
         Some(BatchOutcome::Appended { base }) => Ok(ack(*base, outcome.applied.time)),
         Some(BatchOutcome::Duplicate { base, time }) => Ok(Appended { duplicate: true, ..ack(*base, *time) }),
         Some(BatchOutcome::Rejected(rejection)) => Err(rejected(stream, rejection)),
-        Some(BatchOutcome::Rescued { .. }) | None => {
-            Err(Error::new(Code::Internal, format!("append to {stream}: its entry carries no such batch")))
-        }
+        Some(BatchOutcome::Rescued { .. }) | None => Err(Error::new(
+            Code::Internal,
+            format!("append to {stream}: the batch is missing from its log entry"),
+        )),
     }
 }
 

@@ -287,9 +287,9 @@ impl ArchiveTask {
         {
             Ok(true) => Ok(()),
             _ => {
-                let why = self.shared.errors.summary().unwrap_or_else(|| "it timed out".to_owned());
+                let why = self.shared.errors.summary().unwrap_or_else(|| "the flush timed out".to_owned());
                 let message =
-                    format!("the archive at {} could not be flushed: {why}; it goes on trying", self.url());
+                    format!("failed to flush the archive at {}: {why}; the node keeps retrying", self.url());
                 Err(Error::new(Code::Unavailable, message))
             }
         }
@@ -317,7 +317,7 @@ impl ArchiveTask {
         // Each probe has its own retries, and an unresponsive store would use all of them.
         let report = tokio::time::timeout(CHECK_TIMEOUT, self.shared.store.check()).await.map_err(|_| {
             let message = format!(
-                "the check of {} was not over within {CHECK_TIMEOUT:?}: the store does not answer",
+                "the check of {} timed out after {CHECK_TIMEOUT:?}: the object store is not responding",
                 self.url()
             );
             Error::new(Code::Unavailable, message)
@@ -372,7 +372,7 @@ impl ArchiveTask {
     }
 
     fn not_open(&self) -> Error {
-        let why = self.shared.errors.summary().unwrap_or_else(|| "it is being opened".to_owned());
+        let why = self.shared.errors.summary().unwrap_or_else(|| "the node is still opening it".to_owned());
         Error::new(Code::Unavailable, format!("the archive at {} is not open: {why}", self.url()))
     }
 }

@@ -68,7 +68,7 @@ impl Catalog {
         if is_there() {
             return Ok(());
         }
-        Err(Error::new(Code::UnknownTenant, format!("tenant {tenant} does not exist: create it first")))
+        Err(Error::new(Code::UnknownTenant, format!("tenant {tenant} does not exist; create it first")))
     }
 
     pub(crate) async fn create_stream(&self, stream: &StreamRef, config: StreamConfig) -> Result<StreamInfo> {
@@ -88,7 +88,7 @@ impl Catalog {
     fn describe_changed(&self, stream: &StreamRef) -> Result<StreamInfo> {
         self.describe_local(stream).ok_or_else(|| {
             let message = format!(
-                "stream {stream}: the change was made, but another request has deleted the stream since"
+                "stream {stream}: the change was made, but another request has since deleted the stream"
             );
             Error::new(Code::UnknownOutcome, message)
         })
@@ -154,7 +154,10 @@ impl Catalog {
         let (shard, id, ()) = self.locate(stream, |_| ()).await?;
         match self.control(&shard, ControlOp::TrimStream { stream: id, to }, stream).await? {
             (outcome, ControlResult::Trimmed(first)) => Ok((first, outcome.applied.time)),
-            (_, other) => Err(Error::new(Code::Internal, format!("stream {stream}: a trim gave {other:?}"))),
+            (_, other) => Err(Error::new(
+                Code::Internal,
+                format!("stream {stream}: unexpected result of a trim: {other:?}"),
+            )),
         }
     }
 
@@ -178,7 +181,10 @@ impl Catalog {
     pub(crate) async fn allocate_producer(&self) -> Result<ProducerId> {
         let (outcome, result) = self.meta(ControlOp::AllocateProducer, "producer").await?;
         let ControlResult::Producer(index_id) = result else {
-            return Err(Error::new(Code::Internal, format!("allocating a producer gave {result:?}")));
+            return Err(Error::new(
+                Code::Internal,
+                format!("unexpected result of a producer allocation: {result:?}"),
+            ));
         };
         let members = self.local.shards.members().replicas;
         let versions =
@@ -245,7 +251,7 @@ impl Catalog {
         match &outcome.applied.control {
             Some(Ok(result)) => Ok((outcome.clone(), result.clone())),
             Some(Err(rejection)) => Err(to_error(rejection)),
-            None => Err(Error::new(Code::Internal, format!("{what}: {name} gave no result"))),
+            None => Err(Error::new(Code::Internal, format!("{what}: {name} returned no result"))),
         }
     }
 
@@ -257,12 +263,14 @@ impl Catalog {
         let unknown = |why: &str| {
             Error::new(
                 Code::UnknownOutcome,
-                format!("{what}: {why}; the change may or may not have been made: look before you repeat it"),
+                format!(
+                    "{what}: {why}; the change may or may not have been made. Check the current state before you retry"
+                ),
             )
         };
         match tokio::time::timeout(self.local.settings.append_timeout, outcome).await {
-            Err(_) => Err(unknown("no answer from the log in time")),
-            Ok(Err(_)) => Err(unknown("the shard's leadership ended")),
+            Err(_) => Err(unknown("timed out waiting for the commit")),
+            Ok(Err(_)) => Err(unknown("the shard's leader stepped down")),
             Ok(Ok(Err(reason))) => Err(not_proposed(what, &reason)),
             Ok(Ok(Ok(outcome))) => Ok(outcome),
         }

@@ -22,7 +22,7 @@ pub(crate) async fn watch(
         let renewing = Arc::clone(&certificate);
         let error = local.blocking.run(move || renewing.renew().err()).await.ok().flatten();
         if let Some(reason) = error.as_ref().filter(|_| error != logged) {
-            tracing::error!(reason, "the old certificate stays in use");
+            tracing::error!(reason, "failed to reload the TLS certificate; keeping the old certificate");
         }
         failures += u32::from(error.is_some());
         logged = error;

@@ -116,8 +116,8 @@ impl Cluster {
     pub(crate) fn observe_time(&self, seen: HybridTime) -> Result<()> {
         self.local.clock.observe(seen).map_err(|ahead| {
             let message = format!(
-                "the time that the request has seen is {ahead:?} ahead of this node: check the clocks of \
-                 the client and of this machine"
+                "the time in the request is {ahead:?} ahead of this node's clock; check the clocks of the \
+                 client and the node"
             );
             Error::new(Code::FutureTime, message).with_more(More { ahead: Some(ahead), ..More::default() })
         })
@@ -151,8 +151,8 @@ impl Cluster {
         Err(Error::new(
             Code::Unavailable,
             format!(
-                "{voters} of the cluster's {} nodes are ready, and it takes appends from {needed} on. \
-                 Start the others. If they were removed, take them out of cluster.join and restart this node",
+                "{voters} of the cluster's {} nodes are ready, but appends require {needed}. Start the \
+                 other nodes. If they were removed, delete them from cluster.join and restart this node",
                 member.roster.expected.len()
             ),
         ))
@@ -190,7 +190,7 @@ impl Cluster {
         let ignored_nodes: Vec<u64> = ignored.into_iter().map(ReplicaId::number).collect();
         tracing::warn!(
             ?ignored_nodes,
-            "an operator accepted the loss of the WAL tail: keep the disks of the ignored nodes"
+            "an operator accepted the loss of the WAL tail; keep the disks of the ignored nodes"
         );
         Ok(AcceptedTailLoss::new(self.local.number(), ignored_nodes))
     }

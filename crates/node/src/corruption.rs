@@ -56,7 +56,8 @@ impl Corruption {
     fn log_once(&self, message: &str) -> bool {
         let is_new = self.add(message);
         if is_new {
-            tracing::error!(error = %message, "a local file is damaged; what the archive has of it is read from there, the rest fails");
+            tracing::error!(error = %message, "a local file is corrupt; its archived records are read from \
+                the archive, and reads of its other records fail");
         }
         is_new
     }
@@ -69,9 +70,9 @@ impl Corruption {
                 self.local.metrics.observed().local_damage();
             }
         }
-        let served = self
-            .summary()
-            .map(|what| format!("{what}. What the archive has of it is read from there meanwhile"));
+        let served = self.summary().map(|what| {
+            format!("{what}. The affected records are read from the archive if they are archived")
+        });
         served.or_else(|| self.former_corruption())
     }
 
@@ -81,7 +82,7 @@ impl Corruption {
         reason.as_ref()?;
         *reason = self.local.directory.lock().as_ref().and_then(DataDir::set_aside_reason);
         Some(format!(
-            "it has rejoined after corruption ({}): check its disk, and move `{LOST}` to other storage",
+            "the node rejoined its cluster after corruption ({}); check its disk, and move `{LOST}` to other storage",
             reason.as_ref()?
         ))
     }
@@ -90,7 +91,7 @@ impl Corruption {
     pub(crate) fn condition(&self) -> (Condition, String) {
         match self.describe() {
             Some(what) => (Condition::Degraded, what),
-            None => (Condition::Ok, "no read has met damage in local files".to_owned()),
+            None => (Condition::Ok, "no read has found corruption in local files".to_owned()),
         }
     }
 
@@ -99,7 +100,7 @@ impl Corruption {
         if shard.voters() <= 1 {
             return corruption;
         }
-        Error::new(Code::Unavailable, format!("{}; ask another node", corruption.message))
+        Error::new(Code::Unavailable, format!("{}; use another node", corruption.message))
     }
 
     /// Describes a failed read of the WAL, with the advice that suits this node.

@@ -61,7 +61,7 @@ impl Cursors {
                 .await),
             None => Err(Error::new(
                 Code::UnknownCursor,
-                format!("stream {stream} has no cursor {:?}: commit it first", cursor.as_str()),
+                format!("stream {stream} has no cursor {:?}; commit an offset to create it", cursor.as_str()),
             )),
         }
     }
@@ -99,8 +99,7 @@ impl Cursors {
             if error.code == Code::UnknownCursor {
                 let name = cursor.as_str();
                 error.message = format!(
-                    "stream {stream} has no cursor {name:?}: look for the right name in the list of its \
-                     cursors"
+                    "stream {stream} has no cursor {name:?}; list the stream's cursors to check the name"
                 );
             }
             error
@@ -133,7 +132,7 @@ impl Cursors {
         let position = past_stream.stream().cursors.get(cursor).copied().ok_or_else(|| {
             let (name, at) = (cursor.as_str(), rfc3339(time));
             let message =
-                format!("stream {stream} had no cursor {name:?} at {at}: choose another instant or name");
+                format!("stream {stream} had no cursor {name:?} at {at}; check the name and the time");
             Error::new(Code::UnknownCursor, message)
         })?;
         let deadline = Instant::now() + LAG_TIMEOUT;

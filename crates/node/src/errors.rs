@@ -9,17 +9,18 @@ pub fn rejected(stream: &StreamRef, rejection: &Rejection) -> Error {
     let error = |code, what: String| Error::new(code, what);
     match rejection {
         Rejection::UnknownStream(_) => {
-            error(Code::UnknownStream, format!("stream {stream} does not exist: it was deleted meanwhile"))
+            error(Code::UnknownStream, format!("stream {stream} does not exist: it was deleted while the \
+                request was in flight"))
         }
         Rejection::StreamExists(_) => error(
             Code::StreamExists,
-            format!("stream {stream} exists already: use it, or choose another name"),
+            format!("stream {stream} already exists; use it, or choose another name"),
         ),
         Rejection::OffsetMismatch { expected, tail } => error(
             Code::OffsetMismatch,
             format!(
-                "stream {stream}: the append expected the tail at offset {expected}, it is at {tail}: read \
-                 what came between, then decide"
+                "stream {stream}: the append expected the tail at offset {expected}, but the tail is at \
+                 {tail}; check the stream's latest records before you retry"
             ),
         )
         .with_tail(*tail),
@@ -27,16 +28,16 @@ pub fn rejected(stream: &StreamRef, rejection: &Rejection) -> Error {
             Code::Fenced,
             match current {
                 Some(_) => {
-                    format!("stream {stream}: the fencing token is missing or another one is in force")
+                    format!("stream {stream}: the fencing token is missing or does not match the stream's current token")
                 }
-                None => format!("stream {stream} has no fencing token, but one was expected"),
+                None => format!("stream {stream} has no fencing token, but the request expected one"),
             },
         )
         .with_more(More { fencing_token: current.clone(), ..More::default() }),
         Rejection::ProducerFenced { found, current } => error(
             Code::ProducerFenced,
             format!(
-                "stream {stream}: producer epoch {found} is fenced, epoch {current} has taken over: stop"
+                "stream {stream}: producer epoch {found} was fenced by epoch {current}; stop this producer"
             ),
         )
         .with_more(More { producer_epoch: Some(*current), ..More::default() }),
@@ -44,7 +45,7 @@ pub fn rejected(stream: &StreamRef, rejection: &Rejection) -> Error {
             let mut error = error(
                 Code::OutOfOrderSequence,
                 format!(
-                    "stream {stream}: producer sequence {found} is out of order, {expected} was expected"
+                    "stream {stream}: producer sequence {found} is out of order (expected {expected})"
                 ),
             );
             error.expected_sequence = Some(*expected);
@@ -52,22 +53,23 @@ pub fn rejected(stream: &StreamRef, rejection: &Rejection) -> Error {
         }
         Rejection::UnknownProducer(id) => error(
             Code::UnknownProducer,
-            format!("stream {stream} does not know producer {id} (any more): begin anew with sequence 0"),
+            format!("stream {stream}: producer {id} is unknown or has expired; start again with sequence 0"),
         ),
         Rejection::ConfigChanged(_) => error(
             Code::ConfigChanged,
-            format!("stream {stream}: its configuration was changed meanwhile: look at it and try again"),
+            format!("stream {stream}: the configuration was changed concurrently; read it and try again"),
         ),
         Rejection::BeyondTail { offset, tail } => {
             let what =
-                format!("stream {stream}: offset {offset} is beyond the tail {tail}: name at most that");
+                format!("stream {stream}: offset {offset} is beyond the tail {tail}; use an offset no \
+                    higher than the tail");
             error(Code::OutOfRange, what).with_tail(*tail)
         }
         Rejection::UnknownCursor => error(
             Code::UnknownCursor,
-            format!("stream {stream} has no such cursor: look for the right name in the list of its cursors"),
+            format!("stream {stream} has no such cursor; list the stream's cursors to check the name"),
         ),
-        Rejection::TenantExists => error(Code::TenantExists, "the tenant exists already".to_owned()),
+        Rejection::TenantExists => error(Code::TenantExists, "the tenant already exists".to_owned()),
         Rejection::RestorePointExists(_) | Rejection::UnknownRestorePoint => {
             let code = match rejection {
                 Rejection::UnknownRestorePoint => Code::UnknownRestorePoint,
@@ -91,8 +93,9 @@ pub fn reject_system_stream(stream: &StreamRef) -> Result<()> {
     Err(Error::new(
         Code::InvalidArgument,
         format!(
-            "stream {stream}: a name with '~' belongs to the system, which creates the stream and appends \
-             to it; it can be read, trimmed and deleted, and have cursors. Choose a name without '~'"
+            "stream {stream}: names with '~' are reserved for system streams, which clients cannot create \
+             or append to. They can be read, trimmed and deleted, and can have cursors. Choose a name \
+             without '~'"
         ),
     ))
 }
@@ -109,10 +112,7 @@ pub fn rejected_in_meta(what: &str, rejection: &Rejection) -> Error {
     let failure = match rejection {
         Rejection::RestorePointExists(time) => {
             let time = duramen_replication::time::rfc3339(*time);
-            Error::new(
-                code,
-                format!("restore point {what} exists already, it names {time}: choose another name"),
-            )
+            Error::new(code, format!("restore point {what} already exists, at {time}; choose another name"))
         }
         _ => Error::new(code, format!("{what}: {rejection}")),
     };
@@ -145,7 +145,7 @@ pub fn not_proposed(what: impl std::fmt::Display, reason: &NotProposed) -> Error
 pub fn describe_wal_error(error: &duramen_wal::Error) -> String {
     match error {
         duramen_wal::Error::Io { source, .. } => format!(
-            "{error}: {source}; check the disk. If it can't read this file any more, stop the node and run \
+            "{error}: {source}; check the disk. If the file stays unreadable, stop the node and run \
              `duramen-restore repair --data DIR`"
         ),
         error => error.to_string(),
@@ -182,8 +182,6 @@ pub fn is_full(error: &(dyn std::error::Error + 'static)) -> bool {
 pub fn unknown_stream(stream: &StreamRef) -> Error {
     Error::new(
         Code::UnknownStream,
-        format!(
-            "stream {stream} does not exist: create it, or look for the right name in the list of streams"
-        ),
+        format!("stream {stream} does not exist; create it, or list the streams to check the name"),
     )
 }

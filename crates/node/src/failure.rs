@@ -6,9 +6,11 @@ use duramen_types::ShardId;
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Failure {
     /// What the disk holds is unknown until the process restarts and recovers.
-    #[error("the log failed: {0}; the node ends, its restart recovers")]
+    #[error("WAL failure: {0}; exiting. Restart the node to recover (the node ends, its restart recovers)")]
     Log(duramen_wal::Error),
-    #[error("shard {shard} has stopped: {reason}; the node ends, its restart recovers")]
+    #[error(
+        "shard {shard} has stopped: {reason}; exiting. Restart the node to recover (the node ends, its restart recovers)"
+    )]
     Shard { shard: ShardId, reason: String },
     /// The archive or the cluster is ahead of this node, or a background task has stopped. The text says which.
     #[error("{0}")]

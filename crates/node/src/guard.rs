@@ -100,10 +100,10 @@ impl Guard {
     pub fn disclose(&self, mut error: Error) -> Error {
         let what = match error.code {
             _ if self.is(Token::is_full_admin) => return error,
-            Code::Unavailable => "the node can't serve this now: try again",
-            Code::DiskFull => "the node's disk is full: try again later",
-            Code::Corruption => "stored data is damaged: tell an operator",
-            Code::Internal => "the node has a defect: tell an operator",
+            Code::Unavailable => "the node is temporarily unable to serve this request; try again",
+            Code::DiskFull => "the node's disk is full; try again later",
+            Code::Corruption => "stored data is corrupt; contact an operator",
+            Code::Internal => "internal server error; contact an operator",
             _ => return error,
         };
         let id = self.request_id();
@@ -111,9 +111,9 @@ impl Guard {
             of_request = id,
             code = error.code.as_str(),
             reason = error.message,
-            "a client was not told why its request failed"
+            "hid the details of an error from the client"
         );
-        error.message = format!("{what}. The node's log has the reason, under request {id}");
+        error.message = format!("{what}. The details are in the server log, under request {id}");
         error
     }
 
@@ -152,19 +152,21 @@ impl Guard {
         let name = self.token().map_or("", |token| token.name.as_str());
         Err(Error::new(
             Code::PermissionDenied,
-            format!("token {name} does not allow this: it takes {}", needed()),
+            format!("token {name} is not authorised for this request, which requires {}", needed()),
         ))
     }
 
     fn check_full_admin(&self) -> Result<()> {
-        self.check(None, Token::is_full_admin, || "the right `admin` without a tenant or streams".to_owned())
+        self.check(None, Token::is_full_admin, || {
+            "the permission `admin` without a tenant or stream restriction".to_owned()
+        })
     }
 
     /// Requires one of these rights on the stream, which must not be a reserved stream.
     fn check_stream(&self, rights: &[Right], stream: &StreamRef) -> Result<()> {
         if is_reserved(&stream.tenant, &stream.name) {
             let message = format!(
-                "stream {stream} is reserved: full administrators may read it, and nobody may change it"
+                "stream {stream} is reserved: it is read-only, and only full administrators can read it"
             );
             return Err(Error::new(Code::PermissionDenied, message));
         }
@@ -235,5 +237,5 @@ impl Guard {
 
 fn named(rights: &[Right]) -> String {
     let names: Vec<_> = rights.iter().map(|right| format!("`{right:?}`").to_lowercase()).collect();
-    format!("the right {}", names.join(" or "))
+    format!("the permission {}", names.join(" or "))
 }

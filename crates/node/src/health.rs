@@ -45,7 +45,7 @@ impl Monitor {
                 Ok(()) => {
                     let headroom = self.local.wal.space().headroom;
                     let detail = format!(
-                        "{} bytes are free, and appends have room for {headroom}",
+                        "{} bytes are free, and appends can use {headroom} bytes",
                         self.local.available()
                     );
                     (Condition::Ok, detail)
@@ -61,12 +61,12 @@ impl Monitor {
                 let followers: Vec<String> = without.map(|shard| shard.id.to_string()).collect();
                 let led = self.local.shards.all().iter().filter(|shard| shard.is_leader()).count();
                 if followers.is_empty() && led == self.local.shards.all().len() {
-                    (Condition::Ok, format!("all {led} shards are led here"))
+                    (Condition::Ok, format!("this node leads all {led} shards"))
                 } else if followers.is_empty() {
                     (
                         Condition::Ok,
                         format!(
-                            "{led} of {} shards are led here, the others elsewhere",
+                            "this node leads {led} of {} shards, and other nodes lead the rest",
                             self.local.shards.all().len()
                         ),
                     )
@@ -74,14 +74,14 @@ impl Monitor {
                     (
                         Condition::Unhealthy,
                         format!(
-                            "no leader for shard {}: a majority of the cluster's nodes has to be up",
+                            "no leader for shard {}: a majority of the cluster's nodes must be up",
                             followers.join(", ")
                         ),
                     )
                 } else {
                     (
                         Condition::Unhealthy,
-                        format!("no leader for shard {}: restart the node", followers.join(", ")),
+                        format!("no leader for shard {}; restart the node", followers.join(", ")),
                     )
                 }
             }),
@@ -101,7 +101,7 @@ impl Monitor {
             checks.push(self.check("membership", || condition));
             checks.push(self.check("cluster", || match self.cluster.ineligibility() {
                 Some(reason) => (Condition::Degraded, reason),
-                None => (Condition::Ok, "this node may lead shards".to_owned()),
+                None => (Condition::Ok, "this node is eligible to lead shards".to_owned()),
             }));
         }
         if let Some(archive) = &self.local.archive {
@@ -128,7 +128,7 @@ impl Monitor {
         match status.troubles.as_slice() {
             [] if late => (Condition::Degraded, format!("archiving is {:.1} s behind", status.lag_seconds)),
             [] if !open => (Condition::Ok, format!("{} is being opened", status.url)),
-            [] => (Condition::Ok, format!("{} answers", status.url)),
+            [] => (Condition::Ok, format!("{} is reachable", status.url)),
             [first, rest @ ..] => {
                 let more =
                     if rest.is_empty() { String::new() } else { format!(" (and {} more)", rest.len()) };

@@ -102,7 +102,10 @@ impl LocalNode {
     /// The archive, for a request that needs one.
     pub(crate) fn archive(&self) -> Result<&ArchiveTask> {
         self.archive.as_ref().ok_or_else(|| {
-            Error::new(Code::InvalidArgument, "this node has no archive: set archive.url and restart it")
+            Error::new(
+                Code::InvalidArgument,
+                "this node has no archive; set archive.url and restart the node",
+            )
         })
     }
 }

@@ -65,7 +65,7 @@ impl Extent {
         Error::new(
             Code::UnknownStream,
             format!(
-                "stream {} was deleted; what it held can be read with `as_of` an earlier time",
+                "stream {} was deleted; to read its records, set `as_of` to a time before the deletion",
                 self.name
             ),
         )
@@ -308,8 +308,8 @@ impl ReadSession {
         self.reads.corruption.record(&corruption);
         // Log why the archive failed too, but return the corruption, which is what needs a repair.
         found.map_err(|error| {
-            tracing::error!(stream = %self.extent.name, error = %error.message, "the archive can't stand \
-                                                                                 in for it");
+            tracing::error!(stream = %self.extent.name, error = %error.message, "the fallback read from \
+                the archive failed too");
             self.reads.corruption.unservable(&self.extent.shard, corruption)
         })
     }
@@ -352,8 +352,7 @@ impl ReadSession {
         Error::new(
             Code::Corruption,
             format!(
-                "stream {}: offset {} is neither in the local segments nor in the archive; run \
-                 `duramen-restore verify`",
+                "stream {}: offset {} is neither in the WAL nor in the archive; run `duramen-restore verify`",
                 self.extent.name, self.next
             ),
         )
@@ -361,8 +360,8 @@ impl ReadSession {
 
     fn not_indexed(&self, offset: Offset) -> Error {
         let message = format!(
-            "stream {}: offset {offset} is in the local log, which has no index file for it any more; it \
-             can be read as soon as it is archived",
+            "stream {}: offset {offset} is in the WAL, but its index file is missing; it can be read as \
+             soon as it is archived",
             self.extent.name
         );
         Error::new(Code::Unavailable, message)
@@ -423,7 +422,8 @@ impl ReadSession {
         let permit = usize::try_from(row.item).unwrap_or(usize::MAX);
         let found = self.entries.front().and_then(|(_, entry)| entry.batch(permit));
         let bytes = found.ok_or_else(|| {
-            let reason = format!("entry {} has no batch {}, which the hot index names", row.index, row.item);
+            let reason =
+                format!("entry {} has no batch {}, although the index refers to it", row.index, row.item);
             corrupt(&self.extent.name, &reason)
         })?;
         Batch::from_trusted(bytes).map_err(|error| corrupt(&self.extent.name, &error))
@@ -480,8 +480,8 @@ fn below_trim(stream: &StreamRef, at: Offset, first: Offset) -> Error {
     Error::new(
         Code::OutOfRange,
         format!(
-            "stream {stream}: offset {at} is trimmed, the first readable offset is {first}: begin there, \
-             or read the stream as of an instant before the trim"
+            "stream {stream}: offset {at} was trimmed, and the first readable offset is {first}; start \
+             there, or set `as_of` to a time before the trim"
         ),
     )
     .with_first_readable(first)

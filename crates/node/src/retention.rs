@@ -83,7 +83,7 @@ impl Retention {
             if let Err(error) = self.retain_stream(shard, &stream, now, found).await {
                 tracing::warn!(
                     shard = %shard.id, stream = %stream.name, %error,
-                    "retention could not be enforced; it is tried again"
+                    "failed to enforce the stream's retention; retrying"
                 );
             }
         }
@@ -107,7 +107,7 @@ impl Retention {
             to = to.max(self.first_kept(shard, stream, Limit::Later(cutoff), found).await?);
         }
         if to > stream.trimmed {
-            tracing::debug!(shard = %shard.id, stream = %stream.name, %to, "retention trims");
+            tracing::debug!(shard = %shard.id, stream = %stream.name, %to, "trimming the stream to enforce its retention");
             self.catalog
                 .control(shard, ControlOp::TrimStream { stream: stream.id, to }, &stream.name)
                 .await?;

@@ -96,7 +96,7 @@ impl Node {
             tokio::select! {
                 stopped = stops => drop(stopped?),
                 error = full => {
-                    tracing::warn!(%error, "what was not acknowledged is given up; the next start has what was");
+                    tracing::warn!(%error, "abandoning unacknowledged writes at shutdown; acknowledged writes are kept");
                 }
             }
             // A peer whose request is cut off can't know its outcome, so wait for the last responses.
@@ -107,10 +107,10 @@ impl Node {
             let sealed = blocking
                 .run(move || wal.shutdown())
                 .await
-                .map_err(|error| StartError::Other(format!("sealing the log: {error}")))?;
+                .map_err(|error| StartError::Other(format!("failed to seal the WAL: {error}")))?;
             match sealed {
                 Err(error) if error.is_disk_full() => {
-                    tracing::warn!(%error, "the log could not be sealed; the next start reads its last segment");
+                    tracing::warn!(%error, "failed to seal the WAL; the next start will scan its last segment");
                 }
                 sealed => sealed?,
             }

@@ -176,7 +176,7 @@ pub mod shard {
             let rpc =
                 ShardRpc::of_kind(kind).ok_or_else(|| format!("{kind:?} is not a request for a replica"))?;
             let no_archive: &StateLoader<'_> =
-                &|_| Box::pin(async { Err("a snapshot needs an archive".into()) });
+                &|_| Box::pin(async { Err("installing a snapshot requires an archive".into()) });
             self.handle(rpc, body, no_archive).await.map_err(|rejection| rejection.to_string())
         }
 

@@ -67,17 +67,18 @@ pub fn page_cache(bytes: usize) -> PageCache {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(
-        "{} can't be read: {source}; check the disk. If it can't read this file any more, stop the node, \
-         delete it and start the node: it is made anew from the log, or what it covered is read from the \
-         archive once it is there",
+        "cannot read the index file {}: {source}; check the disk. If the file stays unreadable, stop the \
+         node, delete the file and restart. The node then rebuilds the index from the WAL, or reads the \
+         affected records from the archive once they are archived",
         path.display()
     )]
     Io { path: PathBuf, source: io::Error },
     /// No data is lost: unwritten rows remain in memory and in the WAL, and a file that wasn't removed is no longer used.
     #[error("cannot {action} {}: {source}", path.display())]
     Change { action: &'static str, path: PathBuf, source: io::Error },
-    #[error("{} is damaged ({source}); stop the node, delete it and start the node: it is \
-             made anew from the log, or what it covered is read from the archive once it is there", path.display())]
+    #[error("the index file {} is corrupt ({source}). Stop the node, delete the file and restart. The node \
+        then rebuilds the index from the WAL, or reads the affected records from the archive once they are \
+        archived", path.display())]
     Damaged { path: PathBuf, source: duramen_types::DecodeError },
 }
 
@@ -345,7 +346,7 @@ impl HotIndex {
     }
 
     fn missing_rows(&self, part: &SealedChunk, item: &StreamItem) -> Error {
-        let reason = format!("it has no rows {}.. for stream {}", item.first, item.stream);
+        let reason = format!("rows {}.. of stream {} are missing", item.first, item.stream);
         let source = duramen_types::DecodeError::invalid("hot index file", reason);
         Error::Damaged { path: part.path.clone(), source }
     }
@@ -354,7 +355,10 @@ impl HotIndex {
         match self.page(part, None)? {
             Page::Directory(directory) => Ok(directory),
             Page::Rows(_) | Page::Streams(_) => {
-                let source = duramen_types::DecodeError::invalid("hot index file", "its directory is a page");
+                let source = duramen_types::DecodeError::invalid(
+                    "hot index file",
+                    "expected the directory, but found a page",
+                );
                 Err(Error::Damaged { path: part.path.clone(), source })
             }
         }
@@ -394,7 +398,7 @@ impl HotIndex {
 /// Why an index file fails verification. The message doesn't include the file's path.
 #[derive(Debug, thiserror::Error)]
 pub enum VerifyError {
-    #[error("its name is not that of an index file")]
+    #[error("the name is not a valid index file name")]
     InvalidName,
     #[error(transparent)]
     Io(io::Error),

@@ -109,7 +109,10 @@ impl LocalIdentity {
 
 /// A status names an address that its sender can't have moved to yet, so two processes may share one id.
 #[derive(Debug, thiserror::Error)]
-#[error("node {replica} ran at {previous_address} a moment ago: it can only move once it is silent there")]
+#[error(
+    "node {replica} was recently active at {previous_address}, and can only move to a new address after it \
+     has stopped there"
+)]
 pub struct AddressConflict {
     replica: ReplicaId,
     previous_address: String,
@@ -193,7 +196,7 @@ impl Peers {
         let fence = self.fence.get_or_init(|| fence);
         let node = self.id();
         let next = if fence.allows_rejoin() {
-            ". After a restart it rejoins as a new member, and keeps its files in `.lost`"
+            ". After a restart, the node moves its files to `.lost` and rejoins as a new member"
         } else {
             ""
         };
@@ -232,7 +235,9 @@ impl Peers {
                 peer.sent += body.len() as u64;
                 peer.address.clone()
             }
-            _ => return Err(RpcError::Unsent(format!("node {replica} has not been heard from"))),
+            _ => {
+                return Err(RpcError::Unsent(format!("no status has been received from node {replica} yet")));
+            }
         };
         self.send_to_address(&address, Some(replica), kind, body, timeout).await
     }
@@ -297,7 +302,7 @@ impl Peers {
             address.clone_into(&mut peer.address);
         }
         if peer.heard.is_some() && !self.was_heard_within(peer, UNREACHABLE_AFTER) {
-            tracing::info!(node = replica.number(), address = peer.address, "a node of the cluster is back");
+            tracing::info!(node = replica.number(), address = peer.address, "a peer is reachable again");
         }
         peer.advance_kept(status.reports.iter().map(|report| report.kept));
         (peer.heard, peer.greeting) = (Some(self.clock.wall().monotonic()), Some(status));
@@ -395,7 +400,7 @@ impl Peers {
 }
 
 fn undecodable_response(address: &str, error: &DecodeError) -> RpcError {
-    RpcError::Lost(format!("{address}: its answer can't be read: {error}"))
+    RpcError::Lost(format!("cannot decode the response from {address}: {error}"))
 }
 
 /// Sends a request on behalf of a node that belongs to no cluster yet, and returns the body of the response.

@@ -321,7 +321,7 @@ impl Shard {
             .wait(Some(Duration::from_secs(10)))
             .metrics(
                 |metrics| metrics.purged.as_ref().is_some_and(|id| id.index() >= through.index.get()),
-                "the log is purged",
+                "the Raft log is purged",
             )
             .await
             .map_err(io_error)?;
@@ -387,7 +387,7 @@ async fn lead(raft: &openraft::Raft<ShardRaft, Machine>) -> io::Result<()> {
                             && Some(id.index()) >= metrics.last_log_index
                     })
             },
-            "this node leads and has applied its term's first entry",
+            "this node is the leader and has applied the first entry of its term",
         )
         .await
         .map(|_| ())

@@ -96,7 +96,8 @@ impl HybridClock {
             tracing::warn!(
                 clock = rfc3339(shown),
                 expected = rfc3339(expected),
-                "the machine's clock has leapt more than a day ahead: it is followed if it stays there for a minute"
+                "the system clock has jumped forward by more than a day; the node will adopt the new time \
+                 if it persists for a minute"
             );
             self.jumped_at.store(micros, Ordering::Relaxed);
         } else if Duration::from_micros(micros.saturating_sub(jumped_at)) >= JUMP_FOLLOW_DELAY {
@@ -201,8 +202,8 @@ impl Age {
 /// What an operator is told about a log whose time is `ahead` of the wall clock.
 pub fn describe_jump(ahead: Duration) -> String {
     format!(
-        "the log's time is {} s ahead of the clock: a clock was ahead, or one is behind now. Recent records can't be restored by \
-         time: see the runbook, \"Log time ahead\"",
+        "log time is {} s ahead of the system clock, because a clock was ahead earlier or is behind now. \
+         Recent records cannot be restored by timestamp (runbook, \"Log time ahead\")",
         ahead.as_secs()
     )
 }

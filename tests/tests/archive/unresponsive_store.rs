@@ -88,7 +88,7 @@ async fn read_sends_heartbeats_and_then_times_out() -> Result<()> {
             ensure!(began.elapsed() < Duration::from_secs(120), "it waits for ever");
         };
         let error = error_of(&status).with_context(|| format!("{status:?}"))?;
-        ensure!(error.code == "unavailable" && error.message.contains("no answer"), "{error:?}");
+        ensure!(error.code == "unavailable" && error.message.contains("no response"), "{error:?}");
         ensure!(began.elapsed() < Duration::from_secs(40), "after {:?}", began.elapsed());
         ensure!(heartbeats > 3, "{heartbeats} signs of life");
     }

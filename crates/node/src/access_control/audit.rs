@@ -117,7 +117,7 @@ impl AuditTrail {
         while !self.local.closing.is_cancelled() {
             if let Err(error) = self.write().await {
                 self.local.metrics.access().audit_failed();
-                tracing::debug!(%error, "the audit trail can't be written yet");
+                tracing::debug!(%error, "failed to write the audit log; retrying");
                 tokio::time::sleep(JOB_INTERVAL).await;
             } else {
                 let _ = timeout(JOB_INTERVAL, self.has_records.notified()).await;
@@ -235,7 +235,7 @@ impl AuditTrail {
         self.rejected_actions.lock().0 = Duration::ZERO;
         self.summarise_rejections();
         if !matches!(timeout(JOB_INTERVAL * 2, self.write()).await, Ok(Ok(()))) {
-            tracing::warn!("the last audit records could not be appended: only their lines remain");
+            tracing::warn!("failed to append the last audit records; they exist only in the server log");
         }
     }
 }

@@ -14,7 +14,7 @@ use super::store::Invalid;
 use super::table::{Right, Token};
 use crate::call::Call;
 
-const NO_TLS: &str = "this port speaks TLS: use https://";
+const NO_TLS: &str = "this port requires TLS; use https://";
 
 /// The port or endpoint at which a request arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +65,7 @@ impl Access {
             self.sync.refresh().await.map_err(|_| {
                 Error::new(
                     Code::Unavailable,
-                    "this node can't read the newest table of tokens now: try again, or ask another node",
+                    "this node cannot read the latest token table; try again, or use another node",
                 )
             })?;
             found = find();
@@ -105,24 +105,24 @@ impl Access {
         let message = match invalid {
             Invalid::NoTls => NO_TLS.to_owned(),
             Invalid::Missing => {
-                "this node requires a token: send it as `Authorization: Bearer TOKEN`".to_owned()
+                "this node requires a token; send it as `Authorization: Bearer TOKEN`".to_owned()
             }
             Invalid::Malformed => {
-                format!("the header must be `Authorization: Bearer TOKEN`, and {NotAToken}")
+                format!("invalid Authorization header (expected `Authorization: Bearer TOKEN`): {NotAToken}")
             }
             Invalid::Unknown => {
-                "this cluster does not know the token: ask an administrator for one".to_owned()
+                "the token is unknown to this cluster; ask an administrator for a token".to_owned()
             }
-            Invalid::Revoked => "the token was revoked: ask an administrator for a new one".to_owned(),
+            Invalid::Revoked => "the token was revoked; ask an administrator for a new one".to_owned(),
             Invalid::Expired(token) => format!(
-                "token {} expired at {}, and it is {} here: ask an administrator for a new one",
+                "token {} expired at {} (the node's time is {}); ask an administrator for a new one",
                 token.name,
                 rfc3339(token.expires.unwrap_or_default()),
                 rfc3339(self.local.wall_time())
             ),
             Invalid::Restored => {
-                let message = "this cluster was restored, and takes the old tokens once an administrator has run \
-                               `duramenctl token accept-restored`: try again";
+                let message = "this cluster was restored, and does not accept its earlier tokens yet; try \
+                    again after an administrator has run `duramenctl token accept-restored`";
                 return Error::new(Code::Unavailable, message);
             }
         };

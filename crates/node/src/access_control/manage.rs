@@ -48,7 +48,7 @@ impl NewToken {
 
 /// `"default"`, `"none"` or a number.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase", expecting = "a limit is a number, \"none\" or \"default\"")]
+#[serde(rename_all = "lowercase", expecting = "a limit must be a number, \"none\" or \"default\"")]
 pub enum LimitChange {
     Default,
     None,
@@ -90,15 +90,18 @@ impl Access {
     pub(crate) async fn create_token(&self, token: Token) -> Result<Value> {
         let name = &token.name;
         if token.allow.is_empty() {
-            return invalid("a token needs a right: read, append, admin or observe");
+            return invalid("a token needs at least one permission: read, append, admin or observe");
         }
         if token.allow.contains(&Right::Observe) && (token.tenant.is_some() || token.streams.is_some()) {
             return invalid(
-                "`observe` shows all tenants: make a token of its own for it, without a tenant or streams",
+                "the `observe` permission covers all tenants, so it cannot be restricted to a tenant or to \
+                 streams; create a separate token for it",
             );
         }
         if name.as_str().strip_prefix("admin-").is_some_and(|rest| rest.parse::<u64>().is_ok()) {
-            return invalid(format!("{name} is the name for a node's first token: choose another"));
+            return invalid(format!(
+                "the name {name} is reserved for a node's bootstrap token; choose another name"
+            ));
         }
         if let Some(tenant) = &token.tenant {
             self.tenants.check_exists(tenant).await?;
@@ -110,8 +113,8 @@ impl Access {
                     Some(known) if repeats(&token, known, self.local.wall_time()) => return Ok(()),
                     Some(_) => {
                         return invalid(format!(
-                            "token {name} exists already, and can't be changed: make another, then revoke \
-                         this one"
+                            "token {name} already exists and cannot be changed; create a token with \
+                             another name, then revoke this one"
                         ));
                     }
                     None => {}
@@ -119,13 +122,13 @@ impl Access {
                 if table.restrictions.revoked.contains(&token.hash)
                     || table.tokens.iter().any(|known| known.hash == token.hash)
                 {
-                    return invalid("this secret was used before: make a new one");
+                    return invalid("this token secret has been used before; generate a new one");
                 }
                 table.tokens.push(token.clone());
                 if encode(table).len() as u64 > largest {
                     return Err(Error::new(
                         Code::LimitReached,
-                        "the table of tokens is full: revoke those that nobody uses",
+                        "the token table is full; revoke unused tokens",
                     ));
                 }
                 Ok(())
@@ -157,12 +160,13 @@ impl Access {
         }
         let Some(hash) = found else {
             return invalid(format!(
-                "there is no token {name}, or it is revoked already: see `duramenctl token list`"
+                "token {name} does not exist or is already revoked; see `duramenctl token list`"
             ));
         };
         if known.read().own.as_ref().is_some_and(|own| own.hash == hash) {
             return invalid(format!(
-                "{name} is this node's first token: replace or remove its file, then reload the node (SIGHUP)"
+                "{name} is this node's bootstrap token and cannot be revoked here; replace or remove its \
+                 file, then reload the node (SIGHUP)"
             ));
         }
         Ok(self.apply_restrictions(Restrictions { revoked: [hash].into(), ..Restrictions::default() }).await)
@@ -184,7 +188,9 @@ impl Access {
                 (_, LimitChange::Default) => None,
                 (_, LimitChange::None) => Some(u64::MAX),
                 (Limit::AppendRate | Limit::ReadRate | Limit::OperationRate, LimitChange::To(0)) => {
-                    return invalid("a rate can't be 0: to shut a tenant out, limit its calls to 0");
+                    return invalid(
+                        "a rate limit cannot be 0; to block a tenant, set its `calls` limit to 0",
+                    );
                 }
                 (Limit::AppendRate, LimitChange::To(rate)) => {
                     self.store.config.load().check_append_rate(ByteSize(rate)).or_else(invalid)?;

@@ -227,19 +227,20 @@ impl Quotas {
     fn limit_error(&self, tenant: &TenantName, limit: Limit, max: u64, wait: Option<Duration>) -> Error {
         self.local.metrics.access().limited(tenant.as_str(), limit.name());
         let unit = match limit {
-            Limit::AppendRate => "bytes appended a second",
-            Limit::ReadRate => "bytes read a second",
-            Limit::OperationRate => "operations a second",
+            Limit::AppendRate => "bytes appended per second",
+            Limit::ReadRate => "bytes read per second",
+            Limit::OperationRate => "operations per second",
             Limit::Streams => "streams",
             Limit::Calls => "open calls",
         };
         let retry_after = wait.map(|wait| Duration::from_millis((wait.as_secs_f64() * 1e3).ceil() as u64));
         let (code, advice) = match retry_after {
             Some(wait) => (Code::RateLimited, format!("try again in {wait:?}")),
-            None => (Code::LimitReached, "delete one".to_owned()),
+            None => (Code::LimitReached, "delete a stream".to_owned()),
         };
         let message = format!(
-            "tenant {tenant} is at its limit of {max} {unit}: {advice}, or have it raised (`duramenctl tenant limit`)"
+            "tenant {tenant} is at its limit of {max} {unit}; {advice}, or ask an administrator to raise \
+             the limit (`duramenctl tenant limit`)"
         );
         Error::new(code, message).with_more(More { limit: Some(max), retry_after, ..More::default() })
     }
@@ -248,8 +249,9 @@ impl Quotas {
         let max = self.store.config.load().listen.calls;
         let mut calls = self.calls.lock();
         if calls.open.len() >= max {
-            let message =
-                format!("the node has {max} open calls (listen.calls): try again in {CALL_RETRY_DELAY:?}");
+            let message = format!(
+                "the node is at its limit of {max} open calls (listen.calls); try again in {CALL_RETRY_DELAY:?}"
+            );
             return Err(Error::new(Code::RateLimited, message)
                 .with_more(More { retry_after: Some(CALL_RETRY_DELAY), ..More::default() }));
         }

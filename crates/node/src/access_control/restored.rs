@@ -24,7 +24,10 @@ impl Access {
     /// Takes over the parent's tokens and limits.
     pub(crate) async fn accept_restored(&self) -> Result<()> {
         let parents = self.parents_table().await?.ok_or_else(|| {
-            Error::new(Code::InvalidArgument, "this cluster was not restored: there is nothing to accept")
+            Error::new(
+                Code::InvalidArgument,
+                "this cluster was not restored, so there are no tokens to accept",
+            )
         })?;
         self.sync
             .change_table(|table| {
@@ -55,14 +58,16 @@ impl Access {
                 self.accept_restored().await?;
                 self.trail.record(&Entry::of_node("accept_restored", "ok"));
             } else if table.as_ref().is_some_and(|table| !table.tokens.is_empty()) {
-                tracing::warn!("clients of the restored history wait for `duramenctl token accept-restored`");
+                tracing::warn!(
+                    "tokens from before the restore are rejected until you run `duramenctl token accept-restored`"
+                );
             }
             known.write().of_parent =
                 Some(table.iter().flat_map(|table| &table.tokens).map(|token| token.hash).collect());
             Ok::<_, Error>(())
         };
         if let Err(error) = look.await {
-            tracing::warn!(%error, "the tokens of the restored history can't be read or accepted yet");
+            tracing::warn!(%error, "failed to read or accept the tokens from before the restore; retrying");
         }
         if !is_settled() {
             tokio::time::sleep(RETRY_DELAY).await;
@@ -103,7 +108,7 @@ impl Access {
             for branch in others {
                 match newest(&history, &branch).await {
                     Err(error) if error.code == Code::Corruption => {
-                        tracing::warn!(%branch, %error, "its revocations can't be read")
+                        tracing::warn!(%branch, %error, "failed to read the token revocations of another branch")
                     }
                     found => {
                         let revoked = found?.map(|found| found.restrictions.revoked).unwrap_or_default();
@@ -123,7 +128,7 @@ impl Access {
             let record = match records.previous().await {
                 // An old table may have expired from the archive. Revocations are safe, because `salvage` copies them separately.
                 Err(error) if error.code == Code::Corruption => {
-                    tracing::warn!(%error, "an older table of tokens can't be read, and is skipped");
+                    tracing::warn!(%error, "skipping an older token table that cannot be read");
                     None
                 }
                 record => record?,

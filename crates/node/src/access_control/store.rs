@@ -78,20 +78,20 @@ impl TokenStore {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
     #[error(
-        "{path} can't be read: {cause}. Remove it, and the node takes the tokens from the log; then repeat any \
-         `duramenctl token revoke` that had not reached the log"
+        "cannot read {path}: {cause}. Remove the file, and the node reloads the tokens from the replicated \
+         log. Then repeat any `duramenctl token revoke` that had not been committed"
     )]
     Read { path: PathBuf, cause: io::Error },
-    #[error("{path} can't be written: {cause}")]
+    #[error("cannot write {path}: {cause}")]
     Write { path: PathBuf, cause: io::Error },
     #[error(
-        "this node has required tokens ({path}), and access.tokens is not set now: set it to \"require\", or to \"off\" to let \
-         everybody in"
+        "this node required tokens before (see {path}), but access.tokens is not set now; set it to \
+         \"require\", or to \"off\" to disable authentication"
     )]
     ModeNotSet { path: PathBuf },
     #[error(
-        "the first token, {path}: {cause}. The node's user must be able to read one there; `echo duramen_$(openssl rand -hex 32)` \
-         makes one"
+        "cannot load the bootstrap token from {path}: {cause}. The file must contain a token and be \
+         readable by the node's user. To generate a token, run `echo duramen_$(openssl rand -hex 32)`"
     )]
     BootstrapToken { path: PathBuf, cause: io::Error },
 }
@@ -136,12 +136,15 @@ impl TokenState {
         let of_others = |token: &Token| token.node.is_some_and(|node| node != self.node);
         if self.own.as_ref().is_some_and(|own| self.stored.restrictions.revoked.contains(&own.hash)) {
             Some(
-                "this node's first token was revoked, and still opens it: replace its file, then reload the node",
+                "this node's bootstrap token was revoked, but still works on this node; replace its file, \
+                 then reload the node",
             )
         } else if mode.is_none() && self.stored.table.tokens.iter().any(of_others) {
-            Some("other nodes use tokens, and this one lets everybody in: set access.tokens")
+            Some("other nodes use tokens, but authentication is off on this node; set access.tokens")
         } else if mode == Some(Tokens::Require) && self.of_parent.is_some() && self.may_wait() {
-            Some("clients of the restored history wait for `duramenctl token accept-restored`")
+            Some(
+                "tokens from before the restore are rejected until you run `duramenctl token accept-restored`",
+            )
         } else {
             None
         }
@@ -256,7 +259,7 @@ impl Files {
             Err(error) if error.kind() == io::ErrorKind::NotFound && !self.is_provided => {
                 let halves = [self.random.bytes16(), self.random.bytes16()];
                 let secret = Secret::from_random(std::array::from_fn(|at| halves[at / 16][at % 16]));
-                tracing::info!(file = %file.display(), "making the first token");
+                tracing::info!(file = %file.display(), "creating the bootstrap token");
                 durable::write_private(&*self.disk, file, format!("{}\n", secret.expose()).as_bytes())
                     .map(|()| secret)
             }

@@ -78,7 +78,7 @@ impl TableSync {
         let round = self.begun.fetch_add(1, Ordering::AcqRel);
         let result = Box::pin(self.read_table()).await;
         if let (Err(error), None | Some((_, Ok(())))) = (&result, &*last) {
-            tracing::warn!(%error, "the newest table of tokens can't be read; new tokens wait");
+            tracing::warn!(%error, "failed to read the latest token table; new tokens do not work on this node yet");
         }
         last.insert((round, result)).1.clone()
     }

@@ -139,7 +139,10 @@ impl Table {
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self> {
         serde_json::from_slice(bytes).map_err(|error| {
-            Error::new(Code::Unavailable, format!("the table of tokens needs a newer release: {error}"))
+            Error::new(
+                Code::Unavailable,
+                format!("cannot decode the token table, which needs a newer release: {error}"),
+            )
         })
     }
 

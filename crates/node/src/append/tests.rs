@@ -65,7 +65,7 @@ async fn rejected_append_creates_no_stream() {
         assert_eq!(error.code, code, "{error}");
         assert!(!error.code.may_have_had_effect());
         let found = node.describe_stream(&stream("orders")).await;
-        assert_eq!(found.unwrap_err().code, Code::UnknownStream, "refused with {error}");
+        assert_eq!(found.unwrap_err().code, Code::UnknownStream, "rejected with {error}");
     }
     // Programs rely on a missing stream having a tail of 0.
     let request = AppendRequest { match_offset: Some(Offset::new(3)), ..one_record("orders") };

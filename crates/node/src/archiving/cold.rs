@@ -98,7 +98,8 @@ impl ArchiveTask {
         }
         let opened = self.opened().await?;
         let boundary = opened.shards.get(&shard).map(|open| &open.boundary);
-        let boundary = boundary.ok_or_else(|| Error::new(Code::Internal, format!("no shard {shard}")))?;
+        let boundary =
+            boundary.ok_or_else(|| Error::new(Code::Internal, format!("shard {shard} does not exist")))?;
         match boundary.load_full().filter(|_| self.leads(shard)) {
             Some(boundary) => Ok(boundary),
             // Another node archives it.
@@ -288,7 +289,7 @@ impl ColdReader {
 }
 
 fn store_timeout(url: &str) -> Error {
-    let message = format!("the archive at {url} gave no answer within {STORE_TIMEOUT:?}; try again");
+    let message = format!("no response from the archive at {url} within {STORE_TIMEOUT:?}; try again");
     Error::new(Code::Unavailable, message)
 }
 

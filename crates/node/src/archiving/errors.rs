@@ -90,7 +90,7 @@ impl Errors {
     pub(super) fn failed(&self, part: Activity, error: String) {
         if let Some(times) = self.count_failure(part) {
             let shard = part.shard().map(tracing::field::display);
-            tracing::error!(%part, shard, error, times, "archiving failed; it is tried again");
+            tracing::error!(%part, shard, error, times, "archiving failed; retrying");
         }
         self.set(part, error);
     }
@@ -109,7 +109,7 @@ impl Errors {
     /// Notes that `part` fails no longer.
     pub(super) fn recovered(&self, part: Activity) {
         if self.throttle.succeeds(part) {
-            tracing::info!(%part, "archiving goes on");
+            tracing::info!(%part, "archiving has resumed");
         }
         self.clear(part);
     }
@@ -172,7 +172,7 @@ impl Shared {
             Ok(Ok(())) => self.errors.clear(Activity::Store),
             Ok(Err(error)) => self.errors.set(Activity::Store, error.to_string()),
             Err(_) => {
-                self.errors.set(Activity::Store, format!("no answer within {PROBE_TIMEOUT:?}"));
+                self.errors.set(Activity::Store, format!("no response within {PROBE_TIMEOUT:?}"));
             }
         }
         *last = Some(self.clock.wall().monotonic());
@@ -213,18 +213,18 @@ mod tests {
     fn success_clears_only_its_own_error() {
         let errors = Errors::new(Arc::new(HybridClock::new(Arc::new(SystemClock::new()))));
         assert_eq!((errors.is_empty(), errors.summary()), (true, None));
-        errors.set(Activity::Shard(ShardId::new(2)), "no answer".to_owned());
+        errors.set(Activity::Shard(ShardId::new(2)), "no response".to_owned());
         let since = errors.list()[0].since;
-        errors.set(Activity::Shard(ShardId::new(1)), "shard 1: refused".to_owned());
+        errors.set(Activity::Shard(ShardId::new(1)), "shard 1: rejected".to_owned());
         assert_eq!(errors.list()[0].message, "refused");
-        errors.set(Activity::Shard(ShardId::new(2)), "still no answer".to_owned());
+        errors.set(Activity::Shard(ShardId::new(2)), "still no response".to_owned());
         errors.clear(Activity::Shard(ShardId::new(1)));
         errors.clear(Activity::Closing);
         let left = errors.list();
         assert_eq!(left.len(), 1, "{left:?}");
-        assert_eq!((left[0].part.as_str(), left[0].message.as_str()), ("shard 2", "still no answer"));
+        assert_eq!((left[0].part.as_str(), left[0].message.as_str()), ("shard 2", "still no response"));
         assert_eq!(left[0].since, since, "it has been failing since the first time");
-        assert_eq!(errors.summary().unwrap(), "shard 2: still no answer");
+        assert_eq!(errors.summary().unwrap(), "shard 2: still no response");
         errors.clear(Activity::Shard(ShardId::new(2)));
         assert!(errors.is_empty());
     }

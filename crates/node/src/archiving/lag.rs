@@ -143,7 +143,7 @@ impl Shared {
             tracing::info!(
                 entries = lag.entries,
                 since,
-                "not archived yet: the nodes that lead next will do it"
+                "some entries are not archived yet; the next shard leaders will archive them"
             );
             return;
         }
@@ -153,8 +153,9 @@ impl Shared {
         tracing::warn!(
             entries = lag.entries,
             bytes = lag.bytes,
-            "not archived: {} since {since}, which are on this disk only. Before the machine or its disk goes, start the node again until \
-             `duramenctl archive status` shows no lag, or run `duramen-archiver run --data {data} --archive {url}`",
+            "not archived: {} of entries written since {since} exist only on this disk. Before you remove \
+             the machine or its disk, run `duramen-archiver run --data {data} --archive {url}`, or run the \
+             node until `duramenctl archive status` shows no lag",
             bytesize::ByteSize(lag.bytes)
         );
     }
@@ -195,7 +196,7 @@ impl Shared {
             // The archive has advanced in the meantime, and these entries were purged.
             Ok(Err(duramen_wal::Error::Purged { .. })) | Err(_) => {}
             Ok(Err(error)) => {
-                tracing::warn!(shard = %id, %error, "what is not archived can't be counted exactly");
+                tracing::warn!(shard = %id, %error, "failed to measure the archive lag exactly");
                 *pending.backlog.lock() = Some(Backlog { archived, ..before });
             }
         }

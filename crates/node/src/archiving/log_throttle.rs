@@ -64,7 +64,11 @@ mod tests {
             .filter_map(|second| Some((second, throttle.fails(Activity::Closing, at(second))?)))
             .collect();
         assert_eq!(lines, [(0, 1), (600, 1200), (1200, 1200)]);
-        assert_eq!(throttle.fails(Activity::Store, at(1200)), Some(1), "another part is another trouble");
+        assert_eq!(
+            throttle.fails(Activity::Store, at(1200)),
+            Some(1),
+            "each activity is throttled separately"
+        );
 
         assert!(throttle.succeeds(Activity::Closing) && !throttle.succeeds(Activity::Closing));
         assert_eq!(throttle.fails(Activity::Closing, at(1201)), None, "it comes and goes");

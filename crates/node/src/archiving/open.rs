@@ -106,11 +106,12 @@ pub fn open_history(
 /// Why a node may not write where its configuration points.
 #[derive(Debug, thiserror::Error)]
 pub enum ClaimError {
-    #[error("the archive: {0}")]
+    #[error("archive error: {0}")]
     Archive(#[from] duramen_archive::Error),
     #[error(
-        "{url} holds archive {found}, this node's data belongs to archive {expected}: set archive.url to that one. If it \
-         is lost, move the data directory away and restore from another copy, or start a new log in an empty one"
+        "{url} contains archive {found}, but this node's data belongs to archive {expected}; set \
+         archive.url to the location of that archive. If it is lost, move the data directory away, and \
+         then restore from another copy or start a new log in an empty directory"
     )]
     Foreign { url: String, found: ArchiveId, expected: ArchiveId },
 }
@@ -153,11 +154,12 @@ pub(super) async fn identify(store: &Store, expected: ArchiveId) -> Result<(), C
 /// Why the archive, or one shard's part of it, can't be opened.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum OpenError {
-    #[error("the data directory is bound to no archive")]
+    #[error("the data directory does not belong to an archive")]
     Unbound,
     #[error(
-        "shard {shard}: the archive holds entries to index {archived} that this node's log, which ended at {local}, does not \
-         continue: the data directory is older than its archive. Start from the archive instead: `duramen-restore hydrate`"
+        "shard {shard}: the data directory is older than its archive: the archive has entries up to index \
+         {archived} that are not in this node's WAL, which ended at {local}. Rebuild the node from the \
+         archive with `duramen-restore hydrate`"
     )]
     ArchiveIsAhead { shard: ShardId, archived: Index, local: Index },
     #[error(transparent)]
@@ -185,7 +187,7 @@ impl Shared {
                 }
                 Err(error) => {
                     self.opening.attempted.send_replace(true);
-                    tracing::error!(%error, "the archive can't be opened; trying again in {pause:?}");
+                    tracing::error!(%error, "failed to open the archive; retrying in {pause:?}");
                     self.errors.set(Activity::Opening, error.to_string());
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(LONGEST_RETRY);

@@ -66,7 +66,8 @@ pub async fn open_restored(
         }
         Ok(_) => None,
         Err(error) => {
-            tracing::warn!(%error, "what a restore brought can't be read without the archive");
+            tracing::warn!(%error, "failed to open the local copy of the restored records; they can only \
+                be read from the archive");
             None
         }
     }

@@ -45,7 +45,8 @@ pub(super) async fn free_space_on_demand(shared: Arc<Shared>, opened: Arc<OpenAr
         {
             last_warning = Some(Instant::now());
             tracing::warn!(
-                "the disk is nearly full: archived segments go before local_retention asks for it, and reads of them are cold"
+                "the disk is nearly full; deleting archived WAL segments earlier than local_retention \
+                 specifies. Their records will be read from the archive"
             );
         }
     }
@@ -157,7 +158,7 @@ impl Shared {
                 Ok(()) => self.errors.recovered(part),
                 Err(error) => {
                     if let Some(times) = self.errors.count_failure(part) {
-                        tracing::error!(%shard, %error, times, "local segments can't be purged; it is tried again");
+                        tracing::error!(%shard, %error, times, "failed to purge archived WAL segments; retrying");
                     }
                     done = false;
                 }

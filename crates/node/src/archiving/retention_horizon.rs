@@ -53,24 +53,27 @@ impl Shared {
                     earliest,
                 });
             }
-            Ok(Err(error)) => tracing::debug!(%error, "the archive's floor can't be looked up"),
+            Ok(Err(error)) => tracing::debug!(%error, "failed to read the archive's retention horizon"),
             Ok(Ok(None)) | Err(_) => {}
         }
         self.schedule.outcome.lock().horizon_read_at = Some(now);
         if let Some(detail) = self.expiry_error().filter(|_| before.is_none()) {
-            tracing::warn!(detail, "the archive keeps less than this node relies on");
+            tracing::warn!(detail, "archive expiry keeps less history than this node needs");
         }
     }
 
     fn expiry_error(&self) -> Option<String> {
         if self.schedule.outcome().expiry?.has_lapsed {
-            return Some("this node's branch is a copy that has lapsed, and its archived history may be gone: make a new copy".to_owned());
+            return Some(
+                "this node's branch is a copy that has lapsed, so its archived history may have expired; create a new copy"
+                    .to_owned(),
+            );
         }
         let (kept, wanted) = (self.schedule.outcome().expiry?.window, self.settings.archive.recovery_window);
         (kept < wanted).then(|| {
             format!(
-                "archive.recovery_window is {}, and expiry keeps {}: shorten the setting, or give `duramen-archiver expire` a \
-                 longer --window",
+                "archive.recovery_window is {}, but archive expiry keeps only {}; reduce the setting, or \
+                 run `duramen-archiver expire` with a longer --window",
                 humantime::format_duration(wanted),
                 humantime::format_duration(kept)
             )
@@ -97,7 +100,7 @@ impl ArchiveTask {
         match self.shared.schedule.outcome().expiry {
             Some(Expiry { earliest, .. }) if time < earliest => {
                 let message = format!(
-                    "{} has expired from the archive: the earliest is {}",
+                    "{} has expired from the archive; the earliest available time is {}",
                     rfc3339(time),
                     rfc3339(earliest)
                 );

@@ -79,10 +79,10 @@ pub(super) async fn run(shared: Arc<Shared>, opened: Arc<OpenArchive>) {
     let mut last = clock.now();
     loop {
         let Some(cron) = Cron::parse(&schedule.borrow_and_update()) else {
-            tracing::error!(
-                "snapshots can't be scheduled: archive.snapshot_schedule is not a cron expression"
-            );
-            shared.errors.set(Activity::Schedule, "it is not a cron expression".to_owned());
+            tracing::error!("cannot schedule snapshots: archive.snapshot_schedule is not a cron expression");
+            shared
+                .errors
+                .set(Activity::Schedule, "archive.snapshot_schedule is not a cron expression".to_owned());
             return;
         };
         let now = clock.now();
@@ -171,7 +171,7 @@ impl Shared {
                 outcome.verified = standing.full;
                 outcome.findings = u64::try_from(standing.findings.len()).unwrap_or(u64::MAX);
             }
-            Err(error) => tracing::warn!(%error, "the last verification can't be looked up"),
+            Err(error) => tracing::warn!(%error, "failed to read the last verification report"),
         }
     }
 }

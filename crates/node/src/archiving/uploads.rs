@@ -287,7 +287,10 @@ impl Shared {
             }
             Err(error) => {
                 // The first error may be the cause of both.
-                self.errors.failed(Activity::Shard(shard.id), format!("{why}; and beginning again: {error}"));
+                self.errors.failed(
+                    Activity::Shard(shard.id),
+                    format!("{why}; restarting the upload failed too: {error}"),
+                );
                 Err(if error.is_retryable() { UploadFailure::Transient } else { UploadFailure::Permanent })
             }
         }

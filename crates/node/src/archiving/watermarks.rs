@@ -70,7 +70,8 @@ impl WatermarkCache {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => {
                 let path = path.display();
-                tracing::warn!(%path, %error, "it can't be read, and is written anew once the archive is open");
+                tracing::warn!(%path, %error, "cannot read the saved archive positions; the file will be \
+                    rewritten once the archive is open");
             }
         }
         Self { disk, path, note: Mutex::new(note), changed: Notify::new() }
@@ -120,7 +121,7 @@ impl Shared {
         match write.await {
             Ok(Ok(())) => *self.watermarks.note.lock() = note,
             Ok(Err(error)) => {
-                tracing::debug!(path = %self.watermarks.path.display(), %error, "up to where the shards are archived can't be noted")
+                tracing::debug!(path = %self.watermarks.path.display(), %error, "failed to save the archive positions")
             }
             Err(_) => {}
         }
@@ -153,6 +154,6 @@ mod tests {
         durable::write_file(&*disk, &path, &serde_json::to_vec_pretty(&note).unwrap()).unwrap();
         assert_eq!((end(archive, "main"), end(archive, "other"), end(None, "main")), (9, 0, 0));
         durable::write_file(&*disk, &path, b"{").unwrap();
-        assert_eq!(end(archive, "main"), 0, "it is damaged");
+        assert_eq!(end(archive, "main"), 0, "the file is corrupt");
     }
 }

@@ -66,10 +66,14 @@ impl Cluster {
         let done = here.await?;
         let responses =
             try_join_all(others.into_iter().map(|leader| peers.send(leader, &request, FLUSH_TIMEOUT))).await;
-        let responses = responses
-            .map_err(|error| Error::new(Code::Unavailable, format!("another shard's leader: {error}")))?;
+        let responses = responses.map_err(|error| {
+            Error::new(Code::Unavailable, format!("the request to another shard's leader failed: {error}"))
+        })?;
         if leaders().await? != before {
-            return Err(Error::new(Code::Unavailable, "a shard's leader changed meanwhile: try again"));
+            return Err(Error::new(
+                Code::Unavailable,
+                "a shard's leader changed during the operation; try again",
+            ));
         }
         Ok((done, responses))
     }

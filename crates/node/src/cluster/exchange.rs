@@ -145,7 +145,7 @@ impl StatusExchange {
                     }
                     Err(RpcError::Refused(reason)) => Some(Rejection::ByPeer(reason)),
                     Err(error) => {
-                        tracing::debug!(%address, %error, "no greeting is answered there");
+                        tracing::debug!(%address, %error, "the status exchange with a peer failed");
                         None
                     }
                 };
@@ -173,7 +173,7 @@ impl StatusExchange {
             for (address, reason) in
                 rejections.iter().flatten().filter(|(address, reason)| logged.get(address) != Some(reason))
             {
-                tracing::error!(%address, reason, "this node and another one refuse each other");
+                tracing::error!(%address, reason, "the handshake with a peer was rejected");
             }
             *logged = rejections.into_iter().flatten().collect();
         })

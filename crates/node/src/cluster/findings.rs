@@ -42,14 +42,18 @@ pub(super) fn problems(status: &ClusterStatus, facts: &Facts) -> Vec<Finding> {
     let leaderless = status.shards.iter().filter(|shard| shard.leader.is_none());
     let leaderless: Vec<String> = leaderless.map(|shard| shard.shard.to_string()).collect();
     if !leaderless.is_empty() {
-        let message = format!("no leader for shard {}: electing one takes a majority", leaderless.join(", "));
+        let message = format!(
+            "no leader for shard {}: an election requires a majority of the nodes",
+            leaderless.join(", ")
+        );
         found.push(of_cluster("no_leader", message));
     }
     found.extend(status.nodes.iter().flat_map(|node| node_problems(status, node)));
     let members = status.nodes.len();
     if members + facts.departed < facts.expected {
         let message = format!(
-            "cluster.join names {} nodes, and the cluster has {members}: start the others, or remove them from cluster.join",
+            "cluster.join lists {} nodes, but the cluster has {members}; start the missing nodes, or \
+             remove them from cluster.join",
             facts.expected
         );
         found.push(of_cluster("nodes_missing", message));
@@ -61,8 +65,7 @@ pub(super) fn problems(status: &ClusterStatus, facts: &Facts) -> Vec<Finding> {
         found.push(of_cluster("membership_changing", "a membership change has not reached every shard yet"));
     }
     if status.spreading {
-        found
-            .push(of_cluster("rebalancing", "shards are being handed over, so that each node leads as many"));
+        found.push(of_cluster("rebalancing", "shard leadership is being rebalanced between the nodes"));
     }
     found
 }
@@ -77,14 +80,14 @@ fn node_problems(status: &ClusterStatus, member: &MemberStatus) -> Vec<Finding> 
         return found;
     }
     if !member.voter {
-        let why = " has no vote: it is catching up, waits to replace another node, or is one too many";
+        let why = " is not a voter: it is catching up, is waiting to replace another node, or is a spare";
         found.push(of_node("node_not_voting", node, why));
     }
     let replicas =
         status.shards.iter().flat_map(|shard| &shard.replicas).filter(|replica| replica.node == node);
     let seconds = replicas.map(|replica| replica.behind_seconds).fold(0.0, f64::max);
     if member.behind >= MAX_LAG_ENTRIES || seconds >= MAX_LAG_SECONDS {
-        found.push(of_node("node_lagging", node, format_args!(" lacks {} entries", member.behind)));
+        found.push(of_node("node_lagging", node, format_args!(" is {} entries behind", member.behind)));
     }
     found
 }
@@ -97,11 +100,13 @@ pub(super) fn warnings(status: &ClusterStatus, facts: &Facts) -> Vec<Finding> {
     let mut voters = status.nodes.iter().filter(|node| node.voter);
     // A single node without a peer port has no address, and its operator expects no second copy.
     if voters.next().is_some_and(|voter| !voter.address.is_empty()) && voters.next().is_none() {
-        found.push(of_cluster("one_copy", "only one node votes, so `quorum` is one disk"));
+        found.push(of_cluster(
+            "one_copy",
+            "only one node is a voter, so `quorum` appends are stored on only one disk",
+        ));
     }
     if facts.departed > 0 && status.nodes.len() < facts.expected {
-        let message =
-            "cluster.join still names a node that was removed: take it out, and restart the nodes one by one";
+        let message = "cluster.join still lists a removed node; delete its address, and restart the nodes one at a time";
         found.push(of_cluster("stale_join", message));
     }
     found.extend(

@@ -106,7 +106,10 @@ impl Leadership {
         let was_ineligible = self.was_ineligible.swap(problem.is_some(), Ordering::Relaxed);
         if let Some(reason) = problem {
             if !was_ineligible {
-                tracing::warn!(reason, "this node leaves the leading of shards to others");
+                tracing::warn!(
+                    reason,
+                    "this node is ineligible to lead shards, and is transferring leadership to other nodes"
+                );
             }
             let fit = self.candidates(Duration::ZERO);
             join_all(

@@ -44,7 +44,7 @@ impl Membership {
             && let Some(target) = self.wanted(&meta.replica_set(), &meta.caught_up_replicas())
             && let Err(error) = self.change(meta, &target).await
         {
-            tracing::warn!(shard = %meta.id, %error, "its replicas can't be changed now; it is tried again");
+            tracing::warn!(shard = %meta.id, %error, "failed to change the shard's replicas; retrying");
         }
         // A node that lags in shard 0 would undo the latest change.
         let is_due = self
@@ -65,7 +65,7 @@ impl Membership {
             if shard.replica_set() != target
                 && let Err(error) = self.change(shard, &target).await
             {
-                tracing::debug!(shard = %shard.id, %error, "its replicas can't be changed now");
+                tracing::debug!(shard = %shard.id, %error, "failed to change the shard's replicas; retrying");
             }
         }))
         .await;
@@ -91,7 +91,7 @@ impl Membership {
         let Some(directory) = self.local.directory.lock().clone() else { return };
         match self.local.blocking.run(move || directory.set_single_node_flag(is_single)).await {
             Ok(Ok(())) => target.set_growing(is_single),
-            failed => tracing::debug!(?failed, "the single-node flag can't be changed; retrying"),
+            failed => tracing::debug!(?failed, "failed to update the single-node flag; retrying"),
         }
     }
 
@@ -152,12 +152,13 @@ impl Membership {
         }
         for replica in target.replicas.difference(&now.replicas) {
             self.become_member().await?;
-            tracing::info!(shard = %shard.id, node = replica.number(), "a new replica learns the log");
+            tracing::info!(shard = %shard.id, node = replica.number(), "adding a replica as a learner");
             // Shard 0 is small, and its log tells the new node of the others.
             if shard.id != ShardId::META
                 && let Err(error) = shard.send_initial_snapshot(*replica).await
             {
-                tracing::warn!(shard = %shard.id, %error, "the new replica can't begin with the archive, and gets the log");
+                tracing::warn!(shard = %shard.id, %error, "failed to start the new replica from the \
+                    archive; replicating the Raft log to it instead");
             }
             shard.add_learner(*replica).await?;
         }
@@ -165,7 +166,7 @@ impl Membership {
         let is_ready = |voter: &ReplicaId| now.voters.contains(voter) || near.contains(voter);
         if (now.voters != target.voters || now.is_changing) && target.voters.iter().all(is_ready) {
             let voters: Vec<_> = target.voters.iter().map(|voter| voter.number()).collect();
-            tracing::info!(shard = %shard.id, ?voters, of = self.roster.expected.len(), "its voters change");
+            tracing::info!(shard = %shard.id, ?voters, of = self.roster.expected.len(), "changing the shard's voters");
             shard.change_voters(target.voters.clone()).await?;
         }
         Ok(())

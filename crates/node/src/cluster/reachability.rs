@@ -24,7 +24,7 @@ impl Reachability {
     ) {
         let silent = || others.iter().filter(|node| !responses.contains_key(node));
         for node in silent().filter(|node| self.responded.contains(node)) {
-            tracing::info!(node = node.number(), "a node of the cluster doesn't answer");
+            tracing::info!(node = node.number(), "a peer is not responding");
         }
         let partitioned = silent().filter(|node| responses.values().any(|reached| reached.contains(node)));
         self.partitioned =

@@ -9,34 +9,40 @@ use duramen_types::{ArchiveId, ClusterId, DecodeError, ShardId};
 pub(super) enum Rejection {
     #[error(transparent)]
     Malformed(#[from] DecodeError),
-    #[error("this node doesn't know that request")]
+    #[error("this node does not support the request")]
     UnknownRequest,
-    #[error("this node has no cluster")]
+    #[error("this node is not part of a cluster")]
     NoCluster,
-    #[error("this node is ending")]
+    #[error("this node is shutting down")]
     Exiting,
-    #[error("the node asked belongs to cluster {ours}, the asking one to {theirs}: check cluster.join")]
+    #[error(
+        "the receiving node belongs to cluster {ours}, but the sending node belongs to cluster {theirs}; check cluster.join"
+    )]
     OtherCluster { ours: ClusterId, theirs: ClusterId },
-    #[error("you belong to no cluster yet")]
+    #[error("the sending node has not joined a cluster yet")]
     NotAMember,
-    #[error("this is node {this}, and not {addressed}")]
+    #[error("the request is for node {addressed}, but this is node {this}")]
     OtherNode { this: ReplicaId, addressed: ReplicaId },
-    #[error("just started")]
+    #[error("this node is still starting")]
     JustStarted,
-    #[error("node {0} has not greeted yet")]
+    #[error("node {0} has not completed the handshake yet")]
     NoHandshake(ReplicaId),
-    #[error("there is no shard {0} here")]
+    #[error("this node has no replica of shard {0}")]
     NoReplica(ShardId),
-    #[error("the leader changed: ask again")]
+    #[error("the leader has changed; try again")]
     LeaderChanged,
-    #[error("node {this} writes archive {ours}, node {other} {theirs}: give all nodes the same archive.url")]
+    #[error(
+        "node {this} uses archive {ours}, but node {other} uses archive {theirs}; set the same archive.url on all nodes"
+    )]
     OtherArchive { this: ReplicaId, ours: ArchiveId, other: ReplicaId, theirs: ArchiveId },
     #[error(
-        "node {this} has {ours} shards, and node {other} has {theirs}: the node.json of one of them is corrupt. Move that file out of \
-         its data directory and restart the node, so that it rejoins"
+        "node {this} has {ours} shards, but node {other} has {theirs}, so one of them has a corrupt \
+         node.json. Move that file out of its data directory and restart that node, so that it rejoins"
     )]
     OtherShardCount { this: ReplicaId, ours: u16, other: ReplicaId, theirs: u16 },
-    #[error("the node at {0} has the same number, so its data directory is a copy of this one: stop it")]
+    #[error(
+        "the node at {0} has the same node number, so its data directory is a copy of this node's; stop that node"
+    )]
     Copy(String),
 
     #[error("{}", removal_message(*.0))]

@@ -19,14 +19,16 @@ impl Cluster {
             let rejected = |reason: String| Error::new(Code::InvalidArgument, reason);
             let unknown = |reason: String| {
                 let advice =
-                    "it may still be removed, so leave it running and look at `duramenctl cluster status`";
+                    "it may still be removed, so leave it running and check `duramenctl cluster status`";
                 Error::new(
                     Code::UnknownOutcome,
                     format!("the removal of node {number} has not completed: {reason}; {advice}"),
                 )
             };
             let Some(member) = &self.member else {
-                return Err(rejected("this node is alone: there is nobody to take off".to_owned()));
+                return Err(rejected(
+                    "this is a single node, so there is no cluster member to remove".to_owned(),
+                ));
             };
             // A follower makes every check itself, because the leader's rejections look like its failures on the wire.
             self.read_barrier(meta).await?;
@@ -35,14 +37,16 @@ impl Cluster {
             else {
                 let all: Vec<_> = members.replicas.iter().map(|replica| replica.to_string()).collect();
                 return Err(rejected(format!(
-                    "there is no node {number}: the cluster has {}",
+                    "there is no node {number}; the cluster's nodes are {}",
                     all.join(", ")
                 )));
             };
             let mut voters = members.voters.clone();
             voters.remove(&replica);
             if voters.is_empty() {
-                return Err(rejected(format!("node {number} is the last one: nobody else has the log")));
+                return Err(rejected(format!(
+                    "cannot remove node {number}: it is the last node that has the data"
+                )));
             }
             let responding = if is_leader {
                 meta.responsive_replicas(2 * member.roster.lease)
@@ -53,27 +57,29 @@ impl Cluster {
             let up = &voters & &responding;
             if up.len() <= voters.len() / 2 {
                 let away: Vec<_> = voters.difference(&up).map(|voter| voter.to_string()).collect();
-                let advice = format!("start node {}, or take that off first", away.join(", "));
-                return Err(rejected(format!("without node {number} no majority would be up: {advice}")));
+                let advice = format!("start or remove node {} first", away.join(", "));
+                return Err(rejected(format!(
+                    "cannot remove node {number}: no majority of the remaining nodes is up; {advice}"
+                )));
             }
             // If the node has just crashed, this waits for the new leaders, which report the records that only it may have.
             let windows = self.rescued().await?;
             if windows.iter().any(|window| window.node == number && window.fate == WindowFate::PossiblyLost) {
                 return Err(rejected(format!(
-                    "node {number} may have records that nobody else has: let it run until it has rescued them, or \
-                 drop them with `duramenctl rescued --give-up {number}`"
+                    "node {number} may have records that no other node has; run it until it has rescued \
+                     them, or abandon them with `duramenctl cluster rescued --give-up {number}`"
                 )));
             }
             if !is_leader {
                 let leader =
                     meta.leader_id().filter(|leader| *leader != member.peers.id()).ok_or_else(|| {
-                        Error::new(Code::Unavailable, "the leader of shard 0 is changing: try again")
+                        Error::new(Code::Unavailable, "the leader of shard 0 is changing; try again")
                     })?;
                 let request = Message::RemoveNode(number);
                 member.peers.send(leader, &request, 2 * REMOVAL_TIMEOUT).await.map_err(
                     |error| match error {
                         RpcError::Unsent(reason) => {
-                            Error::new(Code::Unavailable, format!("{reason}: try again"))
+                            Error::new(Code::Unavailable, format!("{reason}; try again"))
                         }
                         RpcError::Refused(reason) => Error::new(
                             Code::UnknownOutcome,
@@ -109,10 +115,10 @@ impl Cluster {
                 unknown(if meta.is_leader() {
                     error.to_string()
                 } else {
-                    "shard 0 changed its leader".to_owned()
+                    "the leader of shard 0 has changed".to_owned()
                 })
             })?;
-            tracing::info!(node = number, "a node was taken off the cluster");
+            tracing::info!(node = number, "removed a node from the cluster");
             Ok(self.status())
         })
     }

@@ -256,7 +256,7 @@ impl Roster {
         };
         match self.local.blocking.run(write).await {
             Ok(Ok(())) => *written = Some((file, self.local.uptime())),
-            failed => tracing::debug!(?failed, "peers.json can't be written; it is tried again"),
+            failed => tracing::debug!(?failed, "failed to write peers.json; retrying"),
         }
     }
 }

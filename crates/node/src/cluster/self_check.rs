@@ -98,10 +98,10 @@ impl SelfCheck {
     /// Rejects writes to a shard while a voter has another history, and no majority confirms this node's.
     pub(super) fn check_agreed(&self, shard: &Shard) -> api::Result<()> {
         let Some(other) = self.state.lock().histories.disputed_by(shard.id) else { return Ok(()) };
-        let what = format!("node {other} has another history of shard {} than this one", shard.id);
+        let what = format!("node {other} and this node have conflicting histories of shard {}", shard.id);
         Err(Error::new(
             Code::Unavailable,
-            format!("{what}: start the nodes that are away, so that a majority decides"),
+            format!("{what}; start the unreachable nodes, so that a majority can decide"),
         ))
     }
 
@@ -114,7 +114,7 @@ impl SelfCheck {
         self.check_not_missed()?;
         if self.state.lock().is_removed {
             return Err(unavailable(format!(
-                "node {} was removed from the cluster: use another node",
+                "node {} was removed from the cluster; use another node",
                 self.local.number()
             )));
         }
@@ -213,8 +213,8 @@ impl SelfCheck {
             (other.number(), self.local.number())
         };
         Some(format!(
-            "the clock of node {ahead} is {:.1} s ahead of that of node {behind}, and another node is unreachable. Records may get \
-             wrong times: check the time synchronisation of both nodes",
+            "the clock of node {ahead} is {:.1} s ahead of the clock of node {behind}, and another node is \
+             unreachable. Records may get wrong times; check the time synchronisation of both nodes",
             lead.abs()
         ))
     }
@@ -228,7 +228,7 @@ impl SelfCheck {
     /// Why this node should lead no shard, and what to do about it.
     pub(super) fn ineligibility(&self) -> Option<String> {
         if self.state.lock().is_removed {
-            return Some("it was taken off the cluster: stop it".to_owned());
+            return Some("it was removed from the cluster; stop it".to_owned());
         }
         if let Some(problem) = self.tail.problem() {
             return Some(problem);
@@ -237,9 +237,9 @@ impl SelfCheck {
             self.local.shards.all().iter().find_map(|shard| self.unarchived_corruption(shard))
         {
             let remedy = if self.local.has_archive() {
-                "It leads again once another node has archived the entry"
+                "It can lead again once another node has archived the entry"
             } else {
-                "There is no archive: replace the node (runbook, \"Cluster node replaced\")"
+                "There is no archive to read the entry from, so replace the node (runbook, \"Cluster node replaced\")"
             };
             return Some(format!("its WAL is corrupt: {corruption}. {remedy}"));
         }
@@ -249,29 +249,31 @@ impl SelfCheck {
         if let Some(lead) = self.clock_error() {
             let side = if lead > 0.0 { "ahead of" } else { "behind" };
             return Some(format!(
-                "its clock is {:.1} s {side} the others: check its time synchronisation",
+                "its clock is {:.1} s {side} the other nodes; check its time synchronisation",
                 lead.abs()
             ));
         }
         if let Some(node) = self.reach.lock().broken_link(self.local.uptime()) {
             return Some(format!(
-                "it doesn't reach node {node}, and others do: check the network between the two"
+                "it cannot reach node {node}, although other nodes can; check the network between the two nodes"
             ));
         }
         if self.local.archive.as_ref().is_some_and(crate::archiving::ArchiveTask::fails_to_open) {
-            return Some("it can't open the archive: see `duramenctl archive status` there".to_owned());
+            return Some(
+                "it cannot open the archive; run `duramenctl archive status` against that node".to_owned(),
+            );
         }
         // Call `shortage` first: it measures the free space again, and `check_space` only reads the last measurement.
         let is_full = self.local.wal.shortage() > 0
             && self.local.wal.check_space().is_err_and(|error| error.is_disk_full());
         let state = self.state.lock();
         let reasons = [
-            (is_full, "its disk is full: free some space"),
+            (is_full, "its disk is full; free some space"),
             (
                 state.stalled.is_some_and(|at| self.local.uptime() < at + UNREACHABLE_AFTER),
-                "its disk stalls: check the volume",
+                "its disk is stalling; check the volume",
             ),
-            (state.is_stopping, "it is stopping"),
+            (state.is_stopping, "it is shutting down"),
         ];
         reasons.into_iter().find(|(holds, _)| *holds).map(|(_, reason)| reason.to_owned())
     }

@@ -112,7 +112,8 @@ impl Cluster {
         }
         let expects_others =
             member.roster.expected.len() > 1 || self.local.shards.members().replicas.len() > 1;
-        let detail = "only one node votes, so `quorum` is one disk until two more nodes have joined";
+        let detail = "only one node is a voter, so `quorum` appends are stored on only one disk until two \
+            more nodes have joined";
         (if expects_others { Condition::Degraded } else { Condition::Ok }, detail.to_owned())
     }
 

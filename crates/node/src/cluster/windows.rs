@@ -16,13 +16,15 @@ impl Cluster {
         let failures = self.local.shards.all().iter().map(async |shard| {
             shard.close_unused_window().await;
             let error = shard.rescue().await.err()?;
-            Some(format!("shard {}: the rescue of displaced records is tried again: {error}", shard.id))
+            Some(format!("shard {}: failed to rescue displaced records, and will retry: {error}", shard.id))
         });
         let mut news: BTreeSet<String> = join_all(failures).await.into_iter().flatten().collect();
         for WindowStatus { shard, term, node, time, most_bytes, .. } in self.possibly_lost() {
-            let what = format!("what node {node} answered provisionally in term {term} after time {time}");
+            let what = format!(
+                "records that node {node} acknowledged provisionally in term {term} after time {time}"
+            );
             news.insert(format!(
-                "shard {shard}: possibly lost until that node is back: {what}, at most {most_bytes} bytes"
+                "shard {shard}: {what} (at most {most_bytes} bytes) are possibly lost until that node is back"
             ));
         }
         let mut logged = member.window_warnings.lock();
@@ -63,7 +65,8 @@ impl Cluster {
         let mut windows = self.rescued().await?;
         windows.retain(|window| window.node == node && window.fate != WindowFate::Rescued);
         if windows.is_empty() {
-            let reason = format!("nothing of node {node} is possibly lost: see `duramenctl rescued`");
+            let reason =
+                format!("node {node} has no possibly lost records; see `duramenctl cluster rescued`");
             return Err(Error::new(Code::InvalidArgument, reason));
         }
         for window in windows.iter().filter(|window| window.fate == WindowFate::PossiblyLost) {
@@ -74,7 +77,7 @@ impl Cluster {
                 .expect("the window was found in a local replica");
             let done = shard.conclude_window(WindowOp::GiveUp(Term::new(window.term))).await;
             done.map_err(|error| {
-                Error::new(Code::UnknownOutcome, format!("shard {}: {error}; run this again", shard.id))
+                Error::new(Code::UnknownOutcome, format!("shard {}: {error}; try again", shard.id))
             })?;
         }
         // The change is committed and applied here. A further read barrier could only fail and hide that.

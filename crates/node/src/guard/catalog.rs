@@ -31,7 +31,7 @@ impl Guard {
         let create = async {
             if !is_as_by_append && self.token().is_some_and(|token| !token.has_any(&[Admin])) {
                 if node.access().log.tail(stream).await?.is_some() {
-                    return Err(Error::new(Code::StreamExists, format!("stream {stream} exists already")));
+                    return Err(Error::new(Code::StreamExists, format!("stream {stream} already exists")));
                 }
                 self.check_stream(&[Admin], stream)?;
             }
@@ -178,7 +178,7 @@ impl Guard {
             !token.is_full_admin() && token.has_any(&[Append]) && token.has_tenant(&tenant)
         });
         if imports && self.node().catalog().has_tenant(&tenant) {
-            return Err(Error::new(Code::TenantExists, format!("tenant {tenant} exists already")));
+            return Err(Error::new(Code::TenantExists, format!("tenant {tenant} already exists")));
         }
         let entry = Entry { tenant: Some(tenant.to_string()), ..Entry::of("create_tenant") };
         self.administer(entry, self.node().create_tenant(tenant)).await

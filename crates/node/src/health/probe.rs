@@ -55,7 +55,8 @@ impl Probe {
             }
             Err(_) => {
                 let data = local.root.display();
-                let detail = format!("{data} took no file within {WRITE_TIMEOUT:?}: look at the disk");
+                let detail =
+                    format!("a test write to {data} did not finish within {WRITE_TIMEOUT:?}; check the disk");
                 (Condition::Unhealthy, detail)
             }
         };
@@ -72,7 +73,7 @@ fn write(disk: &dyn Disk, data: PathBuf) -> (Condition, String) {
             (Condition::Degraded, format!("{} has no space left ({error})", data.display()))
         }
         Err(error) => {
-            (Condition::Unhealthy, format!("{} is not writable ({error}): look at the disk", data.display()))
+            (Condition::Unhealthy, format!("{} is not writable ({error}); check the disk", data.display()))
         }
     }
 }

@@ -53,10 +53,7 @@ impl AsOf {
         let id = found.ok_or_else(|| {
             Error::new(
                 Code::UnknownStream,
-                format!(
-                    "stream {name} did not exist at {}: choose another instant, or look for the right name",
-                    rfc3339(time)
-                ),
+                format!("stream {name} did not exist at {}; check the name and the time", rfc3339(time)),
             )
         })?;
         Ok(PastStream { state, id, time })
@@ -103,23 +100,23 @@ impl AsOf {
             let now = self.local.clock.cluster_time();
             if time > now {
                 return Err(Error::new(
-                Code::FutureTime,
-                format!(
-                    "{} lies in the future, it is {} here: choose an instant that has passed, and compare \
-                     the machines' clocks",
-                    rfc3339(time),
-                    rfc3339(now)
-                ),
-            )
-            .with_more(More { time: Some(now), ..More::default() }));
+                    Code::FutureTime,
+                    format!(
+                        "{} is in the future (the node's time is {}); choose an earlier time, or check the \
+                         clocks of the client and the node",
+                        rfc3339(time),
+                        rfc3339(now)
+                    ),
+                )
+                .with_more(More { time: Some(now), ..More::default() }));
             }
             let begin = now.before(self.local.settings.recovery_window);
             if time < begin {
                 return Err(Error::new(
                     Code::NotCovered,
                     format!(
-                        "{} lies before the recovery window, which begins at {} (archive.recovery_window): \
-                     choose a later instant",
+                        "{} is before the recovery window, which starts at {} (archive.recovery_window); \
+                         choose a later time",
                         rfc3339(time),
                         rfc3339(begin)
                     ),
@@ -132,8 +129,9 @@ impl AsOf {
                 Code::UnknownOutcome => Error::new(
                     Code::Unavailable,
                     format!(
-                        "shard {}: timed out waiting for the log to pass {}, so the state at that time is not final yet. The disk may \
-                         be slow or stalled. Nothing was changed: retry the read",
+                        "shard {}: timed out waiting for the log to pass {}, so the state at that time is \
+                         not final yet. The disk may be slow or stalled. Nothing was changed; retry the \
+                         read",
                         shard.id,
                         rfc3339(time)
                     ),
@@ -167,8 +165,9 @@ impl AsOf {
             return Ok(());
         }
         let message = format!(
-            "{} lies inside a clock jump: the log's time is {} s ahead of the clock, so records appended before that time may \
-             be missing. The last time before the jump is {}: choose it or an earlier time, or a restore point",
+            "{} is inside a clock jump: log time is {} s ahead of the system clock, so records appended \
+             before that time may be missing. The last time before the jump is {}; choose that time, an \
+             earlier time, or a restore point",
             rfc3339(time),
             ahead.as_secs(),
             rfc3339(before_jump)
@@ -192,8 +191,9 @@ impl AsOf {
             let (this, from) = (self.clone(), Arc::clone(shard));
             let replay = move || this.replay(&from, ShardState::clone(&base), time);
             let replayed = self.local.blocking.run(replay).await;
-            let replayed = replayed
-                .map_err(|error| Error::new(Code::Internal, format!("replaying the log: {error}")))??;
+            let replayed = replayed.map_err(|error| {
+                Error::new(Code::Internal, format!("failed to replay the WAL: {error}"))
+            })??;
             if let Some(state) = replayed {
                 return Ok(state);
             }
@@ -248,7 +248,7 @@ impl AsOf {
                 }
             };
             if entries.is_empty() {
-                return Err(damaged(from, &"the log ends before the time asked for"));
+                return Err(damaged(from, &"the WAL ends before the requested time"));
             }
             for (id, payload) in entries {
                 let entry = Entry::decode(payload).map_err(|error| damaged(id.index, &error))?;

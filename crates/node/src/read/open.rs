@@ -57,7 +57,7 @@ impl Reads {
             Some(_) if follow => {
                 return Err(Error::new(
                     Code::InvalidArgument,
-                    "a read of the past can't follow: leave out `follow` or `as_of`",
+                    "`follow` cannot be combined with `as_of`; omit one of them",
                 ));
             }
             Some(time) => self.past(&request.stream, &request.from, time).await?,
@@ -83,8 +83,8 @@ impl Reads {
             Code::UnknownStream => Error::new(
                 Code::UnknownStream,
                 format!(
-                    "{}; what a deleted stream held can be read with `as_of` an instant before, inside the \
-                     recovery window",
+                    "{}. If the stream was deleted, set `as_of` to a time before the deletion and inside \
+                     the recovery window",
                     error.message
                 ),
             ),
@@ -195,7 +195,7 @@ impl Reads {
             None => Err(Error::new(
                 Code::Corruption,
                 format!(
-                    "stream {name}: offset {from} is not in the local segments and there is no archive; run \
+                    "stream {name}: offset {from} is not in the WAL, and the node has no archive; run \
                      `duramen doctor --data {}`",
                     self.local.root.display()
                 ),
@@ -248,7 +248,7 @@ impl ReadSession {
                     return Err(Error::new(
                         Code::UnknownCursor,
                         format!(
-                            "stream {} has no cursor {:?}: commit it first",
+                            "stream {} has no cursor {:?}; commit an offset to create it",
                             self.extent.name,
                             name.as_str()
                         ),
@@ -263,8 +263,8 @@ impl ReadSession {
             return Err(Error::new(
                 Code::OutOfRange,
                 format!(
-                    "stream {}: offset {offset} is beyond the tail {tail}: begin at most there, and follow \
-                     to wait for more",
+                    "stream {}: offset {offset} is beyond the tail {tail}; start at the tail or earlier, \
+                     and use `follow` to wait for new records",
                     self.extent.name
                 ),
             )

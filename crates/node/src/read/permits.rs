@@ -124,7 +124,8 @@ impl ReadPermits {
             let seconds = since.elapsed().as_secs();
             tracing::warn!(
                 seconds,
-                "a read is ended: its client takes nothing, and others need its place (listen.readers)"
+                "cancelling a stalled read: its client is not consuming records, and other reads are \
+                 waiting for a slot (listen.readers)"
             );
             read.is_ended = true;
             read.call.end();
@@ -296,7 +297,7 @@ mod tests {
             assert!(futures::poll!(permit.as_mut()).is_pending());
             pending::<()>().await;
         });
-        holder.await.unwrap().expect("it goes on");
+        holder.await.unwrap().expect("the read continues");
         call(async move { drop(permit(&needing).await) }).await.unwrap().unwrap();
         assert!(stalled.await.unwrap().is_err());
     }

@@ -59,8 +59,8 @@ pub(super) async fn bind(
             Some(archive) => Err(StartError::NeedsArchive { archive, url: directory.archive_url() }),
             None => {
                 tracing::warn!(
-                    "no archive is configured: what is appended is on this machine's disk only. Set archive.url, \
-                     --archive or DURAMEN_ARCHIVE to keep a copy"
+                    "no archive is configured, so records are stored only on this machine's disk. To back \
+                     them up, set archive.url, --archive or DURAMEN_ARCHIVE"
                 );
                 Ok((directory.bind(&wanted)?, None))
             }
@@ -83,7 +83,8 @@ pub(super) async fn bind(
             Ok(()) => note_url(directory, url),
             // A node with a healthy disk must start despite an unreachable store, or a wrong key, permission or clock.
             Err(error) if !error.is_proof() && has_claimed(directory)? => {
-                tracing::warn!(%error, "starting without the archive: appends are taken, and archived once it can be used");
+                tracing::warn!(%error, "starting without the archive; appends are accepted, and will be \
+                    archived once the archive is available");
                 away = Some(match error {
                     archiving::ClaimError::Archive(error) => error.to_string(),
                     error @ archiving::ClaimError::Foreign { .. } => error.to_string(),
@@ -91,8 +92,8 @@ pub(super) async fn bind(
             }
             Err(archiving::ClaimError::Archive(error @ duramen_archive::Error::UnknownBranch { .. })) => {
                 return Err(StartError::Other(format!(
-                    "{} names a branch that is not there: {error}. Restore the file from a copy, or rebuild the directory with \
-                     `duramen-restore hydrate`",
+                    "{} refers to a branch that does not exist: {error}. Restore the file from a backup, \
+                     or rebuild the data directory with `duramen-restore hydrate`",
                     directory.root().join("node.json").display()
                 )));
             }
@@ -100,12 +101,15 @@ pub(super) async fn bind(
         }
         return Ok((description.clone(), Some(Binding { store, description, branch, away })));
     }
-    tracing::info!(url = %store.url(), "a new node: looking whether the archive can be used");
+    tracing::info!(url = %store.url(), "new node: checking that the archive is usable");
     let report = store.check().await;
     for probe in report.probes {
         if let ProbeOutcome::Failed(reason) = probe.outcome {
-            let message =
-                format!("the archive at {} can't be used: to {} failed: {reason}", store.url(), probe.name);
+            let message = format!(
+                "cannot use the archive at {}: the check \"{}\" failed: {reason}",
+                store.url(),
+                probe.name
+            );
             return Err(StartError::Other(message));
         }
     }
@@ -146,7 +150,7 @@ pub(super) async fn bind(
 /// Stores the archive's URL, for the error message of a later start without `archive.url`.
 fn note_url(directory: &DataDir, url: &str) {
     if let Err(error) = directory.note_archive_url(&duramen_archive::without_secrets(url)) {
-        tracing::debug!(%error, "where the archive is can't be noted");
+        tracing::debug!(%error, "failed to save the archive URL");
     }
 }
 
@@ -239,8 +243,8 @@ async fn seed_shard(
         None if archived == start.end => start.end,
         None => {
             return Err(StartError::Other(format!(
-                "shard {shard}: the archive holds entries to index {archived} that this node wrote, and its local log holds \
-                 none: it was lost. Rebuild the node in an empty directory with `duramen-restore hydrate`"
+                "shard {shard}: the WAL was lost: it is empty, but this node has archived entries up to \
+                 index {archived}. Rebuild the node in an empty directory with `duramen-restore hydrate`"
             )));
         }
     };
@@ -266,7 +270,7 @@ async fn seed_shard(
             let _ = done.send(result);
         }),
     );
-    written.await.map_err(|_| StartError::Other(format!("shard {shard}: the log stopped")))??;
+    written.await.map_err(|_| StartError::Other(format!("shard {shard}: the WAL has stopped")))??;
     Ok((shard, state))
 }
 
@@ -277,7 +281,7 @@ fn lacks_state(context: &ShardContext, shard: ShardId) -> bool {
     let checkpoint = Checkpoint::load(&*context.disk, &context.checkpoints, shard);
     if let Err(error) = &checkpoint {
         // Treat the checkpoint as missing. The archive has the same state.
-        tracing::warn!(%shard, %error, "the checkpoint is not used: the archive has what it held");
+        tracing::warn!(%shard, %error, "ignoring an unusable checkpoint; loading the state from the archive instead");
     }
     !matches!(checkpoint, Ok(Some(checkpoint)) if checkpoint.state.end() > purged.index)
 }

@@ -18,16 +18,16 @@ pub enum StartError {
     Directory(#[from] datadir::Error),
     #[error(transparent)]
     Log(#[from] duramen_wal::Error),
-    #[error("the archive: {0}")]
+    #[error("archive error: {0}")]
     Archive(#[from] duramen_archive::Error),
-    #[error("the archive: {0}")]
+    #[error("archive error: {0}")]
     History(#[from] duramen_archive::HistoryError),
     #[error(transparent)]
     Claim(#[from] archiving::ClaimError),
     #[error(
-        "the data directory belongs to an archive, and its older records are only there: set archive.url \
-         (--archive, DURAMEN_ARCHIVE) to {}",
-        url.clone().unwrap_or_else(|| format!("that of archive {archive}"))
+        "the data directory belongs to an archive, which has the only copy of its older records; set \
+         archive.url (--archive, DURAMEN_ARCHIVE) to {}",
+        url.clone().unwrap_or_else(|| format!("the URL of archive {archive}"))
     )]
     NeedsArchive {
         archive: duramen_types::ArchiveId,
@@ -35,25 +35,23 @@ pub enum StartError {
         url: Option<String>,
     },
     #[error(
-        "the data directory belongs to branch {bound}, the configuration names {wanted}: leave \
-         archive.branch out, or use an empty data directory"
+        "the data directory belongs to branch {bound}, but archive.branch is {wanted}; remove \
+         archive.branch, or use an empty data directory"
     )]
     OtherBranch { bound: BranchName, wanted: BranchName },
     #[error(
-        "{0}: create it with `duramen-restore branch`, or leave archive.branch (--branch) out to begin with \
-         the branch main"
+        "{0}; create the branch with `duramen-restore branch`, or remove archive.branch (--branch) to use the branch main"
     )]
     NoBranch(duramen_archive::Error),
     #[error(
-        "the disk with {} is full, {available} bytes are free: {cause}. Nothing is lost: free some space \
-         and start again",
+        "the disk with {} is full ({available} bytes are free): {cause}. No data is lost; free some space \
+         and start the node again",
         dir.display()
     )]
     DiskFull { dir: PathBuf, available: u64, cause: String },
     #[error(
-        "the disk with {} has {available} bytes free, and wal.reserve keeps {reserve}: a new node can't \
-         begin there. Free space, choose a directory on another disk (--data), or set a smaller \
-         wal.reserve",
+        "cannot create a node in {}: the disk has {available} bytes free, and wal.reserve is {reserve} \
+         bytes. Free some space, choose a directory on another disk (--data), or reduce wal.reserve",
         dir.display()
     )]
     NoRoom { dir: PathBuf, available: u64, reserve: u64 },
@@ -115,10 +113,11 @@ impl StartError {
                     if disk.open_read(&dir.join(datadir::NODE)).is_err() =>
                 {
                     Self::Other(format!(
-                        "the archive: branch {branch} of {url} is written by cluster {owner}, and this data directory \
-                         is new. If other nodes of that cluster are left, name them with --join. For a copy beside \
-                         it, start on a branch of its own (`duramen-restore branch`). If no node is left, rebuild \
-                         the data directory: `duramen-restore hydrate --to {} --latest --archive {}`",
+                        "branch {branch} of {url} is owned by cluster {owner}, but this data directory is \
+                         new. If other nodes of that cluster still exist, join them with --join. To run a \
+                         separate copy, create a branch for it with `duramen-restore branch`. If no node \
+                         is left, rebuild the data directory with `duramen-restore hydrate --to {} \
+                         --latest --archive {}`",
                         crate::shell::quoted(&dir.display().to_string()),
                         crate::shell::archive(config.archive.url.as_deref().unwrap_or_default())
                     ))

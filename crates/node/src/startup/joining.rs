@@ -64,30 +64,36 @@ pub(super) async fn join(
             };
             match enrolled {
                 Ok(replica) => return Ok(write(directory, &member, replica, clock)?),
-                Err(reason) => tracing::warn!(%address, reason, "the cluster gives this node no number yet"),
+                Err(reason) => {
+                    tracing::warn!(%address, reason, "the cluster has not assigned a number to this node yet")
+                }
             }
         }
         let waits_for = match &store {
             _ if has_responded => Some(
-                "the cluster answers, and gives this node no number. That takes a majority of its nodes: start \
-                 them. If they are gone, see the runbook, \"Cluster majority lost\""
+                "the cluster is reachable, but has not assigned a number to this node. That requires a \
+                 majority of its nodes, so start them. If they are lost, see the runbook, \"Cluster \
+                 majority lost\""
                     .to_owned(),
             ),
             None => Some(
-                "none of them responds as a member of a cluster. If the cluster exists, start its nodes. To bootstrap a new \
-                 cluster without an archive, start one node without cluster.join (--join) first"
+                "no cluster member responds at these addresses. If the cluster exists, start its nodes. To \
+                 bootstrap a new cluster without an archive, start one node without cluster.join (--join) \
+                 first"
                     .to_owned(),
             ),
             Some(store) => match Owner::read(store, &config.archive.branch.clone().unwrap_or_default()).await
             {
                 Ok(None) => return Ok(()),
                 Ok(Some(owner)) => Some(format!(
-                    "the archive's branch belongs to cluster {}, and none of its nodes answers \
-                     there: start them, or check cluster.join. If they are gone, see the runbook, \
+                    "the archive branch belongs to cluster {}, but none of its nodes responds at these \
+                     addresses; start them, or check cluster.join. If they are lost, see the runbook, \
                      \"Cluster majority lost\"",
                     owner.cluster
                 )),
-                Err(error) => Some(format!("the archive, which chooses the founder, can't be read: {error}")),
+                Err(error) => Some(format!(
+                    "cannot read the archive, which decides which node bootstraps the cluster: {error}"
+                )),
             },
         };
         if let Some(reason) = &waits_for {
@@ -129,7 +135,8 @@ async fn request_status(transport: &dyn Transport, address: &str) -> Option<(Str
         Err(RpcError::Refused(reason)) => Err(reason),
         Err(RpcError::Unsent(_) | RpcError::Lost(_)) => return None,
     };
-    let status = status.inspect_err(|reason| tracing::warn!(address, reason, "that node can't be joined"));
+    let status = status
+        .inspect_err(|reason| tracing::warn!(address, reason, "cannot join the cluster through this peer"));
     Some((address.to_owned(), status.ok()?))
 }
 
@@ -143,7 +150,7 @@ async fn check(
     let reject = |reason: String| Err(StartError::Other(reason));
     if let Some(shards) = config.cluster.shards.filter(|shards| *shards != member.shards) {
         return reject(format!(
-            "the cluster at {at} has {} shards, and cluster.shards is {shards} here: leave it out",
+            "the cluster at {at} has {} shards, but cluster.shards is {shards} on this node; remove the setting",
             member.shards
         ));
     }
@@ -156,19 +163,22 @@ async fn check(
             };
             if let Some(other) = other {
                 return reject(format!(
-                    "the cluster at {at} writes archive {theirs}, and {} holds {other}: give all nodes the same archive.url",
+                    "the cluster at {at} uses archive {theirs}, but {} contains {other}; set the same \
+                     archive.url on all nodes",
                     store.url()
                 ));
             }
         }
         (None, Some(theirs)) => {
             return reject(format!(
-                "the cluster at {at} writes archive {theirs}: set archive.url (--archive) here too, as on its other nodes"
+                "the cluster at {at} uses archive {theirs}, but this node has no archive; set the same \
+                 archive.url (--archive) as on the other nodes"
             ));
         }
         (Some(_), None) => {
             return reject(format!(
-                "the cluster at {at} has no archive, and this node's archive.url is set: leave it out, or give it to all nodes"
+                "the cluster at {at} has no archive, but archive.url is set on this node; remove the \
+                 setting, or set it on all nodes"
             ));
         }
         (None, None) => {}
@@ -176,7 +186,7 @@ async fn check(
     let branch = config.archive.branch.as_ref().map(ToString::to_string);
     if let Some(branch) = branch.filter(|branch| member.archive.is_some() && *branch != member.branch) {
         return reject(format!(
-            "the cluster at {at} writes branch {}, and archive.branch is {branch} here: leave it out",
+            "the cluster at {at} uses branch {}, but archive.branch is {branch} on this node; remove the setting",
             member.branch
         ));
     }

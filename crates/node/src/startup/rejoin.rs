@@ -30,24 +30,25 @@ const RECHECK_AFTER: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 enum Obstacle {
     #[error(
-        "It rejoins as a new member once the other nodes have committed without it: start them. {SALVAGE_ADVICE}"
+        "It will rejoin as a new member once the other nodes have committed without it, so start them. {SALVAGE_ADVICE}"
     )]
     NoProof,
     #[error(
-        "It can't rejoin, because `{LOST}` in its data directory has the files of an earlier corruption: check the disk, and move \
-         that folder elsewhere"
+        "It can't rejoin, because `{LOST}` in its data directory still has the files from an earlier \
+         corruption; check the disk, and move that folder elsewhere"
     )]
     LostFolderInUse,
-    #[error("It can't rejoin without cluster.join (--join): set it and restart the node")]
+    #[error("It can't rejoin without cluster.join (--join); set it and restart the node")]
     NoJoinList,
     #[error(
-        "It needs {needed} free bytes to rejoin, and has {available}: free some space outside the data directory"
+        "It needs {needed} free bytes to rejoin, but has {available}; free some space outside the data directory"
     )]
     NoSpace { needed: u64, available: u64 },
-    #[error("It was removed from the cluster, and doesn't rejoin: stop it")]
+    #[error("It was removed from the cluster, and will not rejoin; stop it")]
     Removed,
     #[error(
-        "It doesn't rejoin, because the node at {0} has the same number, so this directory is a copy: stop this node"
+        "It will not rejoin, because the node at {0} has the same node number, so this data directory is a \
+         copy; stop this node"
     )]
     Duplicate(String),
 }
@@ -92,8 +93,8 @@ impl<'a> Quarantine<'a> {
     pub(super) async fn run(mut self, status: &StartupStatus) -> Result<(), StartError> {
         if self.addresses().is_empty() {
             return Err(StartError::Other(format!(
-                "{}. This node belongs to a cluster, and knows no other node of it. If the cluster has a majority without \
-                 this node: {REPLACE_ADVICE}. {SALVAGE_ADVICE}",
+                "{}. This node belongs to a cluster, but knows no other member. Replace it only if the \
+                 cluster has a majority without it. {REPLACE_ADVICE}. {SALVAGE_ADVICE}",
                 self.corruption
             )));
         }
@@ -101,7 +102,10 @@ impl<'a> Quarantine<'a> {
         while self.uptime() < RECHECK_AFTER {
             let problem = format!("its data directory is corrupt: {}. {obstacle}", self.corruption);
             if status.report(&problem) {
-                tracing::error!(reason = problem, "this node is out of its cluster, and keeps its files");
+                tracing::error!(
+                    reason = problem,
+                    "this node cannot take part in its cluster; its files are unchanged"
+                );
             }
             let exchange = self.exchange_status(problem).await;
             obstacle = match exchange.objection.or_else(|| self.local_obstacle()) {
@@ -183,7 +187,7 @@ impl<'a> Quarantine<'a> {
                 Err(RpcError::Refused(reason)) if reason == removal_message(me.id()) => {
                     exchange.objection = Some(Obstacle::Removed)
                 }
-                Err(error) => tracing::debug!(%address, %error, "the greeting failed"),
+                Err(error) => tracing::debug!(%address, %error, "the status exchange with a peer failed"),
             }
         }
         exchange
@@ -219,7 +223,7 @@ impl<'a> Quarantine<'a> {
         tracing::warn!(
             node = me.id().number(),
             folder = %self.directory.root().join(LOST).display(),
-            "the cluster has committed without this node: its files are set aside, and it joins as a new member"
+            "the cluster has committed without this node; moved the node's files aside, and rejoining as a new member"
         );
         Ok(())
     }

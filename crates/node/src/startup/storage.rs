@@ -82,8 +82,9 @@ impl Opener<'_> {
             let attempt = self.attempt().await.inspect_err(|error| {
                 if has_peers && error.is_mismatch() {
                     tracing::error!(
-                        "this directory is a cluster member's, so don't rebuild it with `hydrate`. If the other nodes run with \
-                         the same settings, its node.json may be corrupt. {REPLACE_ADVICE}. {SALVAGE_ADVICE}"
+                        "this data directory belongs to a cluster member, so do not rebuild it with \
+                         `hydrate`. If the other nodes run with the same settings, its node.json may be \
+                         corrupt. {REPLACE_ADVICE}. {SALVAGE_ADVICE}"
                     );
                 }
             });
@@ -152,7 +153,7 @@ impl Opener<'_> {
             }
             (Ok(_), _) => return Ok(None),
             (Err(error), _) => match error.node_corruption().zip(stored_identity(directory)) {
-                Some((reason, identity)) => (Some(identity), format!("node.json can't be read: {reason}")),
+                Some((reason, identity)) => (Some(identity), format!("cannot read node.json: {reason}")),
                 None => return Err(error.into()),
             },
         };
@@ -202,17 +203,19 @@ impl Opener<'_> {
         if let Some(cut) = &report.cut {
             tracing::warn!(
                 file = %cut.file.display(), offset = cut.offset, reason = cut.reason,
-                "the unsynced end of the log was cut off"
+                "truncated the unsynced tail of the WAL"
             );
         }
         // The streams of the further shards would seem not to exist.
         if wal.log_state(ShardId::new(description.shards.saturating_add(1))).end > Index::ZERO {
             let (file, shards) = (self.directory.root().join(NODE), description.shards);
             let reason =
-                format!("{} is corrupt: it names {shards} shards, and the WAL has more", file.display());
-            return Err(
-                io::Error::new(io::ErrorKind::InvalidData, format!("{reason}. Correct that number")).into()
-            );
+                format!("{} is corrupt: it specifies {shards} shards, but the WAL has more", file.display());
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("{reason}. Correct the shard count in that file"),
+            )
+            .into());
         }
         for shard in (0..=description.shards).map(ShardId::new).filter(|_| is_member) {
             let reader =

@@ -134,10 +134,12 @@ async fn create_default_tenant(local: &LocalNode) -> Result<(), StartError> {
             duramen_wal::Error::DiskFull { dir, available, reserve } => {
                 StartError::NoRoom { dir: dir.clone(), available: *available, reserve: *reserve }
             }
-            error => StartError::Other(format!("creating tenant `default`: {error}")),
+            error => StartError::Other(format!("failed to create tenant `default`: {error}")),
         }),
-        Ok(Err(reason)) => Err(StartError::Other(format!("creating tenant `default`: {reason}"))),
-        Err(_) => Err(StartError::Other("creating tenant `default`: the meta shard stopped".to_owned())),
+        Ok(Err(reason)) => Err(StartError::Other(format!("failed to create tenant `default`: {reason}"))),
+        Err(_) => {
+            Err(StartError::Other("failed to create tenant `default`: the meta shard has stopped".to_owned()))
+        }
     }
 }
 
@@ -148,6 +150,7 @@ async fn first_checkpoint(local: Arc<LocalNode>) {
     if applied.wait_for(|progress| progress.end > Index::ZERO).await.is_ok()
         && let Err(error) = meta.checkpoint_beyond(Index::new(1)).await
     {
-        tracing::warn!(%error, "no first checkpoint: if the log were lost now, the next start would not notice");
+        tracing::warn!(%error, "failed to write the first checkpoint; until a checkpoint exists, a restart \
+            cannot detect a missing WAL");
     }
 }

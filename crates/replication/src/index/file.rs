@@ -166,7 +166,7 @@ impl Directory {
         file.read_exact_at(&mut header, 0)?;
         let mut reader = Reader::new(WHAT, &header);
         if reader.array()? != *MAGIC {
-            return Err(invalid("it does not begin with DURINDEX".to_owned()));
+            return Err(invalid("the magic number is not DURINDEX".to_owned()));
         }
         let version = reader.u32()?;
         if version != VERSION {
@@ -182,7 +182,9 @@ impl Directory {
         let start = HEADER as u64 + length(rows) + length(streams);
         let listed = u64::from(pages(streams)) * 8;
         if start + listed + TRAILER as u64 != len {
-            return Err(invalid(format!("its {len} bytes can't hold {rows} rows and {streams} streams")));
+            return Err(invalid(format!(
+                "{len} bytes is the wrong size for {rows} rows and {streams} streams"
+            )));
         }
         // The size was just checked against the file's length, so the allocation is bounded.
         let mut directory = vec![0; usize::try_from(listed).unwrap_or(usize::MAX)];
@@ -193,7 +195,7 @@ impl Directory {
             return Err(DecodeError::Checksum { what: WHAT, stored, computed }.into());
         }
         if (found, begin) != (shard, first) {
-            return Err(invalid(format!("it holds shard {found} from entry {begin}")));
+            return Err(invalid(format!("its header identifies it as shard {found} from entry {begin}")));
         }
         let mut reader = Reader::new(WHAT, &directory);
         let firsts = (0..pages(streams)).map(|_| Ok(StreamId::new(reader.u64()?)));
@@ -219,7 +221,9 @@ impl Directory {
         let per_page = ITEMS_PER_PAGE as u32;
         let held = items.saturating_sub(number.saturating_mul(per_page)).min(per_page);
         if held == 0 {
-            return Err(DecodeError::invalid(WHAT, format!("it has no page {number} of {kind:?}")).into());
+            return Err(
+                DecodeError::invalid(WHAT, format!("page {number} of {kind:?} does not exist")).into()
+            );
         }
         let at = start + u64::from(number) * (ITEM * ITEMS_PER_PAGE + CRC) as u64;
         let mut bytes = vec![0; usize::try_from(held).unwrap_or(ITEMS_PER_PAGE) * ITEM + CRC];

@@ -37,7 +37,7 @@ impl Peers {
         };
         self.heartbeats.0.lock().entry(replica).or_insert_with(begin).push((body, reply));
         let response = response.await.ok().filter(|response| !response.is_empty());
-        response.ok_or_else(|| RpcError::Lost("the heartbeat got no answer".to_owned()))
+        response.ok_or_else(|| RpcError::Lost("no response to the heartbeat".to_owned()))
     }
 
     async fn send_bundle(self: Arc<Self>, replica: ReplicaId, limit: Duration) {

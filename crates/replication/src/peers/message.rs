@@ -90,7 +90,7 @@ impl ShardMessage {
     }
 
     fn decode(rpc: ShardRpc, bytes: &Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new("request for a shard", bytes);
+        let mut reader = Reader::new("shard request", bytes);
         let shard = ShardId::new(reader.u16()?);
         Ok(Self { rpc, shard, body: bytes.slice(reader.position()..) })
     }
@@ -124,7 +124,7 @@ impl Message {
             RequestKind::Enrol => Self::Enrol,
             RequestKind::Flush if body.is_empty() => Self::FlushLedShards,
             RequestKind::Flush => {
-                let mut reader = Reader::new("request for an upload", &body);
+                let mut reader = Reader::new("upload request", &body);
                 let shard = ShardId::new(reader.u16()?);
                 reader.finish()?;
                 Self::RequestUpload(shard)
@@ -139,8 +139,9 @@ impl Message {
                 Self::Heartbeats(heartbeats.collect::<Result<_, _>>()?)
             }
             _ => {
-                let rpc = ShardRpc::of_kind(kind)
-                    .ok_or_else(|| DecodeError::invalid("request", format!("{kind:?} has no type")))?;
+                let rpc = ShardRpc::of_kind(kind).ok_or_else(|| {
+                    DecodeError::invalid("request", format!("unsupported request kind {kind:?}"))
+                })?;
                 Self::Shard(ShardMessage::decode(rpc, &body)?)
             }
         })

@@ -139,9 +139,10 @@ impl PeerStatus {
         let mut reader = Reader::new("greeting", bytes);
         let protocol = reader.u32()?;
         if protocol != PROTOCOL {
-            let advice = "let all nodes run the same release";
-            return reader
-                .invalid(format!("one node speaks protocol {protocol}, the other {PROTOCOL}: {advice}"));
+            let advice = "run the same release on all nodes";
+            return reader.invalid(format!(
+                "the nodes use different peer protocol versions ({protocol} and {PROTOCOL}); {advice}"
+            ));
         }
         let id = |bytes: [u8; 16]| (bytes != [0; 16]).then_some(bytes);
         let status = Self {

@@ -123,8 +123,8 @@ async fn await_response(
 ) -> Result<Bytes, RpcError> {
     match tokio::time::timeout(limit, response).await {
         Ok(Ok(response)) => response,
-        Ok(Err(_)) => Err(RpcError::Lost(format!("the connection to {address} broke"))),
-        Err(_) => Err(RpcError::Lost(format!("{address} gave no answer within {limit:?}"))),
+        Ok(Err(_)) => Err(RpcError::Lost(format!("the connection to {address} was lost"))),
+        Err(_) => Err(RpcError::Lost(format!("no response from {address} within {limit:?}"))),
     }
 }
 
@@ -134,10 +134,10 @@ impl Network for Tcp {
             let listener = TcpListener::bind(address).await.map_err(|error| {
                 let problem = match error.kind() {
                     io::ErrorKind::AddrInUse => format!(
-                        "{address} (listen.peers) is in use by another process, perhaps by another \
-                         node: stop that, or choose"
+                        "{address} (listen.peers) is in use by another process, possibly another node; \
+                         stop that process, or choose"
                     ),
-                    _ => format!("can't listen on {address} (listen.peers): {error}: choose"),
+                    _ => format!("cannot listen on {address} (listen.peers): {error}; choose"),
                 };
                 io::Error::new(error.kind(), format!("{problem} another address with --peer-listen"))
             })?;

@@ -13,7 +13,7 @@ use duramen_types::{ClusterId, DecodeError, HybridTime, Reader, Writer};
 
 use super::ReplicaId;
 
-const WHAT: &str = "message between nodes";
+const WHAT: &str = "peer message";
 const CRC: usize = 4;
 
 /// The type of a request.
@@ -120,7 +120,7 @@ impl Request {
         let mut reader = Reader::new(WHAT, &body);
         let code = reader.u8()?;
         let Some(kind) = RequestKind::ALL.into_iter().find(|kind| kind.code() == code) else {
-            return reader.invalid(format!("kind {code} is unknown here"));
+            return reader.invalid(format!("unknown request kind {code}"));
         };
         let cluster = reader.array()?;
         let cluster = (cluster != [0; 16]).then(|| ClusterId::from_bytes(cluster));

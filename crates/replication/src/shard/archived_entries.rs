@@ -16,7 +16,7 @@ const CACHE_BYTES: usize = 8 << 20;
 pub enum FallbackError {
     #[error("it is not archived")]
     NotArchived,
-    #[error("the archive can't be read: {0}")]
+    #[error("the archive cannot be read: {0}")]
     Archive(#[from] HistoryError),
 }
 

@@ -49,15 +49,15 @@ impl Checkpoint {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => {
-                let reason = format!("{} can't be read: {error}; check the disk", path.display());
+                let reason = format!("cannot read {}: {error}; check the disk", path.display());
                 return Err(io::Error::new(error.kind(), reason));
             }
         };
         let checkpoint = Self::decode(&bytes).map_err(|error| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged: {error}", path.display()))
+            io::Error::new(io::ErrorKind::InvalidData, format!("{} is corrupt: {error}", path.display()))
         })?;
         if checkpoint.state.shard() != shard {
-            let reason = format!("{} holds shard {}", path.display(), checkpoint.state.shard());
+            let reason = format!("{} belongs to shard {}", path.display(), checkpoint.state.shard());
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         Ok(Some(checkpoint))
@@ -90,7 +90,7 @@ impl Checkpoint {
         }
         let mut reader = Reader::new(WHAT, body);
         if reader.array()? != *MAGIC {
-            return reader.invalid("it does not begin with DURCHKPT");
+            return reader.invalid("the magic number is not DURCHKPT");
         }
         let version = reader.u32()?;
         if version != VERSION {
@@ -196,7 +196,7 @@ impl Checkpoints {
         let applied = view.progress().end;
         if end > applied {
             return Err(io::Error::other(format!(
-                "no checkpoint can reach {end}: the log is applied to {applied}"
+                "cannot write a checkpoint at index {end}: entries are only applied up to {applied}"
             )));
         }
         loop {

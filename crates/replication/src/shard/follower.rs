@@ -64,7 +64,7 @@ impl Shard {
             self.view.wake_all();
         }
         if !std::mem::replace(&mut contact.was_leader, leads) && leads {
-            tracing::info!(shard = %self.id, term = self.term(), "this node leads the shard");
+            tracing::info!(shard = %self.id, term = self.term(), "this node became the shard's leader");
         }
         let log = self.wal.log_state(self.id);
         let is_stuck = log.flushed < log.end && log.flushed == contact.stuck.0;

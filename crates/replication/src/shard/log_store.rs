@@ -210,7 +210,7 @@ impl RaftLogReader<ShardRaft> for LogStore {
     ) -> Result<Vec<RaftLogId>, io::Error> {
         let term_of = |index: u64| {
             let lacking =
-                || io::Error::other(format!("shard {}: entry {index} is not in the log", self.shard));
+                || io::Error::other(format!("shard {}: entry {index} is not in the WAL", self.shard));
             self.wal.term_of(self.shard, Index::new(index)).ok_or_else(lacking)
         };
         let last = entry_id(range.end());

@@ -257,7 +257,8 @@ impl Machine {
     /// that a restart needs is purged.
     fn checkpoint_failed(&mut self, error: &io::Error) {
         let shard = self.view.state.read().shard();
-        tracing::error!(%shard, %error, "no checkpoint could be written, the next restart takes longer; it is tried again");
+        tracing::error!(%shard, %error, "failed to write a checkpoint; retrying. A restart takes longer \
+            until a checkpoint succeeds");
         self.metrics.checkpoint_failed();
         self.checkpoints.retry_soon(&self.view);
     }
@@ -314,7 +315,7 @@ impl RaftStateMachine<ShardRaft> for Machine {
                 EntryPayload::Normal(proposal) => {
                     if !proposal.matches_prediction(&applied) {
                         return Err(io::Error::other(format!(
-                            "entry {id} was answered with wrong offsets: this is a bug"
+                            "entry {id} was acknowledged with wrong offsets; report this as a bug"
                         )));
                     }
                     if !proposal.resolve(id, &applied) {
@@ -349,9 +350,10 @@ impl RaftStateMachine<ShardRaft> for Machine {
     ) -> Result<(), io::Error> {
         let at = meta.last_log_id.as_ref().map(entry_id);
         let Some(state) = state.filter(|state| state.applied() == at) else {
-            return Err(io::Error::other(format!("no state came with the reference to {at:?}")));
+            return Err(io::Error::other(format!("the snapshot at {at:?} has no matching state")));
         };
-        tracing::info!(shard = %state.shard(), end = %state.end(), "the replica goes on from the archive");
+        tracing::info!(shard = %state.shard(), end = %state.end(), "installing a snapshot from the archive \
+            on this replica");
         self.membership = meta.last_membership.clone();
         // There are three durable steps: this WAL record, the checkpoint, and the purge of the Raft log, which the library does next. The
         // record lets recovery distinguish a crash before the purge from a Raft log that has lost its tail.

@@ -93,7 +93,7 @@ impl RaftClient {
         timeout: Duration,
     ) -> Result<R::Response, Unreachable<ShardRaft>> {
         let Some(peers) = &self.network.peers else {
-            return Err(unreachable(format!("node {} is not part of this one-node cluster", self.to)));
+            return Err(unreachable(format!("node {} is not a member: this is a single node", self.to)));
         };
         let response = if self.is_for_heartbeats {
             let response =
@@ -123,7 +123,7 @@ impl RaftNetworkV2<ShardRaft> for RaftClient {
         // request would act as a heartbeat.
         let stall = self.stall_position(&request);
         if stall.is_some() && stall == self.stalled_at {
-            return Err(unreachable("replication waits at a corrupt entry".to_owned()).into());
+            return Err(unreachable("replication is blocked by a corrupt entry".to_owned()).into());
         }
         let (original_prev, mut skipped) = (request.prev_log_id, Vec::new());
         if let Some(peers) = self.network.peers.as_ref().filter(|_| !request.entries.is_empty()) {
@@ -210,7 +210,7 @@ impl RaftNetworkV2<ShardRaft> for RaftClient {
                 };
                 self.send(&request, INSTALL_SNAPSHOT_TIMEOUT).await
             }
-            None => Err(unreachable("the snapshot includes no entry".to_owned())),
+            None => Err(unreachable("the snapshot is empty".to_owned())),
         };
         if vote.is_err() {
             // The Raft library retries immediately.

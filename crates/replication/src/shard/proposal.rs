@@ -57,13 +57,13 @@ impl Waiter {
 /// The operation never reached the log, so it had no effect.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum NotProposed {
-    #[error("this node does not lead shard {0} now: try again")]
+    #[error("this node is not the leader of shard {0}; try again")]
     NotLeader(ShardId),
-    #[error("no node leads shard {0} now: try again. A majority of the cluster's nodes has to be up for it")]
+    #[error("shard {0} has no leader, which requires a majority of the nodes to be up; try again")]
     NoLeader(ShardId),
-    #[error("this node is behind the leader of shard {0}: try again, or ask another node")]
+    #[error("this node is lagging behind the leader of shard {0}; try again, or use another node")]
     Behind(ShardId),
-    #[error("the node is shutting down: try again after its restart")]
+    #[error("the node is shutting down; try again after it has restarted")]
     ShuttingDown,
     /// The shard's leader rejected the operation.
     #[error("{0}")]

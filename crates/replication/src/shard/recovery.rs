@@ -89,7 +89,7 @@ pub fn recover(
         Err(error) if log.purged.is_none() => {
             tracing::warn!(
                 shard = %id, %error,
-                "the checkpoint is not used: the whole log is here and is replayed"
+                "ignoring an unusable checkpoint; replaying the whole WAL instead"
             );
             None
         }
@@ -113,8 +113,7 @@ pub fn recover(
         covered if log.purged.is_none() => {
             tracing::warn!(
                 shard = %id,
-                "index files of entries before {covered} are missing: the whole log is here and is \
-                 replayed"
+                "index files for the entries before {covered} are missing; replaying the whole WAL to rebuild them"
             );
             index = open_index(Index::ZERO)?;
             (ShardState::new(id), initial_membership)
@@ -122,8 +121,8 @@ pub fn recover(
         covered => {
             tracing::warn!(
                 shard = %id,
-                "index files of entries {first} to before {covered} are missing: they are read from \
-                 the archive, those that are not archived yet as soon as they are"
+                "index files for entries {first}..{covered} are missing; these entries will be read from \
+                 the archive, and are unreadable until they are archived"
             );
             (state, membership)
         }
@@ -187,26 +186,26 @@ pub fn check_recoverable(
     let first = first_of(purged);
     if end == Index::ZERO && state.end() > end {
         return reject(format!(
-            "shard {shard}: its checkpoint ends at index {}, and the log has lost entries: all that was in \
-             `wal/`. Put the files back, if they are anywhere. Else `duramen-restore hydrate --to ANOTHER \
-             --latest` rebuilds the node from its archive in another directory, with all that is archived",
+            "shard {shard}: the checkpoint ends at index {}, but `wal/` has lost all of its entries. Put \
+             the WAL files back if you have them. Otherwise, rebuild the node from the archive in a new \
+             directory with `duramen-restore hydrate --to NEW_DIR --latest`",
             state.end()
         ));
     }
     if state.end() > end {
         return reject(format!(
-            "shard {shard}: its checkpoint ends at index {}, its log already at {end}: the log has lost \
-             entries. Run `duramen-restore repair --data DIR --archive URL`. Where that finds nothing \
-             damaged, the end of the log went with a frame that looks like one that a power cut tore: \
-             `duramen-archiver run --data DIR` archives what is left, and `duramen-restore hydrate \
-             --latest` rebuilds the node in another directory",
+            "shard {shard}: the WAL has lost entries: the checkpoint ends at index {}, but the WAL ends at \
+             {end}. Run `duramen-restore repair --data DIR --archive URL`. If it finds no corruption, the \
+             end of the WAL was discarded because it looked like a torn write. In that case, archive the \
+             remaining entries with `duramen-archiver run --data DIR`, and then rebuild the node in a new \
+             directory with `duramen-restore hydrate --latest`",
             state.end()
         ));
     }
     if state.end() < first {
         return reject(format!(
-            "shard {shard}: its log begins at index {first} and its checkpoint ends at {}: entries between \
-             are not here. Run `duramen-restore repair --data DIR --archive URL`",
+            "shard {shard}: entries are missing: the WAL starts at index {first}, but the checkpoint ends \
+             at {}. Run `duramen-restore repair --data DIR --archive URL`",
             state.end()
         ));
     }
@@ -227,9 +226,9 @@ pub fn check_terms(state: &ShardState, log: &LogState) -> io::Result<()> {
     Err(io::Error::new(
         io::ErrorKind::InvalidData,
         format!(
-            "shard {shard}: its log contradicts itself: the last entry purged is {purged}, the last of the \
-             checkpoint {applied}, the last of all {last}, and the vote is of term {vote}. \
-             `duramen-restore hydrate --latest` rebuilds the node in another directory"
+            "shard {shard}: the Raft log is inconsistent (last purged entry {purged}, last checkpointed \
+             entry {applied}, last entry {last}, vote in term {vote}). Rebuild the node in a new directory \
+             with `duramen-restore hydrate --latest`"
         ),
     ))
 }

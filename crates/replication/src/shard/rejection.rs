@@ -12,12 +12,14 @@ use super::raft::ShardRaft;
 pub enum Rejection {
     #[error(transparent)]
     Malformed(#[from] DecodeError),
-    #[error("this replica's WAL tail was cut, and its peers have not ruled out a loss yet")]
+    #[error(
+        "this replica's WAL tail was truncated, and its peers have not yet confirmed that no entries were lost"
+    )]
     SuspectTail,
     /// The state for `InstallSnapshot` can't be loaded from the archive.
     #[error(transparent)]
     NoState(Box<dyn std::error::Error + Send + Sync>),
-    #[error("shard {shard}: the archive has another entry than the leader's log before {last}")]
+    #[error("shard {shard}: the archive and the leader's Raft log have different entries before {last}")]
     OtherArchivedEntry { shard: ShardId, last: EntryId },
     /// The request made this node fence itself, with this message.
     #[error("{0}")]

@@ -59,13 +59,15 @@ impl Shard {
                     self.conclude_window(WindowOp::GiveUp(term)).await?;
                     tracing::warn!(
                         shard = %self.id, %term,
-                        "the WAL may have lost `local` records of this term, and the rest is rescued: see `duramenctl rescued`"
+                        "the WAL may have lost `local` records of this term, and the remaining records \
+                         were rescued; see `duramenctl cluster rescued`"
                     );
                 }
                 continue;
             }
             self.conclude_window(WindowOp::Settle(term)).await?;
-            tracing::info!(shard = %self.id, %term, "nothing that this node answered ahead is missing: see `duramenctl rescued`");
+            tracing::info!(shard = %self.id, %term, "all records that this node acknowledged provisionally \
+                are accounted for; see `duramenctl cluster rescued`");
         }
         Ok(())
     }
@@ -101,7 +103,8 @@ impl Shard {
         for (stream, items) in streams {
             let outcome = self.applied(|waiting| Job::Rescue(origin, items, waiting)).await?;
             if let Some(BatchOutcome::Rejected(_)) = outcome.applied.batches.first() {
-                tracing::warn!(shard = %self.id, %stream, entry = %id, "displaced records are dropped: their stream was deleted");
+                tracing::warn!(shard = %self.id, %stream, entry = %id, "dropped displaced records because \
+                    their stream was deleted");
             }
         }
         Ok(())
@@ -111,6 +114,6 @@ impl Shard {
         let (sender, outcome) = oneshot::channel();
         self.submit(job(Waiter::for_outcome(sender)));
         let outcome = tokio::time::timeout(STEP_TIMEOUT, outcome).await.ok().and_then(Result::ok);
-        outcome.ok_or_else(|| io::Error::other("the shard's leader gave no answer"))?.map_err(io_error)
+        outcome.ok_or_else(|| io::Error::other("no response from the shard's leader"))?.map_err(io_error)
     }
 }

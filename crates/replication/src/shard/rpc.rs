@@ -30,7 +30,7 @@ pub(super) trait Body: Sized {
     }
 
     fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new("message of a peer's replica", bytes);
+        let mut reader = Reader::new("replica message", bytes);
         let body = Self::read(&mut reader, bytes)?;
         reader.finish().map(|()| body)
     }
@@ -128,7 +128,7 @@ impl Body for AppendEntriesResponse<ShardRaft> {
             1 => Self::PartialSuccess(read_id(reader)?),
             2 => Self::Conflict,
             3 => Self::HigherVote(RaftVote::read(reader, bytes)?),
-            other => return reader.invalid(format!("response {other} to AppendEntries is unknown")),
+            other => return reader.invalid(format!("unknown AppendEntries response {other}")),
         })
     }
 }
@@ -232,7 +232,7 @@ impl Body for TransferLeaderResponse<ShardRaft> {
                 expected: read_id(reader)?,
                 actual: read_id(reader)?,
             }),
-            other => return reader.invalid(format!("response {other} to TransferLeader is unknown")),
+            other => return reader.invalid(format!("unknown TransferLeader response {other}")),
         })
     }
 }
@@ -324,7 +324,7 @@ impl Body for Propose {
             1 => Keep::Half,
             2 => Keep::Quarter,
             3 => Keep::Eighth,
-            other => return reader.invalid(format!("{other} is not a part of the reserve")),
+            other => return reader.invalid(format!("unknown disk reserve level {other}")),
         };
         let is_local = reader.bool()?;
         Ok(Self { keep, is_local, entry: Entry::decode(bytes.slice_ref(reader.take(reader.remaining())?))? })
@@ -395,7 +395,7 @@ impl Body for ProposeResponse {
                     .map(|_| reader.u64().map(Offset::new))
                     .collect::<Result<_, _>>()?,
             },
-            other => return reader.invalid(format!("response {other} to a proposal is unknown")),
+            other => return reader.invalid(format!("unknown proposal response {other}")),
         })
     }
 }

@@ -85,7 +85,7 @@ impl Job {
     }
 }
 
-/// The part of the disk's reserve that an operation must leave. docs/RECOVERY.md has the table.
+/// The part of the disk's reserve that an operation must leave free. See ADR 11.
 ///
 /// Appends leave all of it, and so do the operations that prepare them. Cursor commits are the most frequent of the others, so they are
 /// rejected next. That leaves space for operations that free space, fence a writer or create a restore point.

@@ -46,7 +46,7 @@ fn offset_beyond_the_tail_is_rejected_with_the_tail() -> Result<()> {
 #[test]
 fn trimmed_offset_is_rejected_with_first_readable_offset() -> Result<()> {
     let mut fixture = start_fixture()?;
-    let parts = ["default/orders", "3", "4", "as of"];
+    let parts = ["default/orders", "3", "4", "as_of"];
     fixture.ctl("read orders --from 3")?.fail(1, &[parts[0], parts[1], parts[2], "[out_of_range]"])?;
     let expected = (416, "out_of_range");
     for path in ["/orders/records?from=3", "/orders/records?from=3&follow=true"] {

@@ -40,7 +40,7 @@ struct PendingCalls {
 }
 
 pub(super) fn unreachable_error(address: &str) -> RpcError {
-    RpcError::Unsent(format!("{address} can't be reached"))
+    RpcError::Unsent(format!("{address} is unreachable"))
 }
 
 /// Sends calls over one connection, and closes their queue when the connection ends.

@@ -72,7 +72,8 @@ impl Handshakes {
                 tracing::warn!(
                     %address,
                     %error,
-                    "no TLS with a peer: if that is a node, compare [peers] on both"
+                    "TLS handshake with a peer failed; if the peer is a Duramen node, compare the [peers] \
+                     settings of both nodes"
                 );
             }
         })

@@ -80,7 +80,7 @@ async fn failed_checkpoint_blocks_purge_but_not_apply() {
     let wait = async {
         while !failed() {
             // An error here would make the Raft library stop the shard.
-            machine.apply(stream::empty()).await.expect("applying goes on");
+            machine.apply(stream::empty()).await.expect("applying continues");
             tokio::task::yield_now().await;
         }
     };

@@ -60,8 +60,10 @@ impl Sequencer {
                     return;
                 }
                 ProposeResponse::Rejected(reason) => {
-                    let rejection =
-                        NotProposed::Refused(format!("the leader of shard {}: {reason}", self.shard));
+                    let rejection = NotProposed::Refused(format!(
+                        "rejected by the leader of shard {}: {reason}",
+                        self.shard
+                    ));
                     return give_up(shares, rejection, may_be_done);
                 }
                 ProposeResponse::DiskFull { available, reserve, directory } => {
@@ -102,14 +104,14 @@ impl Sequencer {
         let response = tokio::select! {
             biased;
             response = call(peers, leader, self.shard, &request, FORWARD_TIMEOUT) => response,
-            () = replaced => Err(RpcError::Lost("another node leads by now".to_owned())),
+            () = replaced => Err(RpcError::Lost("the shard's leader has changed".to_owned())),
         };
         match response {
             Ok(response) => response,
             // The entry never reached the Raft log: the peer is stopping, or is no longer the same replica.
             Err(RpcError::Unsent(_) | RpcError::Refused(_)) => ProposeResponse::NotLeader,
             Err(RpcError::Lost(reason)) => {
-                tracing::debug!(shard = %self.shard, reason, "what the leader did is not known");
+                tracing::debug!(shard = %self.shard, reason, "the outcome of a forwarded proposal is unknown");
                 ProposeResponse::Unknown
             }
         }
