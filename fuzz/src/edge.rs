@@ -87,7 +87,7 @@ impl Running {
                 let request = format!("GET {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n");
                 stream.write_all(request.as_bytes()).await.expect("it reads");
                 let mut response = Vec::new();
-                stream.read_to_end(&mut response).await.expect("it answers");
+                stream.read_to_end(&mut response).await.expect("the node responds");
                 assert!(response.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&response));
             };
             tokio::time::timeout(Duration::from_secs(20), ask).await.expect("it serves others");

@@ -217,6 +217,6 @@ impl Cluster {
             done = receiver.try_recv().ok();
             Ok(done.is_some())
         })?;
-        done.with_context(|| format!("{what}: no answer"))
+        done.with_context(|| format!("{what}: no response"))
     }
 }

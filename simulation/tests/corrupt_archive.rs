@@ -71,7 +71,7 @@ fn unarchivable_shard_blocks_no_other_and_later_resumes() -> Result<()> {
         ensure!(intact.local_first > 0, "what is archived may go from the disk: {intact:?}");
         ensure!(objects(&world, "main/closed").await?.len() > closed, "the others are not closed");
         let shard_error = archive.troubles.iter().find(|shard_error| shard_error.part == "shard 1");
-        let shard_error = shard_error.context("the damage is not told")?;
+        let shard_error = shard_error.context("the corruption is not reported")?;
         let number: u64 = newest.filename().context("the key has no file name")?.parse()?;
         let message = &shard_error.message;
         ensure!(

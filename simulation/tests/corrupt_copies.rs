@@ -3,10 +3,10 @@
 //!
 //! The node must never serve wrong data. Either the fault has no effect, or the node names the file and the remedy. After the remedy, all
 //! data must be correct and is read from the archive. The hydrated files are real files, because the node doesn't read them through its
-//! `Disk`. Everything else is simulated. See docs/TESTING.md for the settings.
+//! `Disk`. Everything else is simulated. See docs/internals/testing.md for the settings.
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
-#![expect(clippy::disallowed_methods, reason = "the test damages files, and puts them back")]
+#![expect(clippy::disallowed_methods, reason = "the test corrupts files and restores them")]
 
 mod support;
 
@@ -37,9 +37,9 @@ fn main() -> Result<()> {
     let counts = counts.with_context(|| format!("again with DURAMEN_DAMAGE_SEED={seed}"))?;
     println!("seed {seed}: {counts:?}");
     for (kind, count) in [("segments", counts.segments), ("snapshots", counts.snapshots)] {
-        ensure!(count > 0, "there were no {kind} to damage");
+        ensure!(count > 0, "there were no {kind} to corrupt");
     }
-    ensure!(counts.recovered > 0, "no damage was ever met");
+    ensure!(counts.recovered > 0, "no corruption was ever detected");
     Ok(())
 }
 
@@ -86,7 +86,7 @@ impl Harness {
     }
 
     fn play(mut self, bits: usize) -> Result<Counts> {
-        self.operate().context("before any damage")?;
+        self.operate().context("before any corruption")?;
         let fresh = self.world.fork(1);
         ensure!(self.live(&fresh, None)?.is_none(), "what was restored does not start");
         let started = fresh;

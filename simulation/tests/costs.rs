@@ -1,4 +1,4 @@
-//! Checks the object store request counts in docs/COST.md on a simulated machine, where an hour takes seconds.
+//! Checks the object store request counts in docs/operations/cost.md on a simulated machine, where an hour takes seconds.
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test")]
 
@@ -77,11 +77,12 @@ const LOADS: [&str; 4] = [
     "snapshots of every shard",
 ];
 
-/// Returns the cells of the row of docs/COST.md whose label is `row`.
+/// Returns the cells of the row of docs/operations/cost.md whose label is `row`.
 fn cells(row: &str) -> Vec<String> {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/COST.md")).unwrap();
+    let page =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations/cost.md")).unwrap();
     let found = page.lines().find_map(|line| line.strip_prefix(&format!("| {row} |")));
-    let found = found.unwrap_or_else(|| panic!("docs/COST.md has no row of {row}"));
+    let found = found.unwrap_or_else(|| panic!("docs/operations/cost.md has no row of {row}"));
     found.trim_end_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect()
 }
 
@@ -98,7 +99,7 @@ fn assert_documented(load: &str, found: Bill) {
     let near = |found: u64, expected: u64| found.abs_diff(expected) <= expected / 50;
     assert!(
         near(found.put, expected.put) && near(found.get, expected.get) && near(found.list, expected.list),
-        "{load}: {found:?}, docs/COST.md says {expected:?}"
+        "{load}: {found:?}, docs/operations/cost.md says {expected:?}"
     );
 }
 

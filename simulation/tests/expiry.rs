@@ -1,7 +1,7 @@
 //! Simulates weeks of archive expiry, with nodes, branches, restore drills, slow restores, and expiry runs that are killed, overlap or get
 //! misleading input.
 //!
-//! The store checks each DELETE against a model of the data that must be retained. See docs/TESTING.md.
+//! The store checks each DELETE against a model of the data that must be retained. See docs/internals/testing.md.
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 

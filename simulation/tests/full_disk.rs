@@ -4,7 +4,7 @@
 //! In every case, writes that don't fit are rejected with `disk_full` and have no effect, while reads, tailing readers and archiving
 //! continue. Once space is available the node resumes, whether it kept running, was stopped, was killed or lost power in the meantime. No
 //! acknowledged record is lost or duplicated. An operation that fails on a full disk names the file that it could not write, and succeeds
-//! when it is run again. See docs/TESTING.md for the settings.
+//! when it is run again. See docs/internals/testing.md for the settings.
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 

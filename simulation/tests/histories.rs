@@ -2,7 +2,7 @@
 //! crashes, power cuts, failed and slow syncs, clock jumps, `as_of` reads and restores.
 //!
 //! Without a seed, this binary runs each seed in a child process. Every 25th seed runs twice and must produce the same history. See
-//! docs/TESTING.md.
+//! docs/internals/testing.md.
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 

@@ -2,7 +2,7 @@
 //! directory, entering a branch, and recovery from an earlier power cut. It also fails each sync once, followed by a kill or a power cut.
 //!
 //! In every case, all acknowledged records must be back at their offsets together with cursors and trims, the archive must verify, and the
-//! node must resume. See docs/TESTING.md for the settings.
+//! node must resume. See docs/internals/testing.md for the settings.
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 

@@ -1,7 +1,7 @@
 //! Runs a node, its archiver, its reads and every restore operation against an object store with injected faults.
 //!
 //! A fault may force a retry but must never change a result. Every operation that succeeds must be correct. Once the faults are cleared,
-//! all data must be archived, verify and be restorable. Each seed is an independent run. See docs/TESTING.md.
+//! all data must be archived, verify and be restorable. Each seed is an independent run. See docs/internals/testing.md.
 
 #![expect(clippy::panic, reason = "a wrong setting ends the test")]
 
@@ -147,7 +147,11 @@ impl Harness {
                 until_it_succeeds(&mut change_faults, || duramen_restore::verify(&archive, parent, &full))
                     .await;
             let verified = verified.context("verifying")?;
-            ensure!(verified.is_clean(), "damage on the way is called damage there: {:?}", verified.verdict);
+            ensure!(
+                verified.is_clean(),
+                "corruption in transit is reported as corruption in the store: {:?}",
+                verified.verdict
+            );
 
             let (branch, target) = (BranchName::parse("there")?, Target::Time(time));
             let options = BranchOptions::default();
@@ -280,7 +284,7 @@ impl Harness {
                 until_it_succeeds(change_faults, || duramen_restore::verify(&archive, &branch, &full))
                     .await?;
             let found = verified.verdict.findings.iter().any(|finding| finding.key == path.as_ref());
-            ensure!(found, "byte {at} of {path} is damaged: {:?}", verified.verdict);
+            ensure!(found, "byte {at} of {path} is corrupt: {:?}", verified.verdict);
             Ok(())
         })
     }

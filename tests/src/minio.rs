@@ -118,7 +118,7 @@ fn serve(program: &Path, address: SocketAddr, directory: &Path) -> Result<Proces
     process.wait_until(Deadline::after_secs(60), || {
         match credentials.send_request("GET", &endpoint, "readiness")? {
             (404, _) => Ok(()),
-            (status, body) => bail!("it answers {status}: {body}"),
+            (status, body) => bail!("it responds with {status}: {body}"),
         }
     })?;
     Ok(process)

@@ -195,7 +195,7 @@ impl NodeProcess {
         let url = format!("{}/ready", self.admin_url());
         self.running.process.wait_until(deadline, || match get(&url, "")? {
             (200, _) => Ok(()),
-            (status, body) => bail!("/ready answers {status}: {body}"),
+            (status, body) => bail!("/ready responds with {status}: {body}"),
         })
     }
 
@@ -227,7 +227,8 @@ fn get(url: &str, token: &str) -> Result<(u16, String)> {
         .config()
         .http_status_as_error(false);
     let mut response = request.timeout_global(Some(Duration::from_secs(30))).build().call()?;
-    let body = response.body_mut().read_to_string().with_context(|| format!("{url} answers no text"))?;
+    let body =
+        response.body_mut().read_to_string().with_context(|| format!("the response of {url} is not text"))?;
     Ok((response.status().as_u16(), body))
 }
 

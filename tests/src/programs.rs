@@ -29,7 +29,7 @@ const LAYOUT: &str = "a test is at TARGET/PROFILE/deps/NAME";
 pub fn programs() -> Result<&'static Programs> {
     static BUILT: OnceLock<Result<Programs, String>> = OnceLock::new();
     let built = BUILT.get_or_init(|| build().map_err(|error| format!("{error:#}")));
-    built.as_ref().map_err(|error| anyhow::anyhow!("the programs can't be built: {error}"))
+    built.as_ref().map_err(|error| anyhow::anyhow!("cannot build the binaries: {error}"))
 }
 
 /// Builds the examples of the workspace's crates in the same way as [`programs`], and returns the path of the example `name`.

@@ -307,7 +307,7 @@ pub(crate) fn send_request(request: hyper::Request<String>) -> Result<(u16, Stri
     let agent = ureq::Agent::config_builder().http_status_as_error(false);
     let agent = agent.timeout_global(Some(Duration::from_secs(30))).build().new_agent();
     let uri = request.uri().clone();
-    let mut response = agent.run(request).with_context(|| format!("{uri} does not answer"))?;
+    let mut response = agent.run(request).with_context(|| format!("{uri} does not respond"))?;
     let body = response.body_mut().read_to_string()?;
     Ok((response.status().as_u16(), body))
 }

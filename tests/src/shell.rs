@@ -60,7 +60,7 @@ impl Shell {
     /// Creates a shell in `directory` with the workspace's binaries on its `PATH`. Inherited variables that configure those binaries or
     /// select an object store are removed.
     pub fn new(directory: &Path) -> Result<Self> {
-        let built = programs()?.duramen.parent().context("a program is in a directory")?;
+        let built = programs()?.duramen.parent().context("a binary has a parent directory")?;
         let path = std::env::var_os("PATH").unwrap_or_default();
         let path =
             std::env::join_paths(std::iter::once(built.to_owned()).chain(std::env::split_paths(&path)))?;
@@ -93,7 +93,7 @@ impl Shell {
     pub fn program(&mut self, file: &Path) -> Result<&mut Self> {
         let path = self.command.get_envs().find(|(name, _)| *name == "PATH").and_then(|(_, path)| path);
         let path = path.context("the path was set")?.to_owned();
-        let directory = file.parent().context("a program is in a directory")?.to_owned();
+        let directory = file.parent().context("a binary has a parent directory")?.to_owned();
         let path = std::env::join_paths(std::iter::once(directory).chain(std::env::split_paths(&path)))?;
         self.command.env("PATH", path);
         Ok(self)

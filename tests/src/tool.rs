@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::{Bucket, NodeProcess, programs};
 
-/// A program with its arguments; [`Tool::run`] runs it.
+/// A binary with its arguments; [`Tool::run`] runs it.
 #[derive(Debug, Clone)]
 pub struct Tool {
     program: PathBuf,

@@ -254,7 +254,7 @@ impl Client {
                 self.producers.acknowledged(u32::try_from(count)?, appended.time);
                 self.appends += 1;
                 if appended.provisional {
-                    ensure!(self.manner == Manner::Local, "{}: answered ahead", self.name);
+                    ensure!(self.manner == Manner::Local, "{}: acknowledged provisionally", self.name);
                 } else {
                     (self.time, self.tail) = (appended.time, self.tail.max(appended.next.get()));
                 }

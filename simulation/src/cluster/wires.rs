@@ -246,7 +246,7 @@ impl Transport for Endpoint {
             match tokio::time::timeout(limit, receiver).await {
                 Ok(Ok(response)) => response,
                 Ok(Err(_)) => Err(Failed::Lost(format!("{to}: the connection broke"))),
-                Err(_) => Err(Failed::Lost(format!("{to} gave no answer within {limit:?}"))),
+                Err(_) => Err(Failed::Lost(format!("no response from {to} within {limit:?}"))),
             }
         }
         .boxed()

@@ -271,14 +271,14 @@ async fn append_without_effect(
         }
         (Err(error), AppendOutcome::Refused(rejection)) if *rejection == (&error).into() => {}
         (Err(error), _) if error.code.is_retryable() => return Ok(false),
-        (response, _) => bail!("{attempt:?} should be {outcome:?}, and was answered {response:?}"),
+        (response, _) => bail!("{attempt:?} should be {outcome:?}, but returned {response:?}"),
     }
     Ok(true)
 }
 
 fn check_offsets(appended: &Appended, base: u64, records: u32) -> Result<()> {
     let (first, next) = (appended.first.get(), appended.next.get());
-    ensure!(first == base, "an append at {base} was answered {first}");
+    ensure!(first == base, "an append at {base} was acknowledged at {first}");
     ensure!(next == base + u64::from(records), "{records} records from {base} are said to end at {next}");
     Ok(())
 }
@@ -287,6 +287,6 @@ fn check_duplicate(appended: &Appended, first: &AcceptedBatch) -> Result<()> {
     ensure!(appended.duplicate, "it is in the stream twice: {appended:?}, and at first {first:?}");
     check_offsets(appended, first.base, first.records)?;
     let same = first.time.is_none_or(|time| time == appended.time);
-    ensure!(same, "it was answered with another time: {appended:?}, at first {first:?}");
+    ensure!(same, "it was acknowledged with another time: {appended:?}, at first {first:?}");
     Ok(())
 }

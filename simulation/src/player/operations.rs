@@ -31,7 +31,7 @@ impl Player {
         match node.create_stream(&stream_ref(name), StreamConfig::default()).await {
             Err(error) if error.code == Code::StreamExists => {}
             Err(error) if error.code.is_retryable() => return Ok(false),
-            response => bail!("a second creation was answered {response:?}"),
+            response => bail!("a second creation returned {response:?}"),
         }
         let producer = Producer { id: ProducerId::new(1 << 40), epoch: 0, sequence: 0 };
         let attempt = Attempt { records: 3, token: None, producer: Some(producer), match_offset: None };
@@ -39,7 +39,7 @@ impl Player {
         match acknowledged(node, request).await {
             Err(error) if error.code == Code::InvalidArgument => Ok(true),
             Err(error) if error.code.is_retryable() => Ok(false),
-            response => bail!("an append of nobody's producer was answered {response:?}"),
+            response => bail!("an append with an unallocated producer returned {response:?}"),
         }
     }
 

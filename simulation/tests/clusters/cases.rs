@@ -96,7 +96,7 @@ pub fn expect_exit_and_wipe(cluster: &mut Cluster, at: usize, reason: &str) -> R
     for _ in 0..2 {
         cluster.start(at);
         cluster
-            .until("the node ends", WAIT_TIMEOUT, |cluster| Ok(cluster.machines[at].failure().is_some()))?;
+            .until("the node exits", WAIT_TIMEOUT, |cluster| Ok(cluster.machines[at].failure().is_some()))?;
         let failure = cluster.machines[at].failure().unwrap_or_default();
         ensure!(failure.contains(reason) && failure.to_lowercase().contains("keep"), "{failure}");
         cluster.end(at, End::Killed);

@@ -117,7 +117,7 @@ impl Harness {
             clients.iter().flat_map(|client| client.told.values()).filter(|outcome| what(outcome)).count()
         };
         Ok(format!(
-            "{size} nodes, {} records, {} provisional ({} rescued, {} reported), {} refused, {} unknown, \
+            "{size} nodes, {} records, {} provisional ({} rescued, {} reported), {} rejected, {} unknown, \
              chain {:.8} after {:?}",
             count_outcomes(|outcome| matches!(outcome, Told::At(_))),
             count_outcomes(|outcome| matches!(outcome, Told::Provisional(..))),

@@ -1,4 +1,4 @@
-//! Provisional acknowledgements, which are sent before the commit, and the outcome of their records. docs/GUARANTEES.md names these cases.
+//! Provisional acknowledgements, which are sent before the commit, and the outcome of their records. See docs/concepts/guarantees.md.
 
 use std::time::Duration;
 
@@ -326,7 +326,7 @@ fn disk_stalls() -> Result<Harness> {
     let cluster = &mut harness.cluster;
     cluster.machines[0].set_disk_latency(6 * SECOND);
     cluster.wait(SECOND / 100)?;
-    ensure!(!is_provisional(cluster, local("kept"))?, "answered before the sync");
+    ensure!(!is_provisional(cluster, local("kept"))?, "acknowledged before the fsync");
     cluster.until("others lead", SECOND * 7 / 10, |cluster| {
         Ok(shards_led(cluster, 1) + shards_led(cluster, 2) == 3)
     })?;

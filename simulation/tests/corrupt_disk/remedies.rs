@@ -30,9 +30,9 @@ impl Harness {
             anyhow::Ok(())
         })?;
         let now = duramen_wal::durable::read_file(&world.disk, file, 1 << 20);
-        let now = now.context("it was not written anew")?;
+        let now = now.context("the file was not rewritten")?;
         let (same, text) = (wrong == Some(&*now), String::from_utf8(now)?);
-        ensure!(!same && text.contains("\"format_version\": 1"), "it was not written anew: {text}");
+        ensure!(!same && text.contains("\"format_version\": 1"), "the file was not rewritten: {text}");
         Ok(())
     }
 

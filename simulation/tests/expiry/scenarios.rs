@@ -178,7 +178,7 @@ async fn half_copied(deployment: &mut Deployment<'_>) -> Result<()> {
     )
     .await?;
     duramen_restore::verify(&deployment.store, &main(), &VerifyOptions::new(Depth::Quick)).await?;
-    let hold = Hold::place(&deployment.store, &main(), "to be damaged", DAY).await?;
+    let hold = Hold::place(&deployment.store, &main(), "to be corrupted", DAY).await?;
     let (objects, writes) = (&deployment.world.objects, deployment.model.lock().writes);
     let missing = ["/segments/", "/snapshots/", "/manifest/", "branches/side", "branches/main"]
         .map(|part| (part, true));

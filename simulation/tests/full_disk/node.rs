@@ -189,19 +189,22 @@ async fn check_writes_rejected(
                 break;
             }
             Err(error) if error.code == Code::UnknownOutcome => {}
-            Err(error) => bail!("an append was answered {:?}: {error}", error.code),
+            Err(error) => bail!("an append failed with {:?}: {error}", error.code),
         }
     }
     ensure!(rejected, "{MAX_APPENDS_WHEN_FULL} appends found space on a full disk");
     for _ in 0..3 {
         let error = probe.append(node).await.err().context("an append found space again")?;
-        ensure!(is_disk_full_rejection(&error), "refused at first, an append was then answered {error:?}");
+        ensure!(
+            is_disk_full_rejection(&error),
+            "an append that was rejected at first then failed with {error:?}"
+        );
         play(node, players).await?;
     }
     // Concurrent appends must not wait for the earlier ones to be rejected.
     for response in probe.append_at_once(node, 60).await {
         let error = response.err().context("one of many appends found space again")?;
-        ensure!(is_disk_full_rejection(&error), "one of many appends was answered {error:?}");
+        ensure!(is_disk_full_rejection(&error), "one of many appends failed with {error:?}");
     }
     ensure!(node.status().await.disk.full, "the status does not say that the disk is full");
     let health = node.health().await;
@@ -254,12 +257,12 @@ async fn check_resumes(
 ) -> Result<()> {
     let again = async {
         while let Err(error) = probe.append(node).await {
-            ensure!(is_expected_when_full(&error), "an append was answered {error:?}");
+            ensure!(is_expected_when_full(&error), "an append failed with {error:?}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         Ok(())
     };
-    timeout(RESUME_TIMEOUT, again).await.context("appends do not go on")??;
+    timeout(RESUME_TIMEOUT, again).await.context("appends do not resume")??;
     // Wait for in-flight operations to complete.
     tokio::time::sleep(RESUME_TIMEOUT).await;
     for (player, _) in &mut *players {
@@ -300,6 +303,6 @@ fn check_disk_full_error(error: &StartError, data: &str) -> Result<()> {
     let message = format!("{error:#}");
     let names = message.matches(data).count() >= 2 || message.contains("wal.reserve");
     let explains = matches!(error, StartError::DiskFull { .. } | StartError::NoRoom { .. });
-    ensure!(explains && names, "the start was refused with {error:?}: {message}");
+    ensure!(explains && names, "the start failed with {error:?}: {message}");
     Ok(())
 }

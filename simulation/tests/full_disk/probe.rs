@@ -93,7 +93,10 @@ impl Probe {
         let acknowledged: BTreeSet<&String> = self.acknowledged.iter().map(|(_, value)| value).collect();
         let mut others = BTreeSet::new();
         for value in values.iter().filter(|value| !acknowledged.contains(value)) {
-            ensure!(self.uncertain.contains(value), "{PROBE_STREAM}: {value:.20} was refused, and is there");
+            ensure!(
+                self.uncertain.contains(value),
+                "{PROBE_STREAM}: {value:.20} was rejected, but is in the stream"
+            );
             ensure!(others.insert(value), "{PROBE_STREAM}: {value:.20} is there twice");
         }
         ensure!(

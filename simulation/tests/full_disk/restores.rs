@@ -155,7 +155,7 @@ fn corrupt_wal(harness: &mut Harness) -> Result<()> {
         }
         disk.flip_bit(log, byte, 3)?;
     }
-    anyhow::bail!("no bit of the log damages it")
+    anyhow::bail!("no flipped bit corrupts the WAL")
 }
 
 /// Checks that a node starts on the directory, has all data and accepts operations.

@@ -32,7 +32,7 @@ pub fn for_each(numbers: Range<u64>, work: impl Fn(u64) -> Result<()> + Sync) ->
 /// Runs this binary in a child process with `variable` set to `value`, and returns its standard output.
 pub fn run_child(variable: &str, value: u64) -> Result<String> {
     let mut program = Command::new(std::env::current_exe()?);
-    let output = program.env(variable, value.to_string()).output().context("this program can't be run")?;
+    let output = program.env(variable, value.to_string()).output().context("cannot run this test binary")?;
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     ensure!(output.status.success(), "{variable}={value} failed ({}):\n{stdout}{stderr}", output.status);
     Ok(stdout.trim_end().to_owned())

@@ -174,7 +174,7 @@ async fn appends_continue_while_a_read_waits_for_disk() -> Result<()> {
         tokio::task::yield_now().await;
     }
     append(&node).await?;
-    ensure!(!late.load(Ordering::Relaxed), "nothing went on while the read waited for the disk");
+    ensure!(!late.load(Ordering::Relaxed), "other tasks stalled while the read waited for the disk");
     ensure!(!reader.is_finished());
     done.send(())?;
     gate.set(false);

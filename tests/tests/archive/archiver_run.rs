@@ -1,6 +1,6 @@
 //! `duramen-archiver run` archives the unarchived entries of a dead node, and makes them available to point-in-time recovery.
 
-#![expect(clippy::disallowed_methods, reason = "a test damages a file")]
+#![expect(clippy::disallowed_methods, reason = "a test corrupts a file")]
 
 use anyhow::{Context as _, Result, ensure};
 use duramen_tests::{NodeSettings, Tool};
@@ -47,7 +47,7 @@ fn killed_node_tail_is_archived_and_restored_by_latest() -> Result<()> {
 
     // The node resumes, and its new records get timestamps after the closed timestamp.
     node.start_again()?;
-    Tool::ctl(&node)?.line("append orders").input("it goes on\n").succeed()?;
+    Tool::ctl(&node)?.line("append orders").input("it resumes\n").succeed()?;
     Tool::ctl(&node)?.line("archive flush").succeed()?;
     ensure!(export("orders")?.stdout.lines().count() == 3, "the node's own round closes later");
     ensure!(node.terminate()?.code() == Some(0), "{}", node.process().output());

@@ -78,7 +78,7 @@ fn append_archived(node: &NodeProcess, value: &str) -> Result<()> {
 /// Checks that an `ack=archived` append fails with an unknown outcome, and reports that the record was appended but not archived.
 fn expect_append_not_archived(node: &NodeProcess, value: &str) -> Result<()> {
     let (status, response) = node.append("s", "ack=archived", value)?;
-    ensure!(status == 504, "it was answered with {status} {response}");
+    ensure!(status == 504, "the response was {status} {response}");
     let error = &response["error"];
     ensure!(error["code"] == "unknown_outcome" && error["may_have_had_effect"] == true, "{response}");
     ensure!(error["first_offset"].is_u64(), "it does not report where the record is: {response}");
@@ -155,7 +155,7 @@ fn emptied_bucket_stops_archiving_and_local_purges() -> Result<()> {
     // Append far more than local retention would keep if it were archived.
     for _ in 0..40 {
         let (status, response) = node.append("s", "", "x".repeat(60_000))?;
-        ensure!(status == 200, "appends go on: {status} {response}");
+        ensure!(status == 200, "appends continue: {status} {response}");
     }
     expect_append_not_archived(&node, "during")?;
     wait_for_archive_error(&mut node, &["no archive", "s3://", "archive.json"])?;
@@ -193,7 +193,7 @@ fn node_never_writes_to_a_swapped_in_foreign_archive() -> Result<()> {
     };
     ensure!(
         !manifests(&archive).is_empty() && manifests(&archive) == manifests(&foreign),
-        "they go on alike"
+        "they continue identically"
     );
 
     direct.replace(&foreign)?;

@@ -41,7 +41,7 @@ async fn checkpoint_is_never_ahead_of_the_wal_after_power_cut() -> Result<()> {
     tokio::time::timeout(Duration::from_secs(60), saved).await.context("no checkpoint for a minute")??;
     disk.power_cut();
     drop(node);
-    let node = start().await.context("the log goes on where its checkpoint ends")?;
+    let node = start().await.context("the log resumes where its checkpoint ends")?;
     ensure!(count(&node, all_of(stream_ref("s"))).await? >= 10, "what the checkpoint holds is here");
     node.shutdown(Duration::from_secs(20)).await?;
     Ok(())

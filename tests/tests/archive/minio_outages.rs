@@ -123,7 +123,7 @@ fn archiving_catches_up_after_minio_is_killed_or_paused() -> Result<()> {
         } else {
             server.kill()?;
         }
-        wait_for_acks(&mut node, &load, 0, 60).context("appends go on")?;
+        wait_for_acks(&mut node, &load, 0, 60).context("appends continue")?;
         if round == 0 {
             wait_for_archive_error(&mut node, &[])?;
         }
@@ -132,7 +132,7 @@ fn archiving_catches_up_after_minio_is_killed_or_paused() -> Result<()> {
         } else {
             server.start_again()?;
         }
-        wait_for_acks(&mut node, &load, 1, 2).context("archived appends go on")?;
+        wait_for_acks(&mut node, &load, 1, 2).context("archived appends continue")?;
     }
     let written = check(node, &bucket, load)?;
     ensure!(written[0].rejected == 0, "local appends were rejected: {}", written[0].rejected);
@@ -161,7 +161,7 @@ fn emptied_minio_is_rejected_until_its_data_is_restored() -> Result<()> {
         ensure!(metric(&admin, FAILED_UPLOADS_METRIC)? >= attempts, "archiving is not tried again");
         Ok(())
     })?;
-    wait_for_acks(&mut node, &load, 0, 50).context("appends go on")?;
+    wait_for_acks(&mut node, &load, 0, 50).context("appends continue")?;
     ensure!(load.acknowledged()[1] == archived, "something counts as archived in an empty bucket");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let there: Vec<_> = runtime.block_on(bucket.store().list(None).try_collect())?;
@@ -171,7 +171,7 @@ fn emptied_minio_is_rejected_until_its_data_is_restored() -> Result<()> {
     std::fs::remove_dir_all(&data)?;
     std::fs::rename(&away, &data)?;
     server.start_again()?;
-    wait_for_acks(&mut node, &load, 1, 2).context("archived appends go on")?;
+    wait_for_acks(&mut node, &load, 1, 2).context("archived appends continue")?;
     check(node, &bucket, load)?;
     Ok(())
 }
@@ -192,10 +192,10 @@ fn archiving_catches_up_after_a_permission_is_restored() -> Result<()> {
         bucket.allow_anonymous(left)?;
         wait_for_archive_error(&mut node, &["denied"]).with_context(|| format!("with {left:?}"))?;
         let archived = load.acknowledged()[1];
-        wait_for_acks(&mut node, &load, 0, 60).context("appends go on")?;
+        wait_for_acks(&mut node, &load, 0, 60).context("appends continue")?;
         ensure!(load.acknowledged()[1] <= archived + 1, "with {left:?} records are archived");
         bucket.allow_anonymous(&ALL)?;
-        wait_for_acks(&mut node, &load, 1, 2).context("archived appends go on")?;
+        wait_for_acks(&mut node, &load, 1, 2).context("archived appends continue")?;
     }
     let written = check(node, &bucket, load)?;
     ensure!(written[0].rejected == 0, "local appends were rejected: {}", written[0].rejected);

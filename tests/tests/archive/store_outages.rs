@@ -84,7 +84,7 @@ fn idle_node_reports_store_outage_and_recovery() -> Result<()> {
     ensure!(health["condition"] == "degraded" && health.to_string().contains("store: "), "{health}");
     ensure!(status["reachable"] == false && status["troubles"][0]["part"] == "store", "{status}");
     let local = format!("{}/v1/tenants/default/streams/s/records", node.client_url());
-    agent.post(&local).send("appends go on")?;
+    agent.post(&local).send("appends continue")?;
 
     std::fs::rename(&away, &archive)?;
     node.process().wait_until(Deadline::after_secs(60), || expect_failing_metric(&agent, &metrics, "0"))?;

@@ -107,12 +107,12 @@ fn one_of_two_copied_nodes_archives_and_the_other_reports() -> Result<()> {
     wait_for_conflict(loser, "orders", &CONFLICT_MESSAGE)?;
     append(loser, "orders", "local", "only here")?;
     let (status, _) = loser.admin_get("/ready")?;
-    ensure!(status == 200, "the loser goes on serving: {status}");
-    append(winner, "orders", "archived", "the winner goes on")?;
+    ensure!(status == 200, "the loser keeps serving: {status}");
+    append(winner, "orders", "archived", "the winner continues")?;
 
     let mut expected = common();
     expected.extend(won);
-    expected.push("the winner goes on".to_owned());
+    expected.push("the winner continues".to_owned());
     ensure!(archived(&bucket)? == expected, "the archive holds {:?}", archived(&bucket)?);
 
     // On restart, the loser finds an archive that is ahead of its log or has diverged from it.
@@ -139,10 +139,10 @@ fn archiver_rejects_a_diverged_copy_of_a_running_node() -> Result<()> {
     }
     let run = Tool::archiver(&bucket.archive_url("log"))?.bucket(&bucket);
     run.line("run --data").args([directory.path().join("two")]).fail(1, &CONFLICT_MESSAGE)?;
-    append(&node, "orders", "archived", "it goes on")?;
+    append(&node, "orders", "archived", "it resumes")?;
     ensure!(node.terminate()?.success(), "{}", node.process().output());
     let mut expected = common();
-    expected.extend((0..3).map(|number| format!("node {number}")).chain(["it goes on".to_owned()]));
+    expected.extend((0..3).map(|number| format!("node {number}")).chain(["it resumes".to_owned()]));
     ensure!(archived(&bucket)? == expected, "the archive holds {:?}", archived(&bucket)?);
     Ok(())
 }

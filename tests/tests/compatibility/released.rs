@@ -106,7 +106,7 @@ fn check_latest(node: &NodeProcess) -> Result<()> {
             "nc" => {
                 let mut read = read()?;
                 let wrong = read.pop().context("a last record")?;
-                ensure!(wrong["value"] == "wrong" && read == quakes, "the stream with the mishap");
+                ensure!(wrong["value"] == "wrong" && read == quakes, "the stream with the wrong record");
             }
             _ => ensure!(read()? == quakes, "{stream}"),
         }
@@ -142,7 +142,7 @@ fn check_opens_intact(release: &Path) -> Result<()> {
     let mut node = stored.settings("node").start()?;
     check_latest(&node)?;
     check_before_incident(&node, &format!("--as-of {}", stored.then))?;
-    Tool::ctl(&node)?.line("append plain").input("it goes on\n").succeed()?;
+    Tool::ctl(&node)?.line("append plain").input("it resumes\n").succeed()?;
     Tool::ctl(&node)?.line("archive flush").succeed()?;
     node.terminate()?;
 
