@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""A second reader of Duramen's formats, written from docs/FORMAT.md alone, with Python's standard library.
+"""A second reader of Duramen's formats, written from docs/internals/format alone, with Python's standard library.
 
 It reads the golden files of the repository, proves every checksum, hash and chain value in them, and compares formats
 with each other: what is in the log must be in the segment, in the state, and in the snapshot.
 
     reader.py ROOT                 read everything below ROOT; exit 1 at the first thing that is wrong
-    reader.py ROOT --dump FILE     print a golden file, byte for byte, as docs/FORMAT.md shows it
+    reader.py ROOT --dump FILE     print a golden file, byte for byte, as docs/internals/format shows it
 """
 
 import json

@@ -20,7 +20,7 @@
 #![expect(
     clippy::panic,
     clippy::disallowed_methods,
-    reason = "it is for tests, which fail by panicking, and writes the files that are committed"
+    reason = "test support: it fails tests by panicking, and it regenerates the committed files"
 )]
 
 mod memory;
@@ -77,8 +77,8 @@ impl Golden {
         let committed = self.committed(name, encoded);
         if let Some(at) = first_difference(&committed, encoded) {
             panic!(
-                "the encoder gives other bytes than {}, from byte {at} on:\ncommitted {}\nencoded   {}\nA format that \
-                 changes needs a new version",
+                "the encoder's output differs from {} at byte {at}:\ncommitted {}\nencoded   {}\nA format change \
+                 needs a new format version",
                 self.path(name).display(),
                 hex_at(&committed, at),
                 hex_at(encoded, at),
@@ -141,7 +141,7 @@ pub fn assert_total_behind_checksums<T, E>(
 #[track_caller]
 fn decode_intact<T, E: Debug>(bytes: &[u8], decode: &impl Fn(&[u8]) -> Result<T, E>) -> (T, usize) {
     let (value, peak) = peak_of(|| decode(bytes));
-    let value = value.unwrap_or_else(|error| panic!("the undamaged bytes can't be decoded: {error:?}"));
+    let value = value.unwrap_or_else(|error| panic!("the intact bytes can't be decoded: {error:?}"));
     (value, peak.saturating_mul(4).saturating_add(BASE_MEMORY_ALLOWANCE))
 }
 

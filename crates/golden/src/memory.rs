@@ -1,6 +1,6 @@
 //! Measures the peak memory use of a closure.
 
-#![expect(unsafe_code, reason = "a global allocator that counts cannot be written without")]
+#![expect(unsafe_code, reason = "implementing a global allocator requires unsafe code")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

@@ -1,7 +1,7 @@
-//! Checks `docs/FORMAT.md`: its worked examples match the golden files, and an independent Python reader, written from that page alone,
-//! reads all of them.
+//! Checks the pages in `docs/internals/format`: their worked examples match the golden files, and an independent Python reader, written
+//! from those pages alone, reads all of the files.
 
-#![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
+#![expect(clippy::unwrap_used, reason = "a panic here fails the test")]
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,15 @@ fn root() -> PathBuf {
 
 /// Returns each worked example as the path of its golden file and its lines.
 fn examples() -> Vec<(String, Vec<String>)> {
-    let page = std::fs::read_to_string(root().join("docs/FORMAT.md")).unwrap();
+    let pages: Vec<String> = std::fs::read_dir(root().join("docs/internals/format"))
+        .unwrap()
+        .map(|file| file.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
+        .map(|path| std::fs::read_to_string(path).unwrap())
+        .collect();
     let mut examples: Vec<(String, Vec<String>)> = Vec::new();
     let mut inside = false;
-    for line in page.lines() {
+    for line in pages.iter().flat_map(|page| page.lines()) {
         if let Some(file) = line.strip_prefix("```hex ") {
             examples.push((file.to_owned(), Vec::new()));
             inside = true;
@@ -55,7 +60,10 @@ fn worked_examples_match_golden_files() {
             end = Some(at + bytes.len());
         }
         let ends_there = end.is_none_or(|end| end == golden.len());
-        assert!(ends_there && lines.len() > 1, "{file}: the example ends where the file does");
+        assert!(
+            ends_there && lines.len() > 1,
+            "{file}: the example must end with `…` or at the end of the file"
+        );
         found.insert(file.rsplit('/').next().unwrap_or_default().to_owned());
     }
     let wanted = [
@@ -69,7 +77,7 @@ fn worked_examples_match_golden_files() {
         "state-meta.bin",
     ];
     for file in wanted {
-        assert!(found.contains(file), "docs/FORMAT.md has no example of {file}");
+        assert!(found.contains(file), "docs/internals/format has no example of {file}");
     }
 }
 
@@ -81,7 +89,7 @@ fn python_reader_reads_every_golden_file() {
         Ok(output) => output,
         Err(error) => {
             println!(
-                "SKIPPED: python3 can't be run ({error}), so the second reader of the formats was not tried"
+                "SKIPPED: python3 can't be run ({error}), so the independent format reader was not tested"
             );
             assert!(std::env::var_os("CI").is_none(), "CI must have python3");
             return;
@@ -140,8 +148,8 @@ fn python_reader_rejects_altered_files() {
         })
         .collect();
     std::fs::remove_dir_all(&copy).unwrap();
-    assert!(sound, "the copy is as good as the original");
-    assert_eq!(noticed, altered, "what is altered is noticed");
+    assert!(sound, "the reader must accept the unaltered copy");
+    assert_eq!(noticed, altered, "the reader must reject every altered file");
 }
 
 fn replace(path: &Path, bytes: &[u8]) {
