@@ -4,12 +4,12 @@
 //! configures the points in the syntax of the `fail` crate, and the `return` action kills the process. For example,
 //! `upload.created=2*off->return` kills it after the third successful PUT of a segment.
 
-/// Declares the failpoints, each with the name that `FAILPOINTS` and `docs/TESTING.md` use for it.
+/// Declares the failpoints, each with its description and its name in `FAILPOINTS`.
 macro_rules! points {
-    ($($(#[$doc:meta])* $point:ident = $name:literal,)*) => {
+    ($($(#[$doc:meta])+ $point:ident = $name:literal,)*) => {
         /// A place in the code at which a test can kill the process.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Point { $($(#[$doc])* $point,)* }
+        pub enum Point { $($(#[$doc])+ $point,)* }
 
         impl Point {
             /// All failpoints.
@@ -116,7 +116,7 @@ mod enabled {
     /// Marks that execution has reached `point`. Kills the process if `FAILPOINTS` triggers that point.
     pub fn reached(point: Point) {
         if is_set(point.name()) {
-            eprintln!("failpoint {}: this process ends here", point.name());
+            eprintln!("failpoint {}: killing this process", point.name());
             // SIGKILL runs no destructor, flushes no buffer and lets no other task run.
             let killed =
                 rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);

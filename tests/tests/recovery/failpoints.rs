@@ -1,12 +1,11 @@
 //! Kills each binary at every step that it performs on an archive. A second run must complete, no acknowledged record may be lost,
 //! duplicated or reordered, and the archive must verify.
 //!
-//! The failpoints are defined in `crates/failpoint`. Each appears in [`scenarios`] and has a row in docs/TESTING.md.
+//! The failpoints are declared and described in `crates/failpoint`. Each has at least one scenario in [`scenarios`].
 
 mod node;
 mod tools;
 
-use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Result, ensure};
@@ -104,11 +103,10 @@ fn check_exited_at(point: Point, output: &str) -> Result<()> {
     Ok(())
 }
 
+/// The tests in [`node`] and [`tools`] run every case, and fail if the process doesn't exit at its failpoint.
 #[test]
-fn every_failpoint_is_documented() {
-    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/TESTING.md");
-    let document = std::fs::read_to_string(document).unwrap_or_else(|error| panic!("{error}"));
+fn every_failpoint_has_a_scenario() {
     for point in Point::ALL {
-        assert!(document.contains(&format!("| `{}` |", point.name())), "{} is not described", point.name());
+        assert!(!scenarios(*point).is_empty(), "no test reaches {}", point.name());
     }
 }
