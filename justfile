@@ -1,58 +1,67 @@
-# Everyday commands; `just` alone lists them. Each is what stands here, so that `just` is a convenience and no need.
+# Common tasks. Run `just` to list them. If you don't have `just`, copy a recipe's commands into a shell.
+
+cargo_bin := env_var_or_default("CARGO_HOME", env_var_or_default("HOME", "") / ".cargo") / "bin"
 
 _default:
     @just --list
 
-# The static checks and all tests, with larger simulation samples than in CI. Run it before you resolve an issue
+# Build the four binaries with optimisation and copy them to ~/.cargo/bin, or to the given directory
+install directory=cargo_bin:
+    cargo build --release --locked --workspace --bins
+    for binary in duramen duramenctl duramen-restore duramen-archiver; do \
+        install -D -t {{ quote(directory) }} "${CARGO_TARGET_DIR:-target}/release/$binary" || exit; \
+    done
+
+# Run the static checks and all tests, with larger simulation samples than CI uses
 check: && test
     cargo fmt --all --check
     cargo check --locked --manifest-path fuzz/Cargo.toml
     cargo clippy --workspace --all-targets -- -D warnings
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items
 
-# Mend what can be mended by itself
+# Apply clippy's automatic fixes and format the code
 fix:
     cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
     cargo fmt --all
 
-# All tests, or those of the arguments: `just test -p duramen-wal`
+# Run all tests, or the selected ones: `just test -p duramen-wal`
 test *arguments="--workspace":
     cargo test {{ arguments }}
 
-# The tests beside the code, with fewer random cases and without those that try every bit, step or store
+# Run the unit tests with fewer random cases, and skip the exhaustive ones
 quick *arguments:
     PROPTEST_CASES=8 RUST_TEST_THREADS=6 cargo test --workspace --lib --bins -- {{ arguments }} \
         --skip every_bit_flip --skip every_corrupt_or_missing --skip power_cut_at_any_operation --skip power_cut_during_recovery \
         --skip at_any_object --skip restore_is_exact --skip _conforms
 
-# One random history of a node on a simulated machine
+# Run the single-node simulation with one seed
 sim seed:
     DURAMEN_SIM_SEED={{ seed }} cargo test -p duramen-simulation --test histories
 
-# Many of them, each in a process of its own
+# Run the single-node simulation with a range of seeds, each in its own process
 sims first="1" count="100":
     DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_COUNT={{ count }} cargo test -p duramen-simulation --test histories
 
-# One random history of three or five simulated nodes
+# Run the cluster simulation (three or five nodes) with one seed
 sim-cluster seed:
     DURAMEN_SIM_CLUSTER_SEED={{ seed }} cargo test -p duramen-simulation --test clusters
 
-# A range of cluster histories, with crashes, partitions, corrupted disks, clock jumps and restores
+# Run the cluster simulation with a range of seeds: crashes, partitions, corruption, clock jumps and restores
 sim-clusters first="1" count="5000":
     DURAMEN_SIM_FIRST={{ first }} DURAMEN_SIM_CLUSTERS={{ count }} cargo test --release -p duramen-simulation --test clusters
 
-# The demo: append, archive, a mishap, a branch before it, a rebuilt node
+# Run the demo: append records, delete a stream, lose the disk and restore both
 demo *arguments:
     cargo run --profile quick -- demo {{ arguments }}
 
-# Measures a node beside the ceilings of this machine: `just bench --list`, `just bench append-1 batches`
+# Run benchmarks: `just bench --list`, `just bench append-1 batches`
 bench *arguments:
     cargo run --release -p duramen-bench -- {{ arguments }}
 
-# A release archive and a Debian package, in target/package
+# Build a tarball and a Debian package in target/package
 package:
     deploy/package
 
-# What CI runs, MinIO and all
+# Run everything that CI runs, including the tests against MinIO
 ci:
     bash .ci/run
