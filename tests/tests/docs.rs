@@ -1,6 +1,9 @@
-//! Tests of the commands and example programs in the manual.
+//! Tests of the manual: its commands, example programs and links.
 
 mod documents;
+mod links;
+mod markdown;
 mod runbook;
-mod tour;
+mod session;
+mod start;
 mod using;

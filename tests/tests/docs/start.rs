@@ -1,0 +1,87 @@
+//! Runs the README's session, the quick start and the tutorial.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use anyhow::{Result, bail, ensure};
+use duramen_tests::{Shell, free_addresses, minio_program, shell_blocks, text, workspace};
+
+use super::session::Session;
+
+const TUTORIAL: &str = "docs/start/tutorial-pitr.md";
+
+/// Creates a shell in which free ports replace the default ports. Returns it with the address of the client port.
+fn shell_in(directory: &Path) -> Result<(Shell, SocketAddr)> {
+    let [clients, admin] = free_addresses()?;
+    let mut shell = Shell::new(directory)?;
+    shell.variable("DURAMEN_LISTEN__CLIENTS", clients.to_string());
+    shell.variable("DURAMEN_LISTEN__ADMIN", admin.to_string());
+    shell.variable("DURAMEN_ENDPOINT", format!("http://{clients}"));
+    shell.variable("DURAMEN_ADMIN", format!("http://{admin}"));
+    // Ignore the user's saved contexts.
+    shell.variable("XDG_CONFIG_HOME", directory.join("no-config"));
+    Ok((shell, clients))
+}
+
+#[test]
+fn readme_session_prints_the_shown_output() -> Result<()> {
+    let session = Session::parse(&text("README.md"))?;
+    let directory = tempfile::tempdir()?;
+    let (shell, _) = shell_in(directory.path())?;
+    let outputs = session.run(shell)?;
+    ensure!(outputs.concat().contains("order 2"), "the deleted stream was not read: {outputs:?}");
+    session.check(&outputs)
+}
+
+#[test]
+fn quick_start_prints_the_shown_output() -> Result<()> {
+    let mut session = Session::parse(&text("docs/start/quickstart.md"))?;
+    let directory = tempfile::tempdir()?;
+    let (shell, clients) = shell_in(directory.path())?;
+    session.replace("127.0.0.1:7700", &clients.to_string())?;
+    session.check(&session.run(shell)?)
+}
+
+/// Runs the tutorial with a temporary directory and free ports. Returns the output of each command.
+fn run_tutorial(session: &mut Session, shell: Shell) -> Result<Vec<String>> {
+    ensure!(session.command_count() >= 40, "the tutorial has only {} commands", session.command_count());
+    let temporary = tempfile::tempdir()?;
+    let directory = temporary.path().join("tutorial");
+    let [branch_clients, branch_admin] = free_addresses()?;
+    session.replace("/tmp/duramen-tutorial", &directory.display().to_string())?;
+    session.replace("127.0.0.1:7800", &branch_clients.to_string())?;
+    session.replace("127.0.0.1:7802", &branch_admin.to_string())?;
+    let outputs = session.run(shell)?;
+    let output = outputs.concat();
+    for expected in ["1707 records", "--branch before-the-incident", "verdicts/"] {
+        ensure!(output.contains(expected), "the tutorial does not print {expected:?}:\n{output}");
+    }
+    ensure!(!directory.exists(), "the tutorial does not remove its directory");
+    Ok(outputs)
+}
+
+#[test]
+fn tutorial_prints_the_shown_output() -> Result<()> {
+    let mut session = Session::parse(&text(TUTORIAL))?;
+    let (shell, _) = shell_in(workspace())?;
+    let outputs = run_tutorial(&mut session, shell)?;
+    session.check(&outputs)
+}
+
+#[test]
+fn tutorial_succeeds_with_minio() -> Result<()> {
+    let Some(minio) = minio_program()? else { return Ok(()) };
+    let page = text(TUTORIAL);
+    let blocks = shell_blocks(&page, "Use MinIO instead");
+    let [start, stop] = blocks.as_slice() else { bail!("expected two MinIO blocks, found {}", blocks.len()) };
+    let store = tempfile::tempdir()?;
+    let [address] = free_addresses()?;
+    let mut session = Session::parse(&page)?;
+    session.replace("export DURAMEN_ARCHIVE=file:///tmp/duramen-tutorial/archive", &start.commands)?;
+    session.push(&stop.commands);
+    session.replace("/tmp/duramen-minio", &store.path().join("minio").display().to_string())?;
+    session.replace("127.0.0.1:9000", &address.to_string())?;
+    let (mut shell, _) = shell_in(workspace())?;
+    shell.program(&minio)?;
+    run_tutorial(&mut session, shell).map(drop)
+}
