@@ -1,8 +1,9 @@
-//! Runs all commands of the runbook, in order, against a real node and its archive.
+//! Runs the commands of the runbook, and of the procedures that it links to, against a real node and its archive.
 
 #![expect(clippy::disallowed_methods, reason = "a test's own files")]
 
-use std::collections::BTreeSet;
+mod scenarios;
+
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -10,28 +11,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use duramen_tests::{Bucket, free_addresses, programs, workspace};
 
-/// The page's sections with the lines of their `sh` blocks.
-fn sections(page: &str) -> Vec<(String, String)> {
-    let mut sections = vec![(String::new(), String::new())];
-    let mut in_block = false;
-    for line in page.lines() {
-        let last = sections.last_mut().expect("it begins with one");
-        match line {
-            "```sh" => in_block = true,
-            "```" => in_block = false,
-            _ if in_block => {
-                last.1.push_str(line);
-                last.1.push('\n');
-            }
-            _ => {
-                if let Some(title) = line.strip_prefix("## ") {
-                    sections.push((title.to_owned(), String::new()));
-                }
-            }
-        }
-    }
-    sections
-}
+use self::scenarios::SCENARIOS;
 
 /// Shell functions for the other machines of the cluster. Each has a directory and a pid file named after its peer port.
 const OTHER_NODES: &str = r#"
@@ -309,17 +289,18 @@ fn expect_voters(output: &str, expected: usize) -> Result<()> {
 
 #[test]
 fn runbook_commands_succeed() -> Result<()> {
-    let page = std::fs::read_to_string(workspace().join("docs/operations/RUNBOOK.md"))?;
     let directory = tempfile::tempdir()?;
     let mut machine = Machine::set_up(directory.path(), Bucket::create()?)?;
-    let mut run = BTreeSet::new();
-    for (section, commands) in sections(&page) {
-        machine.prepare_scenario(&section)?;
+    let mut without = Vec::new();
+    for scenario in SCENARIOS {
+        let (section, commands) = (scenario.title, scenario.commands()?);
+        machine.prepare_scenario(section)?;
         if commands.is_empty() {
+            without.push(section);
             continue;
         }
-        let output = machine.run(&section, &commands)?;
-        match section.as_str() {
+        let output = machine.run(section, &commands)?;
+        match section {
             "Corruption" => {
                 ensure!(output.contains("\ndoctor: exit code 3\n"), "nothing was damaged:\n{output}");
             }
@@ -362,55 +343,56 @@ fn runbook_commands_succeed() -> Result<()> {
         if section == "Node lost" {
             machine.check_second_node_loss(&commands)?;
         }
-        run.insert(section);
     }
-    let without: Vec<_> =
-        sections(&page).into_iter().map(|(title, _)| title).filter(|title| !run.contains(title)).collect();
-    ensure!(without == ["WAL slow"], "no commands are in {without:?}");
+    ensure!(
+        without == ["WAL slow", "Wrong clock", "Tokens and limits for a new node"],
+        "no commands are in {without:?}"
+    );
     let output = machine.run("the end", "duramenctl read orders --json | wc -l\nsystemctl stop duramen")?;
     ensure!(output.contains("\n3\n"), "the log outlived its nodes, but not with all records:\n{output}");
     Ok(())
 }
 
-/// Each section about an alert or a loss states its symptom, and each section explains how to confirm that the procedure worked.
+/// Each scenario about an alert or a loss states its symptom, and each explains how to confirm that the procedure worked.
 #[test]
-fn sections_state_their_symptom_and_success_check() -> Result<()> {
-    let page = std::fs::read_to_string(workspace().join("docs/operations/RUNBOOK.md"))?;
+fn scenarios_state_their_symptom_and_success_check() -> Result<()> {
     // Planned procedures have no symptom.
     let planned = [
+        "Running the commands",
         "Install",
         "Upgrade and rollback",
         "TLS and tokens",
         "Daily check",
         "Backup without an archive",
         "After a restore",
+        "Emergency export",
+        "Tokens and limits for a new node",
         "Single node to three",
         "Cluster restart",
         "Cluster upgrade",
         "Cluster growth",
         "Cluster shrink",
+        "Cluster point-in-time restore",
     ];
-    for section in page.split("\n## ").skip(1) {
-        let (title, text) = section.split_once('\n').context("a section has lines")?;
-        ensure!(planned.contains(&title) || text.contains("**Symptom**: "), "{title} has no symptom");
-        ensure!(title == "Daily check" || text.contains("**Worked** when "), "{title}: when did it work?");
+    for scenario in SCENARIOS {
+        let (title, text) = (scenario.title, scenario.text()?);
+        ensure!(planned.contains(&title) || text.contains("**Symptom:** "), "{title} has no symptom");
+        ensure!(
+            matches!(title, "Running the commands" | "Daily check") || text.contains("**Done when** "),
+            "{title} has no success check"
+        );
         // A command whose failure is ignored would also pass `runbook_commands_succeed`.
         let hidden = text.lines().find(|line| line.starts_with("duramen") && line.contains("|| true"));
         ensure!(hidden.is_none(), "{title}: {hidden:?}");
         // An operator may run any section in a new shell, so each must load the credentials itself.
-        let (archive, loads) =
-            (text.find("\nduramen-restore "), text.find("\nset -a; . /etc/duramen/duramen.env"));
-        ensure!(
-            archive.is_none() || loads.is_some_and(|loads| Some(loads) < archive),
-            "{title}: no credentials"
-        );
+        for section in scenario.sections()? {
+            let (archive, loads) =
+                (section.find("\nduramen-restore "), section.find("\nset -a; . /etc/duramen/duramen.env"));
+            ensure!(
+                archive.is_none() || loads.is_some_and(|loads| Some(loads) < archive),
+                "{title}: no credentials"
+            );
+        }
     }
     Ok(())
-}
-
-#[test]
-fn sections_parser_groups_commands_by_heading() {
-    let page = "# Page\n```sh\na\n```\n## One\ntext\n```sh\nb\nc\n```\n```\nnot run\n```\n## Two\n";
-    let expected = [("", "a\n"), ("One", "b\nc\n"), ("Two", "")];
-    assert_eq!(sections(page), expected.map(|(title, lines)| (title.to_owned(), lines.to_owned())));
 }

@@ -137,7 +137,7 @@ fn units_are_packaged_and_timers_are_documented() -> Result<()> {
         }
         let verifies = directives(&unit, "ExecStart");
         ensure!(verifies.iter().all(|command| command.contains("verify --full")), "{name}: {verifies:?}");
-        for page in ["docs/RECOVERY.md", "docs/operations/RUNBOOK.md"] {
+        for page in ["docs/operations/verify-and-repair.md", "docs/operations/RUNBOOK.md"] {
             ensure!(text(page).contains(&name), "{page} does not tell of {name}");
         }
         let start = text("docs/operations/RUNBOOK.md");

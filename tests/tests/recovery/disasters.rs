@@ -1,30 +1,46 @@
-//! Causes each disaster of docs/RECOVERY.md, and recovers from it with the page's own commands.
+//! Causes the disasters that the pages in `docs/operations` describe, and recovers from each with the documented commands.
 
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use duramen_tests::{NodeProcess, NodeSettings, Ran, Tool, programs, shell_blocks, workspace};
+use duramen_tests::{NodeProcess, NodeSettings, Ran, Tool, programs, shell_blocks, text};
 use tempfile::TempDir;
 
-/// The target time in the page's examples.
+/// The target time in the pages' examples.
 const DOCUMENTED_TIME: &str = "2026-11-21T14:29:59Z";
-/// The parent of the data directories on the page.
+/// The parent of the data directories on the pages.
 const DOCUMENTED_DATA_ROOT: &str = "/var/lib/";
-/// The URL of the second node on the page.
+/// The URL of the second node on the pages.
 const OTHER_NODE: &str = "http://127.0.0.1:7800";
+/// The options that give the second node its ports. The tests use free ports instead.
+const OTHER_NODE_PORTS: &str = " --listen 127.0.0.1:7800 --admin-listen 127.0.0.1:7802";
+
+const RESTORE: &str = "docs/operations/restore.md";
+const EXPORT_IMPORT: &str = "docs/operations/export-import.md";
+const DISASTER_RECOVERY: &str = "docs/operations/disaster-recovery.md";
+const VERIFY_AND_REPAIR: &str = "docs/operations/verify-and-repair.md";
 
 /// Returns the command lines of a section.
-fn commands(section: &str) -> Result<Vec<String>> {
-    let root = workspace();
-    let page = std::fs::read_to_string(root.join("docs/RECOVERY.md"))?;
-    let blocks = shell_blocks(&page, section);
-    ensure!(!blocks.is_empty(), "docs/RECOVERY.md has no commands under {section:?}");
+fn commands(page: &str, section: &str) -> Result<Vec<String>> {
+    let blocks = shell_blocks(&text(page), section);
+    ensure!(!blocks.is_empty(), "{page} has no commands under {section:?}");
     Ok(blocks.iter().flat_map(|block| block.commands.lines()).map(ToOwned::to_owned).collect())
 }
 
-/// A simulated machine that runs the page's commands.
+/// Returns the last line of a section that starts with `prefix`. `docs/runbook.rs` runs these sections in full.
+fn find_command(page: &str, section: &str, prefix: &str) -> Result<String> {
+    let content = text(page);
+    let (_, rest) = content
+        .split_once(&format!("\n## {section}\n"))
+        .with_context(|| format!("{page} has no section {section:?}"))?;
+    let body = rest.split_once("\n## ").map_or(rest, |(body, _)| body);
+    let line = body.lines().rfind(|line| line.starts_with(prefix));
+    Ok(line.with_context(|| format!("{section:?} of {page} has no command {prefix:?}"))?.to_owned())
+}
+
+/// A simulated machine that runs the documented commands.
 struct Machine {
     directory: TempDir,
     target_time: String,
@@ -50,7 +66,7 @@ impl Machine {
             .set("archive.segment_age", "1s")
     }
 
-    /// Starts the node that all sections use, in the directory that the page calls `/var/lib/duramen`. It has a stream `orders` with 100
+    /// Starts the node that all sections use, in the directory that the pages call `/var/lib/duramen`. It has a stream `orders` with 100
     /// records and a cursor.
     fn node(&self) -> Result<NodeProcess> {
         let node = self.settings("duramen").set("archive.url", &self.archive()).start()?;
@@ -60,12 +76,14 @@ impl Machine {
         Ok(node)
     }
 
-    /// Replaces the page's time, paths and addresses with those of this test.
+    /// Replaces the documented time, paths and addresses with those of this test.
     fn localize(&self, command: &str) -> String {
         let other = self.other.as_ref().map_or_else(|| OTHER_NODE.to_owned(), NodeProcess::client_url);
         command
             .replace(DOCUMENTED_TIME, &self.target_time)
             .replace(DOCUMENTED_DATA_ROOT, &format!("{}/", self.directory.path().display()))
+            .replace(" ./", &format!(" {}/", self.directory.path().display()))
+            .replace(OTHER_NODE_PORTS, "")
             .replace(OTHER_NODE, &other)
     }
 
@@ -82,13 +100,14 @@ impl Machine {
         }
         bash.args(["-euc", &self.localize(command)]).current_dir(self.directory.path());
         bash.env("PATH", std::env::join_paths(path)?).env("DURAMEN_ARCHIVE", self.archive());
+        bash.env("BEFORE", &self.target_time);
         if let Some(node) = node {
             bash.env("DURAMEN_ENDPOINT", node.client_url()).env("DURAMEN_ADMIN", node.admin_url());
         }
         let output = bash.output()?;
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let decode = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let code = output.status.code().unwrap_or(-1);
-        Ok(Ran { code, stdout: text(&output.stdout), stderr: text(&output.stderr) })
+        Ok(Ran { code, stdout: decode(&output.stdout), stderr: decode(&output.stderr) })
     }
 
     /// Runs a command that must succeed, and returns its standard output.
@@ -131,8 +150,9 @@ fn last_append_time(node: &NodeProcess, stream: &str) -> Result<String> {
 
 #[test]
 fn branch_recovers_from_wrong_records() -> Result<()> {
-    let commands = commands("Wrong records were written")?;
-    let [look, branch, serve] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
+    let look = find_command(RESTORE, "Read a deleted stream", "duramenctl read ")?;
+    let branch = find_command(RESTORE, "Restore to 15 minutes ago", "duramen-restore branch ")?;
+    let serve = find_command(RESTORE, "Restore to 15 minutes ago", "duramen serve ")?;
     let mut machine = Machine::new()?;
     let node = machine.node()?;
     let before = read(&node, "orders")?;
@@ -143,10 +163,10 @@ fn branch_recovers_from_wrong_records() -> Result<()> {
     Tool::ctl(&node)?.line("append orders").input("nonsense\n").succeed()?;
     Tool::ctl(&node)?.line("archive flush").succeed()?;
 
-    let past = machine.run_ok(look, Some(&node))?;
+    let past = machine.run_ok(&look, Some(&node))?;
     ensure!(past.lines().count() == 100 && !past.contains("nonsense"), "{past}");
-    machine.run_ok(branch, Some(&node))?;
-    let second = machine.serve(serve)?;
+    machine.run_ok(&branch, Some(&node))?;
+    let second = machine.serve(&serve)?;
     ensure!(read(&second, "orders")? == before, "the branch holds something else");
     let cursors = Tool::ctl(&second)?.line("cursor list orders").succeed()?;
     ensure!(cursors.contains("billing  40"), "the consumer is where it was: {cursors}");
@@ -156,8 +176,8 @@ fn branch_recovers_from_wrong_records() -> Result<()> {
 
 #[test]
 fn deleted_stream_is_recovered_by_an_as_of_read() -> Result<()> {
-    let commands = commands("A stream was deleted or trimmed")?;
-    let [read_past, append] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
+    let commands = commands(RESTORE, "Bring a deleted stream back")?;
+    let [read_past, _, append] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
     let mut machine = Machine::new()?;
     let node = machine.node()?;
     let before = read(&node, "orders")?;
@@ -172,7 +192,7 @@ fn deleted_stream_is_recovered_by_an_as_of_read() -> Result<()> {
 
 #[test]
 fn deleted_streams_are_recovered_by_an_export() -> Result<()> {
-    let commands = commands("Many streams were deleted or trimmed")?;
+    let commands = commands(EXPORT_IMPORT, "Bring many streams back")?;
     let [export, append] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
     let mut machine = Machine::new()?;
     let node = machine.node()?;
@@ -193,8 +213,9 @@ fn deleted_streams_are_recovered_by_an_export() -> Result<()> {
 
 #[test]
 fn hydrate_recovers_from_repeated_disk_loss() -> Result<()> {
-    let commands = commands("The node's disk is lost")?;
-    let [hydrate, serve] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
+    let hydrate =
+        find_command(DISASTER_RECOVERY, "Rebuild a node after disk loss", "duramen-restore hydrate ")?;
+    let serve = find_command(DISASTER_RECOVERY, "Rebuild a node after disk loss", "duramen serve ")?;
     let machine = Machine::new()?;
     let mut node = machine.node()?;
     let mut first = None;
@@ -218,7 +239,7 @@ fn hydrate_recovers_from_repeated_disk_loss() -> Result<()> {
         ensure!(output.contains(&made), "the output doesn't name branch {made}: {output}");
         ensure!(made.starts_with("main-20") && made.matches('t').count() == 1, "{made}");
         first.get_or_insert(made);
-        node = machine.serve(serve)?;
+        node = machine.serve(&serve)?;
         ensure!(
             read(&node, "orders")? == before,
             "after loss {loss} the node holds something else: {output}"
@@ -229,8 +250,10 @@ fn hydrate_recovers_from_repeated_disk_loss() -> Result<()> {
 
 #[test]
 fn repair_recovers_a_corrupt_data_directory() -> Result<()> {
-    let commands = commands("The data directory is damaged")?;
-    let [doctor, dry_run, repair] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
+    let find = |prefix: &str| find_command(VERIFY_AND_REPAIR, "Repair a data directory", prefix);
+    let doctor = find("duramen doctor ")?;
+    let dry_run = find("duramen-restore repair --data /var/lib/duramen --dry-run")?;
+    let repair = find("duramen-restore repair ")?;
     let machine = Machine::new()?;
     let mut node = machine.node()?;
     let before = read(&node, "orders")?;
@@ -238,13 +261,13 @@ fn repair_recovers_a_corrupt_data_directory() -> Result<()> {
     node.kill_9()?;
     corrupt_record(&machine.path("duramen/wal"), b"order 50")?;
 
-    let output = machine.run_command(doctor, None)?;
+    let output = machine.run_command(&doctor, None)?;
     ensure!(output.code == 3 && output.stdout.contains("duramen-restore repair"), "{output:?}");
     let output = machine.run_command(&dry_run.replace("--dry-run", "--dry-run --json"), None)?;
     let report: serde_json::Value = serde_json::from_str(&output.stdout)?;
     ensure!(report["dry_run"] == true && report["sound"] == false, "{output:?}");
     // Entries that were neither archived nor in a valid frame are lost, which gives exit code 3. That may be only a tick without records.
-    let output = machine.run_command(repair, None)?;
+    let output = machine.run_command(&repair, None)?;
     ensure!(matches!(output.code, 0 | 3) && output.stdout.contains("repaired"), "{output:?}");
     node.start_again()?;
     ensure!(read(&node, "orders")? == before, "the repaired node holds something else");
@@ -253,7 +276,7 @@ fn repair_recovers_a_corrupt_data_directory() -> Result<()> {
 
 #[test]
 fn verify_names_a_corrupt_archive_object() -> Result<()> {
-    let commands = commands("An object of the archive is damaged or missing")?;
+    let commands = commands(VERIFY_AND_REPAIR, "Verify the archive")?;
     let [full, since] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
     let machine = Machine::new()?;
     let mut node = machine.node()?;
@@ -280,7 +303,7 @@ fn verify_names_a_corrupt_archive_object() -> Result<()> {
 
 #[test]
 fn streams_are_copied_to_a_new_node_after_bucket_loss() -> Result<()> {
-    let commands = commands("The bucket is lost")?;
+    let commands = commands(DISASTER_RECOVERY, "Continue without a copy of the bucket")?;
     let [list, read_all, append] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
     let mut machine = Machine::new()?;
     let node = machine.node()?;
@@ -302,20 +325,30 @@ fn streams_are_copied_to_a_new_node_after_bucket_loss() -> Result<()> {
 }
 
 #[test]
+fn drill_restores_a_copy_beside_the_running_node() -> Result<()> {
+    let commands = commands(DISASTER_RECOVERY, "Run a recovery drill")?;
+    let [hydrate, serve] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
+    let machine = Machine::new()?;
+    let node = machine.node()?;
+    Tool::ctl(&node)?.line("archive flush").succeed()?;
+
+    machine.run_ok(hydrate, None)?;
+    let copy = machine.serve(serve)?;
+    ensure!(read(&copy, "orders")? == read(&node, "orders")?, "the copy has other records");
+    Ok(())
+}
+
+#[test]
 fn list_and_plan_report_what_can_be_restored() -> Result<()> {
     let machine = Machine::new()?;
     let mut node = machine.node()?;
     node.terminate()?;
-    let root = workspace();
-    let page = std::fs::read_to_string(root.join("docs/RECOVERY.md"))?;
-    let (_, first) = page.split_once("\n```\n").context("the page begins with commands")?;
-    let (first, _) = first.split_once("```").context("the block ends")?;
-    let commands: Vec<&str> = first.lines().collect();
-    let [_, list, plan] = commands[..] else { anyhow::bail!("other commands: {commands:?}") };
+    let commands = commands(RESTORE, "Restore targets")?;
+    let [_, list, plan] = &commands[..] else { anyhow::bail!("other commands: {commands:?}") };
     ensure!(machine.run_ok(list, None)?.contains("branch main"), "the branch is listed");
     // The log is newer than the example's target time, so the plan is rejected.
     let output = machine.run_command(plan, None)?;
-    ensure!(output.code == 4 && output.stderr.contains("recovery window"), "{output:?}");
+    ensure!(output.code == 4 && output.stderr.contains("earliest restorable"), "{output:?}");
     Ok(())
 }
 
