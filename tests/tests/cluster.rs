@@ -135,9 +135,9 @@ fn append_without_retries(
     while !stop.load(Ordering::Relaxed) {
         sent += 1;
         let value = format!("{name} {sent}");
-        let (status, answer) = node.append("plain", "", &value)?;
-        if answer["error"]["code"] != "unknown_outcome" {
-            ensure!(status == 200, "append {value}: {answer}");
+        let (status, response) = node.append("plain", "", &value)?;
+        if response["error"]["code"] != "unknown_outcome" {
+            ensure!(status == 200, "append {value}: {response}");
             acknowledged.push(value);
             count.fetch_add(1, Ordering::Relaxed);
         }
