@@ -86,13 +86,13 @@ impl Branch {
         let bad = |reason: String| Err(Error::BadCut { branch: name.clone(), reason });
         if parent.cut.as_ref().is_some_and(|parent| parent.shards.len() != ends.len()) {
             return bad(format!(
-                "the cut names {} shards, the parent {} has another number",
+                "the restore position has {} shards, but the parent branch {} has a different number",
                 ends.len(),
                 parent.name
             ));
         }
         if parent.ancestry.len() >= MAX_ANCESTORS {
-            return bad(format!("its parent has {MAX_ANCESTORS} ancestors already"));
+            return bad(format!("the parent branch already has the maximum of {MAX_ANCESTORS} ancestors"));
         }
         // The position may lie before the parent's own start. The new branch then inherits no entries from the parent itself.
         let clipped = |ancestor: &Ancestor| Ancestor {
@@ -147,7 +147,7 @@ impl Branch {
         let Some(bytes) = store.get_if_present(&key, MAX_DOCUMENT_BYTES).await? else { return Ok(None) };
         let branch = Self::decode(&bytes).map_err(|error| store.unreadable(&key, error))?;
         if branch.name != *name {
-            let reason = format!("it says that it is branch {}", branch.name);
+            let reason = format!("it describes branch {}, which doesn't match its key", branch.name);
             return Err(store.unreadable(&key, DecodeError::invalid(DOCUMENT.format, reason)));
         }
         Ok(Some(branch))
@@ -223,8 +223,7 @@ impl Branch {
         if consistent {
             Ok(branch)
         } else {
-            Err(DecodeError::invalid(DOCUMENT.format, "its ancestry and its cut contradict each other")
-                .into())
+            Err(DecodeError::invalid(DOCUMENT.format, "its ancestry contradicts its restore position").into())
         }
     }
 }

@@ -121,7 +121,7 @@ impl Closed {
         if found.key(branch) == *key {
             return Ok(found);
         }
-        let reason = "it is of another time or node than its key says";
+        let reason = "its time or node doesn't match its key";
         Err(store.unreadable(key, DecodeError::invalid(FRAME.what, reason)))
     }
 
@@ -142,8 +142,9 @@ impl Closed {
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, FormatError> {
         let wire: WireClosed = FRAME.open(bytes, &[(3, usize::from(MAX_SHARDS).saturating_add(1))])?;
         let shards = wire.shards.into_iter().map(|item| {
-            let shard = u16::try_from(item.shard)
-                .map_err(|_| DecodeError::invalid(FRAME.what, format!("shard {} is none", item.shard)))?;
+            let shard = u16::try_from(item.shard).map_err(|_| {
+                DecodeError::invalid(FRAME.what, format!("{} is not a valid shard number", item.shard))
+            })?;
             let (end, closed) = (Index::new(item.end), HybridTime::from_micros(item.closed));
             Ok(ClosedShard { shard: ShardId::new(shard), end, closed })
         });
@@ -151,10 +152,14 @@ impl Closed {
         let previous = wire.previous.map(HybridTime::from_micros);
         let closed = Self::new(NodeId::new(wire.node), shards, previous);
         if closed.time.as_micros() != wire.time {
-            return Err(DecodeError::invalid(FRAME.what, "its time is not the largest of its shards'").into());
+            return Err(DecodeError::invalid(
+                FRAME.what,
+                "its time is not the latest of its shards' closed timestamps",
+            )
+            .into());
         }
         if previous.is_some_and(|previous| previous >= closed.time) {
-            return Err(DecodeError::invalid(FRAME.what, "it follows one of a later time").into());
+            return Err(DecodeError::invalid(FRAME.what, "its predecessor has a later time").into());
         }
         Ok(closed)
     }
@@ -284,7 +289,7 @@ impl ClosedTimeSearch {
             match Closed::read(view.store(), &view.branch().name, &key).await {
                 Ok(found) => self.apply(&key, &found),
                 Err(error) if error.is_damage() => {
-                    tracing::warn!(%error, "a damaged closed object proves nothing: older ones close the shards less far");
+                    tracing::warn!(%error, "ignoring a corrupt closed-timestamp object; the recovery point may be earlier as a result");
                 }
                 Err(error) => return Err(error),
             }

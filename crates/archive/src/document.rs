@@ -87,7 +87,7 @@ impl Document {
         if envelope.crc32 != format!("{computed:08x}") || envelope.canonical_bytes() != bytes {
             return Err(DecodeError::invalid(
                 what,
-                "it is not as it was written: compact, with one line feed at its end",
+                "it was reformatted; expected compact JSON with one line feed at the end",
             ));
         }
         serde_json::from_str(envelope.body.get()).map_err(invalid)

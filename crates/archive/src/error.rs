@@ -50,101 +50,106 @@ impl fmt::Display for At {
 /// The error type of archive operations.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    #[error("{0}: there is no such object")]
+    #[error("{0}: the object does not exist")]
     Missing(At),
-    #[error("{0}: an object that someone else wrote is already there")]
+    #[error("{0}: an object from another writer already exists at that key")]
     Exists(At),
     #[error("{at}: permission denied: {} ({reason})", denied_hint(.at.operation, .reason))]
     Denied { at: At, reason: String },
-    #[error("{0}: the bucket or container does not exist: create it, or correct the archive's URL")]
+    #[error("{0}: the bucket or container does not exist; create it, or correct the archive URL")]
     NoBucket(At),
     #[error(
-        "{at}: no usable credentials: {reason}; mend that, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, \
-         AWS_PROFILE, a web identity, a container's or an instance's role, or `anonymous` for a public bucket"
+        "{at}: no usable credentials: {reason}; fix that source, or provide credentials through AWS_ACCESS_KEY_ID and \
+         AWS_SECRET_ACCESS_KEY, AWS_PROFILE, a web identity, or a container or instance role. For a public bucket, set `anonymous`"
     )]
     NoCredentials { at: At, reason: String },
     /// The credential provider did not respond. No request was sent to the store.
     #[error(
-        "{at}: credentials are temporarily unavailable ({}): {reason}; if this continues, check that source",
+        "{at}: credentials are temporarily unavailable ({}): {reason}; if this continues, check the credential source",
         counted(.attempts, "attempt")
     )]
     NoCredentialsNow { at: At, attempts: u32, reason: String },
     #[error(
-        "{at}: the store throttles requests ({}): {reason}; they are tried again later; if it lasts, \
-         raise the request limit of the store or archive less often",
+        "{at}: the object store is throttling requests ({}): {reason}; if this continues, raise the store's request limit or archive \
+         less often",
         counted(.attempts, "attempt")
     )]
     Throttled { at: At, attempts: u32, reason: String },
     #[error(
-        "{at}: the store is not available ({}): {reason}; check endpoint and network",
+        "{at}: the object store is not available ({}): {reason}; check the endpoint and the network",
         counted(.attempts, "attempt")
     )]
     Unavailable { at: At, attempts: u32, reason: String },
-    #[error("{at}: the store refused the request: {reason}{}", rejected_hint(.reason))]
+    #[error("{at}: the object store rejected the request: {reason}{}", rejected_hint(.reason))]
     Refused { at: At, reason: String },
     #[error(
-        "{at}: the store cannot do this: {reason}; an archive needs create-only PUT (`If-None-Match: *`), as S3, MinIO, \
-         GCS, Azure and a local directory have it"
+        "{at}: the object store does not support this request: {reason}; an archive needs create-only PUT (`If-None-Match: *`), which \
+         S3, MinIO, GCS, Azure and local directories support"
     )]
     Unsupported { at: At, reason: String },
-    #[error(
-        "{at}: the object has {found} bytes where {expected} were expected: it was truncated or replaced"
-    )]
+    #[error("{at}: the object has {found} bytes instead of {expected}, so it was truncated or replaced")]
     WrongSize { at: At, expected: u64, found: u64 },
-    #[error("{at}: the object has {size} bytes, at most {limit} are read: it is not what its key says")]
+    #[error("{at}: the object has {size} bytes, but the limit for this kind of object is {limit}")]
     TooLarge { at: At, size: u64, limit: u64 },
-    #[error("{0}: what was read back is not what was written: the store or the network alters data")]
+    #[error(
+        "{0}: the data that was read back differs from the data that was written; the object store or the network is corrupting data"
+    )]
     AlteredInStore(At),
     /// The object's contents do not match its key. It is corrupt, or another program wrote it.
-    #[error("object {key:?} of {url} is damaged: {source}")]
+    #[error("object {key:?} in {url} is corrupt: {source}")]
     Damaged { key: Box<str>, url: Arc<str>, source: DecodeError },
     /// The object is of a format version that this release does not know.
-    #[error("object {key:?} of {url} was written by a newer release: {reason}")]
+    #[error("object {key:?} in {url} was written by a newer release: {reason}")]
     Newer { key: Box<str>, url: Arc<str>, reason: DecodeError },
     /// The object uses a feature that this release does not implement.
-    #[error("object {key:?} of {url} uses {feature}, which this release cannot read: use a newer release")]
+    #[error("object {key:?} in {url} uses {feature}, which this release cannot read; use a newer release")]
     NotSupported { key: Box<str>, url: Arc<str>, feature: &'static str },
-    #[error("the archive {url} cannot be configured like this: {}", .problems.join("; "))]
+    #[error("invalid configuration for the archive {url}: {}", .problems.join("; "))]
     Config { url: Arc<str>, problems: Vec<String> },
-    #[error("there is no archive at {url}: it has no archive.json; check the URL and its prefix{}", mount_hint(.url))]
+    #[error("there is no archive at {url} (archive.json was not found); check the URL and its prefix{}", mount_hint(.url))]
     NoArchive { url: Arc<str> },
-    #[error("archive.json of {url} is missing, and {found} is there: put it back from a copy")]
+    #[error(
+        "archive.json is missing from {url}, although {found} exists; put it back from a copy of the archive"
+    )]
     MissingIdentity { url: Arc<str>, found: Box<str> },
     #[error(
-        "{url} holds something else already (it has {found:?} and no archive.json): choose an empty prefix"
+        "cannot create an archive at {url}, because it is not empty (it has {found:?} and no archive.json); choose an empty prefix"
     )]
     NotEmpty { url: Arc<str>, found: String },
     #[error(
-        "the archive {url} was created with {found} shards, this cluster has {expected}: leave cluster.shards out for a new \
-         directory; one with another number needs an archive of its own"
+        "the archive {url} was created with {found} shards, but this cluster has {expected}. For a new data directory, remove \
+         cluster.shards; an existing one with a different shard count needs its own archive"
     )]
     ShardCount { url: Arc<str>, expected: u16, found: u16 },
     #[error(
-        "the archive {url} has no branch {branch}; it has {}. If it had one, branches/{branch}.json is gone: put it back from a copy",
+        "the archive {url} has no branch {branch} (its branches: {}). If the branch used to exist, put branches/{branch}.json back from \
+         a copy of the archive",
         join_names(.known)
     )]
     UnknownBranch { url: Arc<str>, branch: BranchName, known: Vec<BranchName> },
-    #[error("branch {branch} exists already in {url}: choose another name")]
+    #[error("branch {branch} already exists in {url}; choose another name")]
     BranchExists { url: Arc<str>, branch: BranchName },
     #[error(
-        "branch {branch} of {url} is written by cluster {owner}, this is cluster {us}. After a loss, bring the data directory \
-         back: `duramen-restore hydrate --to DIR --latest`. Beside a node that runs, start this one on a branch of its own \
-         (`duramen-restore branch`)"
+        "branch {branch} of {url} is written by cluster {owner}, but this node belongs to cluster {us}. If that cluster's data was \
+         lost, restore it with `duramen-restore hydrate --to DIR --latest`. If that cluster is still running, create a separate branch \
+         for this node with `duramen-restore branch`"
     )]
     Owned { url: Arc<str>, branch: BranchName, owner: ClusterId, us: ClusterId },
     /// Another writer committed the manifest first. Refresh the manifest log and upload again from its new end.
-    #[error("another writer committed {key:?} of {url} first: reload and archive from the new end")]
+    #[error(
+        "another writer committed {key:?} in {url} first; the upload must be repeated from the new end of the archive"
+    )]
     Lost { key: Box<str>, url: Arc<str> },
     /// The rows to commit do not continue the archived history. Archiving of the shard stops.
-    #[error("shard {shard} of branch {branch} cannot go on at index {end}: {reason}")]
+    #[error("shard {shard} of branch {branch} cannot be continued at index {end}: {reason}")]
     Discontinuous { branch: BranchName, shard: ShardId, end: Index, reason: String },
     /// A required manifest, page or index range is missing.
     #[error("the history of shard {shard} of branch {branch} has a gap: {reason}")]
     Gap { branch: BranchName, shard: ShardId, reason: String },
     /// A manifest is missing although a later one exists. The shard is unreadable past the missing manifest.
     #[error(
-        "manifest {key:?} of {url} is missing, and {later:?} is there: put it back from a copy (in a replica that is behind it may \
-         still come)"
+        "manifest {key:?} is missing from {url}, although the later manifest {later:?} exists; put it back from a copy of the archive. \
+         If this bucket is a lagging replica, the manifest may still arrive"
     )]
     MissingManifest { key: Box<str>, later: Box<str>, url: Arc<str> },
     #[error("branch {branch} cannot be created: {reason}")]
@@ -153,7 +158,7 @@ pub enum Error {
 
 /// Returns an extra hint for a `file:` archive, whose directory may be empty because its file system is not mounted.
 fn mount_hint(url: &str) -> &'static str {
-    if url.starts_with("file:") { ", and whether what it is on is mounted" } else { "" }
+    if url.starts_with("file:") { ", and that the file system is mounted" } else { "" }
 }
 
 impl Error {
@@ -257,13 +262,13 @@ fn any_word(reason: &str, predicate: impl Fn(&str) -> bool) -> bool {
 /// Returns the hint for a permission error with this reason.
 fn denied_hint(operation: Operation, reason: &str) -> &'static str {
     if any_word(reason, |word| word.starts_with("ExpiredToken")) {
-        "the session token has expired: get new credentials, and put them where these come from (AWS_ACCESS_KEY_ID, \
-         AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or the profile's file)"
+        "the session token has expired; get new credentials, and update AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, \
+         or the profile's credentials file"
     } else if any_word(reason, is_about_credentials) {
-        "the store does not accept the credentials: check the access key, its secret and the session token \
-         (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN), or where else they come from"
+        "the object store does not accept the credentials; check the access key, secret key and session token in AWS_ACCESS_KEY_ID, \
+         AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or in the credential source that you use"
     } else if any_word(reason, |word| word == "RequestTimeTooSkewed") {
-        "the store's clock and this machine's differ too much: correct this machine's clock"
+        "this machine's clock differs too much from the object store's; correct this machine's clock"
     } else {
         permission_hint(operation)
     }
@@ -272,8 +277,8 @@ fn denied_hint(operation: Operation, reason: &str) -> &'static str {
 /// Returns the hint to append to the message of a rejected request, or an empty string.
 fn rejected_hint(reason: &str) -> &'static str {
     if any_word(reason, |word| word == "InvalidObjectState") {
-        "; the object was moved to a storage class that can't be read at once: restore it from there, and remove the \
-         lifecycle rule that moves this prefix"
+        "; the object is in a storage class that can't be read immediately, so restore it from that class, and remove the lifecycle \
+         rule that moves objects under this prefix"
     } else if reason.contains("redirect") || any_word(reason, |word| word == "PermanentRedirect") {
         "; set the bucket's region"
     } else {
@@ -285,11 +290,11 @@ const fn permission_hint(operation: Operation) -> &'static str {
     match operation {
         Operation::Create => "grant s3:PutObject on the prefix (or write permission on the directory)",
         Operation::Read | Operation::Stat => {
-            "grant s3:GetObject on the prefix, and s3:ListBucket on the bucket, without which S3 says the same of an object that \
-             is not there (or read permission on the directory)"
+            "grant s3:GetObject on the prefix and s3:ListBucket on the bucket (or read permission on the directory). Without \
+             s3:ListBucket, S3 also reports a missing object as denied"
         }
         Operation::List => "grant s3:ListBucket on the bucket (or read permission on the directory)",
-        Operation::Delete => "only credentials with s3:DeleteObject may delete; a node needs none",
+        Operation::Delete => "deleting needs credentials with s3:DeleteObject, which a node should not have",
     }
 }
 

@@ -43,10 +43,10 @@ impl Expired {
         let note = Self::decode(&store.get(&key, MAX_PUT_BYTES).await?);
         match note.map_err(|error| store.unreadable(&key, error))? {
             note if note.key() == key => Ok(note),
-            _ => {
-                Err(store
-                    .unreadable(&key, DecodeError::invalid(DOCUMENT.format, "it belongs under another key")))
-            }
+            _ => Err(store.unreadable(
+                &key,
+                DecodeError::invalid(DOCUMENT.format, "its content doesn't match its key"),
+            )),
         }
     }
 

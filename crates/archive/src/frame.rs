@@ -35,7 +35,7 @@ pub enum FormatError {
     #[error(transparent)]
     Damaged(#[from] DecodeError),
     /// The object uses a feature that this release does not implement.
-    #[error("it uses {0}, which this release cannot read: use a newer release")]
+    #[error("it uses {0}, which this release cannot read; use a newer release")]
     NotSupported(&'static str),
 }
 

@@ -118,7 +118,7 @@ impl History {
         let trailer = index.trailer();
         let stated = (row.row.first, row.row.end, row.row.chain_before, row.row.chain_after);
         if stated != (trailer.first, trailer.end, trailer.chain_before, trailer.chain_after) {
-            let reason = "its trailer's range or chain values are not those of its manifest".to_owned();
+            let reason = "the index range or chain values in its trailer don't match its manifest".to_owned();
             return Err(HistoryError::Inconsistent { object: index.name().to_owned(), reason });
         }
         let index = Arc::new(index);

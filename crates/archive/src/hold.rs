@@ -87,7 +87,7 @@ impl Hold {
         let Some(bytes) = store.get_if_present(key, MAX_DOCUMENT_BYTES).await? else { return Ok(None) };
         let hold = Self::decode(&bytes).map_err(|error| store.unreadable(key, error))?;
         if (ObjectKey::Hold { id: hold.id, deadline: hold.deadline }) != *key {
-            let reason = "it says another id or deadline than its key";
+            let reason = "its id or deadline doesn't match its key";
             return Err(store.unreadable(key, DecodeError::invalid(DOCUMENT.format, reason)));
         }
         Ok(Some(hold))

@@ -51,7 +51,7 @@ impl Identity {
     /// race to create the archive, one wins and all receive the same identity.
     pub async fn open_or_create(store: &Store, shards: u16) -> Result<Self> {
         if !(1..=MAX_SHARDS).contains(&shards) {
-            let problems = vec![format!("{shards} shards: there are 1 to {MAX_SHARDS}")];
+            let problems = vec![format!("the shard count must be from 1 to {MAX_SHARDS}, not {shards}")];
             return Err(Error::Config { url: Arc::clone(store.url()), problems });
         }
         let identity = match Self::read(store).await? {

@@ -43,8 +43,8 @@ pub use random::Random;
 pub use retention_horizon::{Floor, Kept, Witness};
 pub use segment_presence::{Present, uncommitted};
 pub use store::{
-    CheckReport, Checksum, LOG_DIRECTIVES, Limits, Listed, MAX_PUT_BYTES, Probe, ProbeOutcome, RequestCount,
-    Store, StoreOptions, without_secrets,
+    CheckReport, Checksum, LOCATION_HINT, LOG_DIRECTIVES, Limits, Listed, LocationError, MAX_PUT_BYTES,
+    Probe, ProbeOutcome, RequestCount, Store, StoreOptions, parse_location, without_secrets,
 };
 pub use verification_report::{Depth, Finding, Standing, Verdict, VerifiedShard};
 pub use view::{BranchView, Outline, ShardView, ViewCursor, ViewRow, ViewSnapshot};

@@ -119,7 +119,7 @@ impl Floor {
         }
         match Self::newest(store).await {
             Err(error) if error.is_damage() => {
-                tracing::warn!(%error, "which instants have expired is not known");
+                tracing::warn!(%error, "cannot read the retention horizon, so it is unknown which times have expired");
                 Ok(None)
             }
             found => found,
@@ -131,7 +131,8 @@ impl Floor {
         let floor = Self::decode(&store.get(&key, MAX_PUT_BYTES).await?);
         match floor.map_err(|error| store.unreadable(&key, error))? {
             floor if floor.number == number => Ok(floor),
-            _ => Err(store.unreadable(&key, DecodeError::invalid(DOCUMENT.format, "it has another number"))),
+            _ => Err(store
+                .unreadable(&key, DecodeError::invalid(DOCUMENT.format, "its number doesn't match its key"))),
         }
     }
 

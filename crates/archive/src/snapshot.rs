@@ -65,21 +65,21 @@ impl Snapshot {
             return reader.invalid("it does not begin with DURASNAP");
         }
         if hash != blake3::hash(body).as_bytes() {
-            return reader.invalid("its hash is not that of its bytes: it was altered or cut short");
+            return reader.invalid("its hash doesn't match its content, so it was altered or truncated");
         }
         let version = reader.u32()?;
         if version != VERSION {
             return Err(DecodeError::Version { what: FORMAT_NAME, found: version, supported: VERSION });
         }
         if reader.u8()? != 0 {
-            return reader.invalid("it is encrypted, which this release can't read: use a newer one");
+            return reader.invalid("it is encrypted, which this release can't read; use a newer release");
         }
         let shard = ShardId::new(reader.u16()?);
         let archive = ArchiveId::from_bytes(reader.array()?);
         let len = usize::from(reader.u8()?);
         let branch =
             std::str::from_utf8(reader.take(len)?).ok().and_then(|name| BranchName::parse(name).ok());
-        let Some(branch) = branch else { return reader.invalid("the branch's name is none") };
+        let Some(branch) = branch else { return reader.invalid("the branch name is invalid") };
         let end = Index::new(reader.u64()?);
         let chain = Hash::from_bytes(reader.array()?);
         let raw_len = reader.u64()?;
@@ -88,7 +88,10 @@ impl Snapshot {
         reader.finish()?;
         let state = ShardState::decode(&raw)?;
         if (state.shard(), state.end(), state.chain()) != (shard, end, chain) {
-            return Err(DecodeError::invalid(FORMAT_NAME, "its header is not that of the state in it"));
+            return Err(DecodeError::invalid(
+                FORMAT_NAME,
+                "its header doesn't match the state that it contains",
+            ));
         }
         Ok(Self { archive, branch, state })
     }
@@ -125,8 +128,8 @@ impl Snapshot {
         }
         let (index, expected) = (self.state.end(), row.index);
         let reason = format!(
-            "it is that of archive {}, branch {}, shard {}, index {index}; expected were {archive}, {branch}, {shard}, \
-             index {expected}, and its chain value",
+            "its identity or chain value is wrong: it is for archive {}, branch {}, shard {}, index {index}, and should be for archive \
+             {archive}, branch {branch}, shard {shard}, index {expected}",
             self.archive,
             self.branch,
             self.state.shard()
@@ -140,12 +143,13 @@ fn decompress(stored: &[u8], raw: u64) -> Result<Vec<u8>, DecodeError> {
         return Err(DecodeError::TooLarge { what: FORMAT_NAME, size: raw, limit: MAX_RAW_BYTES });
     }
     let invalid =
-        |error: std::io::Error| DecodeError::invalid(FORMAT_NAME, format!("it does not decompress: {error}"));
+        |error: std::io::Error| DecodeError::invalid(FORMAT_NAME, format!("decompression failed: {error}"));
     let mut out = Vec::new();
     let decoder = zstd::stream::read::Decoder::with_buffer(stored).map_err(invalid)?;
     decoder.take(raw.saturating_add(1)).read_to_end(&mut out).map_err(invalid)?;
     if u64::try_from(out.len()).ok() != Some(raw) {
-        let reason = format!("{raw} bytes are stated, it decompresses to {} or more", out.len());
+        let reason =
+            format!("it should decompress to {raw} bytes, but decompresses to {} or more", out.len());
         return Err(DecodeError::invalid(FORMAT_NAME, reason));
     }
     Ok(out)

@@ -11,6 +11,7 @@ mod classify;
 mod counters;
 mod credentials;
 mod directory;
+mod location;
 mod open;
 mod options;
 mod requests;
@@ -34,6 +35,7 @@ use parking_lot::Mutex;
 pub use check::{CheckReport, Probe, ProbeOutcome};
 pub use counters::RequestCount;
 pub use credentials::LOG_DIRECTIVES;
+pub use location::{LOCATION_HINT, LocationError, parse_location};
 pub use options::{Checksum, StoreOptions, without_secrets};
 
 use crate::{At, Error, FormatError, ObjectKey, Operation, Random, Result};
@@ -114,8 +116,8 @@ pub struct Listed {
 }
 
 impl Store {
-    /// Opens the archive's store at `url` (see [`StoreOptions`]). For `s3://` the credential chain is set up, but
-    /// nothing is contacted: [`Store::check`] and the first request do that.
+    /// Opens the archive's store at `url`, which may also be a directory path (see [`parse_location`] and [`StoreOptions`]). For `s3://`
+    /// the credential chain is set up, but nothing is contacted: [`Store::check`] and the first request do that.
     ///
     /// `memory:` gives a new, empty store each time, which the clones of this one share.
     pub async fn open(

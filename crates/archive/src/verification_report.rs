@@ -124,7 +124,7 @@ impl Verdict {
                 None => match Self::read(store, &key).await {
                     // Skip a corrupt report, so that earlier findings remain. `verify` reports the corruption.
                     Err(error) if error.is_damage() => {
-                        tracing::warn!(%error, "a verdict can't be read");
+                        tracing::warn!(%error, "cannot read a verification report");
                         None
                     }
                     read => read?,
@@ -151,7 +151,7 @@ impl Verdict {
         let Some(bytes) = store.get_if_present(key, MAX_DOCUMENT_BYTES).await? else { return Ok(None) };
         let verdict = Self::decode(&bytes).map_err(|error| store.unreadable(key, error))?;
         if verdict.key() != *key {
-            let reason = "it says another id or time than its key";
+            let reason = "its id or time doesn't match its key";
             return Err(store.unreadable(key, DecodeError::invalid(DOCUMENT.format, reason)));
         }
         Ok(Some(verdict))

@@ -55,7 +55,7 @@ impl BranchView {
         let shards = usize::from(identity.shards).saturating_add(1);
         for branch in &line {
             if branch.cut.as_ref().is_some_and(|cut| cut.shards.len() != shards) {
-                let reason = format!("its cut does not have the archive's {shards} shards");
+                let reason = format!("its restore position doesn't cover the archive's {shards} shards");
                 let key = ObjectKey::Branch(branch.name.clone());
                 return Err(store.unreadable(&key, DecodeError::invalid("duramen-branch", reason)));
             }
@@ -87,7 +87,7 @@ impl BranchView {
     }
 
     pub fn branch(&self) -> &Branch {
-        self.inner.line.last().expect("the line ends with the branch itself")
+        self.inner.line.last().expect("the ancestry ends with the branch itself")
     }
 
     /// The ancestors, oldest first, then the branch itself.
@@ -154,7 +154,10 @@ impl BranchView {
         let inner = &self.inner;
         let unknown = || crate::Error::Config {
             url: Arc::clone(inner.store.url()),
-            problems: vec![format!("it has no shard {shard}: its shards are 0 to {}", inner.identity.shards)],
+            problems: vec![format!(
+                "there is no shard {shard}; the shards are 0 to {}",
+                inner.identity.shards
+            )],
         };
         let log =
             inner.logs.get(member).and_then(|logs| logs.get(usize::from(shard.get()))).ok_or_else(unknown)?;

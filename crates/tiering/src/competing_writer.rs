@@ -20,18 +20,18 @@ pub fn check_own(wal: &Wal, branch: &BranchName, shard: ShardId, tip: HistoryPoi
     if log.end == Index::ZERO {
         return Ok(());
     }
-    let rival = |found: String| {
+    let diverged = |found: String| {
         let branch = branch.clone();
         Err(Error::Rival { shard, branch, index: last, found })
     };
     if log.end <= last {
-        return rival(format!("ends at index {}", log.end));
+        return diverged(format!("ends at index {}", log.end));
     }
     if log.purged.is_some_and(|purged| purged.index > last) {
         return Ok(());
     }
     if wal.term_of(shard, last).is_some_and(|term| term != tip.term) {
-        return rival("holds an entry of another term there".to_owned());
+        return diverged("has an entry from a different term there".to_owned());
     }
     // An entry without its own timestamp inherits that of the previous entry.
     let mut index = last;
@@ -45,7 +45,7 @@ pub fn check_own(wal: &Wal, branch: &BranchName, shard: ShardId, tip: HistoryPoi
             return if head.time == tip.time {
                 Ok(())
             } else {
-                rival(format!("holds an entry of {} there, not of {}", head.time, tip.time))
+                diverged(format!("has an entry with time {} instead of {} there", head.time, tip.time))
             };
         }
         let Some(before) = index.previous() else { break };

@@ -15,20 +15,20 @@ pub enum Error {
     #[error("shard {shard}: entry {id} can't be archived: {reason}; run `duramen-restore repair`")]
     Entry { shard: ShardId, id: EntryId, reason: String },
     #[error(
-        "shard {shard}: the log does not hold index {index}, which follows the archived history; run `duramen-restore repair`"
+        "shard {shard}: index {index} is the next one to archive, but is missing from the WAL; run `duramen-restore repair`"
     )]
     NotInLog { shard: ShardId, index: Index },
     /// The archived history comes from a different WAL: a competing writer archives the branch under this node's identity.
     #[error(
-        "shard {shard}: another node archives branch {branch} as if it were this one: this log {found}, and the archive \
-         holds index {index}. Is a copy of this data directory in use, or was it put back from one? Only one of them can go \
-         on: stop the other node or this one. To go on from the archive, start in an empty directory that \
-         `duramen-restore hydrate` fills; what only this node took stays in its own"
+        "shard {shard}: another node archives branch {branch} under this node's identity: the archive has index {index}, but the local \
+         WAL {found}. Either a copy of this data directory is in use, or this directory was restored from an old copy. Stop one of the \
+         two nodes. To continue from the archive, run `duramen-restore hydrate` into an empty directory; records that only this node \
+         accepted remain in its current directory"
     )]
     Rival { shard: ShardId, branch: BranchName, index: Index, found: String },
     #[error("shard {shard}: {source}")]
     Segment { shard: ShardId, source: duramen_archive::WriteError },
-    #[error("shard {shard}: the work was cancelled: {reason}")]
+    #[error("shard {shard}: the archiving task was cancelled: {reason}")]
     Cancelled { shard: ShardId, reason: String },
 }
 

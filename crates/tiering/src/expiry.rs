@@ -1,4 +1,5 @@
-//! Deletes archived segments whose records are no longer needed. `docs/EXPIRY.md` states the rules, and `specs/expiry.py` models them.
+//! Deletes archived segments whose records are no longer needed. `docs/internals/expiry.md` states the rules, and `specs/expiry.py` models
+//! them.
 //!
 //! A run surveys the archive and writes a retention horizon. Only **then** does it list holds and branches again, record the unneeded
 //! segments in expiry notes, and delete the segments that were noted a week ago. A run can be killed at any point, because each step
@@ -47,11 +48,11 @@ pub enum Error {
     #[error("{0}")]
     Usage(String),
     #[error(
-        "nothing was deleted, because the archive is not whole: {0}. If it is being copied, wait. Else put that back, or see \
-         \"Nothing expires\" in the runbook"
+        "nothing was deleted, because the archive is incomplete: {0}. If the archive is still being copied, wait for the copy to \
+         finish. Otherwise put the affected objects back, or see \"Nothing expires\" in the runbook"
     )]
     NotWhole(String),
-    #[error("another run wrote {0} first; this one has deleted nothing. One run a day is enough")]
+    #[error("nothing was deleted, because another expiry run wrote {0} first; one run a day is enough")]
     Overtaken(String),
     #[error(transparent)]
     Archive(HistoryError),

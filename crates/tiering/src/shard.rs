@@ -103,7 +103,7 @@ impl ShardArchiver {
             return Err(Error::Cancelled {
                 shard,
                 reason: format!(
-                    "the state at index {} is not the one at the archive's end {}",
+                    "the state at index {} doesn't match the end of the archive at index {}",
                     boundary.end(),
                     tip.end
                 ),
@@ -309,10 +309,10 @@ impl ShardArchiver {
         let reason = match Owner::read(store, branch).await? {
             Some(owner) if owner.cluster == self.settings.committer.cluster => return Ok(()),
             Some(owner) => format!(
-                "the branch is written by cluster {}: another archive took this one's place",
+                "the branch is now written by cluster {}, so this archive was replaced by another archive",
                 owner.cluster
             ),
-            None => "the branch's owner was there and is gone: the store was emptied, or is another one"
+            None => "the branch's owner object has disappeared, so the object store was emptied or replaced"
                 .to_owned(),
         };
         Err(duramen_archive::Error::Gap { branch: branch.clone(), shard: self.shard, reason })

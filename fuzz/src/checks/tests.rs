@@ -27,7 +27,8 @@ fn collect_errors<E>(good: &[u8], places: &[usize], read: impl Fn(Vec<u8>) -> Ve
 #[track_caller]
 fn comes_from_decoders(errors: &[impl ToString], decoders: &[&str]) {
     let errors: BTreeSet<String> = errors.iter().map(ToString::to_string).collect();
-    let of_checksum = errors.iter().find(|error| error.contains("checksum") || error.contains("hash is not"));
+    let phrases = ["checksum", "hash is not", "hash doesn't match its content"];
+    let of_checksum = errors.iter().find(|error| phrases.iter().any(|phrase| error.contains(phrase)));
     assert_eq!(of_checksum, None);
     for decoder in decoders {
         assert!(errors.iter().any(|error| error.contains(decoder)), "nothing of {decoder}: {errors:#?}");

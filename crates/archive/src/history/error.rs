@@ -15,26 +15,30 @@ pub enum HistoryError {
     Segment(#[from] SegmentError),
     #[error(
         "{object}: {cause}; {}",
-        local_advice(.object).unwrap_or("an older snapshot and the segments after it give the same state")
+        local_advice(.object).unwrap_or("the same state can be rebuilt from an older snapshot and the segments after it")
     )]
     Snapshot { object: String, cause: DecodeError },
-    #[error("{object} does not fit the rest of the history: {reason}; verify the archive")]
+    #[error(
+        "{object} is inconsistent with the rest of the history: {reason}; run `duramen-restore verify --full`"
+    )]
     Inconsistent { object: String, reason: String },
     #[error(
-        "{object} holds entries that are not the continuation of the log before it: {cause}; verify the archive"
+        "the entries in {object} don't continue the preceding history: {cause}; run `duramen-restore verify --full`"
     )]
     Replay { object: String, cause: ApplyError },
     /// The batch outcomes recorded in the archive differ from those that replay produces.
-    #[error("{object}: replaying entry {entry} gives its batches other outcomes than the archive has")]
+    #[error("{object}: replaying entry {entry} gives different batch outcomes from the archived ones")]
     Diverged { object: String, entry: EntryId },
-    #[error("shard {shard} is archived up to index {end}, {asked} is beyond it")]
+    #[error("index {asked} is not archived: shard {shard} is archived only up to index {end}")]
     BeyondEnd { shard: ShardId, asked: Index, end: Index },
     /// Expected records are missing, because they have expired or are lost.
-    #[error("stream {stream} has no offset {expected} in the archive, the next one is {found}")]
+    #[error(
+        "offset {expected} of stream {stream} is missing from the archive; the next archived offset is {found}"
+    )]
     Gap { stream: StreamId, expected: Offset, found: Offset },
     #[error("a batch of stream {stream} at offset {offset} can't be decoded: {reason}")]
     Batch { stream: StreamId, offset: Offset, reason: String },
-    #[error("the read was interrupted by the end of the program")]
+    #[error("the read was interrupted because the process is exiting")]
     Interrupted,
 }
 

@@ -32,7 +32,7 @@ impl History {
         while let Some(snapshot) = nearest {
             match self.snapshot(&snapshot).await {
                 Err(error) if error.is_damage() => {
-                    tracing::warn!(%error, "a damaged snapshot is not used");
+                    tracing::warn!(%error, "ignoring a corrupt snapshot");
                     nearest = view.snapshot_before(&snapshot).await?;
                 }
                 read => return read,
@@ -67,10 +67,7 @@ impl History {
         };
         let unreadable = |cause| HistoryError::Snapshot { object: object.clone(), cause };
         if Hash::from_bytes(blake3::hash(&bytes).into()) != snapshot.row.hash {
-            return Err(unreadable(DecodeError::invalid(
-                "snapshot",
-                "its bytes do not have the manifest's hash",
-            )));
+            return Err(unreadable(DecodeError::invalid("snapshot", "its hash doesn't match its manifest")));
         }
         let read = Snapshot::decode(&bytes).map_err(unreadable)?;
         read.check(self.inner.archive, &snapshot.branch, snapshot.shard, &snapshot.row)
@@ -111,7 +108,7 @@ fn replay(state: &mut ShardState, pages: Pages) -> Result<()> {
         if state.end() != at || state.chain() == chain {
             return Ok(());
         }
-        let reason = format!("the history chain at index {at} is not the one replayed");
+        let reason = format!("the history chain at index {at} doesn't match the replayed one");
         Err(HistoryError::Inconsistent { object: object(), reason })
     };
     same_chain(state, row.first, row.chain_before)?;

@@ -175,7 +175,7 @@ pub(super) fn batches_of<'a>(
     let bounds = (batches.first().map(|batch| batch.base), batches.last().map(BlockBatch::end));
     if bounds != (Some(row.first), Some(row.end)) || batches.iter().any(|batch| batch.stream != row.stream) {
         let object = reader.index().name().to_owned();
-        let reason = format!("block {} does not hold what its stream index says", row.block);
+        let reason = format!("block {} doesn't match the stream index", row.block);
         return Err(HistoryError::Inconsistent { object, reason });
     }
     Ok(batches)

@@ -50,7 +50,7 @@ impl ManifestLog {
             match self.load_checkpoint(*number).await {
                 Ok(state) => return Ok((Some(state), numbers.last().copied())),
                 Err(error) if error.is_damage() => {
-                    tracing::warn!(%error, "a damaged manifest checkpoint is not used: the manifests say the same");
+                    tracing::warn!(%error, "ignoring a corrupt manifest checkpoint, and reading the manifests instead");
                 }
                 Err(error) => return Err(error),
             }
@@ -95,7 +95,10 @@ impl ManifestLog {
         let damaged =
             |reason: String| store.unreadable(&key, DecodeError::invalid("manifest checkpoint", reason));
         if checkpoint.number != number {
-            return Err(damaged(format!("it says that it is checkpoint {}", checkpoint.number)));
+            return Err(damaged(format!(
+                "it contains checkpoint {}, which doesn't match its key",
+                checkpoint.number
+            )));
         }
         LogState::from_checkpoint(self.shared.start, checkpoint).map_err(damaged)
     }
@@ -111,7 +114,7 @@ impl ManifestLog {
             Ok(state) => self.publish(state),
             Err(error) => {
                 let (branch, shard) = (&self.shared.branch, self.shared.shard);
-                tracing::warn!(%branch, %shard, %error, "a manifest checkpoint could not be written");
+                tracing::warn!(%branch, %shard, %error, "cannot write a manifest checkpoint");
             }
         }
     }
@@ -169,7 +172,7 @@ impl ManifestLog {
         }
         let page = match self.read_page(found).await {
             Err(error) if error.is_damage() => {
-                tracing::warn!(%error, "a damaged page of rows is not used: the manifests say the same");
+                tracing::warn!(%error, "ignoring a corrupt row page, and reading the manifests instead");
                 self.rebuild_page(found).await?
             }
             read => read?,
@@ -186,7 +189,7 @@ impl ManifestLog {
         let damaged = |reason: String| store.unreadable(&key, DecodeError::invalid("row page", reason));
         let hash = Hash::from_bytes(blake3::hash(&bytes).into());
         if hash != found.hash {
-            return Err(damaged(format!("its hash is {hash}, its checkpoint says {}", found.hash)));
+            return Err(damaged(format!("its hash is {hash}, but its checkpoint expects {}", found.hash)));
         }
         let page = Page::decode(&bytes).map_err(|error| store.unreadable(&key, error))?;
         found.check(&page).map_err(damaged)?;
@@ -216,13 +219,14 @@ impl ManifestLog {
         let without = PageRef { snapshots: None, ..found.clone() };
         without
             .check(&page)
-            .map_err(|reason| self.gap(format!("page {} can't be made anew: {reason}", found.id)))?;
+            .map_err(|reason| self.gap(format!("page {} can't be rebuilt: {reason}", found.id)))?;
         Ok(page)
     }
 
     async fn read_committed(&self, number: ManifestNumber) -> Result<Manifest> {
         let manifest = self.read(number).await?;
-        manifest.ok_or_else(|| self.gap(format!("manifest {number} is missing, and later ones are there")))
+        manifest
+            .ok_or_else(|| self.gap(format!("manifest {number} is missing, although later manifests exist")))
     }
 
     pub(super) fn checkpoint_key(&self, number: ManifestNumber) -> ObjectKey {

@@ -192,7 +192,7 @@ impl StreamFilter {
                 Some(previous) => previous.checked_add(difference),
             });
             if next.is_none() {
-                return Err(DecodeError::invalid(what, "a list of stream ids does not ascend"));
+                return Err(DecodeError::invalid(what, "a list of stream ids is not in ascending order"));
             }
             previous = next;
         }

@@ -73,7 +73,7 @@ impl ManifestLog {
         }
         self.catch_up(&mut state).await?;
         if state.next < before {
-            return Err(self.gap(format!("manifest {} was there and is gone", state.next)));
+            return Err(self.gap(format!("manifest {} has disappeared", state.next)));
         }
         let found = state.next.since(before);
         self.publish(state);
@@ -134,7 +134,7 @@ impl ManifestLog {
                 self.apply(state, &manifest)?;
             } else if manifest.number < state.next {
                 let (key, copy) = (self.manifest_key(number), manifest.number);
-                tracing::warn!(%key, "it is a copy of manifest {copy}, and is not used");
+                tracing::warn!(%key, "ignoring a stray copy of manifest {copy}");
             } else {
                 return Err(self.missing(state.next, &self.manifest_key(number)));
             }

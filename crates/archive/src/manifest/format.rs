@@ -248,14 +248,14 @@ impl Manifest {
         }
         Ok(Self {
             number: ManifestNumber::new(wire.number),
-            nonce: uuid::Uuid::from_bytes(array(what, "its nonce", &wire.nonce)?),
+            nonce: uuid::Uuid::from_bytes(array(what, "the nonce", &wire.nonce)?),
             committer: Committer {
-                cluster: ClusterId::from_bytes(array(what, "its cluster id", &wire.cluster)?),
+                cluster: ClusterId::from_bytes(array(what, "the cluster id", &wire.cluster)?),
                 node: NodeId::new(wire.node),
             },
             created: HybridTime::from_micros(wire.created),
             previous_end: Index::new(wire.previous_end),
-            previous_chain: Hash::from_bytes(array(what, "its chain value", &wire.previous_chain)?),
+            previous_chain: Hash::from_bytes(array(what, "the chain value", &wire.previous_chain)?),
             rows: rows(what, wire.rows)?,
             snapshots: snapshots(what, wire.snapshots)?,
             checkpoint: wire.checkpoint.map(ManifestNumber::new),

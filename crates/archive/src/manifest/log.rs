@@ -162,13 +162,13 @@ impl ManifestLog {
         let key = self.manifest_key(number);
         let state = self.state();
         let Some(manifest) = self.read(number).await? else {
-            return Err(self.gap(format!("manifest {number} was committed, and is not there")));
+            return Err(self.gap(format!("manifest {number} was committed, but is missing")));
         };
         let rows = Rows::new(self.clone(), Arc::clone(&state));
         for row in &manifest.rows {
             if rows.containing(row.first).await?.as_ref() != Some(row) {
                 let reason =
-                    format!("its segment {}..{} is not the one that was committed", row.first, row.end);
+                    format!("its segment {}..{} differs from the one that was committed", row.first, row.end);
                 return Err(self.shared.store.unreadable(&key, DecodeError::invalid("manifest", reason)));
             }
         }
@@ -187,7 +187,7 @@ impl ManifestLog {
         match self.read(last).await? {
             Some(manifest) => self.check_last(&state, &manifest),
             None => Err(self.gap(format!(
-                "manifest {last} was there and is gone: the store was emptied, or is another one"
+                "manifest {last} has disappeared, so the object store was emptied or replaced"
             ))),
         }
     }
@@ -198,19 +198,19 @@ impl ManifestLog {
         }
         let number = manifest.number;
         Err(self
-            .gap(format!("manifest {number} is of another history: another archive took this one's place")))
+            .gap(format!("manifest {number} belongs to a different history, so this archive was replaced by another archive")))
     }
 
     fn check(&self, manifest: &Manifest) -> Result<()> {
         let (rows, snapshots) = (manifest.rows.len(), manifest.snapshots.len());
         if rows == 0 && snapshots == 0 {
-            return Err(
-                self.discontinuous(manifest.previous_end, "an empty manifest says nothing".to_owned())
-            );
+            return Err(self.discontinuous(manifest.previous_end, "a manifest must not be empty".to_owned()));
         }
         if rows > MAX_ROWS_PER_MANIFEST || snapshots > MAX_ROWS_PER_MANIFEST {
-            let reason =
-                format!("a manifest takes at most {MAX_ROWS_PER_MANIFEST} rows, not {}", rows.max(snapshots));
+            let reason = format!(
+                "a manifest can have at most {MAX_ROWS_PER_MANIFEST} rows, not {}",
+                rows.max(snapshots)
+            );
             return Err(self.discontinuous(manifest.previous_end, reason));
         }
         Ok(())

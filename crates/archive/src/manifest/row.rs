@@ -209,7 +209,7 @@ impl WireRow {
             level: self.level,
         };
         if row.first >= row.end || row.first_time > row.last_time {
-            let reason = format!("segment {} covers {}..{} backwards", row.id, row.first, row.end);
+            let reason = format!("segment {} has the reversed range {}..{}", row.id, row.first, row.end);
             return Err(DecodeError::invalid(what, reason).into());
         }
         Ok(row)

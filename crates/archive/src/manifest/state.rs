@@ -36,7 +36,10 @@ impl HistoryPoint {
     /// Returns the point after `row`, or the reason why `row` cannot follow this point.
     pub(super) fn join(self, row: &SegmentRow) -> Result<Self, String> {
         if row.first != self.end {
-            return Err(format!("segment {}..{} does not begin at the end {}", row.first, row.end, self.end));
+            return Err(format!(
+                "segment {}..{} does not begin at index {}, where the history ends",
+                row.first, row.end, self.end
+            ));
         }
         if row.chain_before != self.chain {
             let (found, expected) = (row.chain_before, self.chain);
@@ -81,12 +84,13 @@ impl LogState {
     /// Applies the next manifest. If the manifest cannot follow, returns the reason and leaves the state unchanged.
     pub(super) fn apply(&mut self, manifest: &Manifest) -> Result<(), String> {
         if manifest.number != self.next {
-            return Err(format!("it says that it is manifest {}, not {}", manifest.number, self.next));
+            return Err(format!("it contains manifest {} instead of {}", manifest.number, self.next));
         }
         if manifest.previous_end != self.tip.end || manifest.previous_chain != self.tip.chain {
             let (found, expected) = (manifest.previous_end, self.tip.end);
             return Err(format!(
-                "it follows index {found}, where the history ends at {expected} or has another chain"
+                "it doesn't continue the history: it follows index {found}, the history ends at {expected}, and both the index and the \
+                 chain value must match"
             ));
         }
         let mut tip = self.tip;
@@ -98,7 +102,7 @@ impl LogState {
                 snapshot.index < tip.end || (snapshot.index == tip.end && snapshot.chain == tip.chain);
             if !joins {
                 return Err(format!(
-                    "the snapshot at {} is not of this history, which ends at {}",
+                    "the snapshot at index {} doesn't belong to this history, which ends at index {}",
                     snapshot.index, tip.end
                 ));
             }
@@ -115,7 +119,7 @@ impl LogState {
         let mut tip = start;
         for page in &checkpoint.pages {
             if page.first != tip.end || page.chain_before != tip.chain || page.first_time < tip.time {
-                return Err(format!("page {} does not join index {}", page.id, tip.end));
+                return Err(format!("page {} does not begin at index {}", page.id, tip.end));
             }
             tip = page.point_after();
         }
@@ -159,7 +163,7 @@ impl PageRef {
         let found =
             Self::of(page, self.hash, self.bytes).map(|of| Self { streams: self.streams.clone(), ..of });
         if found.as_ref() != Some(self) {
-            return Err("its rows are not what its checkpoint says".to_owned());
+            return Err("its rows don't match its checkpoint".to_owned());
         }
         let mut pairs = page.rows.iter().zip(page.rows.iter().skip(1));
         pairs.try_for_each(|(row, next)| HistoryPoint::after(row).join(next).map(|_| ()))

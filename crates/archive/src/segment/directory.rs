@@ -160,7 +160,7 @@ pub(crate) fn decode_directory<R: DirectoryRow>(bytes: &[u8], at: &mut u64) -> R
     for _ in 0..count {
         let row = R::decode(&mut reader)?;
         if row.part().position != *at {
-            return reader.invalid(format!("a part lies at {}, {at} was expected", row.part().position));
+            return reader.invalid(format!("a part begins at byte {} instead of {at}", row.part().position));
         }
         *at = row.part().end();
         rows.push(row);

@@ -165,16 +165,20 @@ pub(super) fn decode_page(raw: &Bytes, first: Index, count: u32) -> Result<Vec<E
     while reader.remaining() > 0 {
         let row = decode_row(raw, &mut reader)?;
         if row.id.index != next {
-            return reader.invalid(format!("entry {} is where {next} should be", row.id));
+            return reader.invalid(format!("found entry {} where {next} was expected", row.id));
         }
         if rows.last().is_some_and(|last| last.id.term > row.id.term || last.time > row.time) {
-            return reader.invalid(format!("term or time of entry {} runs backwards", row.id));
+            return reader.invalid(format!(
+                "the term or time of entry {} is lower than that of the previous entry",
+                row.id
+            ));
         }
         next = next.next();
         rows.push(row);
     }
     if next != first.plus(count.into()) {
-        return reader.invalid(format!("it ends before entry {next}, its directory states {count} entries"));
+        return reader
+            .invalid(format!("it ends before entry {next}, but its directory lists {count} entries"));
     }
     Ok(rows)
 }
@@ -186,7 +190,7 @@ fn decode_row(raw: &Bytes, reader: &mut Reader<'_>) -> Result<EntryRow, DecodeEr
     let head_bytes = raw.slice_ref(reader.long_bytes()?);
     let head = EntryHead::decode(&head_bytes)?;
     if head.effective_time(time) != time {
-        return reader.invalid(format!("entry {index} has time {time}, its head says {}", head.time));
+        return reader.invalid(format!("entry {index} has time {time}, but its header has {}", head.time));
     }
     let mut batches = Vec::with_capacity(head.body.batches().len());
     for _ in head.body.batches() {

@@ -11,45 +11,46 @@ pub enum SegmentError {
     /// The bytes are malformed or fail a checksum.
     #[error(
         "{object}, {part}: {cause}; {}",
-        local_advice(.object).unwrap_or("restore the object from a copy, or verify the archive")
+        local_advice(.object).unwrap_or("put the object back from a copy of the archive, and run `duramen-restore verify --full`")
     )]
     Damaged { object: String, part: String, cause: DecodeError },
     /// The segment's parts contradict each other, the history chain or the manifest.
     #[error(
         "{object}, {part}: {reason}; {}",
-        local_advice(.object).unwrap_or("it was altered after it was written, or written by a faulty program")
+        local_advice(.object).unwrap_or("the object was altered after it was written, or its writer was faulty")
     )]
     Altered { object: String, part: String, reason: String },
     /// The object is a different segment from the one that its key names.
     #[error(
-        "{object} is another segment: its {field} is {found}, {expected} was expected{}",
+        "{object} is the wrong segment: its {field} is {found} instead of {expected}{}",
         local_advice(.object).map(|advice| format!("; {advice}")).unwrap_or_default()
     )]
     Swapped { object: String, field: &'static str, expected: String, found: String },
-    #[error("{object} is encrypted, which this release can't read: use a newer one")]
+    #[error("{object} is encrypted, which this release can't read; use a newer release")]
     Encrypted { object: String },
     /// Expiry dropped the entry's batches.
-    #[error("entry {index} of {object} can't be rebuilt: expiry dropped its batches")]
+    #[error("entry {index} of {object} can't be rebuilt, because its batches have expired")]
     Dropped { object: String, index: Index },
-    #[error("{object} holds no entry {index}")]
+    #[error("{object} does not contain entry {index}")]
     NotHeld { object: String, index: Index },
     #[error(transparent)]
     Store(#[from] crate::Error),
     /// A local file or buffer could not be read.
     #[error(
-        "{object} can't be read at {}..{}: {reason}{}", range.start, range.end,
+        "cannot read {object} at bytes {}..{}: {reason}{}", range.start, range.end,
         local_advice(.object).map(|advice| format!("; {advice}")).unwrap_or_default()
     )]
     Local { object: String, range: Range<u64>, reason: String },
     /// The runtime is shutting down.
-    #[error("reading {object} was interrupted by the end of the program")]
+    #[error("reading {object} was interrupted because the process is exiting")]
     Interrupted { object: String },
 }
 
 /// Returns the repair hint if `object` is a local file. Local files are named by absolute paths, and archive objects by relative keys.
 pub(crate) fn local_advice(object: &str) -> Option<&'static str> {
     Path::new(object).is_absolute().then_some(
-        "it is a copy of what the archive has, which takes its place after `duramen-restore repair --data DIR` on the stopped node",
+        "this file is a local copy of an archived object. Stop the node and run `duramen-restore repair --data DIR`, so that the node \
+         reads the archived object instead",
     )
 }
 

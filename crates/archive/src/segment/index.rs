@@ -138,7 +138,7 @@ impl SegmentIndex {
         let decoded = entry.part.open("data block", stored).and_then(|raw| Block::decode(&raw));
         let block = decoded.map_err(|cause| damaged(&self.name, &part, cause))?;
         if u32::try_from(block.batches().len()).ok() != Some(entry.batches) {
-            let reason = format!("it holds {} batches, {} are stated", block.batches().len(), entry.batches);
+            let reason = format!("it has {} batches instead of {}", block.batches().len(), entry.batches);
             return Err(self.altered(part, reason));
         }
         Ok(block)
@@ -253,7 +253,7 @@ impl SegmentIndex {
             block.is_some_and(|block| block.kind == BlockKind::Streams && end <= u64::from(block.batches))
         });
         if !in_place || !known {
-            return Err(self.altered(part, "its rows do not fit its directory or the segment's blocks"));
+            return Err(self.altered(part, "its rows don't match its directory or the segment's blocks"));
         }
         Ok(rows)
     }
@@ -301,7 +301,7 @@ impl Directories {
                 Some(found) if extent.position == begin => extent.check(what, &found).map(|()| found),
                 _ => Err(DecodeError::invalid(
                     FORMAT_NAME,
-                    format!("its {what} does not lie where the format wants it"),
+                    format!("its {what} is not at the position that the format requires"),
                 )),
             }
         };
@@ -313,7 +313,10 @@ impl Directories {
         let streams = directory(StreamPageEntry::FORMAT_NAME, &trailer.streams, trailer.entries.end())?;
         let streams: Vec<StreamPageEntry> = decode_directory(&streams, &mut at)?;
         if at != range.start || trailer.streams.end() != range.end {
-            return Err(DecodeError::invalid(FORMAT_NAME, "bytes of the object belong to no part of it"));
+            return Err(DecodeError::invalid(
+                FORMAT_NAME,
+                "the object has bytes that don't belong to any part",
+            ));
         }
         if !blocks.is_sorted_by_key(|block| block.kind) {
             return Err(DecodeError::invalid(BlockEntry::FORMAT_NAME, "blocks of both kinds are mixed"));

@@ -88,10 +88,7 @@ impl Part {
     pub(crate) fn open(&self, what: &'static str, stored: Bytes) -> Result<Bytes, DecodeError> {
         let found = u64::try_from(stored.len()).unwrap_or(u64::MAX);
         if found != u64::from(self.stored) {
-            return Err(DecodeError::invalid(
-                what,
-                format!("{found} bytes were read, {} expected", self.stored),
-            ));
+            return Err(DecodeError::invalid(what, format!("read {found} bytes instead of {}", self.stored)));
         }
         let computed = crc32fast::hash(&stored);
         if computed != self.crc {
@@ -100,11 +97,11 @@ impl Part {
         let raw = match self.codec {
             PartCodec::Stored => stored,
             PartCodec::Zstd => zstd::bulk::decompress(&stored, length(self.raw))
-                .map_err(|error| DecodeError::invalid(what, format!("it does not decompress: {error}")))?
+                .map_err(|error| DecodeError::invalid(what, format!("decompression failed: {error}")))?
                 .into(),
         };
         if raw.len() != length(self.raw) {
-            let reason = format!("it decompresses to {} bytes, {} are stated", raw.len(), self.raw);
+            let reason = format!("it decompresses to {} bytes instead of {}", raw.len(), self.raw);
             return Err(DecodeError::invalid(what, reason));
         }
         Ok(raw)
@@ -140,7 +137,7 @@ impl Part {
         let crc = reader.u32()?;
         if raw > MAX_PART_BYTES || stored > raw || (codec == PartCodec::Stored && stored != raw) {
             return reader.invalid(format!(
-                "a part of {raw} bytes is stored in {stored}, the limit is {MAX_PART_BYTES}"
+                "a part has invalid sizes: {raw} bytes uncompressed and {stored} stored, with a limit of {MAX_PART_BYTES}"
             ));
         }
         Ok(Self { position, stored, raw, codec, crc })

@@ -116,7 +116,9 @@ impl SegmentReader {
             };
             let Some(bytes) = batch(location) else {
                 let part = format!("entry {index}");
-                return Err(self.index.altered(part, format!("block {} lacks its batch", location.block)));
+                return Err(self
+                    .index
+                    .altered(part, format!("its batch is missing from block {}", location.block)));
             };
             data.extend_from_slice(&bytes);
         }

@@ -94,7 +94,7 @@ impl StreamRow {
             page.push(row);
         }
         if u32::try_from(page.len()).ok() != Some(rows) {
-            return reader.invalid(format!("it has {} rows, its directory states {rows}", page.len()));
+            return reader.invalid(format!("it has {} rows, but its directory lists {rows}", page.len()));
         }
         Ok(page)
     }

@@ -104,8 +104,9 @@ impl Trailer {
         let body = reader.take(body_len)?;
         let stored = reader.u32()?;
         if reader.array()? != *END_MAGIC {
-            return reader
-                .invalid("the object does not end as a segment does: it is cut short, or something else");
+            return reader.invalid(
+                "the object does not end with a segment trailer, so it is truncated or is not a segment",
+            );
         }
         reader.finish()?;
         let mut reader = Reader::new(FORMAT_NAME, body);
@@ -179,11 +180,11 @@ fn decode_branch(reader: &mut Reader<'_>) -> Result<BranchName, DecodeError> {
     let field: [u8; BRANCH_FIELD_LEN] = reader.array()?;
     let (name, padding) = match field.split_at_checked(len) {
         Some(split) => split,
-        None => return reader.invalid(format!("the branch's name is {len} bytes long")),
+        None => return reader.invalid(format!("the branch name is {len} bytes long")),
     };
     if padding.iter().any(|byte| *byte != 0) {
-        return reader.invalid("the branch's name has bytes after its end");
+        return reader.invalid("the branch name is followed by extra bytes");
     }
     let parsed = std::str::from_utf8(name).ok().and_then(|name| BranchName::parse(name).ok());
-    parsed.ok_or_else(|| DecodeError::invalid(FORMAT_NAME, "the branch's name is none"))
+    parsed.ok_or_else(|| DecodeError::invalid(FORMAT_NAME, "the branch name is invalid"))
 }

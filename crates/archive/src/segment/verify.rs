@@ -35,7 +35,7 @@ impl SegmentReader {
         let index = self.index();
         let lead = self.source().read(0..u64::try_from(LEAD.len()).unwrap_or(u64::MAX)).await?;
         if *lead != *LEAD {
-            return Err(index.altered("beginning", "it is not that of a segment"));
+            return Err(index.altered("beginning", "the object does not begin like a segment"));
         }
         let trailer = index.trailer();
         let mut chain = trailer.chain_before;
@@ -48,13 +48,17 @@ impl SegmentReader {
             }
             let rows = self.entry_page(number).await?;
             if rows.first().map(|row| row.time) != Some(page.first_time) {
-                return Err(index.altered(part(), "its first entry's time is not the directory's"));
+                return Err(index.altered(part(), "the time of its first entry doesn't match the directory"));
             }
             for row in &rows {
                 if last.is_some_and(|(term, time)| row.id.term < term || row.time < time) {
-                    return Err(
-                        index.altered(part(), format!("term or time of entry {} runs backwards", row.id))
-                    );
+                    return Err(index.altered(
+                        part(),
+                        format!(
+                            "the term or time of entry {} is lower than that of the previous entry",
+                            row.id
+                        ),
+                    ));
                 }
                 last = Some((row.id.term, row.time));
                 chain = chain.extend(&leaf(row.id, row.time, &row.head_bytes));
@@ -62,19 +66,20 @@ impl SegmentReader {
             }
         }
         if chain != trailer.chain_after {
-            return Err(index.altered("entry table", "its history chain does not end in the trailer's value"));
+            return Err(index.altered("entry table", "its final chain value doesn't match the trailer"));
         }
         let times =
             (index.entry_page_entries().first().map(|page| page.first_time), last.map(|(_, time)| time));
         if times != (Some(trailer.first_time), Some(trailer.last_time)) {
-            return Err(index.altered("entry table", "its first or last time is not the trailer's"));
+            return Err(index.altered("entry table", "its first or last time doesn't match the trailer"));
         }
         let stated =
             Totals { batches: trailer.batches, records: trailer.records, timestamps: trailer.timestamps };
         if totals != stated {
-            return Err(
-                index.altered("entry table", format!("it sums up to {totals:?}, the trailer to {stated:?}"))
-            );
+            return Err(index.altered(
+                "entry table",
+                format!("its totals are {totals:?}, but the trailer has {stated:?}"),
+            ));
         }
         let mut last: Option<StreamRow> = None;
         for number in 0..index.stream_pages() {
@@ -105,7 +110,7 @@ impl SegmentReader {
                         && (block.kind == BlockKind::Streams) == batch.fate.place(header.stream).is_some()
                 });
                 if !fits {
-                    let reason = format!("a batch of entry {} is said to be at {location:?}", row.id);
+                    let reason = format!("a batch of entry {} has the invalid location {location:?}", row.id);
                     return Err(index.altered("entry table", reason));
                 }
             }
@@ -135,7 +140,7 @@ impl SegmentReader {
         match stream_rows.next(self).await? {
             None => Ok(()),
             Some(row) => {
-                let reason = format!("it has a row for stream {} offset {} too many", row.stream, row.first);
+                let reason = format!("it has an extra row for stream {} at offset {}", row.stream, row.first);
                 Err(self.index().altered("stream index", reason))
             }
         }
@@ -188,7 +193,8 @@ impl SegmentReader {
         for (slot, stated) in placed {
             let place = usize::try_from(slot).ok().and_then(|slot| expected.get_mut(slot));
             if place.is_none_or(|place| place.replace(stated).is_some()) {
-                let reason = format!("no batch of its own is at row {slot} of block {number}");
+                let reason =
+                    format!("row {slot} of block {number} doesn't exist, or is assigned to two batches");
                 return Err(index.altered("entry table", reason));
             }
         }
@@ -197,13 +203,14 @@ impl SegmentReader {
         for (at, batch) in block.batches().iter().enumerate() {
             let hash = Batch::from_trusted(batch.batch.clone()).map(|batch| batch.hash());
             let hash = hash.map_err(|error| {
-                index.altered(part(), format!("the batch of entry {} is none: {error}", batch.index))
+                index.altered(part(), format!("the batch of entry {} is invalid: {error}", batch.index))
             })?;
             let stated = expected.get(at).copied().flatten().map(|(fingerprint, _)| fingerprint);
             if stated != Some(fingerprint(batch, &hash)) {
                 let (stream, entry) = (batch.stream, batch.index);
-                let reason =
-                    format!("the batch of stream {stream} in entry {entry} is not the one that was written");
+                let reason = format!(
+                    "the batch of stream {stream} in entry {entry} differs from the one that was written"
+                );
                 return Err(index.altered(part(), reason));
             }
         }
@@ -236,7 +243,7 @@ impl SegmentReader {
             let stated = stream_rows.next(self).await?;
             if found != stated {
                 let stream = run.first().map(|batch| batch.stream).unwrap_or_default();
-                let reason = format!("it does not say where stream {stream} is in block {number}");
+                let reason = format!("it doesn't have the location of stream {stream} in block {number}");
                 return Err(self.index().altered("stream index", reason));
             }
             slot = slot.saturating_add(u32::try_from(run.len()).unwrap_or(u32::MAX));

@@ -41,7 +41,7 @@ pub struct SegmentOptions {
 /// The reason why entries could not be written to a segment.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    #[error("entry {found} was given where {expected} comes next")]
+    #[error("got entry {found}, but the next index is {expected}")]
     NotNext { expected: Index, found: EntryId },
     #[error("entry {id} has {batches} batches and {outcomes} outcomes")]
     Outcomes { id: EntryId, batches: usize, outcomes: usize },
@@ -51,7 +51,7 @@ pub enum WriteError {
     Empty,
     /// The bytes read from the WAL differ from the batch that was acknowledged.
     #[error(
-        "batch {batch} of entry {index} does not have the hash that its header states: the log is damaged there"
+        "batch {batch} of entry {index} doesn't match the hash in its header, so the WAL is corrupt at that entry"
     )]
     Hash { index: Index, batch: usize },
     #[error(transparent)]

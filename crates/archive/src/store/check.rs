@@ -113,9 +113,11 @@ impl Prober<'_> {
     async fn probe_delete(&mut self, key: &ObjectKey) {
         let start = self.store.inner.clock.monotonic();
         let outcome = match self.store.delete(key).await {
-            Ok(()) => "these credentials may delete; a node needs no such permission".to_owned(),
+            Ok(()) => "these credentials may delete objects; a node doesn't need that permission".to_owned(),
             Err(Error::Denied { .. }) => {
-                format!("these credentials may not delete, as it should be for a node; {key} stays")
+                format!(
+                    "these credentials may not delete objects, which is correct for a node; {key} was left in place"
+                )
             }
             Err(error) => format!("{key} could not be removed: {error}"),
         };
@@ -129,8 +131,8 @@ async fn rejects_overwrite(store: &Store, key: &ObjectKey, other: Bytes) -> Resu
         Err(Error::Exists(_)) => Ok(()),
         Err(error) => Err(error.to_string()),
         Ok(()) => Err(
-            "the second create replaced the first: the store ignores If-None-Match, and two writers could \
-                       destroy each other's history; use a store with conditional PUT"
+            "a second create overwrote the object. The store ignores If-None-Match, so two writers could destroy each other's history; \
+             use a store that supports conditional PUT"
                 .to_owned(),
         ),
     }
@@ -139,7 +141,9 @@ async fn rejects_overwrite(store: &Store, key: &ObjectKey, other: Bytes) -> Resu
 async fn reads_back(read: impl Future<Output = Result<Bytes>>, expected: &Bytes) -> Result<(), String> {
     match read.await {
         Ok(found) if found == *expected => Ok(()),
-        Ok(found) => Err(format!("{} bytes came back, and not the ones that were written", found.len())),
+        Ok(found) => {
+            Err(format!("the {} bytes that were read differ from those that were written", found.len()))
+        }
         Err(error) => Err(error.to_string()),
     }
 }
@@ -151,5 +155,6 @@ async fn appears_in_listing(store: &Store, key: &ObjectKey) -> Result<(), String
             return Ok(());
         }
     }
-    Err("the object is there, and the listing does not have it: listings must be consistent".to_owned())
+    Err("the object exists, but is missing from the listing; an archive needs strongly consistent listings"
+        .to_owned())
 }

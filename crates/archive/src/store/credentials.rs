@@ -86,9 +86,7 @@ impl CredentialChain {
             let fresh = CachedCredential::of(&fresh);
             found = state.cached.as_ref().is_none_or(|before| !before.is_same(&fresh));
             if found {
-                tracing::info!(
-                    "the store refused the credentials; there are new ones, which are used from now on"
-                );
+                tracing::info!("the object store rejected the credentials; switching to newly loaded ones");
                 (state.provider, state.cached) = (provider, Some(fresh));
             }
         }
@@ -312,7 +310,10 @@ mod tests {
         *written.lock() = "second";
         assert_eq!((chain.renew().await, used().await.as_str()), (false, "first"), "it was just looked at");
         time.0.store(5, Ordering::SeqCst);
-        assert!(chain.renew().await && chain.renew().await, "others were refused the old ones as well");
+        assert!(
+            chain.renew().await && chain.renew().await,
+            "the old credentials were rejected for other requests too"
+        );
         assert_eq!((used().await.as_str(), reads.load(Ordering::SeqCst)), ("second", 2));
     }
 }

@@ -75,8 +75,11 @@ impl Directory {
             if self.files.get().is_some() {
                 return Err(object_store::Error::Generic {
                     store: "directory",
-                    source: format!("{} was there and is gone: is its disk mounted?", self.root.display())
-                        .into(),
+                    source: format!(
+                        "{} has disappeared; check that its file system is mounted",
+                        self.root.display()
+                    )
+                    .into(),
                 });
             }
             create_durably(&self.root).map_err(store_error)?;

@@ -50,7 +50,7 @@ pub(super) fn open<'a>(
             Scheme::File => {
                 let root = location.url.to_file_path().map_err(|()| Error::Config {
                     url: Arc::clone(&location.display_url),
-                    problems: vec!["it names no directory".to_owned()],
+                    problems: vec!["the URL does not name a directory".to_owned()],
                 })?;
                 Arc::new(Directory::new(root))
             }
@@ -94,10 +94,10 @@ fn config_error(location: &StoreUrl, error: &dyn std::error::Error) -> Error {
 fn advice(scheme: Scheme, problem: &str) -> Option<&'static str> {
     match scheme {
         Scheme::Azure if problem.contains("Account must be specified") => Some(
-            "set AZURE_STORAGE_ACCOUNT_NAME, and AZURE_STORAGE_ACCOUNT_KEY or what else gives access to the account",
+            "set AZURE_STORAGE_ACCOUNT_NAME, and AZURE_STORAGE_ACCOUNT_KEY or other credentials for the account",
         ),
         Scheme::Gcs if problem.contains("unknown variant") || problem.contains("external_account") => Some(
-            "GOOGLE_APPLICATION_CREDENTIALS takes a service account's key, or what `gcloud auth application-default login` \
+            "GOOGLE_APPLICATION_CREDENTIALS must name a service account key, or the file that `gcloud auth application-default login` \
              writes; workload identity federation is not supported",
         ),
         _ => None,

@@ -7,6 +7,7 @@ use duramen_types::access::redacted_archive;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
+use super::location::{LOCATION_HINT, parse_location};
 use crate::{Error, Result};
 
 /// Options for connecting to an object store. Every field can also be set by a query parameter of the archive's URL, which takes
@@ -94,7 +95,7 @@ mod duration {
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
         let text = String::deserialize(deserializer)?;
         humantime::parse_duration(&text)
-            .map_err(|error| D::Error::custom(format!("{text:?} is no duration: {error}")))
+            .map_err(|error| D::Error::custom(format!("{text:?} is not a duration: {error}")))
     }
 }
 
@@ -130,7 +131,7 @@ impl StoreOptions {
         let flag = || match value {
             "true" | "1" | "" => Ok(true),
             "false" | "0" => Ok(false),
-            _ => Err(format!("{name}={value:?} is neither true nor false")),
+            _ => Err(format!("{name} must be true or false, not {value:?}")),
         };
         let duration =
             || humantime::parse_duration(value).map_err(|error| format!("{name}={value:?}: {error}"));
@@ -145,18 +146,19 @@ impl StoreOptions {
                     "sha256" => Checksum::Sha256,
                     "crc64nvme" => Checksum::Crc64nvme,
                     "none" => Checksum::None,
-                    _ => return Err(format!("checksum={value:?} is none of sha256, crc64nvme, none")),
+                    _ => return Err(format!("checksum must be sha256, crc64nvme or none, not {value:?}")),
                 }
             }
             "request_timeout" => self.request_timeout = duration()?,
             "attempts" => {
-                self.attempts = value.parse().map_err(|_| format!("attempts={value:?} is no number"))?
+                self.attempts =
+                    value.parse().map_err(|_| format!("attempts must be a number, not {value:?}"))?
             }
             "max_backoff" => self.max_backoff = duration()?,
             "patience" => self.patience = duration()?,
             _ => {
                 let known = PARAMETERS.join(", ");
-                return Err(format!("the URL has an unknown parameter {name:?}: there are {known}"));
+                return Err(format!("the URL has an unknown parameter {name:?} (valid parameters: {known})"));
             }
         }
         Ok(())
@@ -171,26 +173,29 @@ impl StoreOptions {
                 (self.anonymous, "anonymous"),
             ] {
                 if set {
-                    problems.push(format!("{name} applies to s3:// only"));
+                    problems.push(format!("{name} applies only to s3:// archives"));
                 }
             }
         }
         match self.endpoint.as_deref().map(Url::parse) {
             None => {}
-            Some(Err(error)) => problems.push(format!("the endpoint is no URL: {error}")),
+            Some(Err(error)) => problems.push(format!("the endpoint is not a URL: {error}")),
             Some(Ok(url)) => match url.scheme() {
                 "https" => {}
                 "http" if self.allow_http || is_loopback_url(&url) => {}
-                "http" => problems.push("the endpoint has no TLS: use https, or set allow_http".to_owned()),
-                other => problems
-                    .push(format!("the endpoint begins with {other}://, not with https:// or http://")),
+                "http" => {
+                    problems.push("the endpoint doesn't use TLS: use https, or set allow_http".to_owned())
+                }
+                other => {
+                    problems.push(format!("the endpoint must begin with https:// or http://, not {other}://"))
+                }
             },
         }
         if self.request_timeout.is_zero() {
-            problems.push("request_timeout is zero".to_owned());
+            problems.push("request_timeout must be greater than zero".to_owned());
         }
         if self.attempts == 0 {
-            problems.push("attempts is zero: at least one is needed".to_owned());
+            problems.push("attempts must be at least 1".to_owned());
         }
     }
 }
@@ -207,14 +212,14 @@ pub(crate) fn is_loopback_url(url: &Url) -> bool {
 
 /// Prefixes the endpoint's host with the bucket, unless the endpoint already contains the bucket. Fails if the host cannot take a prefix.
 pub(crate) fn with_bucket(endpoint: &str, bucket: &str) -> std::result::Result<String, String> {
-    let mut url = Url::parse(endpoint).map_err(|error| format!("the endpoint is no URL: {error}"))?;
+    let mut url = Url::parse(endpoint).map_err(|error| format!("the endpoint is not a URL: {error}"))?;
     let host = url.host_str().unwrap_or_default().to_owned();
     let is_there = host.strip_prefix(bucket).is_some_and(|rest| rest.starts_with('.'))
         || url.path().trim_matches('/').rsplit('/').next() == Some(bucket);
     if !is_there && url.set_host(Some(&format!("{bucket}.{host}"))).is_err() {
         return Err(format!(
-            "path_style=false puts the bucket before the endpoint's host, and {host} can't have a name before it: use a host \
-             name, or leave path_style out"
+            "path_style=false adds the bucket name to the endpoint's host name, which is not possible for {host}: use a DNS name in the \
+             endpoint, or remove path_style"
         ));
     }
     Ok(url.as_str().trim_end_matches('/').to_owned())
@@ -225,12 +230,9 @@ impl StoreUrl {
         let reject = |display_url: &str, problems| Err(Error::Config { url: display_url.into(), problems });
         let hidden = redacted_archive(text);
         let place = hidden.split('?').next().unwrap_or(&hidden);
-        let url = match Url::parse(text) {
+        let url = match parse_location(text) {
             Ok(url) => url,
-            Err(error) => {
-                let hint = "write file:///absolute/path, s3://bucket/prefix, gs://, az:// or memory:";
-                return reject(place, vec![format!("it is no URL ({error}): {hint}")]);
-            }
+            Err(error) => return reject(place, vec![error.to_string()]),
         };
         // A secret key that contains a slash is parsed as a port and a path.
         let has_key = place.contains("://***@") && url.path().contains('@');
@@ -242,7 +244,7 @@ impl StoreUrl {
             "gs" => Scheme::Gcs,
             "az" => Scheme::Azure,
             other => {
-                let problem = format!("{other}: is none of file:, s3:, gs:, az:, memory:");
+                let problem = format!("the URL scheme {other}: is not supported; {LOCATION_HINT}");
                 return reject(&display_url, vec![problem]);
             }
         };
@@ -256,7 +258,8 @@ impl StoreUrl {
             match options.set(&name, &value) {
                 // Don't echo the parameter, because it may be part of a password.
                 Err(_) if hidden.ends_with("?***") => problems.push(
-                    "a parameter is unknown or wrong: take the login out of the endpoint, or write its & as %26".to_owned(),
+                    "a parameter is unknown or invalid: remove the credentials from the endpoint, or write any & in the endpoint as \
+                     %26".to_owned(),
                 ),
                 set => problems.extend(set.err()),
             }
@@ -266,19 +269,23 @@ impl StoreUrl {
             Scheme::Memory => {}
             Scheme::File if !bucket.is_empty() => {
                 problems.push(format!(
-                    "{bucket:?} is taken for a host: a directory needs three slashes, file:///"
+                    "{bucket:?} is parsed as a host name: a directory URL needs three slashes, as in file:///srv/archive"
                 ));
             }
-            Scheme::File if url.to_file_path().is_err() => problems.push("it names no directory".to_owned()),
+            Scheme::File if url.to_file_path().is_err() => {
+                problems.push("the URL does not name a directory".to_owned())
+            }
             Scheme::File => {}
             Scheme::S3 | Scheme::Gcs | Scheme::Azure if bucket.is_empty() => {
-                problems.push("it names no bucket".to_owned());
+                problems.push(format!("the URL has no bucket name; {LOCATION_HINT}"));
             }
             Scheme::S3 | Scheme::Gcs | Scheme::Azure => {}
         }
         if has_key || !url.username().is_empty() || url.password().is_some() {
-            problems
-                .push("credentials do not belong into the URL: use the environment or a profile".to_owned());
+            problems.push(
+                "the URL must not contain credentials: put them in environment variables or a profile"
+                    .to_owned(),
+            );
         }
         options.problems(scheme, &mut problems);
         if let (Some(endpoint), Some(false), true) =
@@ -295,9 +302,10 @@ impl StoreUrl {
     }
 }
 
-/// Returns an archive's URL with its known parameters, but without user info or unknown parameters, which may be secret.
+/// Returns an archive's URL with its known parameters, but without user info or unknown parameters, which may be secret. A
+/// directory path becomes an absolute `file:` URL.
 pub fn without_secrets(url: &str) -> String {
-    let Ok(url) = Url::parse(url) else { return String::new() };
+    let Ok(url) = parse_location(url) else { return String::new() };
     let plain = display_url(&url);
     let parameters = url.query_pairs().filter(|(name, _)| PARAMETERS.contains(&&**name));
     let parameters = parameters.map(|(name, value)| match Url::parse(&value) {
@@ -386,12 +394,14 @@ mod tests {
         }
         let kept = without_secrets("s3://key:secret@b/p?endpoint=https://me:secret@host/x&token=secret");
         assert_eq!(kept, "s3://b/p?endpoint=https://host/x");
+        assert_eq!(without_secrets("/var/archive"), "file:///var/archive");
     }
 
     #[test]
     fn invalid_urls_get_a_specific_hint() {
         for (url, facts) in [
-            ("/var/archive", &["file:///absolute/path"][..]),
+            ("var/archive", &["file:///absolute/path", "./"][..]),
+            ("s3:/bucket", &["s3://bucket", "./"]),
             ("ftp://host/x", &["ftp:", "file:", "s3:"]),
             ("file://var/archive", &["\"var\"", "file:///"]),
             ("s3:///prefix", &["bucket"]),

@@ -83,7 +83,7 @@ impl Store {
             self.warn_about_outage(&error.clone().after(retry_state.count), patience.saturating_sub(waited));
         }
         let pause = retry_state.backoff.next().unwrap_or(self.inner.limits.max_backoff);
-        tracing::debug!(%error, attempt = retry_state.count, ?pause, "a request to the object store is tried again");
+        tracing::debug!(%error, attempt = retry_state.count, ?pause, "retrying a request to the object store");
         tokio::time::sleep(pause).await;
         retry_state.count = retry_state.count.saturating_add(1);
         Ok(())
@@ -97,7 +97,7 @@ impl Store {
         {
             *last_warning = Some(now);
             let left = humantime::format_duration(Duration::from_secs(left.as_secs()));
-            tracing::warn!("waiting for the store, for up to {left} more: {error}");
+            tracing::warn!("waiting for the store for up to another {left}: {error}");
         }
     }
 
@@ -144,7 +144,7 @@ impl Store {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(error)) => Err(classify(at.clone(), &error)),
             Err(_) => {
-                let reason = format!("no answer within {}", humantime::format_duration(deadline));
+                let reason = format!("no response within {}", humantime::format_duration(deadline));
                 Err(Error::Unavailable { at: at.clone(), attempts: 1, reason })
             }
         }
@@ -209,7 +209,7 @@ pub(super) fn create<'a>(
             }
             let stored = is_stored(store, key, object).await.map_err(|error| {
                 // Report this as a failed create. A read error would claim that the call had no effect.
-                let reason = format!("it was written, and can't be read back: {error}");
+                let reason = format!("the object was written, but can't be read back: {error}");
                 if error.is_retryable() {
                     Error::Unavailable { at: at.clone(), attempts: 1, reason }
                 } else {
@@ -249,12 +249,13 @@ async fn create_once(store: &Store, at: &At, path: &Path, object: &PutPayload) -
         Ok(ExistingObject::Identical) => Ok(()),
         Ok(ExistingObject::Different) => Err(Error::Exists(at.clone())),
         Ok(ExistingObject::Truncated) => {
-            let reason = "its answer broke off when the object was read back".to_owned();
+            let reason = "the response was cut short while the object was being read back".to_owned();
             Err(Error::Unavailable { at: at.clone(), attempts: 1, reason })
         }
         Ok(ExistingObject::Absent) => Err(match error {
             Error::Exists(at) => {
-                let reason = "it answered \"already exists\", and nothing is there".to_owned();
+                let reason =
+                    "the store responded \"already exists\", but the object does not exist".to_owned();
                 Error::Unavailable { at, attempts: 1, reason }
             }
             error => error,
@@ -347,7 +348,7 @@ pub(super) fn get_range<'a>(
 
 /// Builds the error for a response that is shorter than its own declared size. The transfer failed, and the object may be intact.
 fn truncated_response(at: &At, found: u64, expected: u64) -> Error {
-    let reason = format!("its answer broke off after {found} of {expected} bytes");
+    let reason = format!("the response was cut short after {found} of {expected} bytes");
     Error::Unavailable { at: at.clone(), attempts: 1, reason }
 }
 
@@ -455,7 +456,7 @@ pub(super) fn list(
                         continue;
                     }
                     Ok(Some(_)) => {
-                        let reason = "it lists keys out of order (an S3 directory bucket?)".to_owned();
+                        let reason = "the store lists keys out of order (S3 directory buckets do this, and are not supported)".to_owned();
                         Error::Unsupported { at: at.clone(), reason }
                     }
                     Err(error) => error,

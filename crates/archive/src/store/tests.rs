@@ -83,7 +83,11 @@ async fn each_attempt_and_each_listing_counts_once() {
     );
     assert!(matches!(store.get(&check_key(9), 10).await, Err(Error::Missing(_))));
     store.get(&check_key(0), 10).await.unwrap();
-    assert_eq!(count(Operation::Read), Some((4, 0, 0)), "absence is an answer; two were read back");
+    assert_eq!(
+        count(Operation::Read),
+        Some((4, 0, 0)),
+        "a missing object is not a failure; two were read back"
+    );
     let listed: Vec<_> = store.wrapped(|objects| objects).list("checks/", None).try_collect().await.unwrap();
     assert_eq!((listed.len(), count(Operation::List)), (2, Some((1, 0, 0))), "a rebuilt store counts on");
 }

@@ -76,7 +76,7 @@ impl ShardView {
             obstacle = rows.obstacle().filter(|_| end.is_none_or(|end| tip < end)).cloned();
             let (start, end) = (rows.start().end, end.unwrap_or(tip));
             if start > from || (tip < end && obstacle.is_none()) {
-                let reason = format!("it holds {start}..{tip}, and {from}..{end} is needed of it");
+                let reason = format!("the branch has entries {start}..{tip}, but {from}..{end} are needed");
                 return Err(Error::Gap { branch, shard, reason });
             }
             joined.push(BranchPart { rows, branch, range: from..end.min(tip).max(from) });

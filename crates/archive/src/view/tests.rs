@@ -69,7 +69,7 @@ async fn branch_sees_ancestors_only_up_to_its_start() {
     extend(grandchild.log(ONE).await.unwrap()).await.unwrap();
     let whole = expected(&[("main", 0, 2), ("main", 2, 4), ("child", 4, 6), ("grandchild", 6, 8)]);
     assert_eq!(segments(&grandchild).await, whole);
-    assert_eq!(segments(&main).await.len(), 4, "the parent goes on");
+    assert_eq!(segments(&main).await.len(), 4, "the parent continues");
     let names = Branch::list(&store).await.unwrap();
     assert_eq!(names, [name("child"), name("grandchild"), name("main")]);
 }
@@ -215,7 +215,11 @@ async fn closed_timestamps_are_limited_by_the_archived_ends() {
     assert_eq!(times.shards[&ONE], at(501), "entry 2 is not archived yet");
     assert_eq!((times.latest(), times.slowest()), (at(501), Some(ONE)));
     let child = branch_off(&main, "child", main.end(ONE).await.unwrap()).await;
-    assert_eq!(ClosedTimes::of(&child).await.unwrap().latest(), at(10), "a cut closes through its time");
+    assert_eq!(
+        ClosedTimes::of(&child).await.unwrap().latest(),
+        at(10),
+        "a branch is complete through its restore time"
+    );
 }
 
 #[tokio::test]

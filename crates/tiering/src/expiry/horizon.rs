@@ -21,7 +21,8 @@ pub(super) async fn next(
     options: &Options<'_>,
 ) -> Result<Floor> {
     let Some(window) = options.window.or(last.map(Floor::window)) else {
-        return Err(Error::Usage("how far back shall restores reach? Give --window, such as 30d".to_owned()));
+        return Err(Error::Usage("this archive has no retention window yet; use --window to set how far back restores must reach, such \
+            as --window 30d".to_owned()));
     };
     let now = store.clock().now();
     let written = inventory.written()?;
@@ -89,11 +90,11 @@ fn validate_requested(
 ) -> Result<HybridTime> {
     Err(Error::Usage(match last {
         _ if requested > window_begins => format!(
-            "--floor lies within the window, which begins at {}: give an earlier instant, or a shorter --window",
+            "--floor is inside the retention window, which begins at {}; use an earlier time or a shorter --window",
             when::format(window_begins)
         ),
         Some(last) if requested < last.time => format!(
-            "the floor is at {} already, and never goes back; a longer --window makes it wait",
+            "the retention horizon is already at {} and can't move back; a longer --window only delays its next move",
             when::format(last.time)
         ),
         _ => return Ok(requested),

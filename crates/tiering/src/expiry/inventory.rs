@@ -50,7 +50,7 @@ impl Inventory {
             let key = ObjectKey::Branch(name.clone());
             // A node may still be writing to the folder, so even an accepted loss does not apply.
             if folders.contains(name) {
-                return Err(Error::NotWhole(format!("{key} is missing, and the folder {name}/ is there")));
+                return Err(Error::NotWhole(format!("{key} is missing, although the folder {name}/ exists")));
             } else if !lost.has(&key) {
                 return Err(Error::NotWhole(format!("{key} is missing")));
             }
@@ -70,7 +70,7 @@ impl Inventory {
         branches
             .map(|summary| summary.written)
             .max()
-            .ok_or_else(|| Error::NotWhole("it has no branch".to_owned()))
+            .ok_or_else(|| Error::NotWhole("it has no branches".to_owned()))
     }
 
     /// Returns whether the unreadable object in `error` has expired or is an accepted loss.
@@ -93,7 +93,7 @@ impl BranchSummary {
             let log = view.log(shard).await?;
             let next = ObjectKey::Manifest { branch: log.branch().clone(), shard, number: log.next_number() };
             if uncommitted(view.store(), &next, log.tip().end).await?.is_some() {
-                return Err(Error::NotWhole(format!("{next} is missing, and {later} is there")));
+                return Err(Error::NotWhole(format!("{next} is missing, although {later} exists")));
             }
         }
         let begun = view.branch().cut.as_ref().map_or(view.branch().created, |cut| cut.time);

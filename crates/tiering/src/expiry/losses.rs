@@ -11,7 +11,8 @@ use super::{Error, Result};
 pub(super) struct AcceptedLosses(BTreeSet<String>);
 
 impl AcceptedLosses {
-    /// Combines the losses in the last horizon with `requested`. Drops branches that exist again, because a second loss has not been accepted.
+    /// Combines the losses in the last horizon with `requested`. Drops branches that exist again, because a second loss has not been
+    /// accepted.
     pub(super) async fn new(store: &Store, last: Option<&Floor>, requested: &[String]) -> Result<Self> {
         let is_known = |text: &String| {
             let key = ObjectKey::parse(text);
@@ -23,8 +24,7 @@ impl AcceptedLosses {
         };
         if let Some(text) = requested.iter().find(|text| !is_known(text)) {
             return Err(Error::Usage(format!(
-                "--lost {text:?}: give the key of a segment, a snapshot or a branch file, or a folder like \
-                 main/shard-0001/segments/"
+                "--lost {text:?}: expected the key of a segment, a snapshot or a branch file, or a folder such as main/shard-0001/segments/"
             )));
         }
         let mut lost = BTreeSet::new();
@@ -37,7 +37,7 @@ impl AcceptedLosses {
                 lost.insert(text.clone());
             } else if requested.contains(text) {
                 return Err(Error::Usage(format!(
-                    "--lost {text}: that branch is there; leave the option out"
+                    "--lost {text}: that branch still exists; remove the option"
                 )));
             }
         }

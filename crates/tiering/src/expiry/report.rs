@@ -136,47 +136,57 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let moved = match self.last_floor.map(|last| self.floor.since(last).as_secs()) {
-            None => "the first".to_owned(),
-            Some(0) => "as last time".to_owned(),
+            None => "first run".to_owned(),
+            Some(0) => "unchanged since the last run".to_owned(),
             Some(seconds) => {
-                format!("{} later than last time", when::format_days(Duration::from_secs(seconds)))
+                format!("advanced by {} since the last run", when::format_days(Duration::from_secs(seconds)))
             }
         };
         let window = when::format_days(Duration::from_secs(self.window_seconds));
-        write!(f, "floor {} (window {window}), {moved}", format_to_second(self.floor))?;
+        write!(f, "retention horizon {} (window {window}), {moved}", format_to_second(self.floor))?;
         if self.behind_seconds > 2 * DAY.as_secs() {
             let days = self.behind_seconds / DAY.as_secs();
-            write!(f, "\n  it is {days} days behind the window; ")?;
+            write!(f, "\n  the horizon is {days} days behind the start of the window; ")?;
             match self.idle_since {
-                Some(time) => {
-                    write!(f, "the last write was at {}: check this machine's clock", format_to_second(time))?
-                }
-                None => f.write_str("--floor TIME catches up at once")?,
+                Some(time) => write!(
+                    f,
+                    "the last write was at {}, so check this machine's clock",
+                    format_to_second(time)
+                )?,
+                None => f.write_str("use --floor TIME to advance it immediately")?,
             }
         }
         if let Some(time) = self.later_clock {
             write!(
                 f,
-                "\n  an earlier run took the time for {}: that clock or this one is wrong",
+                "\n  an earlier run recorded the later time {}, so its clock or this machine's clock is wrong",
                 format_to_second(time)
             )?;
         }
         for name in &self.lapsing {
-            write!(f, "\n  branch {name} is a copy, and is not kept any longer")?;
+            write!(f, "\n  branch {name} is a copy, and has now expired")?;
         }
-        let (now, later) =
-            if self.dry_run { ("would go now:", "would go later:") } else { ("deleted:", "will go:") };
+        let (now, later) = if self.dry_run {
+            ("would delete now:", "would delete later:")
+        } else {
+            ("deleted:", "to be deleted later:")
+        };
         write!(f, "\n{now:<24}{}\n{later:<24}{}", self.deleted, self.waiting)?;
         if let Some(time) = self.waiting_until {
-            write!(f, ", from {:.10} on", when::format(time))?;
+            write!(f, ", starting {:.10}", when::format(time))?;
         }
         write!(f, "\n{:<24}{}", "within the window:", self.within)?;
         for (at, Stays { reason, amount }) in self.stays.iter().take(MAX_SHOWN_REASONS).enumerate() {
-            let head = if at == 0 { "stays before the floor:" } else { "" };
+            let head = if at == 0 { "older, but kept:" } else { "" };
             write!(f, "\n{head:<24}{:>10}  {reason}", ByteSize(amount.bytes).to_string())?;
         }
         if self.stays.len() > MAX_SHOWN_REASONS {
-            write!(f, "\n{:<36}and {} more: see --json", "", self.stays.len() - MAX_SHOWN_REASONS)?;
+            write!(
+                f,
+                "\n{:<36}and {} more; use --json to see all",
+                "",
+                self.stays.len() - MAX_SHOWN_REASONS
+            )?;
         }
         Ok(())
     }
@@ -191,14 +201,23 @@ impl fmt::Display for Amount {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Stream { stream, has_retention: false } => write!(f, "stream {stream} has no retention"),
-            Self::Stream { stream, .. } => write!(f, "stream {stream}, within its retention"),
-            Self::Replay => f.write_str("shards' first segments, and those since the last two snapshots"),
+            Self::Stream { stream, has_retention: false } => {
+                write!(f, "stream {stream} has no retention limit")
+            }
+            Self::Stream { stream, .. } => {
+                write!(f, "stream {stream} has records that are still within its retention")
+            }
+            Self::Replay => f.write_str(
+                "needed for replay: each shard's first segment, and those since its last two snapshots",
+            ),
             Self::Branch { branch, from } => {
                 write!(f, "branch {branch}, idle since {:.10}", when::format(*from))
             }
             Self::BrokenBranch { branch } => {
-                write!(f, "branch {branch} lacks objects, and keeps all others: verify it")
+                write!(
+                    f,
+                    "branch {branch} is missing objects, so it keeps all its segments; run `duramen-restore verify`"
+                )
             }
             Self::Hold { id, purpose, until } => {
                 write!(f, "hold {id} {purpose:?}, until {}", format_to_second(*until))

@@ -63,7 +63,7 @@ impl RetentionRoot {
         if rows.tip().end < cut {
             let shard = rows.shard();
             return Err(Error::NotWhole(format!(
-                "shard {shard} of branch {branch} lacks manifests that a floor has seen"
+                "shard {shard} of branch {branch} is missing manifests that an earlier expiry run recorded"
             )));
         }
         match verified_needs(&inventory.history, &rows, cut).await {
@@ -121,7 +121,7 @@ async fn verified_needs(
     let mut state = history.snapshot(&older).await?;
     history.advance(rows, &mut state, newer.row.index).await?;
     if state != history.snapshot(&newer).await? {
-        let reason = format!("replaying from {} gives another state", older.key());
+        let reason = format!("replaying from {} gives a different state", older.key());
         return Err(HistoryError::Inconsistent { object: newer.key().to_string(), reason });
     }
     let mut needs = history.needs(rows, cut).await?;

@@ -57,7 +57,7 @@ impl Survey {
         let (store, branch, shard) = (log.store(), log.branch(), log.shard());
         let old = Expired::of(store, branch, shard).await?;
         if old.ranges.last().is_some_and(|last| last.end > log.tip().end) {
-            return Err(Error::NotWhole(format!("manifests are missing that {} has seen", old.key())));
+            return Err(Error::NotWhole(format!("manifests that {} refers to are missing", old.key())));
         }
         let (mut note, mut changed) = (old.successor(), false);
         let (mut cursor, mut present) = (log.rows().cursor(Index::ZERO, None), Present::new(store));

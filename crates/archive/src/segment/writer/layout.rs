@@ -42,7 +42,8 @@ pub(super) fn lay_out(
         of_blocks.map(|numbers| Mutex::new(numbers.iter().map(&mut take).collect())).collect();
     let blocks = writer.in_parallel(plan.blocks.len(), |number, compressor| {
         let (kind, compression, range) = &plan.blocks[number];
-        let bytes = std::mem::take(&mut *batches[number].lock().expect("nobody panics with this lock"));
+        let bytes =
+            std::mem::take(&mut *batches[number].lock().expect("no thread panics while it holds the lock"));
         let numbers = plan.order[range.clone()].iter();
         let batches: Vec<BlockBatch> = numbers
             .zip(bytes)

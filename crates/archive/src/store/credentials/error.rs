@@ -31,7 +31,7 @@ impl NoCredentials {
             _ => {
                 let credential_sources = credential_sources(|name| std::env::var(name).ok()).join(", then ");
                 Self {
-                    reason: format!("{message} (asked: {credential_sources})"),
+                    reason: format!("{message} (tried: {credential_sources})"),
                     is_transient: is_transient(error),
                 }
             }
