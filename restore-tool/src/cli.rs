@@ -3,6 +3,7 @@
 mod args;
 mod branch_selection;
 mod commands;
+mod help;
 mod print;
 mod progress;
 mod salvage;
@@ -35,7 +36,7 @@ const EXIT_TRY_AGAIN: u8 = 6;
 pub(crate) enum CommandOutcome {
     Done,
     /// The command finished and found corruption.
-    Damage,
+    Corrupt,
 }
 
 /// The reason that a command failed.
@@ -75,13 +76,15 @@ pub(crate) fn run() -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            let what = format!("cannot start the runtime: {error}; free resources of this machine");
+            let what = format!(
+                "cannot start the async runtime: {error}; check this machine's memory and process limits"
+            );
             return CommandError::Other(EXIT_FAILED, what).report(as_json);
         }
     };
     match runtime.block_on(commands::run(cli)) {
         Ok(CommandOutcome::Done) => ExitCode::SUCCESS,
-        Ok(CommandOutcome::Damage) => ExitCode::from(EXIT_CORRUPT),
+        Ok(CommandOutcome::Corrupt) => ExitCode::from(EXIT_CORRUPT),
         Err(failure) => failure.report(as_json),
     }
 }

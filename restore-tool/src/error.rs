@@ -34,8 +34,7 @@ pub enum Error {
     },
     /// The destination directory of a restore is unusable.
     #[error(
-        "{dir} can't be a data directory: cannot {action} {path}; give with --to a directory that is new \
-         or empty, where this user may write"
+        "cannot use {dir} as a data directory: cannot {action} {path}; --to needs a new or empty directory that this user can write to"
     )]
     NoDirectory {
         dir: PathBuf,
@@ -44,11 +43,10 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    #[error("{path} is there already: give another file with --output, or remove it")]
+    #[error("{path} already exists; remove it, or choose another file with --output")]
     OutputExists { path: PathBuf },
     #[error(
-        "{path} can't be created: give with --output a file in a directory that exists and where this user \
-         may write"
+        "cannot create {path}; set --output to a file in an existing directory that this user can write to"
     )]
     OutputFile {
         path: PathBuf,
@@ -56,43 +54,42 @@ pub enum Error {
         source: io::Error,
     },
     /// Writing the output of `export` failed.
-    #[error("the export could not be written")]
+    #[error("cannot write the export")]
     Output(#[source] io::Error),
     #[error(
-        "the target {} lies in the future (it is {} now): choose an instant that has passed, or --latest",
+        "the target {} is in the future (it is now {}); choose an earlier time, or use --latest",
         when::format(*.asked), when::format(*.now)
     )]
     FutureTarget { asked: HybridTime, now: HybridTime },
     /// Also returned for a target inside a jump of the log's clock, which [`clock_jump`](crate::clock_jump()) describes.
     #[error(
-        "branch {branch} of {url} can't be restored to {}: it is proven complete through {} only, shard \
-         {shard} is the slowest; choose that or an earlier instant, or --latest; a running node closes \
-         later instants within seconds, unless the log's clock has jumped ahead",
+        "branch {branch} of {url} can't be restored to {}: the archive is known to be complete only through {} (shard {shard} is \
+         furthest behind). Choose that time or an earlier one, or use --latest. A running node advances this recovery point every few \
+         seconds, unless the log's clock has jumped ahead",
         when::format(*.asked), when::format(*.closed)
     )]
     NotClosed { url: Arc<str>, branch: BranchName, asked: HybridTime, closed: HybridTime, shard: ShardId },
     #[error(
-        "branch {branch} of {url} can't be restored to {}: its recovery window begins at {}; choose a later \
-         instant",
+        "branch {branch} of {url} can't be restored to {}: the earliest restorable time is {}; choose a later time",
         when::format(*.asked), when::format(*.first)
     )]
     BeforeWindow { url: Arc<str>, branch: BranchName, asked: HybridTime, first: HybridTime },
     /// The target is before the retention horizon. `earliest` is `None` for a copy that has lapsed.
     #[error(
-        "the target has expired on branch {branch} of {url}: {}. Expired segments stay for a week, and \
-         --ignore-floor restores from those that are there",
+        "the target has expired on branch {branch} of {url}: {}. Expired segments are kept for a week, so --ignore-floor may still be \
+         able to restore it",
         describe_retention(*.earliest)
     )]
     Expired { url: Arc<str>, branch: BranchName, earliest: Option<HybridTime> },
     #[error(
-        "branch {branch} of {url} holds nothing that is proven complete yet (shard {shard}): wait until \
-         its node has archived. If it had, the objects below {branch}/closed/ are gone: put them back from \
-         a copy, or choose --latest-per-shard"
+        "branch {branch} of {url} has no recovery point yet, because shard {shard} has no closed timestamp; wait until its node has \
+         archived. If the node has already done so, the objects under {branch}/closed/ are missing: put them back from a copy of the \
+         archive, or use --latest-per-shard"
     )]
     NothingClosed { url: Arc<str>, branch: BranchName, shard: ShardId },
     #[error(
-        "branch {branch} of {url} has no restore point {name}; it has {}. A new one is known once it is \
-         archived",
+        "branch {branch} of {url} has no restore point {name} (its restore points: {}). A new restore point is available only after it \
+         has been archived",
         join_truncated(.known)
     )]
     UnknownRestorePoint {
@@ -101,14 +98,18 @@ pub enum Error {
         name: RestorePointName,
         known: Vec<RestorePointName>,
     },
-    #[error("the target position is wrong: {reason}; give `shard:index` for every shard, or a plan's JSON")]
+    #[error(
+        "invalid target position: {reason}; expected `shard:index` for every shard, or the output of `plan --json`"
+    )]
     Position { reason: String },
-    #[error("shard {shard} of branch {branch} is archived up to index {end}, the target asks for {asked}")]
+    #[error(
+        "the target is at index {asked}, but shard {shard} of branch {branch} is archived only up to index {end}"
+    )]
     BeyondEnd { branch: BranchName, shard: ShardId, asked: Index, end: Index },
     #[error("the history of shard {shard} of branch {branch} has a gap before the target: {reason}")]
     Gap { branch: BranchName, shard: ShardId, reason: String },
     #[error(
-        "the archive {url} lacks objects that the target needs: {}; put them back from a copy",
+        "the archive {url} is missing objects that the restore needs: {}; put them back from a copy of the archive",
         join_truncated(.missing)
     )]
     MissingObjects { url: Arc<str>, missing: Vec<String> },
@@ -122,25 +123,30 @@ pub enum Error {
         whole: Option<HybridTime>,
     },
     /// An object does not match its manifest.
-    #[error("object {key} of {url} is not what its manifest says: {reason}; put it back from a copy")]
+    #[error(
+        "object {key} in {url} doesn't match its manifest: {reason}; put it back from a copy of the archive"
+    )]
     Altered { key: String, url: Arc<str>, reason: String },
     /// Every pass of a verification produced different findings.
     #[error(
-        "what is wrong with branch {branch} of {url} is another thing at each look, so it can't be told \
-         whether anything is: {}. Something alters what is read on the way here: verify it again, from \
-         another machine or by another way if this comes back",
+        "the verification of branch {branch} of {url} is inconclusive, because each pass reported different objects: {}. Data is \
+         probably being corrupted in transit; verify again, and use another machine or network path if this recurs",
         join_truncated(.found)
     )]
     Inconclusive { url: Arc<str>, branch: BranchName, found: Vec<String> },
-    #[error("{dir} is not empty: it has {found:?}; restore into an empty directory")]
+    #[error("{dir} is not empty (found {found:?}); restore into an empty directory")]
     NotEmpty { dir: PathBuf, found: String },
-    #[error("{dir} holds the beginning of another restore: {started}")]
+    #[error("{dir} contains another unfinished restore: {started}")]
     OtherRestore { dir: PathBuf, started: String },
-    #[error("{dir} is restored already, as branch {branch}: start a node on it")]
+    #[error("{dir} is already restored as branch {branch}; start a node on it")]
     AlreadyRestored { dir: PathBuf, branch: BranchName },
-    #[error("{dir} holds no interrupted restore: say what to restore, for example --latest")]
+    #[error(
+        "{dir} contains no interrupted restore to resume; to start a restore, give a target such as --latest"
+    )]
     NothingToResume { dir: PathBuf },
-    #[error("{dir} is of archive {expected}, {url} is archive {found}: give that archive's URL")]
+    #[error(
+        "{dir} belongs to archive {expected}, but {url} contains archive {found}; set --archive to the directory's own archive"
+    )]
     OtherArchive { dir: PathBuf, url: Arc<str>, expected: ArchiveId, found: ArchiveId },
     #[error("{what} {name:?} does not exist on branch {branch} at {}; {hint}", when::format(*.at))]
     UnknownStream { what: &'static str, name: String, branch: BranchName, at: HybridTime, hint: String },
@@ -149,7 +155,9 @@ pub enum Error {
          --full`"
     )]
     Batch { stream: String, offset: u64, reason: String },
-    #[error("{text:?} is no key of an archive: keys look like main/shard-0001/manifest/00000000000000000000")]
+    #[error(
+        "{text:?} is not an archive object key; keys look like main/shard-0001/manifest/00000000000000000000"
+    )]
     NotAKey { text: String },
     #[error("there is no hold {id}: {}", known_holds(.known))]
     UnknownHold { id: String, known: Vec<uuid::Uuid> },
@@ -259,26 +267,24 @@ fn join_truncated<T: ToString>(items: &[T]) -> String {
 fn suggest_target(whole: Option<HybridTime>) -> String {
     match whole.map(when::format) {
         Some(whole) => {
-            format!("the latest instant that can be restored without it is {whole}: `--target-time {whole}`")
+            format!("the latest time that is still restorable is {whole}: `--target-time {whole}`")
         }
-        None => "no instant is known that can be restored without it: `duramen-restore verify` says what \
-                 else is wrong"
-            .to_owned(),
+        None => "no restorable time was found; run `duramen-restore verify` to list all problems".to_owned(),
     }
 }
 
 fn describe_retention(earliest: Option<HybridTime>) -> String {
     match earliest.map(when::format) {
-        Some(earliest) => format!("the earliest is {earliest}"),
-        None => "the branch is a copy that has lapsed".to_owned(),
+        Some(earliest) => format!("the earliest restorable time is {earliest}"),
+        None => "the branch is a copy that is no longer retained".to_owned(),
     }
 }
 
 /// Describes the holds that exist and could be released.
 fn known_holds(known: &[uuid::Uuid]) -> String {
     if known.is_empty() {
-        return "the archive has none".to_owned();
+        return "the archive has no holds".to_owned();
     }
     let ids: Vec<String> = known.iter().map(ToString::to_string).collect();
-    format!("the archive has {}; `duramen-restore hold list` shows what they are for", ids.join(", "))
+    format!("the archive's holds are {}; run `duramen-restore hold list` for details", ids.join(", "))
 }

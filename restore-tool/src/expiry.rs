@@ -48,7 +48,7 @@ pub(crate) fn copy_kept_until(
 
 pub(crate) fn note_on_copy(floor: Option<&Floor>, branch: &Branch) -> Option<String> {
     let until = when::format(copy_kept_until(floor, branch, HybridTime::ZERO)?);
-    Some(format!("the archive keeps this copy until {until}, and longer if a node writes to it"))
+    Some(format!("the archive keeps this copy until {until}, or longer if a node writes to it"))
 }
 
 pub(crate) fn join_notes(one: Option<String>, other: Option<String>) -> Option<String> {
@@ -89,7 +89,7 @@ impl HoldGuard {
             loop {
                 tokio::time::sleep(HOLD_RENEWAL_INTERVAL).await;
                 if let Err(error) = hold.renew(&store, HOLD_DURATION).await {
-                    tracing::warn!(%error, "the hold could not be renewed; it is tried again in an hour");
+                    tracing::warn!(%error, "cannot renew the hold; retrying in an hour");
                 }
             }
         });
@@ -101,7 +101,10 @@ impl HoldGuard {
         self.renewing.shutdown().await;
         let error = Hold::release(&self.store, self.id).await.err()?;
         let deadline = when::format(self.store.clock().now().after(HOLD_DURATION));
-        Some(format!("hold {} could not be removed ({error}); it lapses by itself by {deadline}", self.id))
+        Some(format!(
+            "hold {} could not be removed ({error}); it expires automatically at {deadline}",
+            self.id
+        ))
     }
 }
 
@@ -120,7 +123,7 @@ pub(crate) async fn read_under_hold<T>(
     }
     let guard = HoldGuard::place(store, branch, reason).await;
     if let Some(error) = guard.as_ref().err().filter(|error| !error.is_not_found()) {
-        tracing::warn!(%error, "reading without a hold: if it takes more than a week, expiry may make it fail");
+        tracing::warn!(%error, "reading without a hold; if this takes more than a week, expiry may delete objects that are still needed");
     }
     let done = read.await;
     if let Ok(guard) = guard {

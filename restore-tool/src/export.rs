@@ -117,7 +117,7 @@ async fn write(
     let mut out = Output::new(out, options.format);
     for planned in plan.shards.iter().filter(|planned| only.is_none_or(|only| only == planned.shard)) {
         if let Err(error) = export.shard(planned.shard, planned.cut.end, streams, &mut out).await {
-            return Err(plan::with_fallback(&view, error, "What was exported is only a beginning").await);
+            return Err(plan::with_fallback(&view, error, "The export is incomplete").await);
         }
     }
     out.finish().map_err(Error::Output)?;
@@ -208,8 +208,8 @@ impl Export<'_> {
         }
         let known: Vec<_> = state.tenants().map(|(name, _)| name.to_string()).take(10).collect();
         let hint = match known.as_slice() {
-            [] => "it has default alone".to_owned(),
-            names => format!("it has {}", names.join(", ")),
+            [] => "the only tenant is default".to_owned(),
+            names => format!("the tenants include {}", names.join(", ")),
         };
         let (branch, at) = (self.report.branch.clone(), self.report.time);
         Err(Error::UnknownStream { what: "tenant", name: tenant.to_string(), branch, at, hint })
@@ -223,8 +223,8 @@ impl Export<'_> {
             _ if is_reserved(tenant, stream) && stream.as_str() == ACCESS_STREAM => {
                 "tokens are never exported".to_owned()
             }
-            [] => "names are case-sensitive, and the tenant is part of them (--tenant)".to_owned(),
-            names => format!("its shard has {}", names.join(", ")),
+            [] => "names are case-sensitive, and each tenant has its own streams (see --tenant)".to_owned(),
+            names => format!("similar names: {}", names.join(", ")),
         };
         let (branch, at) = (self.report.branch.clone(), self.report.time);
         Error::UnknownStream { what: "stream", name: format!("{tenant}/{stream}"), branch, at, hint }
@@ -260,7 +260,10 @@ impl Export<'_> {
             return Err(Error::Batch {
                 stream: stream.name.to_string(),
                 offset: reader.position().get(),
-                reason: format!("the archive ends there, and the stream went on to offset {}", range.end),
+                reason: format!(
+                    "the archived records end there, but the stream continues to offset {}",
+                    range.end
+                ),
             });
         }
         self.report.streams = self.report.streams.saturating_add(1);

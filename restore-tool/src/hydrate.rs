@@ -160,7 +160,7 @@ pub async fn hydrate(
     }
     let found = match dir.node()? {
         Some(node) => format!("node.json of node {}", node.node),
-        None => "restore.json was there a moment ago".to_owned(),
+        None => "restore.json, which has just disappeared".to_owned(),
     };
     Err(Error::NotEmpty { dir: to.to_owned(), found })
 }
@@ -264,7 +264,7 @@ pub(crate) fn open(disk: &Arc<dyn Disk>, to: &Path) -> Result<DataDir> {
 pub(crate) fn open_unused(disk: &Arc<dyn Disk>, to: &Path) -> Result<DataDir> {
     let dir = open(disk, to)?;
     if dir.restore()?.is_some() || dir.node()?.is_some() {
-        let found = "another restore or node began there meanwhile".to_owned();
+        let found = "files of another restore or node that has just started".to_owned();
         return Err(Error::NotEmpty { dir: to.to_owned(), found });
     }
     Ok(dir)
@@ -280,8 +280,10 @@ fn details_of(dir: &DataDir, restore: &RestoreDescription) -> Result<Details> {
         });
     }
     let details: Details = serde_json::from_value(restore.details.clone()).map_err(|error| {
-        let started =
-            format!("{}; its notes can't be read ({error}): use another directory", restore.progress);
+        let started = format!(
+            "{}; its restore.json can't be read ({error}), so use another directory",
+            restore.progress
+        );
         Error::OtherRestore { dir: dir.root().to_owned(), started }
     })?;
     match dir.is_activated()? {

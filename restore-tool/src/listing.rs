@@ -210,7 +210,7 @@ impl BranchListing {
             let rows = view.readable(shard).await?;
             if let Some(obstacle) = rows.obstacle() {
                 self.problems
-                    .push(format!("shard {shard} can't be read behind index {}: {obstacle}", rows.tip().end));
+                    .push(format!("shard {shard} is unreadable past index {}: {obstacle}", rows.tip().end));
             }
             let tip = rows.tip();
             self.shards.push(ShardWindow {

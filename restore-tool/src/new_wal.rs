@@ -53,9 +53,9 @@ impl NewWal {
                 Progress::Idle => break,
                 // A node would wait for space. A command that did the same would exit without the waiting records.
                 Progress::Blocked => {
-                    let reason = "no storage space: free some, and run the command again";
+                    let reason = "the disk is full; free some space, and run the command again";
                     return Err(Error::Io {
-                        action: "write the new log in",
+                        action: "write the new WAL in",
                         path: self.folder.clone(),
                         source: io::Error::new(io::ErrorKind::StorageFull, reason),
                     });

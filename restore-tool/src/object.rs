@@ -83,9 +83,6 @@ pub(crate) async fn open_segment(
     Err(SegmentError::Altered {
         object: row.key().to_string(),
         part: "trailer".to_owned(),
-        reason: format!(
-            "it covers {}..{} otherwise than its manifest's row says",
-            trailer.first, trailer.end
-        ),
+        reason: format!("its entries {}..{} don't match the manifest's row", trailer.first, trailer.end),
     })
 }

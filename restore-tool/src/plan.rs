@@ -238,12 +238,12 @@ fn check_position(view: &BranchView, position: &Position) -> Result<()> {
     let wanted: Vec<_> = view.shard_ids().filter(|shard| !position.shards.contains_key(shard)).collect();
     if !wanted.is_empty() {
         let names = wanted.iter().map(ShardId::to_string).collect::<Vec<_>>().join(", ");
-        return Err(Error::Position { reason: format!("it says nothing of shard {names}") });
+        return Err(Error::Position { reason: format!("no index is given for shard {names}") });
     }
     match position.shards.keys().find(|shard| shard.get() > view.identity().shards) {
         Some(shard) => {
             let reason =
-                format!("the archive has no shard {shard}, its shards are 0 to {}", view.identity().shards);
+                format!("the archive has no shard {shard} (its shards are 0 to {})", view.identity().shards);
             Err(Error::Position { reason })
         }
         None => Ok(()),
@@ -290,12 +290,12 @@ async fn plan_shard(
         ResolvedTarget::Position(position) => {
             let wanted = position.shards.get(&shard).copied();
             let Some(wanted) = wanted else {
-                return Err(Error::Position { reason: format!("it says nothing of shard {shard}") });
+                return Err(Error::Position { reason: format!("no index is given for shard {shard}") });
             };
             let point = point::at_index(view, &rows, wanted.end).await?;
             if wanted.chain.is_some_and(|chain| chain != point.chain) {
                 let reason =
-                    format!("shard {shard} has another history at index {} than the plan says", wanted.end);
+                    format!("the history of shard {shard} at index {} doesn't match the plan", wanted.end);
                 return Err(Error::Position { reason });
             }
             (point, None)

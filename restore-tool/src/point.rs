@@ -80,7 +80,7 @@ pub(crate) async fn from_preceding_entry(
         Scan::Stopped { before: Some(point), .. } => Ok(point),
         // The segment begins before `index` and ends after it.
         Scan::Stopped { before: None, .. } | Scan::Exhausted => {
-            let reason = format!("segment {} does not hold index {index}", row.key());
+            let reason = format!("segment {} does not contain index {index}", row.key());
             Err(Error::Gap { branch: row.branch.clone(), shard: shard.shard(), reason })
         }
     }
@@ -137,7 +137,7 @@ async fn scan(view: &BranchView, row: &ViewRow, wanted: impl Fn(&EntryRow) -> bo
     Err(SegmentError::Altered {
         object: row.key().to_string(),
         part: "entry table".to_owned(),
-        reason: "its history chain does not end in its manifest's value".to_owned(),
+        reason: "its final chain value doesn't match its manifest".to_owned(),
     }
     .into())
 }

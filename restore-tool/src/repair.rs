@@ -63,7 +63,7 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
     let dir = DataDir::open_unfinished(Arc::clone(disk), data)?;
     let Some(node) = dir.node()? else {
         return Err(reject(
-            "it belongs to no node (there is no node.json): fill it with `duramen-restore hydrate`".into(),
+            "it is not a node's data directory, because it has no node.json; to restore into it, run `duramen-restore hydrate`".into(),
         ));
     };
     if dir.is_member()? {
@@ -90,16 +90,15 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
     }
     if before.is_some() && !dir.is_activated()? {
         return Err(reject(
-            "a restore into it was interrupted: run `duramen-restore hydrate --to` again".into(),
+            "a restore into it was interrupted; run `duramen-restore hydrate --to DIR` again".into(),
         ));
     }
     let copies = hydrated::remove_corrupt_copies(store, &dir, &node, options).await?;
     let found = inspect(&**disk, &dir.wal())?;
     if found.segments.is_empty() && disk.list(&dir.checkpoint()).is_ok_and(|files| !files.is_empty()) {
         return Err(reject(
-            "its log is gone, and there is nothing to repair: put the files of `wal` back, if they \
-             are anywhere. Else `duramen-restore hydrate --to ANOTHER --latest` rebuilds the node in \
-             another directory, with all that is archived"
+            "its WAL is missing, so there is nothing to repair. If you have the files of the `wal` directory, put them back. Otherwise \
+             rebuild the node from the archive in another directory with `duramen-restore hydrate --to ANOTHER --latest`"
                 .into(),
         ));
     }
@@ -182,19 +181,20 @@ pub async fn repair(store: &Store, data: &Path, options: &RepairOptions) -> Resu
 async fn owned_branch(store: &Store, node: &NodeDescription, data: &Path) -> Result<BranchName> {
     let reject = |reason: String| Error::NotRepairable { dir: data.to_owned(), reason };
     let (Some(archive), Some(branch)) = (node.archive, &node.branch) else {
-        return Err(reject("its node has no archive: there is nothing to repair it from".into()));
+        return Err(reject("its node has no archive to repair it from".into()));
     };
     let branch = BranchName::parse(branch).map_err(|error| reject(format!("node.json: {error}")))?;
     check_archive_id(store, archive, data).await?;
     match Owner::read(store, &branch).await? {
         Some(owner) if owner.cluster == node.cluster => Ok(branch),
         Some(owner) => Err(reject(format!(
-            "branch {branch} is written by cluster {}, it is of {}",
+            "branch {branch} is written by cluster {}, but this directory belongs to cluster {}",
             owner.cluster, node.cluster
         ))),
-        None => {
-            Err(reject(format!("branch {branch} of {} has no owner: its node never wrote it", store.url())))
-        }
+        None => Err(reject(format!(
+            "branch {branch} of {} has no owner, so this node has never written to it",
+            store.url()
+        ))),
     }
 }
 
@@ -238,9 +238,9 @@ async fn find_divergence(view: &BranchView, recovered: &RecoveredWal) -> Result<
         let archived = page.iter().find(|archived| archived.id.index == id.index);
         if archived.is_some_and(|found| found.id != id || found.head_bytes != entry.head_bytes()) {
             return Ok(Some(format!(
-                "its log is not the one that is archived: entry {id} of shard {shard} is another one there. Two nodes ran on \
-                 copies of one directory, and the other one archived. To go on from the archive, fill a new directory with \
-                 `duramen-restore hydrate`; what only this node took stays in this one"
+                "its WAL has diverged from the archive at entry {id} of shard {shard}. Two nodes ran on copies of one data directory, \
+                 and the other node wrote the archive. To continue from the archive, run `duramen-restore hydrate` into a new \
+                 directory; records that only this node accepted remain in this directory"
             )));
         }
     }
@@ -257,7 +257,7 @@ impl RepairState {
         mut state: ShardState,
         recovered: &RecoveredWal,
     ) -> Index {
-        let mut reason = "no valid frame holds the first of them".to_owned();
+        let mut reason = "the first of these entries is not in any valid frame".to_owned();
         while let Some((id, head)) = recovered.entry(shard, state.end()) {
             if let Err(error) = EntryHead::decode(head)
                 .map_err(|error| error.to_string())

@@ -61,8 +61,8 @@ impl FromStr for Position {
         let wrong = |reason: String| Error::Position { reason };
         let text = text.trim();
         if text.starts_with('{') {
-            let plan: Plan =
-                serde_json::from_str(text).map_err(|error| wrong(format!("it is no plan: {error}")))?;
+            let plan: Plan = serde_json::from_str(text)
+                .map_err(|error| wrong(format!("the JSON is not a plan: {error}")))?;
             return Ok(Self::from(&plan));
         }
         let mut shards = BTreeMap::new();
@@ -74,7 +74,7 @@ impl FromStr for Position {
                 return Err(wrong(format!("{item:?} is not `shard:index`")));
             };
             if shards.insert(shard, PositionShard { end, chain: None }).is_some() {
-                return Err(wrong(format!("shard {shard} is named twice")));
+                return Err(wrong(format!("shard {shard} is given twice")));
             }
         }
         Ok(Self { shards, time: None })

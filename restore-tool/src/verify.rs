@@ -125,7 +125,7 @@ impl VerifyContext {
             match self.store.size(&key).await {
                 Ok(_) => {}
                 Err(duramen_archive::Error::Missing(_)) => {
-                    self.add_finding(name, format!("it is missing: {verdict} saw it"));
+                    self.add_finding(name, format!("missing, although {verdict} lists it"));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -186,12 +186,12 @@ impl VerifyContext {
 fn describe_error(error: &duramen_archive::Error) -> String {
     use duramen_archive::Error as E;
     match error {
-        E::Missing(_) => "it is missing".to_owned(),
-        E::MissingManifest { later, .. } => format!("it is missing, and {later} is there"),
+        E::Missing(_) => "missing".to_owned(),
+        E::MissingManifest { later, .. } => format!("missing, although {later} exists"),
         E::WrongSize { expected, found, .. } => {
-            format!("it has {found} bytes where {expected} were expected: it was truncated or replaced")
+            format!("truncated or replaced: it has {found} bytes instead of {expected}")
         }
-        E::Damaged { source, .. } => format!("it is damaged: {source}"),
+        E::Damaged { source, .. } => format!("corrupt: {source}"),
         other => other.to_string(),
     }
 }
@@ -285,7 +285,7 @@ async fn run_pass(
     let view = open(&context).await?;
     if let Some(view) = &view {
         if context.floor.as_ref().is_some_and(|floor| floor.kept(view.branch()).is_none()) {
-            tracing::warn!(%branch, "this copy has lapsed, and can't be restored: only what is left of it is verified");
+            tracing::warn!(%branch, "this copy has expired and can't be restored; verifying only its remaining objects");
         }
         let key = ObjectKey::Owner(branch.clone());
         context.owner = context.absorb(&key, Owner::read(store, branch).await)?.flatten();
@@ -311,7 +311,10 @@ async fn open(context: &VerifyContext) -> Result<Option<BranchView>> {
     let own = match Branch::open(&context.store, &context.branch).await {
         Err(error @ duramen_archive::Error::UnknownBranch { .. }) => {
             let Some(trace) = lost_branch::evidence(context).await? else { return Err(error.into()) };
-            context.add_finding(&key, format!("it is missing: {trace}; put it back from a copy"));
+            context.add_finding(
+                &key,
+                format!("missing, although {trace}; put it back from a copy of the archive"),
+            );
             return Ok(None);
         }
         opened => opened,
@@ -323,7 +326,7 @@ async fn open(context: &VerifyContext) -> Result<Option<BranchView>> {
         match found {
             Some(Some(_)) => context.count_object(0),
             Some(None) => {
-                context.add_finding(&key, format!("it is missing, and branch {} descends from it", own.name));
+                context.add_finding(&key, format!("missing, although branch {} descends from it", own.name));
                 return Ok(None);
             }
             None => return Ok(None),

@@ -10,28 +10,12 @@ use duramen_archive::{Checksum, StoreOptions};
 use duramen_restore::MAX_PARALLELISM;
 use duramen_types::{BranchName, NodeId, RestorePointName, StreamName, TenantName};
 
-use super::salvage::{self, SalvageArgs};
+use super::help;
+use super::salvage::SalvageArgs;
 
-const EXIT_CODES: &str = "\
-Exit codes:
-  0  done
-  1  failed
-  2  wrong usage; nothing was done
-  3  damage: something is altered or missing; repair, salvage: entries are gone, or damage stays
-  4  the archive does not cover the target, or does not prove it
-  5  a branch, stream, restore point, hold or archive that was named does not exist
-  6  try again later: the store can't be reached, or throttles
-
-Times are RFC 3339 with a zone (2026-11-21T14:29:59Z), relative to now (-15m, -1h30m), or microseconds since 1970.";
-
-/// Brings a log back from its archive, or branches it, as it was at any instant.
+/// Restore, branch, verify and export a Duramen log from its archive
 #[derive(Debug, Parser)]
-#[command(
-    name = "duramen-restore",
-    version = duramen_build_info::VERSION,
-    after_help = EXIT_CODES,
-    after_long_help = EXIT_CODES
-)]
+#[command(name = "duramen-restore", version = duramen_build_info::VERSION, after_help = help::MAIN)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub common: CommonArgs,
@@ -41,44 +25,51 @@ pub(crate) struct Cli {
 
 /// Help headings, which are listed after the command's own options.
 const ARCHIVE_HEADING: &str = "Archive";
-const TARGET_HEADING: &str = "Where to stop";
+const TARGET_HEADING: &str = "Restore target";
 /// The display order of options that several commands share, which puts them last.
 const SHARED_OPTION_ORDER: usize = 900;
 
-/// How the archive is reached, and how results are shown.
+/// The options that all commands share: the archive's location and the output format.
 #[derive(Debug, Args)]
 pub(crate) struct CommonArgs {
-    /// The archive: s3://bucket/prefix, gs://…, az://…, file:///directory
-    #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_name = "URL", env = "DURAMEN_ARCHIVE")]
+    /// Archive location: s3://bucket/prefix, gs://…, az://…, file:///…, or a directory path that begins with /, ./ or ../
+    #[arg(
+        long,
+        global = true,
+        help_heading = ARCHIVE_HEADING,
+        value_name = "URL",
+        env = "DURAMEN_ARCHIVE",
+        hide_env_values = true
+    )]
     pub archive: Option<String>,
-    /// The server of an S3-compatible store
+    /// URL of the S3-compatible server, such as MinIO (not a Duramen node)
     #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_name = "URL")]
     pub endpoint: Option<String>,
-    /// The bucket is part of the path, not of the host name
+    /// Path-style S3 addressing, with the bucket in the path instead of the host name [default: true with an endpoint]
     #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_name = "BOOL")]
     pub path_style: Option<bool>,
-    /// The region of an S3 bucket
+    /// Region of the S3 bucket
     #[arg(long, global = true, help_heading = ARCHIVE_HEADING)]
     pub region: Option<String>,
-    /// An endpoint on another machine may be spoken to without TLS
+    /// Allow plain HTTP to an S3 server on another machine
     #[arg(long, global = true, help_heading = ARCHIVE_HEADING)]
     pub allow_http: bool,
-    /// S3 requests go unsigned, for a public bucket
+    /// Send unsigned S3 requests, for a public bucket
     #[arg(long, global = true, help_heading = ARCHIVE_HEADING)]
     pub anonymous: bool,
-    /// The checksum that S3 verifies on arrival
+    /// Checksum that S3 verifies on upload [default: sha256]
     #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_enum)]
     pub checksum: Option<ChecksumArg>,
-    /// How many seconds one request may take, beside one for each MiB
+    /// Timeout of each object store request, plus one second per MiB transferred [default: 30]
     #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_name = "SECONDS")]
     pub request_timeout: Option<u64>,
-    /// How often a request is tried [default: 6; branch, hydrate, verify, export, repair and salvage wait 10 minutes for the store]
+    /// Maximum attempts per request [default: 6; branch, hydrate, verify, export, repair and salvage retry for 10 minutes]
     #[arg(long, global = true, help_heading = ARCHIVE_HEADING, value_name = "N")]
     pub attempts: Option<u32>,
-    /// Try an instant that has expired: it works while its segments are there, or once they are put back
+    /// Allow a target before the retention horizon; the restore works only if the expired segments still exist or were put back
     #[arg(long, global = true, help_heading = ARCHIVE_HEADING)]
     pub ignore_floor: bool,
-    /// Print JSON instead of tables and sentences
+    /// Print results and errors as JSON
     #[arg(long, global = true, display_order = SHARED_OPTION_ORDER)]
     pub json: bool,
 }
@@ -103,12 +94,13 @@ pub(crate) enum BranchSource {
 
 #[derive(Debug, Args)]
 struct BranchValue {
-    /// This very branch; else the one that the history of DURAMEN_BRANCH, or of main, went on as
+    /// Source branch [default: the latest successor of DURAMEN_BRANCH or main]
     #[arg(
         long,
         value_name = "NAME",
         default_value = "main",
         env = "DURAMEN_BRANCH",
+        hide_env_values = true,
         hide_default_value = true
     )]
     branch: BranchName,
@@ -179,12 +171,14 @@ impl CommonArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Lists branches, recovery windows and named restore points
+    /// List branches, with their restorable time ranges and named restore points
+    #[command(visible_alias = "ls", after_help = help::LIST)]
     List {
         #[command(flatten)]
         verbosity: Verbosity,
     },
-    /// Says what a restore would do, and whether all that it needs is there
+    /// Show what a restore would include, and check that the objects it needs exist
+    #[command(after_help = help::PLAN)]
     Plan {
         #[command(flatten)]
         on: BranchArg,
@@ -193,121 +187,154 @@ pub(crate) enum Command {
         #[command(flatten)]
         verbosity: Verbosity,
     },
-    /// Creates a branch at an instant of --branch; copies nothing
+    /// Create a branch at a point in time, without copying data (point-in-time recovery)
+    #[command(after_help = help::BRANCH)]
     Branch {
         #[command(flatten)]
         on: BranchArg,
-        /// The new branch; made of the parent's name and the instant if it is left out
+        /// Name of the new branch [default: the source branch's name and the restore time]
         name: Option<BranchName>,
         #[command(flatten)]
         target: TargetArgs,
-        /// Print the plan and write nothing
+        /// Print the plan without writing anything
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
         verbosity: Verbosity,
     },
-    /// Creates a branch and downloads its history into a data directory; run again to go on after an interruption
+    /// Restore into a data directory, by creating a branch and downloading its history
+    #[command(after_help = help::HYDRATE)]
     Hydrate {
         #[command(flatten)]
         on: BranchArg,
-        /// The data directory: new or empty, or half restored (then without a target)
+        /// Data directory to restore into: new, empty, or containing an interrupted restore
         #[arg(long, value_name = "DIR")]
         to: PathBuf,
         #[command(flatten)]
         target: TargetArgs,
-        /// The number of the node that will run on the directory
+        /// ID (node.id) of the node that will use the directory
         #[arg(long, value_name = "NUMBER", default_value = "1")]
         node_id: NodeId,
-        /// The new branch
+        /// Name of the new branch [default: the source branch's name and the restore time]
         #[arg(long, value_name = "NAME")]
         new_branch: Option<BranchName>,
-        /// For a drill, or to look at: the next restore never takes the new branch for where the log went on
+        /// Create a `copy-` branch, which later restores never select as a successor; for drills and inspection
         #[arg(long, conflicts_with = "new_branch")]
         copy: bool,
-        /// How many objects are downloaded at once, 1 to 16
+        /// Number of concurrent downloads, 1 to 16
         #[arg(long, value_name = "N", value_parser = parallelism())]
         parallelism: Option<usize>,
-        /// Print the plan and write nothing
+        /// Print the plan without writing anything
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
         verbosity: Verbosity,
     },
-    /// Proves the archive, and records the verdict in it
+    /// Check archive integrity and store the report
+    #[command(after_help = help::VERIFY)]
     Verify {
         #[command(flatten)]
         on: BranchArg,
-        /// Structure and chain continuity (the default)
+        /// Check only the structure and the history chain (the default)
         #[arg(long, conflicts_with = "full")]
         quick: bool,
-        /// Every byte of every object
+        /// Read and check every byte of every object
         #[arg(long)]
         full: bool,
-        /// Skip what the newest clean verdict covers
+        /// Skip objects that the last clean verification covered
         #[arg(long)]
         since: bool,
-        /// How many shards are verified at once, 1 to 16
+        /// Number of shards to verify concurrently, 1 to 16 [default: 2]
         #[arg(long, value_name = "N", value_parser = parallelism())]
         parallelism: Option<usize>,
-        /// Do not write the verdict into the archive
+        /// Don't store the report in the archive
         #[arg(long)]
         dry_run: bool,
     },
-    /// Writes records as JSON lines, as they were at an instant; without one, the latest that is there
+    /// Export records as JSON lines, as they were at a point in time
+    #[command(after_help = help::EXPORT)]
     Export {
         #[command(flatten)]
         on: BranchArg,
-        /// The stream
+        /// Stream to export
         #[arg(required_unless_present = "all", conflicts_with = "all")]
         stream: Option<StreamName>,
-        /// Every stream, of every tenant or of --tenant
+        /// Export all streams of all tenants, or of --tenant
         #[arg(long)]
         all: bool,
-        /// The tenant [default: default; with --all every one]
+        /// Tenant to export from [default: the tenant `default`, or all tenants with --all]
         #[arg(long, value_name = "NAME")]
         tenant: Option<TenantName>,
-        /// Stop after so many records
+        /// Maximum number of records
         #[arg(long, value_name = "N")]
         limit: Option<u64>,
-        /// How the records are written [default: jsonl.gz if the file's name ends in .gz, else jsonl]
+        /// Output format [default: jsonl.gz if the file name ends in .gz, otherwise jsonl]
         #[arg(long, value_enum)]
         format: Option<FormatArg>,
-        /// The file to create [default: standard output]
+        /// Output file, which must not exist yet [default: standard output]
         #[arg(long, short, value_name = "FILE")]
         output: Option<PathBuf>,
         #[command(flatten)]
         target: TargetArgs,
     },
-    /// Prints any object of the archive as JSON
-    Show { key: String },
-    /// Proves that the store does what an archive needs
+    /// Print an archive object as JSON
+    #[command(after_help = help::SHOW)]
+    Show {
+        /// Key of the object, relative to the archive's prefix
+        key: String,
+    },
+    /// Check that the object store supports the operations that an archive needs
+    #[command(after_help = help::CHECK)]
     Check,
-    /// Holds: what expiry must leave alone
+    /// Manage holds, which protect objects from expiry while they are being read
+    #[command(after_help = help::HOLD)]
     Hold {
         #[command(subcommand)]
         command: HoldCommand,
     },
-    /// Repairs a damaged node's directory from the archive and every valid local frame beyond it
+    /// Repair a corrupt data directory from the archive and the intact parts of its WAL
+    #[command(after_help = help::REPAIR)]
     Repair {
-        /// The data directory of the stopped node
+        /// Data directory of the stopped node
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
-        /// Say what would be done and change nothing
+        /// Print the report without changing anything
         #[arg(long)]
         dry_run: bool,
     },
-    /// Rebuilds a cluster that has lost its majority, from the archive and the surviving data directories
-    #[command(after_help = salvage::HELP)]
+    /// Rebuild a cluster that has lost its majority, from the archive and the surviving data directories
+    #[command(after_help = help::SALVAGE)]
     Salvage(SalvageArgs),
-    /// Prints a completion script for a shell
+    /// Print a shell completion script
+    #[command(after_help = help::COMPLETIONS)]
     Completions {
+        /// Shell to generate the script for
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
+    /// Print the version
+    #[command(after_help = help::VERSION)]
+    Version,
+}
+
+/// Whether `name`, as the argument of `branch`, reads like a request to list the branches.
+pub(crate) fn is_list_word(name: &BranchName) -> bool {
+    matches!(name.as_str(), "list" | "ls")
 }
 
 impl Command {
+    /// Turns `branch list` without a target into `list`. With a target it creates a branch of that name, as existing scripts expect.
+    pub(crate) fn resolve_branch_list(self) -> Self {
+        match self {
+            Self::Branch { name: Some(name), target, verbosity, .. }
+                if is_list_word(&name) && !target.is_given() =>
+            {
+                Self::List { verbosity }
+            }
+            command => command,
+        }
+    }
+
     /// Whether a failure partway through would waste a lot of work.
     const fn is_long_running(&self) -> bool {
         matches!(
@@ -322,21 +349,23 @@ impl Command {
     }
 }
 
-/// How much people are shown.
+/// The level of detail in text output.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub(crate) struct Verbosity {
-    /// Show each shard too
+    /// Show details for each shard
     #[arg(long, short, display_order = SHARED_OPTION_ORDER)]
     pub verbose: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum HoldCommand {
-    /// Lists all holds
+    /// List all holds
+    #[command(visible_alias = "ls", after_help = help::HOLD_LIST)]
     List,
-    /// Removes a hold
+    /// Release a hold
+    #[command(after_help = help::HOLD_RELEASE)]
     Release {
-        /// Its id, as `hold list` shows it
+        /// ID of the hold, as shown by `hold list`
         id: String,
     },
 }
@@ -353,23 +382,95 @@ pub(crate) fn parallelism() -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(1..=MAX_PARALLELISM as u64)
 }
 
-/// Where to stop.
+/// The restore target. At most one of the options may be given.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 pub(crate) struct TargetArgs {
-    /// With everything up to this instant: RFC 3339 with a zone, relative such as -15m, or microseconds since 1970
+    /// Point in time, inclusive: RFC 3339 with a time zone, relative such as -15m, or microseconds since 1970
     #[arg(long, help_heading = TARGET_HEADING, value_name = "TIME", allow_hyphen_values = true)]
     pub target_time: Option<String>,
-    /// At these positions: `shard:index` for every shard, a plan's JSON, or @FILE with either
+    /// Exact position: `shard:index` for every shard, separated by commas, or the output of `plan --json`; @FILE reads it from a file
     #[arg(long, help_heading = TARGET_HEADING, value_name = "POSITION")]
     pub target_position: Option<String>,
-    /// At a named restore point
+    /// Named restore point
     #[arg(long, help_heading = TARGET_HEADING, value_name = "NAME")]
     pub target_name: Option<RestorePointName>,
-    /// At the latest instant through which every shard is proven complete
+    /// Recovery point: the latest time up to which the archive is known to be complete on every shard
     #[arg(long, help_heading = TARGET_HEADING)]
     pub latest: bool,
-    /// At the end of each shard on its own: more than --latest, and not causal between shards
+    /// End of each shard's archive; may include more than --latest, but is not causally consistent across shards
     #[arg(long, help_heading = TARGET_HEADING)]
     pub latest_per_shard: bool,
+}
+
+impl TargetArgs {
+    const fn is_given(&self) -> bool {
+        let Self { target_time, target_position, target_name, latest, latest_per_shard } = self;
+        target_time.is_some()
+            || target_position.is_some()
+            || target_name.is_some()
+            || *latest
+            || *latest_per_shard
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    fn parse(line: &str) -> Command {
+        let words = std::iter::once("duramen-restore").chain(line.split(' '));
+        Cli::try_parse_from(words).unwrap().command.resolve_branch_list()
+    }
+
+    #[test]
+    fn cli_definition_is_valid() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn branch_list_lists_only_without_a_target() {
+        for line in ["list", "ls", "branch list", "branch ls", "branch list --json --verbose"] {
+            assert!(matches!(parse(line), Command::List { .. }), "{line}");
+        }
+        for line in [
+            "branch",
+            "branch lists",
+            "branch list --latest",
+            "branch ls --latest-per-shard",
+            "branch list --target-time -15m",
+            "branch list --target-name point",
+            "branch list --target-position 0:1",
+        ] {
+            assert!(matches!(parse(line), Command::Branch { .. }), "{line}");
+        }
+    }
+
+    /// Checks the help of `command`, which is invoked as `path`, and of its visible subcommands.
+    fn check_help(command: &clap::Command, path: &str) {
+        assert!(command.get_about().is_some(), "{path} has no description");
+        for argument in command.get_arguments() {
+            assert!(argument.get_help().is_some(), "{path}: {} has no description", argument.get_id());
+        }
+        let help = command.clone().term_width(0).render_long_help().to_string();
+        let section = help.lines().skip_while(|line| *line != "Examples:").skip(1);
+        let lines = section.take_while(|line| line.is_empty() || line.starts_with(' ')).map(str::trim);
+        let examples: Vec<_> = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+        assert!(examples.iter().any(|example| example.starts_with(path)), "{path} has no example");
+        for example in examples {
+            let words = example.split_whitespace().take_while(|word| !["|", ">"].contains(word));
+            let parsed = Cli::try_parse_from(words.map(|word| word.trim_matches('\'')));
+            assert!(parsed.is_ok(), "{example}: {parsed:?}");
+        }
+        for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+            check_help(subcommand, &format!("{path} {}", subcommand.get_name()));
+        }
+    }
+
+    #[test]
+    fn every_command_has_descriptions_and_valid_examples() {
+        check_help(&Cli::command(), "duramen-restore");
+    }
 }

@@ -63,7 +63,9 @@ pub(crate) async fn for_read(
         true => print_notes(&meant, action),
         false => {
             let (candidate_list, branch) = (candidate_list(&meant, on.source), &meant.branch);
-            eprintln!("warning: {candidate_list}This is about {branch}. For another one, add its line.");
+            eprintln!(
+                "warning: {candidate_list}Using {branch}. To use another branch, add its --branch option."
+            );
         }
     }
     Ok(meant.branch)
@@ -92,7 +94,7 @@ fn ensure_readable_candidate(meant: &Meant) -> Result<(), CommandError> {
     match problems.first() {
         Some(first) if problems.len() == meant.open.len() => Err(CommandError::Other(
             super::EXIT_CORRUPT,
-            format!("no branch of this archive can be read: {first}"),
+            format!("none of the branches in this archive can be read: {first}"),
         )),
         _ => Ok(()),
     }
@@ -102,17 +104,17 @@ fn ensure_readable_candidate(meant: &Meant) -> Result<(), CommandError> {
 fn print_notes(meant: &Meant, action: &str) {
     let Meant { from, branch, .. } = meant;
     if branch != from {
-        let last = meant.last_record.map(|last| format!(", last record {}", format_seconds(last)));
+        let last = meant.last_record.map(|last| format!(" (last record {})", format_seconds(last)));
         let last = last.unwrap_or_default();
         eprintln!(
-            "note: {from} went on as {branch}{last}: {action} that one. For {from} as it was left: --branch {from}"
+            "note: {action} {branch}{last}, which is the successor of {from}. To use {from} itself, add --branch {from}"
         );
     }
     for unused in &meant.unused {
         let (other, at) = (&unused.branch, format_seconds(unused.begins));
         eprintln!(
-            "note: {other} was made of {branch} as it was at {at}, and nobody has written there yet: {action} {branch} with all \
-             that came later. For the other one: --branch {other}"
+            "note: {action} {branch}. Branch {other} was created from it at {at}, but has no writes yet. To use that branch instead, \
+             add --branch {other}"
         );
     }
 }
@@ -120,8 +122,8 @@ fn print_notes(meant: &Meant, action: &str) {
 /// The error message that asks the user to choose, with one `--branch` line per candidate.
 pub(crate) fn question(meant: &Meant, source: BranchSource) -> String {
     format!(
-        "{}Nothing was changed. Add the line of the node that was lost. (A copy for a drill: hydrate it with --copy, and nobody is \
-         asked.)",
+        "{}Nothing was changed. Add the --branch option for the branch that the lost node was writing. (For a restore drill, use \
+         `hydrate --copy`: copies never make the choice ambiguous.)",
         candidate_list(meant, source)
     )
 }
@@ -129,10 +131,12 @@ pub(crate) fn question(meant: &Meant, source: BranchSource) -> String {
 fn candidate_list(meant: &Meant, source: BranchSource) -> String {
     let from = &meant.branch;
     let source = match source {
-        BranchSource::Environment => format!("--branch isn't given, DURAMEN_BRANCH names {}", meant.from),
-        BranchSource::Flag | BranchSource::Default => "None is named".to_owned(),
+        BranchSource::Environment => format!("--branch was not given (DURAMEN_BRANCH is {})", meant.from),
+        BranchSource::Flag | BranchSource::Default => "--branch was not given".to_owned(),
     };
-    let mut text = format!("which branch? {source}, and more than one went on from {from}:\n");
+    let mut text = format!(
+        "the branch is ambiguous: {source}, and the history of {from} continues on more than one branch:\n"
+    );
     let width = meant.open.iter().map(|candidate| candidate.branch.as_str().len()).max().unwrap_or_default();
     for candidate in &meant.open {
         let Candidate { branch, .. } = candidate;
@@ -156,7 +160,7 @@ fn describe_candidate(candidate: &Candidate) -> String {
         _ => &since,
     };
     let more = if candidate.or_more { "more than " } else { "" };
-    format!("last record {last}, {more}{} since {since}", candidate.records)
+    format!("last record {last}, {more}{} written since {since}", candidate.records)
 }
 
 /// Formats a timestamp, truncated to whole seconds.

@@ -14,15 +14,24 @@ use duramen_restore::{
 use duramen_text::when;
 use duramen_types::{BranchName, Clock, HybridTime, SystemClock, TenantName, counted};
 
-use super::args::{Cli, Command, CommonArgs, FormatArg, HoldCommand, TargetArgs, Verbosity};
+use super::args::{Cli, Command, CommonArgs, FormatArg, HoldCommand, TargetArgs, Verbosity, is_list_word};
 use super::print::PlanDetails;
 use super::progress::Progress;
 use super::{CommandError, CommandOutcome, EXIT_FAILED, branch_selection, print, salvage};
 
 type Result<T = CommandOutcome> = std::result::Result<T, CommandError>;
 
+const TARGET_OPTIONS: &str =
+    "--target-time, --target-position, --target-name, --latest or --latest-per-shard";
+
 pub(crate) async fn run(cli: Cli) -> Result {
     let Cli { common, command } = cli;
+    let command = command.resolve_branch_list();
+    if matches!(command, Command::Version) {
+        let version = serde_json::json!({ "version": duramen_build_info::VERSION });
+        print::show(&common, &version, || Cli::command().render_version())?;
+        return Ok(CommandOutcome::Done);
+    }
     if let Command::Completions { shell } = command {
         let mut script = Vec::new();
         clap_complete::generate(shell, &mut Cli::command(), "duramen-restore", &mut script);
@@ -40,15 +49,16 @@ pub(crate) async fn run(cli: Cli) -> Result {
     if let Command::Salvage(args) = &command {
         return salvage::run(args, &common, store.as_ref(), clock).await;
     }
-    let store = store
-        .ok_or_else(|| CommandError::usage("which archive? give --archive URL, or set DURAMEN_ARCHIVE"))?;
+    let store = store.ok_or_else(|| {
+        CommandError::usage("no archive was given; use --archive URL or set DURAMEN_ARCHIVE")
+    })?;
     match on_archive(store.clone(), common, command, clock.now()).await {
         Err(CommandError::Restore(error)) => Err(explain_clock_jump(&store, error).await),
         outcome => outcome,
     }
 }
 
-/// Replaces the error for a target that isn't closed with one that describes the clock jump, if a jump is the reason.
+/// Replaces the error for a target after the recovery point with one that describes the clock jump, if a jump is the reason.
 async fn explain_clock_jump(store: &Store, error: Error) -> CommandError {
     if let Error::NotClosed { branch, asked, .. } = &error
         && let Ok(view) = BranchView::open(store, branch).await
@@ -68,7 +78,9 @@ async fn on_archive(store: Store, common: CommonArgs, command: Command, now: Hyb
             Ok(CommandOutcome::Done)
         }
         Command::Plan { on, target, verbosity } => {
-            let target = required_target(&target, now)?;
+            let target = optional_target(&target, now)?.ok_or_else(|| {
+                CommandError::usage(format!("no restore target was given; use {TARGET_OPTIONS}"))
+            })?;
             let is_quiet = false;
             let branch = branch_selection::for_read(&store, &on, "planning", is_quiet).await?;
             let view = BranchView::open(&store, &branch).await?;
@@ -78,7 +90,14 @@ async fn on_archive(store: Store, common: CommonArgs, command: Command, now: Hyb
             Ok(CommandOutcome::Done)
         }
         Command::Branch { on, name, target, dry_run, verbosity } => {
-            let target = required_target(&target, now)?;
+            let target =
+                optional_target(&target, now)?.ok_or_else(|| missing_branch_target(name.as_ref()))?;
+            if let Some(name) = name.as_ref().filter(|name| is_list_word(name)) {
+                eprintln!(
+                    "warning: `{name}` is used as the name of a new branch, because a restore target was given. To list the branches, \
+                     run `duramen-restore branch {name}` without a target"
+                );
+            }
             let options = BranchOptions { dry_run, ..BranchOptions::default() };
             let parent = branch_selection::for_write(&store, &on, "branching").await?;
             let name = name.as_ref();
@@ -143,7 +162,7 @@ async fn on_archive(store: Store, common: CommonArgs, command: Command, now: Hyb
             drop(progress);
             let is_clean = reports.iter().all(VerifyReport::is_clean);
             print::verified(&common, &reports)?;
-            Ok(if is_clean { CommandOutcome::Done } else { CommandOutcome::Damage })
+            Ok(if is_clean { CommandOutcome::Done } else { CommandOutcome::Corrupt })
         }
         Command::Export { on, stream, all: _, tenant, limit, format, output, target } => {
             let target = optional_target(&target, now)?.unwrap_or(Target::Latest);
@@ -180,7 +199,7 @@ async fn on_archive(store: Store, common: CommonArgs, command: Command, now: Hyb
             } else {
                 Err(CommandError::Other(
                     EXIT_FAILED,
-                    "the store did not pass: an archive can't be kept there until what failed above is mended"
+                    "the object store failed the check, and can't hold an archive until the failure shown above is fixed"
                         .to_owned(),
                 ))
             }
@@ -192,18 +211,16 @@ async fn on_archive(store: Store, common: CommonArgs, command: Command, now: Hyb
         }
         Command::Hold { command: HoldCommand::Release { id } } => {
             duramen_restore::release_hold(&store, &id).await?;
-            print::show(&common, &serde_json::json!({ "released": id }), || {
-                format!("hold {id} is released\n")
-            })?;
+            print::show(&common, &serde_json::json!({ "released": id }), || format!("released hold {id}\n"))?;
             Ok(CommandOutcome::Done)
         }
         // These need no archive, and are handled by `run`.
-        Command::Completions { .. } | Command::Salvage(_) => Ok(CommandOutcome::Done),
+        Command::Completions { .. } | Command::Version | Command::Salvage(_) => Ok(CommandOutcome::Done),
         Command::Repair { data, dry_run } => {
             let options = RepairOptions { dry_run, ..RepairOptions::default() };
             let report = duramen_restore::repair(&store, &data, &options).await?;
             print::show(&common, &report, || print::repaired(&report))?;
-            Ok(if report.lost_nothing() { CommandOutcome::Done } else { CommandOutcome::Damage })
+            Ok(if report.lost_nothing() { CommandOutcome::Done } else { CommandOutcome::Corrupt })
         }
     }
 }
@@ -235,16 +252,16 @@ pub(crate) fn archive(common: &CommonArgs, plan: &Plan) -> String {
 
 /// The tenant that every archive has.
 fn default_tenant() -> TenantName {
-    TenantName::parse("default").expect("it keeps the rule")
+    TenantName::parse("default").expect("`default` is a valid tenant name")
 }
 
-/// Parses the target, and fails if none was given.
-fn required_target(args: &TargetArgs, now: HybridTime) -> Result<Target> {
-    optional_target(args, now)?.ok_or_else(|| {
-        let hint = "where to stop? give --target-time, --target-position, --target-name, --latest or \
-                    --latest-per-shard";
-        CommandError::usage(hint)
-    })
+/// The error for `branch` without a target. It says that the command creates a branch, because `name` may have been meant as a subcommand,
+/// and a branch can't be deleted.
+fn missing_branch_target(name: Option<&BranchName>) -> CommandError {
+    let branch = name.map_or_else(|| "a branch".to_owned(), |name| format!("a branch named `{name}`"));
+    CommandError::usage(format!(
+        "creating {branch} needs a restore target; use {TARGET_OPTIONS}. To see the existing branches, run `duramen-restore list`"
+    ))
 }
 
 fn optional_target(args: &TargetArgs, now: HybridTime) -> Result<Option<Target>> {
@@ -256,7 +273,7 @@ fn optional_target(args: &TargetArgs, now: HybridTime) -> Result<Option<Target>>
     if let Some(text) = &args.target_position {
         let read = text.strip_prefix('@').map(|file| {
             duramen_text::encoding::read(Path::new(file)).map_err(|error| {
-                CommandError::usage(format!("--target-position: {file} can't be read: {error}"))
+                CommandError::usage(format!("--target-position: cannot read {file}: {error}"))
             })
         });
         let text = read.unwrap_or_else(|| Ok(text.clone()))?;
@@ -324,7 +341,11 @@ async fn export(store: &Store, export: Export<'_>, as_json: bool) -> Result {
         // Standard output carries the records.
         (true, None) => eprintln!("{}", serde_json::json!(report)),
         (false, _) => {
-            eprintln!("{} of {} as of {at}", counted(records, "record"), counted(streams, "stream"));
+            eprintln!(
+                "exported {} from {} as of {at}",
+                counted(records, "record"),
+                counted(streams, "stream")
+            );
         }
     }
     Ok(CommandOutcome::Done)

@@ -43,7 +43,7 @@ pub(crate) fn json(value: &impl Serialize) -> Result<(), CommandError> {
 pub(crate) fn out(text: &str) -> Result<(), CommandError> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(CommandError::Other(EXIT_FAILED, format!("the output can't be written: {error}")))
+            Err(CommandError::Other(EXIT_FAILED, format!("cannot write to standard output: {error}")))
         }
         _ => Ok(()),
     }
@@ -76,27 +76,27 @@ pub(crate) fn listing(listing: &Listing, verbosity: Verbosity) -> String {
 
 fn one_branch(text: &mut String, branch: &BranchListing) {
     if let Some(parent) = branch.ancestry.last() {
-        line!(text, "  from       {} at {}", parent.branch, timestamp(branch.begins));
+        line!(text, "  parent     {} at {}", parent.branch, timestamp(branch.begins));
     }
     if branch.is_copy {
-        line!(text, "  copy       no command takes it for where the log went on");
+        line!(text, "  copy       never selected as a successor");
     }
     if branch.has_lapsed {
-        return line!(text, "  lapsed     expiry keeps nothing for it");
+        return line!(text, "  expired    this copy is no longer retained");
     }
     if branch.kept_until.is_some() {
-        line!(text, "  kept       until {}, and longer if a node writes to it", timestamp(branch.kept_until));
+        line!(text, "  kept       until {}, or longer if a node writes to it", timestamp(branch.kept_until));
     }
     if let Some(later) = &branch.went_on_as {
-        line!(text, "  went on    as {later}");
+        line!(text, "  successor  {later}");
     }
     if !branch.unclear.is_empty() {
         let names = branch.unclear.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        line!(text, "  unclear    which one went on: {names}");
+        line!(text, "  successor  ambiguous: {names}");
     }
-    line!(text, "  window     {} .. {}", timestamp(branch.earliest), timestamp(Some(branch.latest)));
+    line!(text, "  restorable {} .. {}", timestamp(branch.earliest), timestamp(Some(branch.latest)));
     if let Some(content) = &branch.content {
-        line!(text, "  holds      {}", content_summary(content));
+        line!(text, "  contents   {}", content_summary(content));
     }
     for point in &branch.restore_points {
         let expired = if Some(point.time) < branch.earliest { ", expired" } else { "" };
@@ -108,13 +108,13 @@ fn one_branch(text: &mut String, branch: &BranchListing) {
 fn branch_internals(text: &mut String, branch: &BranchListing) {
     match &branch.owner {
         Some(owner) => line!(text, "  owner      cluster {}", owner.cluster),
-        None => line!(text, "  owner      nobody yet"),
+        None => line!(text, "  owner      none yet"),
     }
     for window in &branch.shards {
         let snapshots = window.snapshots.last().map_or_else(|| "-".to_owned(), ToString::to_string);
         line!(
             text,
-            "  {:<10} {} .. {}, entries to {}, last snapshot at {snapshots}",
+            "  {:<10} {} .. {}, archived up to index {}, last snapshot at index {snapshots}",
             shard(window.shard),
             timestamp(window.first),
             timestamp(Some(window.closed)),
@@ -147,9 +147,9 @@ pub(crate) fn position(position: &Position) -> String {
 pub(crate) fn clock_jump(target: HybridTime, jump: &ClockJump) -> String {
     let [target, before, after] = [target, jump.before, jump.after].map(when::format);
     format!(
-        "the target {target} lies inside a jump of the log's clock, so a restore could miss records that were written before it: \
-         after {before}, the log continues at {after}, which was ahead of this machine's or the object store's clock. Restore up \
-         to the jump with `--target-position {}`, or use a restore point or --latest",
+        "the target {target} is inside a jump of the log's clock, so a restore could miss records that were written before the target. \
+         After {before}, the log continues at {after}, which was ahead of this machine's or the object store's clock. Restore up to the \
+         jump with `--target-position {}`, or use a restore point or --latest",
         position(&jump.position)
     )
 }
@@ -167,13 +167,16 @@ pub(crate) fn plan(plan: &Plan, details: &PlanDetails) -> String {
     let mut text = String::new();
     line!(text, "branch {} of {} at {}", plan.branch, plan.url, plan.at);
     if !plan.consistent {
-        line!(text, "  the shards are cut each at a position of its own: not causal between shards");
+        line!(
+            text,
+            "  each shard stops at its own position, so the result is not causally consistent across shards"
+        );
     }
     if let Some(content) = &details.content {
-        line!(text, "  holds      {}", content_summary(content));
+        line!(text, "  contents   {}", content_summary(content));
     }
     if let Some(all) = plan.reach {
-        line!(text, "  needs      {}: all of it is there", reach(all));
+        line!(text, "  needs      {} (all present)", reach(all));
     }
     if let Some(later) = &details.left_out {
         let more = if later.or_more { "more than " } else { "" };
@@ -183,7 +186,7 @@ pub(crate) fn plan(plan: &Plan, details: &PlanDetails) -> String {
         };
         line!(
             text,
-            "  left out   {more}{what} of the last moments, not proven complete on all shards: --latest-per-shard takes everything"
+            "  left out   {more}{what} after the recovery point; use --latest-per-shard to restore everything that is archived"
         );
     }
     if details.verbosity.verbose {
@@ -192,7 +195,7 @@ pub(crate) fn plan(plan: &Plan, details: &PlanDetails) -> String {
             let what = planned.reach.map(|needed| format!(", {}", reach(needed))).unwrap_or_default();
             line!(
                 text,
-                "  {:<10} before index {}, {} after it{what}",
+                "  {:<10} stops before index {}, leaving out {}{what}",
                 shard(planned.shard),
                 planned.cut.end,
                 counted(behind, "archived entry")
@@ -206,12 +209,13 @@ pub(crate) fn branch(report: &BranchReport, details: &PlanDetails, archive: &str
     let mut text = plan(&report.plan, details);
     let (name, archive) = (&report.branch, redacted_archive(archive));
     match (dry_run, report.created) {
-        (true, _) => line!(text, "nothing was written; the branch would be {name}"),
+        (true, _) => line!(text, "nothing was written (dry run); the branch would be named {name}"),
         (false, true) => line!(
             text,
-            "created branch {name}; start a node on it, in a new directory: `duramen serve --data DIR --archive {archive} --branch {name}`"
+            "created branch {name}; start a node on it with a new data directory: `duramen serve --data DIR --archive {archive} \
+             --branch {name}`"
         ),
-        (false, false) => line!(text, "branch {name} was there already, at this very cut"),
+        (false, false) => line!(text, "branch {name} already exists at the same restore position"),
     }
     if let Some(note) = &report.note {
         line!(text, "note: {note}");
@@ -225,12 +229,12 @@ pub(crate) fn hydrated(report: &HydrateReport, details: &PlanDetails, archive: &
     let (fetched, present) = (reach(report.fetched), reach(report.present));
     let had = |word: &str| match report.present.objects() {
         0 => String::new(),
-        _ => format!("; {present} {word} there"),
+        _ => format!("; {present} {word} already present"),
     };
     if report.dry_run {
-        let what = if report.resumed { "the restore would go on" } else { "it would be filled," };
+        let what = if report.resumed { "the interrupted restore would resume" } else { "would be restored" };
         line!(text, "{to}: {what} as branch {name}");
-        line!(text, "nothing was written; {fetched} would be downloaded{}", had("are"));
+        line!(text, "nothing was written (dry run); {fetched} would be downloaded{}", had("are"));
         return text;
     }
     line!(text, "downloaded {fetched}{}", had("were"));
@@ -266,12 +270,12 @@ fn verify_report(report: &VerifyReport) -> String {
     }
     let (objects, bytes) = (counted(verdict.objects, "object"), size(verdict.bytes));
     let result = match verdict.findings.len() {
-        0 => "no damage".to_owned(),
+        0 => "no corruption found".to_owned(),
         count => counted(count, "finding"),
     };
     line!(text, "branch {}: {objects}, {bytes} verified in {} ms: {result}", verdict.branch, verdict.took_ms);
     if let Some(key) = &report.recorded {
-        line!(text, "recorded as {key}");
+        line!(text, "report stored as {key}");
     }
     text
 }
@@ -289,9 +293,14 @@ pub(crate) fn checked(checked: &CheckedStore) -> String {
     }
     match &checked.archive {
         Some(archive) => {
-            line!(text, "it holds archive {} with {}", archive.archive, counted(archive.shards, "shard"));
+            line!(
+                text,
+                "this location contains archive {} with {}",
+                archive.archive,
+                counted(archive.shards, "shard")
+            );
         }
-        None => line!(text, "it holds no archive yet"),
+        None => line!(text, "this location contains no archive yet"),
     }
     text
 }
@@ -318,12 +327,12 @@ pub(crate) fn holds(holds: &[Hold], now: HybridTime) -> String {
 pub(crate) fn repaired(report: &RepairReport) -> String {
     let mut text = String::new();
     for damage in &report.damage {
-        line!(text, "damage: {damage}");
+        line!(text, "corrupt: {damage}");
     }
     for shard in &report.shards {
         line!(
             text,
-            "shard {}: archive before {}, kept {} up to {}",
+            "shard {}: archived up to index {}; kept {}, up to index {}",
             shard.shard,
             shard.archived,
             counted(shard.kept, "local entry"),
@@ -333,12 +342,12 @@ pub(crate) fn repaired(report: &RepairReport) -> String {
     for gone in &report.gone {
         let place = format!("shard {}, entries {}..{}", gone.shard, gone.first, gone.end);
         if gone.is_nothing() {
-            line!(text, "{place} are gone, and held nothing of anybody's: {}", gone.reason);
+            line!(text, "{place} are lost, but contained no user data: {}", gone.reason);
             continue;
         }
         line!(
             text,
-            "GONE: {place}: {}, {}, and {} of which nothing is known: {}",
+            "GONE: {place}: {}, {}, and {} with unknown content: {}",
             counted(gone.records, "record"),
             counted(gone.changes, "other change"),
             counted(gone.unknown, "entry"),
@@ -348,7 +357,7 @@ pub(crate) fn repaired(report: &RepairReport) -> String {
     if let Some(file) = &report.unread {
         line!(
             text,
-            "GONE: {} held the newest entries and can't be read: those that are not archived are lost, and nobody knows which",
+            "GONE: {} held the newest entries and can't be read; an unknown number of unarchived entries are lost",
             file.display()
         );
     }
@@ -360,20 +369,20 @@ pub(crate) fn repaired(report: &RepairReport) -> String {
         let files = counted(left, "file");
         line!(
             text,
-            "still damaged: {files} below hydrated/; run this again once the archive's copies can be had"
+            "still corrupt: {files} in hydrated/; run this command again when the archived copies are available"
         );
     }
     if report.sound {
-        line!(text, "nothing is damaged, nothing was changed");
+        line!(text, "no corruption found; nothing was changed");
     } else if report.dry_run {
         line!(text, "nothing was changed (dry run)");
     } else if let Some(aside) = &report.moved_aside {
-        line!(text, "repaired; the damaged log was moved to {}", aside.display());
+        line!(text, "repaired; the corrupt WAL was moved to {}", aside.display());
     } else if removed == 0 {
         line!(text, "nothing was changed");
     } else {
-        let files = counted(removed, "damaged file");
-        line!(text, "repaired; removed {files}: the node reads what was in there from the archive");
+        let files = counted(removed, "corrupt file");
+        line!(text, "repaired; removed {files}, and the node will read that data from the archive");
     }
     text
 }

@@ -16,15 +16,6 @@ use super::print::{self, line};
 use super::progress::Progress;
 use super::{CommandError, CommandOutcome, EXIT_FAILED, EXIT_USAGE, commands};
 
-pub(crate) const HELP: &str = "\
-Power off the lost nodes, stop the survivors, and bring their directories to one machine. The survivors and their branch are only
-read. If the command is interrupted, run it again. Exit code 3 with a report means that damage hides entries; the rest is salvaged.
-
-Examples:
-  duramen-restore salvage --to /var/lib/duramen --from /mnt/node-2 --from /mnt/node-5 --dry-run
-  duramen-restore salvage --to /var/lib/duramen --from /mnt/node-2 --from /mnt/node-5
-  duramen-restore salvage --to /tmp/for-export --from /mnt/node-2 --copy";
-
 #[derive(Debug, Args)]
 pub(crate) struct SalvageArgs {
     /// New or empty data directory for the first node of the new cluster
@@ -33,7 +24,7 @@ pub(crate) struct SalvageArgs {
     /// Data directories of the stopped survivors
     #[arg(long, value_name = "DIR", required = true, num_args = 1..)]
     from: Vec<PathBuf>,
-    /// Number of the node that will run on the new directory
+    /// ID (node.id) of the node that will use the new directory
     #[arg(long, value_name = "NUMBER", default_value = "1")]
     node_id: NodeId,
     /// Name of the new branch [default: the old branch's name and a timestamp]
@@ -45,7 +36,7 @@ pub(crate) struct SalvageArgs {
     /// Number of concurrent downloads, 1 to 16
     #[arg(long, value_name = "N", value_parser = parallelism())]
     parallelism: Option<usize>,
-    /// Print the report and write nothing
+    /// Print the report without writing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -76,7 +67,7 @@ pub(crate) async fn run(
         }
     })?;
     print::show(common, &report, || text(&report, args, common))?;
-    Ok(if report.is_complete() { CommandOutcome::Done } else { CommandOutcome::Damage })
+    Ok(if report.is_complete() { CommandOutcome::Done } else { CommandOutcome::Corrupt })
 }
 
 fn text(report: &SalvageReport, args: &SalvageArgs, common: &CommonArgs) -> String {
@@ -84,17 +75,17 @@ fn text(report: &SalvageReport, args: &SalvageArgs, common: &CommonArgs) -> Stri
     for survivor in &report.survivors {
         if survivor.fenced.is_some() {
             let dir = survivor.dir.display();
-            line!(text, "note: {dir} was fenced from its cluster; its entries are used all the same");
+            line!(text, "note: {dir} was fenced from its cluster, but its entries are still used");
         }
         for damage in &survivor.damage {
-            line!(text, "damage: {damage}");
+            line!(text, "corrupt: {damage}");
         }
     }
     for shard in &report.shards {
         describe(&mut text, shard, report.plan.is_some());
     }
     if report.complete_through == HybridTime::ZERO {
-        line!(text, "records that only the lost nodes had may be lost, from any time");
+        line!(text, "records that only the lost nodes had may be lost, regardless of their age");
     } else {
         line!(text, "records acknowledged after {} may be lost", when::format(report.complete_through));
     }
@@ -104,7 +95,7 @@ fn text(report: &SalvageReport, args: &SalvageArgs, common: &CommonArgs) -> Stri
     let to = args.to.display();
     let branch = report.branch.as_ref().map(|branch| format!(" as branch {branch}")).unwrap_or_default();
     if report.dry_run {
-        line!(text, "nothing was written (dry run); {to} would be filled{branch}");
+        line!(text, "nothing was written (dry run); {to} would be restored{branch}");
         return text;
     }
     let archive = report.plan.as_ref().map(|plan| commands::archive(common, plan));
@@ -114,7 +105,7 @@ fn text(report: &SalvageReport, args: &SalvageArgs, common: &CommonArgs) -> Stri
         line!(text, "{ready}, and read the records from it");
         return text;
     }
-    line!(text, "{ready}, then the other nodes in empty directories");
+    line!(text, "{ready}, then start the other nodes with empty data directories");
     let until = match report.plan {
         Some(_) => "`duramenctl archive flush` and `duramen-restore verify --full` pass",
         None => "the new cluster is healthy",

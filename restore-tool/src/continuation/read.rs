@@ -87,7 +87,12 @@ pub(crate) async fn lost(store: &Store, known: &[BranchName]) -> Result<BTreeMap
     };
     let with_message = |name: BranchName| {
         let key = ObjectKey::Branch(name.clone());
-        (name, format!("{key} is missing, and somebody wrote to the branch: put it back from a copy"))
+        (
+            name,
+            format!(
+                "{key} is missing, although the branch has been written to; put it back from a copy of the archive"
+            ),
+        )
     };
     Ok(lost.into_iter().map(with_message).collect())
 }

@@ -102,7 +102,8 @@ pub(super) async fn outline(view: &BranchView, dir: &DataDir, options: &HydrateO
             Ok(bytes) => objects.push((key, bytes)),
             // The manifests hold the same information, but only the archive has all of them.
             Err(error) if error.is_damage() => {
-                tracing::warn!(%error, "without the archive, a part of the history can't be read from here");
+                tracing::warn!(%error, "a metadata object is corrupt and was not downloaded; the node will need the archive to read \
+                    part of the history");
             }
             Err(error) => return Err(error.into()),
         }
@@ -225,7 +226,7 @@ impl Downloader<'_> {
                 Err(Error::Altered {
                     key: wanted.key().to_string(),
                     url: Arc::clone(self.store.url()),
-                    reason: format!("its hash is {found}, {expected} was expected"),
+                    reason: format!("its hash is {found} instead of {expected}"),
                 })
             }
         }
@@ -322,7 +323,7 @@ async fn is_present(on: Blocking, disk: &Arc<dyn Disk>, path: &Path, bytes: u64)
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     };
-    blocking(on, path, "look at", found).await
+    blocking(on, path, "inspect", found).await
 }
 
 fn write_in_parts(file: &File, pieces: &[Bytes], mut at: u64) -> std::io::Result<()> {

@@ -67,7 +67,9 @@ async fn check(
             let found = Snapshot::decode(&bytes).map_err(|error| error.to_string())?;
             match found.archive == archive && found.key() == *key {
                 true => Ok(()),
-                false => Err(format!("it is another snapshot: {} of archive {}", found.key(), found.archive)),
+                false => {
+                    Err(format!("it is the wrong snapshot: {} of archive {}", found.key(), found.archive))
+                }
             }
         }
         _ => Ok(()),
@@ -115,15 +117,13 @@ pub(super) async fn remove_corrupt_copies(
                     remove(dir, &path)?;
                 }
                 let note =
-                    format!("{} {is} read from the archive, without the damaged copy here", path.display());
+                    format!("{} is corrupt; its data {is} read from the archive instead", path.display());
                 copies.notes.push(note);
                 copies.removed.push(path);
             }
             Err(error) => {
-                let note = format!(
-                    "{} stays as it is: the archive's copy can't take its place ({error})",
-                    path.display()
-                );
+                let note =
+                    format!("{} was kept, because the archived copy is not usable ({error})", path.display());
                 copies.notes.push(note);
                 copies.left.push(path);
             }

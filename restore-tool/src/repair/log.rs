@@ -16,7 +16,7 @@ use crate::new_wal::NewWal;
 /// Writes the new WAL into `staged`, and makes it durable. `kept` has each shard's archived point and the end of its kept entries.
 #[expect(
     clippy::too_many_arguments,
-    reason = "everything that a log is made with, handed to a thread of its own"
+    reason = "these are all the inputs of a WAL, which is built on its own thread"
 )]
 pub(super) fn write(
     disk: Arc<dyn Disk>,

@@ -138,15 +138,15 @@ impl RecoveredWal {
             if !log.displaced.is_empty() {
                 let count = log.displaced.len();
                 notes.push(format!(
-                    "shard {shard}: {count} displaced entries that were not rescued yet stay in the log \
-                     that is moved aside"
+                    "shard {shard}: {count} displaced entries have not been rescued yet, and remain only in the old WAL, which is moved \
+                     aside"
                 ));
             }
         }
         if self.undecodable > 0 {
             notes.push(format!("{} entries in valid frames can't be decoded", self.undecodable));
         }
-        notes.push("a damaged frame may have held entries of which nothing is known".to_owned());
+        notes.push("a corrupt frame may have contained further entries that can't be identified".to_owned());
         notes
     }
 }

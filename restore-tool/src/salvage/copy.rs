@@ -186,7 +186,7 @@ impl ShardWriter {
     /// Makes `node` the sole voter of the log: all of the log is committed, and the node's first term follows the last entry's.
     async fn finish(mut self, node: NodeId) -> Result<()> {
         let Some(id) = self.last else { return Ok(()) };
-        // `term u64 | voted for u64 | committed u8`, as in `docs/FORMAT.md`.
+        // `term u64 | voted for u64 | committed u8`, as in `docs/internals/format/`.
         let mut vote = Writer::new();
         vote.u64(id.term.get()).u64(node.get()).bool(false);
         self.pending.push(Record::Vote { shard: self.shard, bytes: vote.into_bytes().into() });

@@ -16,37 +16,39 @@ pub enum SalvageError {
     /// The archive, a disk or the new directory failed. The inner error says whether a retry can help.
     #[error(transparent)]
     Restore(#[from] Error),
-    #[error("no surviving directory was given: name each one with --from")]
+    #[error("no surviving directory was given; name each one with --from")]
     NoSurvivors,
     #[error("{dir} is not a node's data directory, because it has no node.json: check --from")]
     NotADataDirectory { dir: PathBuf },
-    #[error("{dir} holds an unfinished restore or repair: finish it, or leave the directory out of --from")]
+    #[error("{dir} contains an unfinished restore or repair; finish it, or remove the directory from --from")]
     UnfinishedSurvivor { dir: PathBuf },
-    #[error("{dir} was given twice: name each surviving directory once")]
+    #[error("{dir} was given twice; name each surviving directory once")]
     DuplicateSurvivor { dir: PathBuf },
-    #[error("{to} would change the surviving directory {dir}: give a new or empty directory with --to")]
+    #[error(
+        "writing to {to} would change the surviving directory {dir}; --to needs a new or empty directory"
+    )]
     TargetInSurvivor { to: PathBuf, dir: PathBuf },
     /// Two directories differ in their cluster, archive, branch or number of shards.
     #[error(
-        "{dir} belongs to {what} {found}, but {other} belongs to {what} {expected}: give only directories of one cluster. If they are, a \
-         node.json is corrupt: rename the one with the wrong value, and give that directory again"
+        "{dir} belongs to {what} {found}, but {other} belongs to {what} {expected}; give only directories from one cluster. If they are \
+         from one cluster, a node.json is corrupt: rename the file with the wrong value, and run the command again"
     )]
     Mismatch { dir: PathBuf, other: PathBuf, what: &'static str, found: String, expected: String },
     #[error(
-        "node.json in {dir} names {named} shards, but {witness} has {found}: that file is corrupt, so correct the number"
+        "node.json in {dir} specifies {named} shards, but {witness} has {found}; the file is corrupt, so correct the number in it"
     )]
     ShardCount { dir: PathBuf, named: u16, witness: &'static str, found: u16 },
     #[error(
-        "the surviving directories belong to archive {archive}{}, which holds their older records: give its URL with --archive",
+        "the surviving directories belong to archive {archive}{}, which holds their older records; give its URL with --archive",
         url.as_ref().map(|url| format!(" (last used at {url})")).unwrap_or_default()
     )]
     ArchiveRequired { archive: ArchiveId, url: Option<String> },
     #[error(
-        "{dir} has no readable node.json, so its branch must be found in its archive (last used at {url}): give that archive's \
-         URL with --archive"
+        "{dir} has no readable node.json, so its branch must be looked up in its archive (last used at {url}); give that archive's URL \
+         with --archive"
     )]
     BranchNotFound { dir: PathBuf, url: String },
-    #[error("the surviving directories have no archive, so no branch is created: leave out --new-branch")]
+    #[error("the surviving directories have no archive, so no branch can be created; remove --new-branch")]
     BranchWithoutArchive,
     /// Two histories were committed. `other` is `None` if the second history is the archive's.
     #[error(
@@ -62,11 +64,11 @@ pub enum SalvageError {
     )]
     SurvivorChanged { file: PathBuf, offset: u64 },
     #[error(
-        "{dir} holds a salvage with other --from directories or options: repeat that command exactly, or give a new directory \
-         with --to"
+        "{dir} contains an unfinished salvage with different --from directories or options; repeat that command exactly, or choose a \
+         new directory with --to"
     )]
     OtherSalvage { dir: PathBuf },
-    #[error("{dir} is already salvaged: start a node on it")]
+    #[error("{dir} is already salvaged; start a node on it")]
     AlreadySalvaged { dir: PathBuf },
 }
 

@@ -20,7 +20,7 @@ use crate::{Error, HydrateOptions};
 
 /// The size limit for the JSON files of a data directory.
 const MAX_JSON_BYTES: u64 = 64 << 20;
-/// The size of a WAL record before its payload (`docs/FORMAT.md`).
+/// The size of a WAL record before its payload (`docs/internals/format/`).
 const RECORD_HEADER_BYTES: u64 = 27;
 
 /// The stopped nodes of one cluster.

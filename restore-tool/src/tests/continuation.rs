@@ -93,7 +93,7 @@ async fn default_branch_follows_repeated_restores() {
     for from in ["main", first.name().as_str(), second.name().as_str(), third.name().as_str()] {
         assert_eq!(third.successor(from).await, third.name());
     }
-    assert_eq!(third.name().as_str().matches('t').count(), 1, "only one instant: {}", third.name());
+    assert_eq!(third.name().as_str().matches('t').count(), 1, "only one timestamp: {}", third.name());
 }
 
 #[tokio::test]
@@ -167,7 +167,7 @@ async fn default_branch_skips_copy_branches() {
 #[tokio::test]
 async fn user_named_branch_with_writes_is_ambiguous() {
     let (main, latest) = World::filled().await;
-    let mut named = restored(&main, Target::Latest, Some("before-the-mishap")).await;
+    let mut named = restored(&main, Target::Latest, Some("before-the-incident")).await;
     assert_eq!(main.successor("main").await, name("main"));
     named.write().await;
     assert_eq!(main.candidates("main").await, [(name("main"), 0), (named.name(), 1)]);
@@ -180,7 +180,7 @@ async fn restore_to_earlier_time_is_not_a_successor() {
     let earlier = main.logs[1][4].time;
     let mut back = restored(&main, Target::Time(earlier), None).await;
     back.start().await;
-    assert_eq!(main.successor("main").await, name("main"), "with the mishap");
+    assert_eq!(main.successor("main").await, name("main"), "with the incident");
     let unused = main.meant("main").await.unused;
     assert_eq!(unused.len(), 1);
     assert_eq!((&unused[0].branch, unused[0].begins), (&back.name(), earlier));

@@ -162,7 +162,7 @@ async fn verify_reports_branch_with_wrong_fork_point() {
     ] {
         world.replace(&key, None).await;
         forged.create(&world.store).await.unwrap();
-        assert_only_finding(&world, "kid", &key, &["cut"]).await;
+        assert_only_finding(&world, "kid", &key, &["restore position"]).await;
     }
     world.replace(&key, None).await;
     good.create(&world.store).await.unwrap();

@@ -45,7 +45,7 @@ async fn check(world: &World, errors: &[Error], key: &ObjectKey) -> HybridTime {
         let text = error.to_string();
         assert!(error.is_damage() && text.contains(&key.to_string()), "{text}");
         let Error::NotWhole { whole: Some(whole), .. } = error else {
-            panic!("{key} names no instant: {text}")
+            panic!("{key} names no restorable time: {text}")
         };
         assert!(text.contains(&duramen_text::when::format(*whole)), "{text}");
         instants.push(*whole);

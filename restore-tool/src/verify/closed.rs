@@ -62,7 +62,7 @@ pub(super) async fn verify(context: &mut VerifyContext, view: &BranchView) -> Re
                 context.newest.see(&key);
                 walk.object(context, &key, found).await?;
             }
-            Err(path) => context.add_finding(&path, "it is no object of an archive"),
+            Err(path) => context.add_finding(&path, "unexpected object that is not part of an archive"),
         }
     }
     walk.claims.finish(context, view).await
@@ -104,7 +104,8 @@ impl ClosedWalk {
         match context.store.size(&previous).await {
             Ok(_) => Ok(()),
             Err(error) if error.is_missing() => {
-                context.add_finding(&previous, format!("it is missing: {key} was written after it"));
+                context
+                    .add_finding(&previous, format!("missing, although {key} names it as its predecessor"));
                 Ok(())
             }
             Err(error) => Err(error.into()),

@@ -62,7 +62,7 @@ impl ClosedClaims {
                         context,
                         key,
                         &item,
-                        &format!("segment {} has entries until then", row.key()),
+                        &format!("segment {} contains such entries", row.key()),
                     );
                 }
                 break;
@@ -77,7 +77,7 @@ impl ClosedClaims {
         for (shard, (item, key)) in &self.newest {
             let Some(rows) = self.shards.get(shard) else { continue };
             if let Some(id) = self.late_entry(context, rows, item).await? {
-                contradicted(context, key, item, &format!("entry {id} is not later"));
+                contradicted(context, key, item, &format!("entry {id} is such an entry"));
             }
         }
         let last = self.shards.values().map(|rows| rows.tip().time).max().unwrap_or_default();
@@ -86,8 +86,7 @@ impl ClosedClaims {
             if item.closed > now && item.closed > last.after(MAX_CLOCK_LEAD) {
                 let (closed, last) = (when::format(item.closed), when::format(last));
                 let problem = format!(
-                    "it says that shard {} is complete through {closed}, which has not come yet: the last archived entry is \
-                     of {last}",
+                    "claims that shard {} is complete through {closed}, which is in the future; the last archived entry has time {last}",
                     item.shard
                 );
                 context.add_finding(key, problem);
@@ -128,7 +127,7 @@ impl ClosedClaims {
         };
         if highest.get() != shards {
             let problem = format!(
-                "it says that the archive has the shards 0 to {shards}, and {key} closes 0 to {highest}: put the file back from a copy"
+                "specifies shards 0 to {shards}, but {key} has shards 0 to {highest}; put the file back from a copy of the archive"
             );
             context.add_finding(ObjectKey::Archive, problem);
         }
@@ -159,7 +158,7 @@ async fn in_segment(context: &VerifyContext, row: &ViewRow, item: &ClosedShard) 
 fn contradicted(context: &VerifyContext, key: &ObjectKey, item: &ClosedShard, why: &str) {
     let closed: HybridTime = item.closed;
     let problem = format!(
-        "it says that shard {} has nothing until {} from index {} on, and {why}",
+        "claims that shard {} has no entries with times up to {} at or after index {}, but {why}",
         item.shard,
         when::format(closed),
         item.end

@@ -7,7 +7,7 @@ use super::VerifyContext;
 use crate::Result;
 
 /// The hint for a corrupt hold or report.
-const FIX_HINT: &str = "no history needs it: put it back, or delete it";
+const FIX_HINT: &str = "no restore needs this object, so either put it back from a copy or delete it";
 
 /// Checks that every hold is readable and stored under its own key.
 pub(super) async fn holds(context: &VerifyContext) -> Result<()> {

@@ -32,7 +32,7 @@ pub(super) async fn check_archive_id(context: &mut VerifyContext, view: &BranchV
     let Ok(found) = other.parse::<ArchiveId>() else { return Ok(()) };
     let own = context.identity.archive;
     let problem = format!(
-        "it is that of archive {own}, and the segments are of archive {found}: put the file of that one back from a copy"
+        "identifies archive {own}, but the segments belong to archive {found}; put the correct file back from a copy of the archive"
     );
     context.add_finding(ObjectKey::Archive, problem);
     context.identity.archive = found;
@@ -47,8 +47,8 @@ pub(super) fn check_shards(context: &VerifyContext, state: &ShardState) {
     if let Some((_, stream)) = misplaced {
         let belongs = shard_of(&stream.tenant, &stream.name, shards);
         let problem = format!(
-            "it says that the archive has the shards 0 to {shards}: then stream {}/{} would be in shard {belongs}, and it is in \
-             {shard}. Put the file back from a copy",
+            "specifies shards 0 to {shards}, which puts stream {}/{} in shard {belongs}, but the stream is in shard {shard}; put the \
+             file back from a copy of the archive",
             stream.tenant, stream.name
         );
         context.add_finding(ObjectKey::Archive, problem);

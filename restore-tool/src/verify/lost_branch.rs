@@ -12,12 +12,12 @@ pub(super) async fn evidence(context: &VerifyContext) -> Result<Option<String>> 
     let mut own = store.list(&paths::branch_prefix(branch), None);
     while let Some(object) = own.try_next().await? {
         if object.key.as_ref().and_then(ObjectKey::branch) == Some(branch) {
-            return Ok(Some(format!("{} is of this branch", object.path)));
+            return Ok(Some(format!("{} belongs to this branch", object.path)));
         }
     }
     let key = ObjectKey::Branch(branch.clone()).to_string();
     if let Some((_, verdict)) = context.newest.missing().into_iter().find(|(missing, _)| *missing == key) {
-        return Ok(Some(format!("{verdict} saw it")));
+        return Ok(Some(format!("{verdict} lists it")));
     }
     for name in Branch::list(store).await? {
         let key = ObjectKey::Branch(name.clone());

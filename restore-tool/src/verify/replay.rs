@@ -54,7 +54,7 @@ impl Replay {
 fn step(state: &mut ShardState, row: &EntryRow) -> Result<(), String> {
     let applied = state.apply(row.id, &row.head, &row.head_bytes).map_err(|error| error.to_string())?;
     if applied.time != row.time {
-        return Err(format!("entry {} has time {}, replaying gives {}", row.id, row.time, applied.time));
+        return Err(format!("entry {} has time {}, but replaying gives {}", row.id, row.time, applied.time));
     }
     let same = applied.batches.len() == row.batches.len()
         && applied
@@ -65,5 +65,5 @@ fn step(state: &mut ShardState, row: &EntryRow) -> Result<(), String> {
     if same {
         return Ok(());
     }
-    Err(format!("what it says became of the batches of entry {} is not what replaying gives", row.id))
+    Err(format!("the stored batch outcomes of entry {} differ from those that replaying gives", row.id))
 }

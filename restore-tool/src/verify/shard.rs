@@ -133,7 +133,7 @@ impl ShardWalk<'_> {
         let mut next = verified.map_or(ManifestNumber::ZERO, ManifestNumber::next);
         while let Some(object) = listed.try_next().await? {
             let Some(key @ ObjectKey::Manifest { number, .. }) = object.key else {
-                context.add_finding(&object.path, "it is no object of an archive");
+                context.add_finding(&object.path, "unexpected object that is not part of an archive");
                 continue;
             };
             let manifest = self.read(&key, Manifest::decode).await?;
@@ -163,7 +163,7 @@ impl ShardWalk<'_> {
         match end {
             Some(end) if self.tip.end < end => {
                 let reason = format!(
-                    "it is missing: the branch needs the history to index {end}, it ends at {}",
+                    "missing: the branch needs the history up to index {end}, but the history ends at index {}",
                     self.tip.end
                 );
                 context.add_finding(
@@ -194,13 +194,13 @@ impl ShardWalk<'_> {
             };
             if found.is_some_and(|found| found != start) {
                 self.context
-                    .add_finding(&key, "its cut is not the point that its parent's history has there");
+                    .add_finding(&key, "its restore position doesn't match the history of its parent");
             }
             if cut.time < start.time {
                 let (time, last) = (when::format(cut.time), when::format(start.time));
                 self.context.add_finding(
                     &key,
-                    format!("it says that it was cut at {time}, and it holds entries to {last}"),
+                    format!("its restore position has time {time}, but includes entries up to {last}"),
                 );
             }
         }
@@ -220,7 +220,7 @@ impl ShardWalk<'_> {
         let Some(manifest) = self.read(&key, Manifest::decode).await? else { return Ok(None) };
         if (manifest.number, manifest.end()) != (number, (since.end, since.chain)) {
             let problem =
-                format!("at index {} the history is not the one that was verified before", since.end);
+                format!("the history at index {} has changed since it was last verified", since.end);
             self.context.add_finding(&key, problem);
             return Ok(None);
         }
@@ -258,7 +258,7 @@ impl ShardWalk<'_> {
         let context = self.context;
         let key = self.manifest_key(branch, number);
         if manifest.number != number {
-            context.add_finding(&key, format!("it is manifest {}: it was swapped", manifest.number));
+            context.add_finding(&key, format!("swapped: it contains manifest {}", manifest.number));
         }
         if branch.name == context.branch {
             match &context.owner {
@@ -267,23 +267,25 @@ impl ShardWalk<'_> {
                     let (found, expected) = (manifest.committer.cluster, owner.cluster);
                     context.add_finding(
                         &key,
-                        format!("cluster {found} committed it, the branch belongs to {expected}"),
+                        format!("committed by cluster {found}, but the branch belongs to cluster {expected}"),
                     );
                     // Either object may be the one that was replaced, so report both.
-                    let problem =
-                        format!("it says cluster {expected}, and cluster {found} committed manifests");
+                    let problem = format!(
+                        "names cluster {expected} as the owner, but cluster {found} has committed manifests"
+                    );
                     context.add_finding(ObjectKey::Owner(branch.name.clone()), problem);
                 }
                 None => context.add_finding(
                     ObjectKey::Owner(branch.name.clone()),
-                    "it is missing, and the branch has been written to",
+                    "missing, although the branch has been written to",
                 ),
             }
         }
         let joins = (manifest.previous_end, manifest.previous_chain) == (self.tip.end, self.tip.chain);
         if self.whole && !joins {
             let reason = format!(
-                "it follows index {}, where the history is at {}, or has another chain",
+                "doesn't continue the history: it follows index {}, the history ends at {}, and both the index and the chain value must \
+                 match",
                 manifest.previous_end, self.tip.end
             );
             context.add_finding(&key, reason);
@@ -296,7 +298,7 @@ impl ShardWalk<'_> {
         {
             let missing =
                 ObjectKey::Checkpoint { branch: branch.name.clone(), shard: self.shard, number: checkpoint };
-            context.add_finding(missing, format!("it is missing: {key} speaks of it"));
+            context.add_finding(missing, format!("missing, although {key} refers to it"));
         }
         for row in &manifest.rows {
             if end.is_some_and(|end| row.first >= end) {
@@ -323,7 +325,7 @@ impl ShardWalk<'_> {
             let (first, end) = (row.first, row.end);
             self.context.add_finding(
                 key,
-                format!("its segment {first}..{end} does not join the history at {}", tip.end),
+                format!("its segment {first}..{end} doesn't continue the history at index {}", tip.end),
             );
         }
         self.tip = HistoryPoint::after(row);
@@ -331,7 +333,7 @@ impl ShardWalk<'_> {
             && since.end == row.end
             && since.chain != row.chain_after
         {
-            let problem = format!("at index {} the history is not the one that was verified before", row.end);
+            let problem = format!("the history at index {} has changed since it was last verified", row.end);
             self.context.add_finding(key, problem);
         }
     }

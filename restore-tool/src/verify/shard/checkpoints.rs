@@ -47,7 +47,7 @@ impl ShardWalk<'_> {
         let mut pages = BTreeMap::new();
         while let Some(object) = listed.try_next().await? {
             let Some(key @ ObjectKey::Checkpoint { number, .. }) = object.key else {
-                context.add_finding(&object.path, "it is no object of an archive");
+                context.add_finding(&object.path, "unexpected object that is not part of an archive");
                 continue;
             };
             checkpoints.found.insert(number);
@@ -90,7 +90,7 @@ impl ShardWalk<'_> {
         let mut listed = self.context.store.list(&ShardFolder::Pages.prefix(&branch.name, self.shard), None);
         while let Some(object) = listed.try_next().await? {
             let Some(ObjectKey::Page { id, .. }) = object.key else {
-                self.context.add_finding(&object.path, "it is no object of an archive");
+                self.context.add_finding(&object.path, "unexpected object that is not part of an archive");
                 continue;
             };
             referred.remove(&id);
@@ -98,7 +98,7 @@ impl ShardWalk<'_> {
         }
         for (id, checkpoint) in referred {
             let key = ObjectKey::Page { branch: branch.name.clone(), shard: self.shard, id };
-            self.context.add_finding(key, format!("it is missing: checkpoint {checkpoint} refers to it"));
+            self.context.add_finding(key, format!("missing, although checkpoint {checkpoint} refers to it"));
         }
         Ok(())
     }
@@ -115,7 +115,7 @@ impl ShardWalk<'_> {
         if let Some(found) = self.read(&key, named).await?
             && found != id
         {
-            self.context.add_finding(&key, "its content is that of another page: it was altered or swapped");
+            self.context.add_finding(&key, "altered or swapped: its content doesn't match its key");
         }
         Ok(())
     }
@@ -140,7 +140,7 @@ impl ShardWalk<'_> {
                 self.context.add_finding(
                     folder,
                     format!(
-                        "the newest checkpoint or its pages do not have {} as the manifests do",
+                        "the newest checkpoint or its pages disagree with the manifests about {}",
                         row.key()
                     ),
                 );

@@ -19,14 +19,13 @@ impl ShardWalk<'_> {
     ) -> Option<String> {
         let manifest = manifest?;
         if manifest.number < next {
-            return Some(format!("it is a copy of manifest {}: remove it", manifest.number));
+            return Some(format!("stray copy of manifest {}; remove it", manifest.number));
         }
         // Each manifest adds a segment or a snapshot, and there is at most one snapshot at an index.
         let between = manifest.previous_end.since(self.tip.end).saturating_add(1).saturating_mul(2);
         (self.whole && number.since(next) > between).then(|| {
             format!(
-                "its number is wrong: manifest {next} is the next, and there can't be {} others between the \
-                 two",
+                "wrong manifest number: the next manifest is {next}, and there can't be {} manifests between the two",
                 number.since(next)
             )
         })
@@ -37,10 +36,8 @@ impl ShardWalk<'_> {
         let count = found.since(next);
         for ahead in 0..count.min(MAX_REPORTED_MISSING) {
             let key = self.manifest_key(branch, next.plus(ahead));
-            self.context.add_finding(
-                key,
-                format!("it is missing, and manifest {found} or a checkpoint of it is there"),
-            );
+            self.context
+                .add_finding(key, format!("missing, although manifest {found} or its checkpoint exists"));
         }
         if count > 0 {
             self.whole = false;
@@ -56,7 +53,7 @@ impl ShardWalk<'_> {
         let verdict = context.verdict_claims.get(&self.shard).filter(|(end, _)| *end > self.tip.end);
         if let Some((end, verdict)) = verdict {
             let reason = format!(
-                "it is missing: {verdict} saw the history to index {end}, it ends at {}",
+                "missing: {verdict} verified the history up to index {end}, but the history now ends at index {}",
                 self.tip.end
             );
             context.add_finding(key, reason);
@@ -68,8 +65,9 @@ impl ShardWalk<'_> {
             return Ok(());
         };
         if let Some(segment) = uncommitted(&context.store, &key, self.tip.end).await? {
-            let reason =
-                format!("it is missing: {closed} speaks of entries to index {end}, and {segment} is there");
+            let reason = format!(
+                "missing, although {closed} refers to entries up to index {end} and {segment} exists"
+            );
             context.add_finding(key, reason);
         }
         Ok(())

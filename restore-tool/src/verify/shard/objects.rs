@@ -36,10 +36,8 @@ impl ShardWalk<'_> {
             return match context.absorb_segment(key, checked.await)? {
                 None => Ok(false),
                 Some(Some(length)) => {
-                    context.add_finding(
-                        key,
-                        format!("it has {length} bytes where {} were expected", row.row.bytes),
-                    );
+                    context
+                        .add_finding(key, format!("wrong size: {length} bytes instead of {}", row.row.bytes));
                     Ok(false)
                 }
                 Some(None) => {
@@ -51,7 +49,8 @@ impl ShardWalk<'_> {
         let Some((source, hash)) = self.load(key, row.row.bytes).await? else { return Ok(false) };
         context.count_object(row.row.bytes);
         if hash != row.row.hash {
-            context.add_finding(key, format!("its hash is {hash}, its manifest says {}", row.row.hash));
+            context
+                .add_finding(key, format!("its hash is {hash}, but its manifest expects {}", row.row.hash));
         }
         let verified = async {
             let reader = open_segment(source, context.identity.archive, row).await?;
@@ -83,8 +82,7 @@ impl ShardWalk<'_> {
             let object = context.store.get(key, MAX_IN_MEMORY_BYTES).await;
             let Some(object) = context.absorb(key, object)? else { return Ok(None) };
             if u64::try_from(object.len()).ok() != Some(bytes) {
-                context
-                    .add_finding(key, format!("it has {} bytes where {bytes} were expected", object.len()));
+                context.add_finding(key, format!("wrong size: {} bytes instead of {bytes}", object.len()));
                 return Ok(None);
             }
             let hash = Hash::from_bytes(blake3::hash(&object).into());
@@ -119,8 +117,7 @@ impl ShardWalk<'_> {
             if let Some(bytes) = context.absorb(&key, context.store.size(&key).await)? {
                 context.count_object(bytes);
                 if bytes != row.bytes {
-                    context
-                        .add_finding(&key, format!("it has {bytes} bytes where {} were expected", row.bytes));
+                    context.add_finding(&key, format!("wrong size: {bytes} bytes instead of {}", row.bytes));
                 }
             }
             return Ok(());
@@ -130,7 +127,7 @@ impl ShardWalk<'_> {
         context.count_object(row.bytes);
         let hash = Hash::from_bytes(blake3::hash(&bytes).into());
         if hash != row.hash || u64::try_from(bytes.len()).ok() != Some(row.bytes) {
-            context.add_finding(&key, format!("its hash is {hash}, its manifest says {}", row.hash));
+            context.add_finding(&key, format!("its hash is {hash}, but its manifest expects {}", row.hash));
         }
         let decoded = Snapshot::decode(&bytes).and_then(|snapshot| {
             snapshot.check(context.identity.archive, &branch.name, self.shard, row).map(|()| snapshot)
@@ -140,12 +137,14 @@ impl ShardWalk<'_> {
             let (time, stated) = (snapshot.state.time(), row.time);
             context.add_finding(
                 manifest,
-                format!("it says that {key} is of time {stated}, and that is of {time}"),
+                format!("gives {key} the time {stated}, but that snapshot has time {time}"),
             );
         }
         match self.replay.at(row.index) {
             Some(state) if *state == snapshot.state => {}
-            Some(_) => context.add_finding(&key, "its state is not the one that the history adds up to"),
+            Some(_) => {
+                context.add_finding(&key, "its state differs from the result of replaying the history")
+            }
             None if self.tip.end == row.index => self.replay.resume(snapshot.state),
             None => {}
         }

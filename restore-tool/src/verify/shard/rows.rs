@@ -22,17 +22,17 @@ impl ShardWalk<'_> {
                 }
                 let problem = |what: &str| {
                     format!(
-                        "{what} that {} has nothing of stream {stream}: reads pass over its records",
+                        "{what} that {} has no records of stream {stream}, so reads skip those records",
                         row.key()
                     )
                 };
                 if !row.row.streams.may_contain(stream.into()) {
-                    self.context.add_finding(manifest, problem("it says"));
+                    self.context.add_finding(manifest, problem("wrongly claims"));
                     return Ok(());
                 }
                 if !self.is_found(row, stream).await? {
                     let folder = ShardFolder::Checkpoint.prefix(&row.branch, self.shard);
-                    self.context.add_finding(folder, problem("the newest checkpoint says"));
+                    self.context.add_finding(folder, problem("the newest checkpoint wrongly claims"));
                     return Ok(());
                 }
             }
@@ -54,7 +54,7 @@ impl ShardWalk<'_> {
         let Some(state) = self.replay.at(row.row.end) else { return };
         let term = state.applied().map(|id| id.term).unwrap_or_default();
         if (state.user_end() > row.row.first, term) != (row.row.has_user_entries, row.row.last_term) {
-            let problem = format!("what it says of the entries of {} is not so", row.key());
+            let problem = format!("its summary of {} doesn't match that segment's entries", row.key());
             self.context.add_finding(manifest, problem);
         }
     }

@@ -87,7 +87,7 @@ fn time_before_recovery_window_is_rejected_with_its_start() -> Result<()> {
         let error = fixture.expect_http_error(("GET", &path), "", (416, "not_covered"), &parts)?;
         ensure!(error["time"].as_u64() > Some(micros(utc)?), "the earliest instant: {error}");
         let plan = fixture.restore("plan --target-time")?.args([time]);
-        plan.fail(4, &["branch main", &fixture.archive_url(), utc, "recovery window"])?;
+        plan.fail(4, &["branch main", &fixture.archive_url(), utc, "earliest restorable"])?;
     }
     let request = v1::ReadRequest {
         as_of: Some(micros(utc)?),
@@ -189,7 +189,7 @@ fn rejected_target_time_starts_no_restore_or_export() -> Result<()> {
     let fixture = start_fixture()?;
     let (directory, file) =
         (fixture.directory.path().join("restored"), fixture.directory.path().join("records"));
-    for (time, parts) in [(FUTURE.1, [FUTURE.0, "future"]), (EARLY.1, [EARLY.0, "recovery window"])] {
+    for (time, parts) in [(FUTURE.1, [FUTURE.0, "future"]), (EARLY.1, [EARLY.0, "earliest restorable"])] {
         let hydrate =
             fixture.restore("hydrate --to")?.args([directory.as_os_str()]).args(["--target-time", time]);
         hydrate.fail(4, &parts)?;

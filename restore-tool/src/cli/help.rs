@@ -1,0 +1,126 @@
+//! The text that follows the options in the help of each command. clap wraps it, so each paragraph is one line.
+
+pub(super) const MAIN: &str = "\
+This tool needs only the archive, not a running node. A restore never overwrites data: it creates a new branch.
+
+A TIME is RFC 3339 with a time zone (2026-11-21T14:29:59Z), relative to now (-15m, -1h30m), or microseconds since 1970.
+
+Examples:
+  # Show what can be restored
+  duramen-restore list --archive s3://bucket/prefix
+  # Point-in-time recovery, with the archive in DURAMEN_ARCHIVE
+  duramen-restore branch before-the-incident --target-time -15m
+  # Rebuild a node that has lost its disk
+  duramen-restore hydrate --to /var/lib/duramen --latest
+
+Exit codes:
+  0  success
+  1  failure
+  2  invalid usage, or the branch is ambiguous and --branch is needed; nothing was changed
+  3  data is corrupt or missing; for repair and salvage, entries were lost or corruption remains
+  4  the archive does not cover the target, or is not known to be complete up to the target
+  5  the branch, stream, restore point, hold or archive does not exist
+  6  the object store is unreachable or throttling; try again later";
+
+pub(super) const LIST: &str = "\
+Examples:
+  duramen-restore list --archive s3://bucket/prefix
+  # An archive in a local directory, with details for each shard
+  duramen-restore list --archive ./archive --verbose
+  # An archive on an S3-compatible server such as MinIO
+  duramen-restore list --archive s3://bucket/prefix --endpoint http://127.0.0.1:9000";
+
+pub(super) const PLAN: &str = "\
+Examples:
+  duramen-restore plan --target-time -15m
+  # Save a plan, and later restore to exactly that position
+  duramen-restore plan --latest --json > plan.json
+  duramen-restore branch planned --target-position @plan.json";
+
+pub(super) const BRANCH: &str = "\
+A node that starts on the new branch with an empty data directory reads older records from the archive. Branches can't be deleted.
+
+With the name list or ls and no restore target, this command lists the branches instead.
+
+Examples:
+  duramen-restore branch before-the-incident --target-time 2026-11-21T14:29:59Z
+  duramen-restore branch rollback --target-name before-deploy --dry-run
+  duramen-restore branch list";
+
+pub(super) const HYDRATE: &str = "\
+If the restore is interrupted, run the same command again to resume it.
+
+Examples:
+  # Rebuild a node that has lost its disk
+  duramen-restore hydrate --to /var/lib/duramen --latest
+  # Restore to 15 minutes ago
+  duramen-restore hydrate --to /var/lib/duramen --target-time -15m
+  # Run a restore drill that doesn't affect later restores
+  duramen-restore hydrate --to /var/tmp/drill --latest --copy";
+
+pub(super) const VERIFY: &str = "\
+The exit code is 3 if an object is corrupt or missing.
+
+Examples:
+  duramen-restore verify
+  # Read every byte that was archived since the last clean full verification
+  duramen-restore verify --full --since";
+
+pub(super) const EXPORT: &str = "\
+Without a restore target, the export uses --latest.
+
+Examples:
+  duramen-restore export orders --target-time -15m --output orders.jsonl
+  duramen-restore export --all --tenant acme --output acme.jsonl.gz";
+
+pub(super) const SHOW: &str = "\
+Examples:
+  duramen-restore show branches/main.json
+  duramen-restore show main/shard-0001/manifest/00000000000000000000";
+
+pub(super) const CHECK: &str = "\
+The check writes one small object under checks/, and deletes it if the credentials allow that.
+
+Examples:
+  duramen-restore check --archive s3://bucket/prefix";
+
+pub(super) const HOLD: &str = "\
+A restore creates a hold when it starts, and releases the hold when it finishes. An abandoned hold expires automatically.
+
+Examples:
+  duramen-restore hold list";
+
+pub(super) const HOLD_LIST: &str = "\
+Examples:
+  duramen-restore hold list --archive s3://bucket/prefix";
+
+pub(super) const HOLD_RELEASE: &str = "\
+Examples:
+  duramen-restore hold release 3f2b8c1e-7a54-4d09-b6e3-5c1d9a0f4e72";
+
+pub(super) const REPAIR: &str = "\
+This command is only for a single node. In a cluster, replace the node instead. The corrupt WAL is moved aside, not deleted.
+
+Examples:
+  duramen-restore repair --data /var/lib/duramen --dry-run
+  duramen-restore repair --data /var/lib/duramen";
+
+pub(super) const SALVAGE: &str = "\
+First power off the lost nodes, stop the survivors, and bring the survivors' data directories to one machine. The command doesn't \
+change those directories or their branch. If it is interrupted, run it again.
+
+Exit code 3 with a report means that some entries were lost to corruption, and that the rest was salvaged.
+
+Examples:
+  duramen-restore salvage --to /var/lib/duramen --from /mnt/node-2 --from /mnt/node-5 --dry-run
+  duramen-restore salvage --to /var/lib/duramen --from /mnt/node-2 --from /mnt/node-5
+  duramen-restore salvage --to /tmp/for-export --from /mnt/node-2 --copy";
+
+pub(super) const COMPLETIONS: &str = "\
+Examples:
+  duramen-restore completions bash > ~/.local/share/bash-completion/completions/duramen-restore
+  duramen-restore completions fish > ~/.config/fish/completions/duramen-restore.fish";
+
+pub(super) const VERSION: &str = "\
+Examples:
+  duramen-restore version";
