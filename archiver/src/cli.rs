@@ -1,5 +1,7 @@
 //! The command line.
 
+mod help;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,33 +12,22 @@ use duramen_types::{BranchName, Clock as _, HybridTime, SystemClock};
 /// The exit code for a usage error. clap uses the same code.
 pub const EXIT_USAGE: u8 = 2;
 
-const EXIT_CODES: &str = "\
-Exit codes:
-  0  done
-  1  failed; run it again: what was archived stays, and is not archived twice
-  2  wrong usage; nothing was done";
-
-/// Archives what a stopped node has left, and tidies an archive.
+/// Archive the data of a stopped node, and delete expired or orphaned segments from an archive
 #[derive(Debug, Parser)]
-#[command(
-    name = "duramen-archiver",
-    version = duramen_build_info::VERSION,
-    after_help = EXIT_CODES,
-    after_long_help = EXIT_CODES
-)]
+#[command(name = "duramen-archiver", version = duramen_build_info::VERSION, after_help = help::MAIN)]
 pub struct Cli {
-    /// The archive: s3://bucket/prefix, gs://…, az://…, file:///directory. Options follow as a query, like
-    /// `s3://bucket?endpoint=http://127.0.0.1:9000&path_style=true&allow_http=true`
+    /// Archive location: s3://bucket/prefix, gs://…, az://…, file:///…, or a directory path that begins with /, ./ or ../
     #[arg(
         long,
         env = "DURAMEN_ARCHIVE",
+        hide_env_values = true,
         value_name = "URL",
         global = true,
         default_value = "",
         hide_default_value = true
     )]
     pub archive: String,
-    /// Print JSON, one document a line
+    /// Print JSON, one document per line
     #[arg(long, global = true)]
     pub json: bool,
     #[command(subcommand)]
@@ -45,48 +36,62 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Archive everything in the data directory of a node that is not running, so that `--latest` restores all of it
+    /// Upload all unarchived records from the data directory of a stopped node
+    #[command(after_help = help::RUN)]
     Run {
-        /// The node's data directory
+        /// Data directory of the stopped node
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
         /// Also write a snapshot of every shard
         #[arg(long)]
         snapshot: bool,
     },
-    /// List uploaded segments that no manifest names; the branch must not be in use while they are deleted
+    /// List or delete uploaded segments that no manifest refers to
+    #[command(after_help = help::ORPHANS)]
     Orphans {
-        /// The branch to look at
-        #[arg(long, value_name = "NAME", default_value = "main", env = "DURAMEN_BRANCH")]
+        /// Branch to examine
+        #[arg(
+            long,
+            value_name = "NAME",
+            default_value = "main",
+            env = "DURAMEN_BRANCH",
+            hide_env_values = true
+        )]
         branch: BranchName,
-        /// Delete them; without it nothing is changed
+        /// Delete the orphaned segments instead of only listing them
         #[arg(long)]
         delete: bool,
     },
-    /// Delete segments that no restore within the window needs, a week after finding them; run it daily
+    /// Delete segments that no restore within the retention window needs
+    #[command(after_help = help::EXPIRE)]
     Expire(Expire),
-    /// Print a completion script for a shell
+    /// Print a shell completion script
+    #[command(after_help = help::COMPLETIONS)]
     Completions {
+        /// Shell to generate the script for
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
+    /// Print the version
+    #[command(after_help = help::VERSION)]
+    Version,
 }
 
 #[derive(Debug, Args)]
 pub struct Expire {
-    /// How far back restores reach, such as 30d; the archive remembers it
+    /// Retention window: how far back restores must reach, such as 30d [default: the window stored by the last run]
     #[arg(long, value_name = "DURATION", value_parser = window)]
     pub window: Option<Duration>,
-    /// Move the floor to this instant at once, instead of by at most two days: RFC 3339, or relative as -31d
+    /// Time to move the retention horizon to immediately, without the two-day limit: RFC 3339, or relative such as -31d
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = parse_timestamp)]
     pub floor: Option<HybridTime>,
-    /// Go on without this segment, snapshot or branch file, which is gone for good; the archive remembers it
+    /// Key of a permanently lost segment, snapshot or branch file that this and later runs should ignore; repeatable
     #[arg(long, value_name = "KEY")]
     pub lost: Vec<String>,
-    /// Move the floor and delete; without it nothing is changed
+    /// Advance the retention horizon and delete segments, instead of doing a dry run
     #[arg(long)]
     pub delete: bool,
-    /// Don't ask before the first floor, a shorter window, --floor or --lost
+    /// Skip the confirmation that the first run, a shorter window, --floor and --lost require
     #[arg(long, requires = "delete")]
     pub yes: bool,
 }
@@ -94,7 +99,7 @@ pub struct Expire {
 fn window(text: &str) -> Result<Duration, String> {
     let is_sensible = |window: &Duration| (60..=36_500 * 24 * 3600).contains(&window.as_secs());
     let window = humantime::parse_duration(text).ok().filter(is_sensible);
-    window.ok_or_else(|| "give a duration with its unit, from 1min to 36500d, such as 30d".to_owned())
+    window.ok_or_else(|| "expected a duration with a unit, from 1min to 36500d, such as 30d".to_owned())
 }
 
 fn parse_timestamp(text: &str) -> Result<HybridTime, when::Error> {
@@ -109,5 +114,31 @@ mod tests {
     #[test]
     fn cli_definition_is_valid() {
         Cli::command().debug_assert();
+    }
+
+    /// Checks the help of `command`, which is invoked as `path`, and of its visible subcommands.
+    fn check_help(command: &clap::Command, path: &str) {
+        assert!(command.get_about().is_some(), "{path} has no description");
+        for argument in command.get_arguments() {
+            assert!(argument.get_help().is_some(), "{path}: {} has no description", argument.get_id());
+        }
+        let help = command.clone().term_width(0).render_long_help().to_string();
+        let section = help.lines().skip_while(|line| *line != "Examples:").skip(1);
+        let lines = section.take_while(|line| line.is_empty() || line.starts_with(' ')).map(str::trim);
+        let examples: Vec<_> = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+        assert!(examples.iter().any(|example| example.starts_with(path)), "{path} has no example");
+        for example in examples {
+            let words = example.split_whitespace().take_while(|word| !["|", ">"].contains(word));
+            let parsed = Cli::try_parse_from(words.map(|word| word.trim_matches('\'')));
+            assert!(parsed.is_ok(), "{example}: {parsed:?}");
+        }
+        for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+            check_help(subcommand, &format!("{path} {}", subcommand.get_name()));
+        }
+    }
+
+    #[test]
+    fn every_command_has_descriptions_and_valid_examples() {
+        check_help(&Cli::command(), "duramen-archiver");
     }
 }

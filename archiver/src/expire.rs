@@ -19,7 +19,7 @@ pub async fn run(store: &Store, arguments: &Expire, json: bool) -> anyhow::Resul
         confirm(store, &options).await?;
     }
     let report = expire(store, &options).await?;
-    let end = if report.dry_run { "\nnothing was changed: --delete does it" } else { "" };
+    let end = if report.dry_run { "\nnothing was changed (dry run); add --delete to apply" } else { "" };
     crate::print_line(&if json { serde_json::to_string(&report)? } else { format!("{report}{end}") })
 }
 
@@ -28,35 +28,40 @@ async fn confirm(store: &Store, options: &Options<'_>) -> anyhow::Result<()> {
     let last = Floor::newest(store).await.map_err(Error::from)?;
     let mut warning = match &last {
         None => {
-            "From the first delete on, all nodes and tools on this archive must be of this release or newer"
+            "After the first deletion, every node and tool that uses this archive must run this release or a newer one"
                 .to_owned()
         }
         Some(last) if is_shorter(last) => {
-            format!("The window was {} until now", when::format_days(last.window()))
+            format!("This shortens the retention window, which was {}", when::format_days(last.window()))
         }
-        Some(_) if options.floor.is_some() => "The floor never goes back".to_owned(),
-        Some(_) if !options.lost.is_empty() => "What only a lost branch needed will be deleted".to_owned(),
+        Some(_) if options.floor.is_some() => "The retention horizon can't be moved back afterwards".to_owned(),
+        Some(_) if !options.lost.is_empty() => "Segments that only a lost branch needed will be deleted".to_owned(),
         Some(_) => return Ok(()),
     };
     let report = expire(store, &Options { delete: false, ..*options }).await?;
     if let Some(time) = report.idle_since {
-        warning +=
-            &format!(". The archive's last write was at {}: check this machine's clock", when::format(time));
+        warning += &format!(
+            ". The last write to the archive was at {}, so check this machine's clock",
+            when::format(time)
+        );
     }
     if last.is_none() {
         warning += &lapsing_copies_warning(store).await.map_err(Error::from)?;
     }
-    let warning =
-        format!("instants of {} before {} will expire. {warning}", store.url(), when::format(report.floor));
+    let warning = format!(
+        "{} will no longer be restorable to times before {}. {warning}",
+        store.url(),
+        when::format(report.floor)
+    );
     if !stdin().is_terminal() {
-        return Err(Error::Usage(format!("{warning}. Nothing was changed: give --yes to go on")).into());
+        return Err(Error::Usage(format!("{warning}. Nothing was changed; add --yes to confirm")).into());
     }
-    eprint!("{report}\n\n{warning}.\nGo on? [y/N] ");
+    eprint!("{report}\n\n{warning}.\nContinue? [y/N] ");
     let mut reply = String::new();
     stdin().read_line(&mut reply)?;
     match reply.trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(Error::Usage("nothing was changed".to_owned()).into()),
+        _ => Err(Error::Usage("cancelled; nothing was changed".to_owned()).into()),
     }
 }
 
@@ -74,8 +79,8 @@ async fn lapsing_copies_warning(store: &Store) -> duramen_archive::Result<String
         String::new()
     } else {
         format!(
-            ". Copies are kept for one window after their last write: {}. To keep one for good, run `duramen-restore branch \
-             NAME --branch COPY --latest` first",
+            ". These copy branches will expire one retention window after their last write: {}. To keep one permanently, first run \
+             `duramen-restore branch NAME --branch COPY --latest`",
             names.join(", ")
         )
     })

@@ -38,13 +38,17 @@ fn main() -> ExitCode {
             clap_complete::generate(shell, &mut Cli::command(), "duramen-archiver", &mut script);
             print_line(String::from_utf8_lossy(&script).trim_end())
         }
+        Command::Version if cli.json => {
+            print_line(&serde_json::json!({ "version": duramen_build_info::VERSION }).to_string())
+        }
+        Command::Version => print_line(Cli::command().render_version().trim_end()),
         _ if cli.archive.is_empty() => {
-            eprintln!("error: which archive? give --archive URL, or set DURAMEN_ARCHIVE");
+            eprintln!("error: no archive was given; use --archive URL or set DURAMEN_ARCHIVE");
             return ExitCode::from(EXIT_USAGE);
         }
         command => {
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-            let runtime = runtime.context("the async runtime");
+            let runtime = runtime.context("cannot start the async runtime");
             runtime.and_then(|runtime| runtime.block_on(dispatch(command, &cli.archive, cli.json)))
         }
     };
@@ -72,7 +76,7 @@ async fn dispatch(command: Command, archive: &str, json: bool) -> anyhow::Result
         Command::Orphans { branch, delete } => orphans(&store, &branch, delete, json).await,
         Command::Expire(arguments) => expire::run(&store, &arguments, json).await,
         // Handled in `main`, before the store is opened.
-        Command::Completions { .. } => Ok(()),
+        Command::Completions { .. } | Command::Version => Ok(()),
     }
 }
 
@@ -88,7 +92,7 @@ async fn orphans(store: &Store, branch: &BranchName, delete: bool, json: bool) -
         } else {
             let verb = if delete { "deleted" } else { "found" };
             let orphans = counted(found.keys.len(), "orphan");
-            print_line(&format!("shard {shard}: {verb} {orphans} of {}", counted(found.bytes, "byte")))?;
+            print_line(&format!("shard {shard}: {verb} {orphans} ({})", counted(found.bytes, "byte")))?;
             for key in found.keys {
                 print_line(&format!("  {key}"))?;
             }
@@ -102,7 +106,7 @@ fn print_line(line: &str) -> anyhow::Result<()> {
     use std::io::Write as _;
     match writeln!(std::io::stdout().lock(), "{line}") {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            Err(error).context("the output can't be written")
+            Err(error).context("cannot write to standard output")
         }
         _ => Ok(()),
     }

@@ -39,22 +39,22 @@ pub async fn run(
     // `DataDir::open` creates a missing directory, which would hide a mistyped path.
     ensure!(
         data.join("node.json").is_file(),
-        "{} is no node's data directory, it has no node.json: name the one that the node was started with",
+        "{} is not a node's data directory, because it has no node.json; set --data to the directory that the node was started with",
         data.display()
     );
     let disk = Arc::new(RealDisk);
     let directory = DataDir::open(disk.clone(), data)?;
-    let node = directory.node()?.with_context(|| format!("{} holds no node", data.display()))?;
+    let node = directory.node()?.with_context(|| format!("{} has no node.json", data.display()))?;
     ensure!(
         !directory.is_member()?,
-        "{0} belongs to a cluster, so its log may end with uncommitted entries. If a majority of the nodes can run, start them: \
-         the cluster archives the committed entries. Otherwise keep the directory, and rebuild the cluster with \
+        "{0} belongs to a cluster member, so its WAL may end with uncommitted entries. If a majority of the nodes can run, start them, \
+         and the cluster will archive the committed entries. Otherwise keep the directory, and rebuild the cluster with \
          `duramen-restore salvage --from {0} --to NEW`",
         data.display()
     );
     let branch = node.branch.as_deref().with_context(|| {
         format!(
-            "the node in {} was never bound to an archive: start it with --archive URL, which archives all",
+            "the node in {} has never used an archive; start it with --archive URL, and it will upload all its data",
             data.display()
         )
     })?;
@@ -62,7 +62,7 @@ pub async fn run(
     let view = BranchView::open(store, &branch).await?;
     if let Some(archive) = node.archive.filter(|archive| *archive != view.identity().archive) {
         anyhow::bail!(
-            "{} belongs to archive {archive}, and {} is archive {}: give the URL of that one",
+            "{} belongs to archive {archive}, but {} contains archive {}; set --archive to the node's own archive",
             data.display(),
             store.url(),
             view.identity().archive
@@ -106,7 +106,7 @@ pub async fn run(
             Ok(cut) => cut,
             Err(error) if error.is_retryable() => return Err(error.into()),
             Err(error) => {
-                failed.push(format!("{error}; it is archived to index {}", archiver.end()));
+                failed.push(format!("{error}; the shard is archived up to index {}", archiver.end()));
                 continue;
             }
         };
@@ -125,7 +125,7 @@ pub async fn run(
             print_line(&report.to_string())?;
         } else {
             print_line(&format!(
-                "shard {shard}: {} with {} in {} of {}; archived to index {}",
+                "shard {shard}: uploaded {} with {} in {} ({}); archived up to index {}",
                 counted(cut.entries, "entry"),
                 counted(cut.records, "record"),
                 counted(cut.segments, "segment"),
@@ -135,17 +135,17 @@ pub async fn run(
         }
     }
     wal.shutdown()?;
-    ensure!(failed.is_empty(), "not everything could be archived: {}", failed.join("; "));
+    ensure!(failed.is_empty(), "some shards could not be archived completely: {}", failed.join("; "));
     let through = write_closed_timestamp(store, &branch, node.node, closed, last).await?;
     let shown = i64::try_from(through.as_micros())
         .ok()
         .and_then(|micros| jiff::Timestamp::from_microsecond(micros).ok())
-        .map_or_else(|| through.to_string(), |instant| instant.to_string());
+        .map_or_else(|| through.to_string(), |timestamp| timestamp.to_string());
     if json {
         print_line(&serde_json::json!({ "closed_through": through, "time": shown }).to_string())
     } else {
         print_line(&format!(
-            "complete on every shard through {shown}: `duramen-restore … --latest` goes as far"
+            "every shard is complete through {shown}; `duramen-restore hydrate --latest` restores to that time"
         ))
     }
 }
