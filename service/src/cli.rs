@@ -1,5 +1,8 @@
 //! The command line of `duramen`.
 
+mod help;
+mod redirect;
+
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -23,12 +26,6 @@ use crate::{Node, StartupStatus, cloudwatch, service_manager};
 
 /// The version with the commit that it was built from.
 pub const VERSION: &str = duramen_build_info::VERSION;
-const EXIT_CODES: &str = "\
-Exit codes:
-  0  done; a node that was told to stop has stopped
-  1  failed
-  2  wrong configuration or command line; nothing was started
-  3  doctor: the data directory is damaged";
 /// The configuration file that is read if none is given.
 const DEFAULT_CONFIG_FILE: &str = "duramen.toml";
 /// The variable that selects a branch for the other binaries.
@@ -38,15 +35,9 @@ const EXIT_USAGE: u8 = 2;
 /// The exit code if `duramen doctor` finds corruption.
 const EXIT_CORRUPT: u8 = 3;
 
-/// A durable log whose older part hardens into object storage.
+/// Duramen is a replicated log with built-in backup and point-in-time recovery
 #[derive(Debug, Parser)]
-#[command(
-    name = "duramen",
-    version = VERSION,
-    args_conflicts_with_subcommands = true,
-    after_help = EXIT_CODES,
-    after_long_help = EXIT_CODES
-)]
+#[command(name = "duramen", version = VERSION, args_conflicts_with_subcommands = true, after_help = help::MAIN)]
 struct Cli {
     #[command(flatten)]
     serve: ServeArgs,
@@ -56,71 +47,79 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs a node (what happens without a command too)
+    /// Run a node (the default command)
+    #[command(after_help = help::SERVE)]
     Serve(ServeArgs),
-    /// Appends real records, archives them, loses them twice and gets them back; needs nothing else
+    /// Run a self-contained demo of point-in-time recovery and disaster recovery
+    #[command(after_help = help::DEMO)]
     Demo(DemoArgs),
-    /// Examines the data directory of a stopped node; exit code 3 if it is damaged
+    /// Check the data directory of a stopped node for corruption
+    #[command(after_help = help::DOCTOR)]
     Doctor(DoctorArgs),
-    /// Prints a completion script for a shell
+    /// Print a shell completion script
+    #[command(after_help = help::COMPLETIONS)]
     Completions {
+        /// Shell to generate the script for
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
-    /// Prints docs/CONFIGURATION.md
+    /// Print the version
+    #[command(after_help = help::VERSION)]
+    Version,
+    /// Print docs/reference/configuration.md
     #[command(hide = true)]
     ConfigReference,
-    /// Prints docs/METRICS.md
+    /// Print docs/reference/metrics.md
     #[command(hide = true)]
     MetricsReference,
-    /// Prints the OpenAPI document of the HTTP interface
+    /// Print the OpenAPI document of the HTTP API
     #[command(hide = true)]
     Openapi,
 }
 
-/// How a node is configured. All settings are in docs/CONFIGURATION.md.
+/// The flags that configure a node.
 #[derive(Debug, Default, Args)]
 struct ServeArgs {
-    /// The configuration file [default: ./duramen.toml if there is one]
-    #[arg(long, value_name = "FILE", env = "DURAMEN_CONFIG")]
+    /// Configuration file [default: ./duramen.toml, if it exists]
+    #[arg(long, value_name = "FILE", env = "DURAMEN_CONFIG", hide_env_values = true)]
     config: Option<PathBuf>,
-    /// The directory that holds everything the node keeps on the local disk (node.data)
+    /// Data directory (node.data)
     #[arg(long, value_name = "DIR")]
     data: Option<String>,
-    /// The node's number in its cluster (node.id)
+    /// ID that identifies this node in logs, traces and CloudWatch; give each node its own (node.id)
     #[arg(long, value_name = "NUMBER")]
     node_id: Option<String>,
-    /// Where the archive is: s3://bucket/prefix, gs://…, az://…, file:///directory (archive.url)
+    /// Archive location: s3://bucket/prefix, gs://…, az://…, file:///…, or a directory path that begins with /, ./ or ../ (archive.url)
     #[arg(long, value_name = "URL")]
     archive: Option<String>,
-    /// The branch of the archive that the node writes (archive.branch)
+    /// Archive branch that the node writes to (archive.branch)
     #[arg(long, value_name = "NAME")]
     branch: Option<String>,
-    /// The address for clients (listen.clients)
+    /// Address of the client port, for HTTP and gRPC (listen.clients)
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<String>,
-    /// The address for operators (listen.admin)
+    /// Address of the admin port (listen.admin)
     #[arg(long, value_name = "ADDRESS")]
     admin_listen: Option<String>,
-    /// The address for the cluster's other nodes (listen.peers)
+    /// Address of the peer port, for the other nodes of the cluster (listen.peers)
     #[arg(long, value_name = "ADDRESS")]
     peer_listen: Option<String>,
-    /// The peers' addresses of all nodes of the cluster, with commas between them; the same on each (cluster.join)
+    /// Comma-separated peer addresses of all nodes in the cluster; use the same list on every node (cluster.join)
     #[arg(long, value_name = "ADDRESSES")]
     join: Option<String>,
-    /// Permits addresses that other machines can reach, without TLS and tokens (listen.allow_insecure)
+    /// Allow listening on non-loopback addresses without TLS and authentication (listen.allow_insecure)
     #[arg(long)]
     allow_insecure_listen: bool,
-    /// After a restore: takes over the newest tokens and limits of the parent branch (access.accept_restored)
+    /// After a restore, adopt the latest tokens and limits of the parent branch (access.accept_restored)
     #[arg(long)]
     accept_restored: bool,
-    /// What is logged: error, warn, info, debug, trace, or directives like info,duramen=debug (telemetry.log_level)
+    /// Server log level: error, warn, info, debug, trace, or directives such as info,duramen=debug (telemetry.log_level)
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
-    /// Any setting; may be given many times
+    /// Value for any setting; repeatable
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
-    /// Prints the effective configuration and where each value came from, and starts nothing
+    /// Validate the configuration and print each value with its source, without starting the node
     #[arg(long)]
     validate: bool,
 }
@@ -136,7 +135,11 @@ pub fn run() -> ExitCode {
             eprint!("{}", redacted(&error.to_string()));
             return ExitCode::from(EXIT_USAGE);
         }
-        Err(error) => error.exit(),
+        Err(error) => {
+            let Some(message) = redirect::message(&error) else { error.exit() };
+            eprintln!("error: {message}");
+            return ExitCode::from(EXIT_USAGE);
+        }
     };
     match cli.command {
         None => serve(&cli.serve),
@@ -154,6 +157,7 @@ pub fn run() -> ExitCode {
             clap_complete::generate(shell, &mut Cli::command(), "duramen", &mut script);
             print(&script)
         }
+        Some(Command::Version) => print(Cli::command().render_version().as_bytes()),
         Some(Command::ConfigReference) => print(config::reference().as_bytes()),
         Some(Command::MetricsReference) => print(telemetry::metrics_reference().as_bytes()),
         Some(Command::Openapi) => print(duramen_server::openapi().as_bytes()),
@@ -165,7 +169,7 @@ fn print(text: &[u8]) -> ExitCode {
     use std::io::Write as _;
     match std::io::stdout().write_all(text) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            finish(Err(anyhow::Error::new(error).context("the output can't be written")))
+            finish(Err(anyhow::Error::new(error).context("cannot write to standard output")))
         }
         _ => ExitCode::SUCCESS,
     }
@@ -176,12 +180,12 @@ fn serve(args: &ServeArgs) -> ExitCode {
     let loaded = match loaded {
         Ok(loaded) => loaded,
         Err(problems) => {
-            let mistakes = match problems.0.len() {
-                1 => "1 mistake".to_owned(),
-                count => format!("{count} mistakes"),
+            let errors = match problems.0.len() {
+                1 => "1 configuration error".to_owned(),
+                count => format!("{count} configuration errors"),
             };
             telemetry::print_error(&format!(
-                "{problems}\n{mistakes}: nothing was started. docs/CONFIGURATION.md has every setting"
+                "{problems}\n{errors}; nothing was started. All settings are described in docs/reference/configuration.md"
             ));
             return ExitCode::from(EXIT_USAGE);
         }
@@ -189,8 +193,8 @@ fn serve(args: &ServeArgs) -> ExitCode {
     if args.validate {
         for unread in &loaded.unread {
             let instead =
-                unread.instead().map_or_else(String::new, |instead| format!(": it may be {instead}"));
-            eprintln!("warning: {} is no setting, and not read{instead}", unread.name);
+                unread.instead().map_or_else(String::new, |instead| format!("; did you mean {instead}?"));
+            eprintln!("warning: {} is not a setting and is ignored{instead}", unread.name);
         }
         let config = &loaded.config;
         for loaded in [Certificate::of_listeners(&config.listen), Certificate::of_peers(&config.peers)] {
@@ -251,7 +255,7 @@ fn layers(
             None => problems.push(Problem {
                 at: Source::Flag("--set".to_owned()),
                 key: String::new(),
-                message: format!("{set:?} is not section.key=value"),
+                message: format!("{set:?} is not in the form section.key=value"),
             }),
         }
     }
@@ -279,7 +283,7 @@ fn layers(
             problems.push(Problem {
                 at: Source::Flag("--config".to_owned()),
                 key: String::new(),
-                message: format!("{} can't be read: {error}", path.display()),
+                message: format!("cannot read {}: {error}", path.display()),
             });
             None
         }
@@ -288,8 +292,10 @@ fn layers(
 }
 
 fn start(loaded: Loaded, reread: &dyn Fn() -> Result<Loaded, Problems>) -> anyhow::Result<()> {
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().enable_all().build().context("the async runtime")?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .context("cannot start the async runtime")?;
     let started = {
         let _on_the_runtime = runtime.enter();
         telemetry::start(&loaded.config).context("telemetry")?
@@ -305,9 +311,10 @@ fn start(loaded: Loaded, reread: &dyn Fn() -> Result<Loaded, Problems>) -> anyho
             // `exec` keeps the process id and arguments, so no supervisor is needed. Like a crash, it releases the sockets and the lock.
             let mut arguments = std::env::args_os();
             let name = arguments.next().unwrap_or_default();
-            let binary = std::env::current_exe().context("this binary can't be found: restart the node")?;
+            let binary = std::env::current_exe()
+                .context("cannot find this binary to restart it; restart the node manually")?;
             Err(std::process::Command::new(binary).arg0(name).args(arguments).exec())
-                .context("the restart failed: restart the node")
+                .context("the automatic restart failed; restart the node manually")
         }
     }
 }
@@ -323,7 +330,7 @@ enum ExitReason {
 fn warn_about_ignored_variables(loaded: &Loaded) {
     for unread in &loaded.unread {
         let (variable, instead) = (&unread.name, unread.instead());
-        tracing::warn!(variable, instead, "a variable of the environment is no setting, and not read");
+        tracing::warn!(variable, instead, "ignoring an environment variable that is not a setting");
     }
 }
 
@@ -337,7 +344,7 @@ fn report_ignored_data_variable(loaded: &Loaded) {
             variable = unread.name,
             instead = unread.instead(),
             data = %data.display(),
-            "the data is not where a variable of the environment says: that one is not read"
+            "using the default data directory, because the environment variable that seems meant to set it is not a setting"
         );
     }
 }
@@ -357,15 +364,15 @@ async fn run_node(
         );
     }
     warn_about_ignored_variables(&loaded);
-    let mut terminate = signal(SignalKind::terminate()).context("the handler of SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("the handler of SIGINT")?;
-    let mut hang_up = signal(SignalKind::hangup()).context("the handler of SIGHUP")?;
+    let mut terminate = signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
+    let mut hang_up = signal(SignalKind::hangup()).context("cannot install the SIGHUP handler")?;
     // Bind the ports first, so that a second node with the same ports fails before it touches any files.
     let listeners = Listeners::bind(&config.listen).await?;
     let startup = StartupStatus::default();
     let node = tokio::select! {
         node = Node::start_with_status(&config, &startup) => node?,
-        Err(error) = listeners.report_startup(&config, &startup) => return Err(error).context("the admin port"),
+        Err(error) = listeners.report_startup(&config, &startup) => return Err(error).context("the admin port failed"),
         _ = terminate.recv() => return Ok(ExitReason::Stopped),
         _ = interrupt.recv() => return Ok(ExitReason::Stopped),
     };
@@ -388,7 +395,8 @@ async fn run_node(
         tracing::warn!(
             branch,
             named = restore_branch,
-            "{BRANCH_VARIABLE} is for duramen-restore, and names another branch than this node's: a node takes --branch or archive.branch, and is told only when its directory is new"
+            "{BRANCH_VARIABLE} names a different branch from this node's, but the node ignores that variable; to choose the branch of a \
+             new data directory, use --branch or archive.branch"
         );
     }
     service_manager::ready();
@@ -411,7 +419,7 @@ async fn run_node(
         () = reloading => {}
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
-        error = serving.failed() => return Err(error).context("the task of a port has failed"),
+        error = serving.failed() => return Err(error).context("a listener task has failed"),
         error = first_panic(&mut reporters) => return Err(error).context("a background task has failed"),
         // The node can no longer keep its guarantees. Recovery after a restart determines what the disk holds.
         failure = node.failed() => {
@@ -425,7 +433,7 @@ async fn run_node(
     tracing::info!(timeout = ?config.shutdown.timeout, "stopping");
     let stop = async {
         if !serving.drain(config.shutdown.timeout).await {
-            tracing::warn!("requests under way were cut off after shutdown.timeout");
+            tracing::warn!("in-flight requests were cancelled after shutdown.timeout");
         }
         node.shutdown(config.shutdown.timeout).await?;
         serving.close().await;
@@ -461,6 +469,51 @@ mod tests {
     #[test]
     fn cli_definition_is_valid() {
         Cli::command().debug_assert();
+    }
+
+    /// Checks the help of `command`, which is invoked as `path`, and of its visible subcommands.
+    fn check_help(command: &clap::Command, path: &str) {
+        assert!(command.get_about().is_some(), "{path} has no description");
+        for argument in command.get_arguments() {
+            assert!(argument.get_help().is_some(), "{path}: {} has no description", argument.get_id());
+        }
+        let help = command.clone().term_width(0).render_long_help().to_string();
+        let section = help.lines().skip_while(|line| *line != "Examples:").skip(1);
+        let lines = section.take_while(|line| line.is_empty() || line.starts_with(' ')).map(str::trim);
+        let examples: Vec<_> = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+        assert!(examples.iter().any(|example| example.starts_with(path)), "{path} has no example");
+        for example in examples {
+            let words = example.split_whitespace().take_while(|word| !["|", ">"].contains(word));
+            let parsed = Cli::try_parse_from(words.map(|word| word.trim_matches('\'')));
+            assert!(parsed.is_ok(), "{example}: {parsed:?}");
+        }
+        for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+            check_help(subcommand, &format!("{path} {}", subcommand.get_name()));
+        }
+    }
+
+    #[test]
+    fn every_command_has_descriptions_and_valid_examples() {
+        check_help(&Cli::command(), "duramen");
+    }
+
+    #[test]
+    fn only_commands_of_other_binaries_are_redirected() {
+        for (line, binary) in [
+            ("restore", Some("duramen-restore")),
+            ("help restore", Some("duramen-restore")),
+            ("--archive ./archive hydrate", Some("duramen-restore")),
+            ("append orders", Some("duramenctl")),
+            ("expire --window 30d", Some("duramen-archiver")),
+            ("srve", None),
+            ("serve restore", None),
+            ("--data ./data serve", None),
+        ] {
+            let error = Cli::try_parse_from(std::iter::once("duramen").chain(line.split(' '))).unwrap_err();
+            let message = redirect::message(&error);
+            assert_eq!(message.is_some(), binary.is_some(), "{line}: {message:?}");
+            assert!(message.unwrap_or_default().contains(binary.unwrap_or_default()), "{line}");
+        }
     }
 
     #[test]

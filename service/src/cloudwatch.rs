@@ -23,7 +23,7 @@ pub async fn report(node: Node, config: &Config) {
     // The thread is detached, so a blocked standard output delays neither requests nor the exit of the process.
     let writer = std::thread::Builder::new().name("cloudwatch".to_owned()).spawn(move || write(queued));
     if let Err(error) = writer {
-        tracing::error!(%error, "CloudWatch gets no metrics: there is no thread to write them");
+        tracing::error!(%error, "cannot start the thread that writes CloudWatch metrics, so none will be reported");
         return;
     }
     let mut emf = EmfLines::new(config.cloudwatch.clone(), config.node.id);
@@ -48,7 +48,7 @@ fn enqueue(lines: &SyncSender<String>, line: String) -> bool {
     match lines.try_send(line) {
         Ok(()) => true,
         Err(TrySendError::Full(_)) => {
-            tracing::warn!("metrics for CloudWatch are lost: nobody reads standard output");
+            tracing::warn!("dropping CloudWatch metrics, because nothing is reading standard output");
             true
         }
         Err(TrySendError::Disconnected(_)) => false,
@@ -60,7 +60,7 @@ fn write(lines: Receiver<String>) {
         // Write the whole line at once, so that the server log can't interleave with it if both share a pipe or file.
         let mut output = io::stdout().lock();
         if let Err(error) = output.write_all(line.as_bytes()).and_then(|()| output.flush()) {
-            tracing::error!(%error, "CloudWatch gets no metrics any more: standard output can't be written");
+            tracing::error!(%error, "cannot write to standard output, so no more CloudWatch metrics will be reported");
             return;
         }
     }

@@ -18,13 +18,13 @@ use duramen_wal::datadir::{DataDir, NODE, NodeDescription};
 use duramen_wal::{Disk, RealDisk, SegmentReport};
 use serde::Serialize;
 
-/// What the doctor is asked.
+/// The arguments of `duramen doctor`.
 #[derive(Debug, Clone, Args)]
 pub struct DoctorArgs {
-    /// The data directory of a node that is not running
+    /// Data directory of the stopped node
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// Print JSON
+    /// Print the report as JSON
     #[arg(long)]
     json: bool,
 }
@@ -84,17 +84,17 @@ struct Corruption {
     problem: String,
 }
 
-const MEMBER_ADVICE: &str = "keep these files, and start the node: a cluster member reads corrupt entries from the archive, or \
-     rejoins by itself once the other nodes have committed without it. If a majority of the disks is lost or corrupt, run \
-     `duramen-restore salvage`";
+const MEMBER_ADVICE: &str = "keep these files, and start the node. A cluster member reads corrupt entries from the archive, or rejoins \
+    automatically once the other nodes have committed without it. If a majority of the disks is lost or corrupt, run `duramen-restore \
+    salvage`";
 
 /// Inspects the directory. Returns the report to print, and whether a node can start on the directory.
 pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
     // Opening a data directory creates missing parts, so first check that this already is one.
     anyhow::ensure!(
         ["node.json", "restore.json", "wal"].iter().any(|name| args.data.join(name).exists()),
-        "{} is no node's data directory, it has neither node.json nor restore.json nor wal: name the one \
-         that the node was started with",
+        "{} is not a node's data directory, because it has no node.json, restore.json or wal; set --data to the directory that the node \
+         was started with",
         args.data.display()
     );
     let disk = Arc::new(RealDisk);
@@ -135,7 +135,10 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
     if let Some((node, last)) = node.as_ref().zip(report.shards.keys().next_back())
         && last.get() > node.shards
     {
-        let problem = format!("it names {} shards, and the WAL has {last}: correct that number", node.shards);
+        let problem = format!(
+            "the file specifies {} shards, but the WAL has {last}; correct the number in the file",
+            node.shards
+        );
         damage.push(Corruption { file: args.data.join(NODE).display().to_string(), offset: 0, problem });
     }
     let mut shards = Vec::new();
@@ -172,8 +175,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
             };
         if end_is_known && archived > log.end {
             let problem = format!(
-                "shard {shard}: it was archived to index {archived}, and the log here ends at {}: it has \
-                 lost entries",
+                "shard {shard} has lost entries: it was archived up to index {archived}, but the local WAL ends at index {}",
                 log.end
             );
             lost.push(Corruption { file: directory.wal().display().to_string(), offset: 0, problem });
@@ -210,7 +212,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
             format!("a restore of branch {} has not finished ({})", restore.branch, restore.progress);
         // The progress text of a salvage already names its command.
         let is_salvage = !restore.details["salvage"].is_null();
-        let command = if is_salvage { "" } else { ": run `duramen-restore hydrate` again, and it resumes" };
+        let command = if is_salvage { "" } else { "; run `duramen-restore hydrate` again to resume it" };
         advice.push(unfinished + command);
     }
     if let Some(archive) = node.as_ref().and_then(|node| node.archive).filter(|_| activated) {
@@ -223,25 +225,23 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
     let index = corrupt_index_files(&*disk, &directory.index())?;
     if !lost.is_empty() && report.segments.is_empty() {
         advice.push(
-            "the log is gone, and `repair` can't mend what isn't there: put the files of `wal` back, if \
-             they are anywhere. Else `duramen-restore hydrate --to ANOTHER --latest --archive URL` \
-             rebuilds the node in another directory, with all that is archived"
+            "the WAL is missing, so there is nothing to repair. If you have the files of the `wal` directory, put them back. Otherwise \
+             rebuild the node from the archive in another directory with `duramen-restore hydrate --to ANOTHER --latest --archive URL`"
                 .to_owned(),
         );
         damage.append(&mut lost);
     } else if !lost.is_empty() {
         let data = args.data.display();
         advice.push(format!(
-            "run `duramen-restore repair --data {data} --archive URL`. Where that finds nothing damaged, \
-             the rest of the log is not here any more: `duramen-archiver run --data {data} --archive URL` \
-             archives what is left, and `duramen-restore hydrate --latest` rebuilds the node in another \
-             directory"
+            "run `duramen-restore repair --data {data} --archive URL`. If that finds no corruption, the end of the WAL is lost. In that \
+             case, archive the remaining entries with `duramen-archiver run --data {data} --archive URL`, and rebuild the node in \
+             another directory with `duramen-restore hydrate --latest`"
         ));
         damage.append(&mut lost);
     } else if !damage.is_empty() {
         advice.push(format!(
-            "run `duramen-restore repair --data {} --archive URL`: it rebuilds the log from the archive \
-             and from every valid frame here, and says what, if anything, is gone",
+            "run `duramen-restore repair --data {} --archive URL`. It rebuilds the WAL from the archive and the valid local frames, and \
+             reports any lost entries",
             args.data.display()
         ));
     }
@@ -251,22 +251,22 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
     }
     for (file, problem) in index {
         advice.push(format!(
-            "delete {}: the next start makes anew what it covered, or it is read from the archive",
+            "delete {}. The node then rebuilds the file at startup, or reads the affected records from the archive",
             file.display()
         ));
         damage.push(Corruption { file: file.display().to_string(), offset: 0, problem });
     }
     let can_start = advice.is_empty();
     if !bad_checkpoints.is_empty() {
-        let of_single_node = "a damaged checkpoint is rebuilt at the next start from the WAL. If the WAL doesn't begin at its \
-             first entry, the archive must be reachable then";
+        let of_single_node = "the node rebuilds a corrupt checkpoint from the WAL at startup. If the WAL no longer has the oldest \
+            entries, the archive must be reachable at that time";
         advice.push(if is_member { MEMBER_ADVICE } else { of_single_node }.to_owned());
         advice.dedup();
         damage.append(&mut bad_checkpoints);
     }
     if can_start {
-        let nothing = if advice.is_empty() { "nothing" } else { "nothing more" };
-        advice.push(format!("{nothing}: a node can start on it"));
+        let nothing = if advice.is_empty() { "nothing" } else { "nothing else" };
+        advice.push(format!("{nothing}: a node can start on this directory"));
     }
     let diagnosis = Diagnosis {
         directory: args.data.display().to_string(),
@@ -286,7 +286,12 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<(String, bool)> {
             .collect(),
         shards,
         unsynced_end: report.cut.as_ref().map(|cut| {
-            format!("{} is cut at byte {} at the next start: {}", cut.file.display(), cut.offset, cut.reason)
+            format!(
+                "{} will be truncated at byte {} at the next startup: {}",
+                cut.file.display(),
+                cut.offset,
+                cut.reason
+            )
         }),
         damage,
         advice,
@@ -304,17 +309,17 @@ fn shards_of(report: &duramen_wal::Report, node: Option<&NodeDescription>) -> BT
 
 /// The unreadable index files, each with the reason. A node starts despite them, but can't read the ranges that they cover.
 fn corrupt_index_files(disk: &dyn Disk, directory: &Path) -> anyhow::Result<Vec<(PathBuf, String)>> {
-    let mut damaged = Vec::new();
+    let mut corrupt = Vec::new();
     if !directory.is_dir() {
-        return Ok(damaged);
+        return Ok(corrupt);
     }
     for name in disk.list(directory)?.into_iter().filter(|name| name.ends_with(".index")) {
         let file = directory.join(&name);
         if let Err(error) = verify_file(disk, &file, &name) {
-            damaged.push((file, error.to_string()));
+            corrupt.push((file, error.to_string()));
         }
     }
-    Ok(damaged)
+    Ok(corrupt)
 }
 
 fn describe(found: &Diagnosis) -> Result<String, std::fmt::Error> {
@@ -330,21 +335,21 @@ fn describe(found: &Diagnosis) -> Result<String, std::fmt::Error> {
     )?;
     if let Some(restored) = &found.restored {
         let state = match restored.activated {
-            true => "activated, a node may start".to_owned(),
-            false => format!("not activated, no node starts ({})", restored.progress),
+            true => "finished, so a node can start".to_owned(),
+            false => format!("unfinished, so no node can start ({})", restored.progress),
         };
         writeln!(
             out,
-            "\nrestored\n  from branch {} of {} as of {}, begun at {}\n  as branch {}: {state}",
+            "\nrestored\n  from branch {} of {} as of {}, started at {}\n  as branch {}: {state}",
             restored.parent, restored.archive, restored.at, restored.started, restored.branch
         )?;
     }
-    writeln!(out, "\nsegments")?;
+    writeln!(out, "\nWAL segments")?;
     for segment in &found.segments {
         let state = if segment.sealed { "sealed" } else { "open" };
         writeln!(
             out,
-            "  {}  {}, good through byte {}, {state}",
+            "  {}  {}, valid through byte {}, {state}",
             segment.file,
             counted(segment.bytes, "byte"),
             segment.good_through
@@ -355,7 +360,7 @@ fn describe(found: &Diagnosis) -> Result<String, std::fmt::Error> {
         let index = |index: Option<Index>| index.map_or_else(|| "none".to_owned(), |index| index.to_string());
         writeln!(
             out,
-            "  shard {}: entries {} to before {}, committed to {}, checkpoint to {}",
+            "  shard {}: entries {}..{}, committed up to {}, checkpoint at {}",
             shard.shard,
             shard.first,
             shard.end,
@@ -364,10 +369,10 @@ fn describe(found: &Diagnosis) -> Result<String, std::fmt::Error> {
         )?;
     }
     if let Some(end) = &found.unsynced_end {
-        writeln!(out, "\nunsynced end (nothing acknowledged)\n  {end}")?;
+        writeln!(out, "\nunsynced tail (contains no acknowledged records)\n  {end}")?;
     }
     if !found.damage.is_empty() {
-        writeln!(out, "\ndamage")?;
+        writeln!(out, "\ncorruption")?;
         for damage in &found.damage {
             writeln!(out, "  {} at byte {}: {}", damage.file, damage.offset, damage.problem)?;
         }

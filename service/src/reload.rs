@@ -33,7 +33,7 @@ impl Reloader {
         let newer = match newer {
             Ok(newer) => newer,
             Err(problems) => {
-                tracing::error!(%problems, "the configuration has mistakes: the node goes on with what it has");
+                tracing::error!(%problems, "the new configuration is invalid; keeping the current one");
                 return false;
             }
         };
@@ -41,7 +41,7 @@ impl Reloader {
         let (changed, waiting): (Vec<_>, Vec<_>) =
             differing.into_iter().partition(|key| RELOADABLE.iter().any(|start| key.starts_with(start)));
         if let Err(error) = self.level.set(&newer.config.telemetry.log_level) {
-            tracing::error!(%error, "the log level stays as it is");
+            tracing::error!(%error, "cannot change the log level; keeping the current configuration");
             return false;
         }
         self.node.reschedule_snapshots(&newer.config.archive.snapshot_schedule);
@@ -52,7 +52,10 @@ impl Reloader {
         let changed = if changed.is_empty() { "nothing".to_owned() } else { changed.join(", ") };
         tracing::info!(changed, "the configuration was reloaded");
         if !waiting.is_empty() {
-            tracing::warn!(settings = waiting.join(", "), "these settings change with the next restart only");
+            tracing::warn!(
+                settings = waiting.join(", "),
+                "these changed settings take effect only after a restart"
+            );
         }
         true
     }

@@ -26,7 +26,7 @@ pub fn reloading() {
 
 /// Reports that a graceful shutdown has begun.
 pub fn stopping() {
-    notify(&[NotifyState::Stopping, NotifyState::Status("archiving what is not archived yet")]);
+    notify(&[NotifyState::Stopping, NotifyState::Status("archiving the remaining records")]);
 }
 
 /// Sends watchdog keep-alives, if the service manager asks for them, unless an unhealthy check could be fixed by a restart.
@@ -43,7 +43,7 @@ pub async fn watchdog(node: Node) {
         if !details.is_empty() {
             tracing::error!(
                 details = details.join("; "),
-                "the node is unhealthy and not reported to the service manager as alive"
+                "the node is unhealthy; withholding the watchdog keep-alive from the service manager"
             );
         } else {
             notify(&[NotifyState::Watchdog]);
@@ -53,7 +53,7 @@ pub async fn watchdog(node: Node) {
 
 fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, "the service manager can't be told");
+        tracing::warn!(%error, "cannot notify the service manager");
     }
 }
 

@@ -25,7 +25,7 @@ impl Content {
         let mut page: Option<String> = None;
         loop {
             let found =
-                client.list_streams("", 1000, page.as_deref()).await.context("listing the streams")?;
+                client.list_streams("", 1000, page.as_deref()).await.context("cannot list the streams")?;
             for info in found.items {
                 names.push(StreamName::parse(&info.name)?);
             }
@@ -58,7 +58,9 @@ impl Content {
     ) -> anyhow::Result<()> {
         let mut reader = client.reader(name, ReadOptions { as_of, ..ReadOptions::default() });
         let batches = self.streams.entry(name.clone()).or_default();
-        while let Some(batch) = reader.next_batch().await.with_context(|| format!("reading stream {name}"))? {
+        while let Some(batch) =
+            reader.next_batch().await.with_context(|| format!("cannot read stream {name}"))?
+        {
             self.records += batch.wanted().end.since(batch.wanted().start);
             let bytes = batch.batch().bytes().clone();
             self.bytes += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
@@ -89,10 +91,10 @@ impl Content {
         for (name, batches) in &expected.streams {
             let found =
                 self.streams.get(name).with_context(|| format!("{what}: stream {name} is missing"))?;
-            anyhow::ensure!(found == batches, "{what}: stream {name} is not what it was");
+            anyhow::ensure!(found == batches, "{what}: stream {name} differs from the original");
         }
         match self.streams.keys().find(|name| !expected.streams.contains_key(*name)) {
-            Some(name) => anyhow::bail!("{what}: stream {name} should not be there"),
+            Some(name) => anyhow::bail!("{what}: stream {name} should not exist"),
             None => Ok(()),
         }
     }

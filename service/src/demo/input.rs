@@ -62,7 +62,7 @@ pub fn read(args: &DemoArgs) -> anyhow::Result<Input> {
 fn parse(text: &str, path: Option<&Path>, requested: Fields<Option<String>>) -> anyhow::Result<Input> {
     let at = |number: u64| match path {
         Some(path) => format!("{}, line {number}", path.display()),
-        None => format!("line {number} of the demo's own records"),
+        None => format!("line {number} of the bundled records"),
     };
     let mut lines = Vec::new();
     for (line, number) in text.lines().zip(1u64..) {
@@ -101,7 +101,7 @@ fn parse(text: &str, path: Option<&Path>, requested: Fields<Option<String>>) -> 
         && let Some(number) =
             (1u64..).zip(text.lines()).find_map(|(number, line)| line.trim().is_empty().then_some(number))
     {
-        anyhow::bail!("{}: it is blank: remove it", at(number));
+        anyhow::bail!("{}: the line is blank; remove it", at(number));
     }
     let mut streams = BTreeMap::<StreamName, Vec<Record>>::new();
     for (number, line, members) in &lines {
@@ -132,7 +132,7 @@ type FieldCheck = fn(&str, Option<&Value>) -> Result<(), String>;
 
 fn stream(name: &str, value: Option<&Value>) -> Result<StreamName, String> {
     let Some(Value::String(text)) = value else {
-        return Err(format!("its field {name:?} names no stream"));
+        return Err(format!("the field {name:?} is missing or is not a string, so it can't name a stream"));
     };
     StreamName::parse(text).map_err(|error| error.to_string())
 }

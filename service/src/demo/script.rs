@@ -24,9 +24,9 @@ use crate::NO_TIMESTAMP;
 /// The number of records per append.
 const RECORDS_PER_APPEND: usize = 100;
 /// The branch that the demo creates for its point-in-time recovery.
-const BRANCH: &str = "before-the-mishap";
+const BRANCH: &str = "before-the-incident";
 /// The first record that is appended after the disaster recovery.
-const RECORD_AFTER_RECOVERY: &str = "it goes on";
+const RECORD_AFTER_RECOVERY: &str = "first record after recovery";
 
 /// Prints a line and ignores errors. If standard output is closed, the demo still finishes and its exit code reports the result.
 fn say(line: &str) {
@@ -70,7 +70,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     let input = input::read(args)?;
     let (data, other) = (directory.join("node"), directory.join("branch-node"));
     let url = url::Url::from_file_path(directory.join("archive"))
-        .map_err(|()| anyhow::anyhow!("{} is no absolute path", directory.display()))?
+        .map_err(|()| anyhow::anyhow!("{} is not an absolute path", directory.display()))?
         .to_string();
     let shell = ShellCommands { data: data.clone(), other: other.clone(), url: url.clone() };
     let branch = BranchName::parse(BRANCH)?;
@@ -105,10 +105,11 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
         .next()
         .map(|(name, records)| (name.clone(), records.len()))
         .context("no records")?;
-    let whose = if input.fields.stream.is_some() { "the stream that it names" } else { "one stream" };
+    let whose =
+        if input.fields.stream.is_some() { "the stream that its stream field names" } else { "one stream" };
     narrator
         .step(
-            &format!("Append every record to {whose}"),
+            &format!("Append each record to {whose}"),
             vec![shell::append(&input.fields, &first, &file)],
             append_all(&node, &input),
         )
@@ -118,7 +119,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     let half = Offset::new(u64::try_from(count / 2)?);
     let original = narrator
         .step(
-            "Read everything back, and remember it; a consumer commits its position",
+            "Read all records back and take a checksum, then commit a consumer's cursor",
             vec![
                 shell::read_all(input.streams.keys(), None),
                 format!("duramenctl cursor commit {} {cursor} {half}", shell::operand(&first)),
@@ -129,7 +130,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
                 let found = u64::try_from(input.records())?;
                 anyhow::ensure!(
                     content.records == found,
-                    "{} came back of {found} that were appended",
+                    "read back {}, but appended {found}",
                     counted(content.records, "record")
                 );
                 let summary = format!(
@@ -154,10 +155,10 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
         let polluted = by_size.get(1).unwrap_or(by_size.first().context("no streams")?).1.clone();
         (deleted, polluted)
     };
-    let wrong: Vec<String> = (1..=3).map(|n| format!("wrong record {n}")).collect();
+    let wrong: Vec<String> = (1..=3).map(|n| format!("bad record {n}")).collect();
     narrator
         .step(
-            "The mishap: somebody deletes a stream, and a program appends wrong records",
+            "Cause an incident: delete one stream, and append bad records to another",
             vec![
                 format!("duramenctl stream delete {}", shell::operand(&deleted)),
                 shell::append_lines(&polluted, &wrong),
@@ -168,13 +169,16 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
 
     narrator
         .step(
-            "Archive all of it, mishap included: a bad write is archived like a good one",
+            "Flush the archive, which records the incident like any other write",
             vec!["duramenctl archive flush".to_owned()],
             async {
                 let status = node.node.archive_flush().await?;
                 Ok((
                     (),
-                    format!("entries that wait for the archive at {}: {}", status.url, status.lag_entries),
+                    format!(
+                        "the archive at {} has caught up (unarchived entries: {})",
+                        status.url, status.lag_entries
+                    ),
                 ))
             },
         )
@@ -182,15 +186,15 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
 
     narrator
         .step(
-            "Look at the past without restoring anything",
+            "Read the streams as they were before the incident, without restoring anything",
             vec![shell::read_all(original.names(), Some(restore_time))],
             async {
                 let past = original.as_of(&node.client, restore_time).await?;
-                past.must_equal(&original, "the read as of the instant before")?;
+                past.must_equal(&original, "the read from before the incident")?;
                 Ok((
                     (),
                     format!(
-                        "as of {restore_time_text}: {}, equal byte for byte; cksum: {}",
+                        "as of {restore_time_text}: {}, identical to the original; cksum: {}",
                         counted(past.records, "record"),
                         past.cksum()
                     ),
@@ -201,7 +205,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
 
     narrator
         .step(
-            "Branch at the instant before; nothing is copied",
+            "Point-in-time recovery: create a branch from before the incident, without copying data",
             vec![format!(
                 "{} --target-time {restore_time_text}",
                 shell.restore(&format!("branch {branch} --branch main"))
@@ -216,14 +220,14 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
                     &BranchOptions::default(),
                 )
                 .await?;
-                Ok(((), format!("branch {} begins where {parent} was at {}", report.branch, report.plan.at)))
+                Ok(((), format!("branch {} starts from {parent} as of {}", report.branch, report.plan.at)))
             },
         )
         .await?;
 
     narrator
         .step(
-            "Open the branch in a second node, beside the first, and compare",
+            "Start a second node on the branch, and compare its records with the original",
             vec![
                 shell::OWN_TERMINAL.to_owned(),
                 shell.serve_branch(&branch),
@@ -235,12 +239,15 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
                 let content = Content::of(&node.client).await?;
                 content.must_equal(&original, "the branch")?;
                 let position = node.client.get_cursor(&first, &cursor).await?.offset;
-                anyhow::ensure!(position == half, "the cursor came back at {position}, not at {half}");
+                anyhow::ensure!(
+                    position == half,
+                    "the restored cursor is at offset {position} instead of {half}"
+                );
                 node.stop().await?;
                 Ok((
                     (),
                     format!(
-                        "{} in {}, equal byte for byte; cksum: {}; the cursor is at {half} again",
+                        "{} in {}, identical to the original; cksum: {}; the cursor is at offset {half}",
                         counted(content.records, "record"),
                         counted(content.streams(), "stream"),
                         content.cksum()
@@ -254,17 +261,17 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
     node.stop().await?;
     narrator
         .step(
-            "The disaster: the node's disk is gone",
+            "Cause a disaster: lose the first node's disk",
             vec![shell::STOP_FIRST.to_owned(), shell.lose_disk()],
             async {
                 std::fs::remove_dir_all(&data)?;
-                Ok(((), format!("{} is deleted", data.display())))
+                Ok(((), format!("deleted {}", data.display())))
             },
         )
         .await?;
 
     narrator
-        .step("Rebuild the node from the archive alone", vec![shell.hydrate()], async {
+        .step("Disaster recovery: rebuild the node from the archive alone", vec![shell.hydrate()], async {
             let options = HydrateOptions::new(NodeId::new(1));
             let report =
                 duramen_restore::hydrate(&store, &main_branch()?, &Target::Latest, &data, &options).await?;
@@ -274,7 +281,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
             Ok((
                 (),
                 format!(
-                    "{segments} and {snapshots}, {bytes}, all verified; it goes on as branch {}",
+                    "downloaded and verified {segments} and {snapshots} ({bytes}); the node continues on branch {}",
                     report.branch
                 ),
             ))
@@ -283,7 +290,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
 
     narrator
         .step(
-            "Start it again and compare with what it held",
+            "Start the rebuilt node, compare its records with those before the disaster, and append another",
             vec![
                 shell::OWN_TERMINAL.to_owned(),
                 shell.serve(),
@@ -302,7 +309,7 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
                 Ok((
                     (),
                     format!(
-                        "{}, equal byte for byte; cksum: {}; the next one got offset {}",
+                        "{}, identical to those before the disaster; cksum: {}; the new record has offset {}",
                         counted(content.records, "record"),
                         content.cksum(),
                         appended.offsets.start
@@ -323,14 +330,14 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
                     let verdict = report.verdict;
                     anyhow::ensure!(
                         verdict.is_clean(),
-                        "{} objects are damaged: {:?}",
+                        "{} objects are corrupt: {:?}",
                         verdict.findings.len(),
                         verdict.findings
                     );
                     Ok((
                         (),
                         format!(
-                            "{}, {}: all as they were written",
+                            "{}, {}: no corruption found",
                             counted(verdict.objects, "object"),
                             counted(verdict.bytes, "byte")
                         ),
@@ -340,16 +347,16 @@ pub async fn play(args: &DemoArgs, directory: &Path) -> anyhow::Result<()> {
             .await?;
     }
     let took = clock.monotonic().saturating_sub(begun);
-    say(&format!("Done in {:.1} s: every comparison held.", took.as_secs_f64()));
+    say(&format!("Done in {:.1} s. All comparisons passed.", took.as_secs_f64()));
     say(&match args.keep {
         Some(_) => format!(
-            "Everything is in {}, where the commands above work as they are: begin with the node of step 1. \
-             The past and the branch (steps 6 and 8) give the same sums again. Step 2 appends the records \
-             once more; run it before step 4, whose stream is already deleted.",
+            "The demo's files are in {}, and you can run the commands above unchanged. First start the node as in step 1. Steps 6 and 8 \
+             give the same checksums again. Step 2 appends the records a second time; run it before step 4, because the stream that \
+             step 4 deletes no longer exists.",
             directory.display()
         ),
         None => {
-            "Its directory is gone again. With --keep DIR it stays, and the commands work in it.".to_owned()
+            "The demo's files have been removed. To keep them and try the commands yourself, run `duramen demo --keep DIR`.".to_owned()
         }
     });
     Ok(())
@@ -396,8 +403,5 @@ async fn cause_incident(
     node.client.delete_stream(deleted).await?;
     let wrong: Vec<Record> = wrong.iter().map(|text| record(text)).collect();
     let appended = node.client.append(polluted, &wrong, &AppendOptions::default()).await?;
-    Ok((
-        (),
-        format!("{deleted} is deleted; {polluted} has wrong records from offset {}", appended.offsets.start),
-    ))
+    Ok(((), format!("deleted {deleted}; {polluted} has bad records from offset {}", appended.offsets.start)))
 }

@@ -12,9 +12,9 @@ use super::input::Fields;
 const OTHER_CLIENTS: &str = "127.0.0.1:7800";
 const OTHER_ADMIN: &str = "127.0.0.1:7802";
 /// Precedes a `serve` command, which occupies its terminal until the node is stopped.
-pub const OWN_TERMINAL: &str = "# in a terminal of its own:";
+pub const OWN_TERMINAL: &str = "# in a separate terminal:";
 /// Precedes the command that deletes the data directory.
-pub const STOP_FIRST: &str = "# stop the node of step 1 with Ctrl-C, then:";
+pub const STOP_FIRST: &str = "# stop the node from step 1 with Ctrl-C, then:";
 
 /// The paths and the archive URL that the commands share.
 #[derive(Debug)]

@@ -48,9 +48,10 @@ async fn live_node_exports_only_documented_metrics() {
     expect_error(node.client.get(node.stream("none")), 404, "unknown_stream").await;
     let text = expect(node.client.get(node.admin("/metrics")), StatusCode::OK).await;
     let text = text.as_str().unwrap();
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/METRICS.md")).unwrap();
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md"))
+        .unwrap();
     for name in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
-        assert!(page.contains(&format!("| `{name}` |")), "{name} is not in docs/METRICS.md");
+        assert!(page.contains(&format!("| `{name}` |")), "{name} is not in docs/reference/metrics.md");
     }
     assert!(text.contains("duramen_errors_total{code=\"unknown_stream\"} 1"), "{text}");
     node.stop().await;

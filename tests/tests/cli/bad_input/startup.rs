@@ -50,7 +50,7 @@ fn all_configuration_errors_are_reported_with_their_lines() -> Result<()> {
     for serve in [&["serve"][..], &[], &["serve", "--validate"]] {
         let tool = Tool::node()?.args(serve.to_vec()).args(["--config"]).args([file.as_os_str()]);
         let output = tool.fail(2, &parts)?;
-        let summary = output.lines().find(|line| line.contains("docs/CONFIGURATION.md"));
+        let summary = output.lines().find(|line| line.contains("docs/reference/configuration.md"));
         ensure!(summary.is_some_and(|line| line.contains('3')), "no count of the errors: {output}");
     }
     // The same file, named by the environment variable.
