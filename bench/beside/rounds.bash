@@ -1,4 +1,4 @@
-# What `run` and `cluster` share: their arguments, NATS, a scratch folder, and rounds with their medians.
+# Code that `run` and `cluster` share: argument parsing, NATS, a temporary directory, and repeated rounds with their medians.
 # shellcheck shell=bash
 
 programs=$(cd "${1:?the folder with duramen and duramen-bench is missing, like target/release}" && pwd)
@@ -29,7 +29,7 @@ await() {
     (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null && return
     sleep 0.1
   done
-  echo "nothing answers on port $1:" >&2
+  echo "nothing is listening on port $1:" >&2
   cat "$scratch"/*.log >&2
   exit 1
 }
@@ -41,12 +41,12 @@ duramen() {
   python3 -c 'import json, sys; print(json.dumps(json.load(sys.stdin)["measurements"][0]))' < "$scratch/ours.json"
 }
 
-# note WORKLOAD SYSTEM: keeps the rate of the measurement on standard input.
+# note WORKLOAD SYSTEM: records the rate of the measurement on standard input.
 note() {
   python3 -c 'import json, sys; print(json.dumps([*sys.argv[1:], json.load(sys.stdin)["records_per_second"]]))' "$@" >> "$scratch/results"
 }
 
-# Calls `round` again and again; prints each median, the range, and Duramen's ratio to it.
+# Calls `round` repeatedly, then prints each median, the range, and Duramen's ratio to it.
 compare() {
   for number in $(seq "$rounds"); do
     echo "round $number of $rounds" >&2

@@ -1,8 +1,8 @@
-// Appends to Kafka as duramen-bench does to a node, and prints one JSON line: records acknowledged a second.
+// Appends to Kafka as duramen-bench does to a node, and prints one JSON line: acknowledged records per second.
 //
 //   java -cp 'LIBRARIES/*' Producers.java BOOTSTRAP PRODUCERS BATCH SECONDS
 //
-// With BATCH 1 each producer sends one record, waits for its acknowledgement, and goes on; else each keeps five batches in flight.
+// With BATCH 1, each producer keeps one record in flight. Otherwise each producer keeps five batches in flight.
 
 import java.util.ArrayList;
 import java.util.Locale;
@@ -17,7 +17,7 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 
 class Producers {
   static final int SIZE = 1024;
-  // The virtual machines of both sides compile meanwhile.
+  // The warm-up lets the JIT compilers of the client and the broker finish.
   static final double WARM_UP = 10;
 
   public static void main(String[] arguments) throws Exception {
@@ -60,7 +60,7 @@ class Producers {
     settings.put("acks", "all");
     settings.put("compression.type", "none");
     settings.put("linger.ms", batch == 1 ? "0" : "5");
-    // Room for what a record takes beside its value.
+    // Allow for each record's overhead in addition to its value.
     settings.put("batch.size", String.valueOf(batch == 1 ? 0 : batch * (SIZE + 32)));
     return new KafkaProducer<>(settings, new ByteArraySerializer(), new ByteArraySerializer());
   }

@@ -141,8 +141,8 @@ impl Ceilings {
         }
         let pauses = self.pauses.map(|pauses| {
             format!(
-                "\n Pauses of threads that only read the clock, one on each core: {:.1} a second of \
-                 more than 0.5 ms, the longest {:.1} ms, {:.1} ms a second",
+                "\n Scheduling pauses, measured by one busy thread per core: {:.1} per second longer than 0.5 ms, the longest {:.1} ms, \
+                 {:.1} ms per second in total",
                 pauses.per_second, pauses.longest_ms, pauses.ms_per_second
             )
         });

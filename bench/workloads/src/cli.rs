@@ -16,110 +16,116 @@ use duramen_types::{Acknowledgement, Choice as _};
 use crate::content::Content;
 use crate::workload::Workload;
 
-/// Measures a Duramen node, and what bounds it on this machine.
-///
-/// Without --node it starts nodes of its own, each in a process and a directory of its own that goes afterwards; for the
-/// workloads with an archive also a MinIO, which is built from source once. Every workload is bounded in time.
+const AFTER_HELP: &str = "\
+Without --node, the benchmark starts its own nodes. Each runs in a separate process and a temporary directory. Workloads with an \
+archive also start MinIO, which is built from source on first use. Every workload has a time limit.
+
+Examples:
+  duramen-bench --list
+  duramen-bench append-1 batches --directory /mnt/ssd
+  duramen-bench --node http://127.0.0.1:7700 --json results.json";
+
+/// Benchmark a Duramen node, and measure the limits of this machine's disk, gRPC and object store
 #[derive(Debug, Parser)]
-#[command(name = "duramen-bench")]
+#[command(name = "duramen-bench", after_help = AFTER_HELP)]
 pub struct Cli {
-    /// What to measure, or `all` that can be measured [default: what runs against any node]
+    /// Workloads to run, or `all`; see --list [default: the basic append and read workloads, which can run against any node]
     #[arg(value_name = "WORKLOAD")]
     pub workloads: Vec<String>,
-    /// A node that runs already, like http://127.0.0.1:7700; it gets streams named bench-…
+    /// Client URL of a running node, such as http://127.0.0.1:7700; the benchmark creates streams named bench-… on it
     #[arg(long, value_name = "URL")]
     pub node: Option<String>,
-    /// The process of that node, if it is on this machine: for its processor time and memory
+    /// Process ID of that node, if it runs on this machine, to measure its CPU time and memory
     #[arg(long, value_name = "PID", requires = "node")]
     pub pid: Option<u32>,
-    /// A file with a token for that node, to append, read and administer in the tenant default [env: DURAMEN_TOKEN_FILE, DURAMEN_TOKEN]
+    /// File with a token that may append, read and administer in the tenant `default` [env: DURAMEN_TOKEN_FILE, DURAMEN_TOKEN]
     #[arg(long, value_name = "FILE", requires = "node")]
     token_file: Option<PathBuf>,
-    /// The authority of that node's certificate [env: DURAMEN_CA]
+    /// CA certificate for verifying that node [env: DURAMEN_CA]
     #[arg(long, value_name = "FILE", requires = "node")]
     ca: Option<PathBuf>,
-    /// Gives our own nodes TLS on all ports, and has them require tokens; needs openssl
+    /// Start nodes with TLS on all ports and token authentication; needs openssl
     #[arg(long, conflicts_with = "node")]
     pub secure: bool,
-    /// Lists the workloads
+    /// List the workloads
     #[arg(long)]
     pub list: bool,
-    /// How long each measurement takes, about
+    /// Approximate duration of each measurement
     #[arg(long, default_value = "5", value_parser = duration)]
     pub seconds: Duration,
-    /// Only the workloads, without the ceilings of disk, store and gRPC
+    /// Skip measuring the limits (ceilings) of the disk, the object store and gRPC
     #[arg(long)]
     pub no_ceilings: bool,
-    /// Gives our own nodes an archive, in a MinIO, in workloads that do without one too
+    /// Start nodes with an archive in MinIO, even for workloads that don't need one
     #[arg(long, conflicts_with = "node")]
     pub archive: bool,
-    /// Connections that the producers of single records share, each with a session and a stream of its own
-    /// [default: one for each]
+    /// Number of connections that the single-record producers share; each producer has its own session and stream [default: one per
+    /// producer]
     #[arg(long)]
     pub connections: Option<NonZeroUsize>,
-    /// What appends wait for: local, quorum or archived. With local, producers are not idempotent, so that a cluster answers them
-    /// before the commit [default: the node's]
+    /// Acknowledgement level: local, quorum or archived. With local, producers are not idempotent, so that a cluster can acknowledge
+    /// before the commit [default: the node's level]
     #[arg(long, value_name = "LEVEL", value_parser = level)]
     pub ack: Option<Acknowledgement>,
-    /// Bytes of each record's value
+    /// Size of each record's value in bytes
     #[arg(long, default_value = "1024")]
     pub record_bytes: NonZeroUsize,
-    /// What the records of the batches workloads hold
+    /// Record content in the batch workloads
     #[arg(long, value_enum, default_value = "text")]
     pub content: Content,
-    /// Producers of the batches workloads, each with a connection and a stream
+    /// Number of producers in the batch workloads, each with its own connection and stream
     #[arg(long, default_value = "4")]
     pub producers: NonZeroUsize,
-    /// Records in each batch
+    /// Number of records per batch
     #[arg(long, default_value = "100")]
     pub batch_records: NonZeroUsize,
-    /// Batches of one producer that wait for their acknowledgement at once; up to 5 they are an idempotent producer's
+    /// Maximum unacknowledged batches per producer; with 5 or fewer, producers are idempotent
     #[arg(long, default_value = "5")]
     pub in_flight: NonZeroUsize,
-    /// How long each measurement of the sustained and stopped-follower workloads takes
+    /// Duration of each measurement in the sustained and stopped-follower workloads
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = duration)]
     pub sustained_seconds: Duration,
-    /// How long the soak workload takes
+    /// Duration of the soak workload
     #[arg(long, value_name = "SECONDS", default_value = "1200", value_parser = duration)]
     pub soak_seconds: Duration,
-    /// What the restart and rejoin workloads append first
+    /// Amount of data that the restart and rejoin workloads append first
     #[arg(long, default_value = "10GiB")]
     pub local_bytes: ByteSize,
-    /// What the hydrate and archiver workloads have in the archive
+    /// Archive size in the branch, hydrate and archiver workloads
     #[arg(long, default_value = "4GiB")]
     pub archive_bytes: ByteSize,
-    /// How often the failover workload kills the leader
+    /// Number of times that the failover workload kills the leader
     #[arg(long, default_value = "50")]
     pub kills: NonZeroUsize,
-    /// Where our own nodes keep their files: the disk that is measured [default: the system's directory for temporary files]
+    /// Directory for the nodes' files, on the disk to measure [default: the system's temporary directory]
     #[arg(long, value_name = "DIR")]
     pub directory: Option<PathBuf>,
-    /// The `duramen` program for our own nodes, to compare builds [default: the one that this is built with]
+    /// `duramen` binary to start nodes with, for comparing builds [default: the node built into this binary]
     #[arg(long, value_name = "FILE", conflicts_with = "node")]
     pub program: Option<PathBuf>,
-    /// A setting of our own nodes; may be given many times
+    /// Setting for the nodes that the benchmark starts; repeatable
     #[arg(long, value_name = "SECTION.KEY=VALUE", conflicts_with = "node")]
     pub set: Vec<String>,
-    /// Threads of the load generator's runtime
+    /// Number of load generator threads
     #[arg(long, default_value = "1")]
     pub threads: NonZeroUsize,
-    /// Writes everything that was measured to a file
+    /// File to write all results to, as JSON
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Draws latency against rate (the sweep workload)
+    /// File to write the sweep workload's plot of latency against rate to, as SVG
     #[arg(long, value_name = "FILE")]
     pub svg: Option<PathBuf>,
 }
 
 fn level(text: &str) -> Result<Acknowledgement, &'static str> {
-    Acknowledgement::parse(text).ok_or("local, quorum or archived is expected")
+    Acknowledgement::parse(text).ok_or("expected local, quorum or archived")
 }
 
 /// Parses a number of seconds between 0.1 and one day.
 fn duration(text: &str) -> Result<Duration, String> {
     match text.parse::<f64>() {
         Ok(seconds) if (0.1..=86_400.0).contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
-        _ => Err("a number of seconds from 0.1 to 86400 is expected".to_owned()),
+        _ => Err("expected a number of seconds from 0.1 to 86400".to_owned()),
     }
 }
 
@@ -138,19 +144,19 @@ impl Cli {
     pub async fn check(&self, workloads: &[Workload]) -> Result<()> {
         if let Some(url) = &self.node {
             if let Some(own) = workloads.iter().find(|each| !each.runs_anywhere()) {
-                bail!("{} starts and stops nodes of its own: leave --node out", own.name());
+                bail!("the workload {} starts and stops its own nodes; remove --node", own.name());
             }
             let once = ConnectOptions { retry_for: Duration::ZERO, ..ConnectOptions::default() };
             let probe = async {
                 Client::connect_as(url, &self.credentials()?, once).await?.list_streams("", 1, None).await
             };
             probe.await.with_context(|| {
-                format!("{url} doesn't answer as a node does to its clients (by default on port 7700, not on the operators')")
+                format!("cannot reach a node at {url}; --node needs the client port (default 7700), not the admin port")
             })?;
         } else if in_memory(&self.directory()) {
             eprintln!(
-                "duramen-bench: {} is in memory, where an fsync costs nothing: name a directory on the disk to measure by \
-                 --directory",
+                "duramen-bench: {} is on an in-memory file system, where fsync does nothing; set --directory to a directory on the disk \
+                 that you want to measure",
                 self.directory().display()
             );
         }
@@ -162,10 +168,10 @@ impl Cli {
             program.metadata().with_context(|| program.display().to_string())?;
         }
         if self.record_bytes.get() > MAX_BATCH_BYTES {
-            bail!("--record-bytes: no node takes a record of more than {MAX_BATCH_BYTES} bytes");
+            bail!("--record-bytes: a record can have at most {MAX_BATCH_BYTES} bytes");
         }
         if self.svg.is_some() && !workloads.contains(&Workload::Sweep) {
-            bail!("--svg draws what the workload sweep measures: name it too");
+            bail!("--svg plots the results of the sweep workload; add `sweep` to the workloads");
         }
         for path in self.json.iter().chain(&self.svg) {
             writable(path).with_context(|| path.display().to_string())?;

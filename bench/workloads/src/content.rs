@@ -12,11 +12,11 @@ use serde::Serialize;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Content {
-    /// Lines like those of a service's log: about a quarter is left of them.
+    /// Lines like those of a server log, which compress to about a quarter of their size
     Text,
-    /// Random bytes: nothing is gained.
+    /// Random bytes, which don't compress
     Random,
-    /// One of each, in turn.
+    /// Alternating text and random records
     Mixed,
 }
 

@@ -36,6 +36,7 @@ use crate::workload::{Bench, Workload};
 pub fn run(version: &'static str) -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.first().map(String::as_str) {
+        Some("version") => return finish(print_line(&format!("duramen-bench {version}")).map(drop)),
         Some(ceiling::echo::ARGUMENT) => return finish(ceiling::echo::serve()),
         Some(restore::BRANCH | restore::HYDRATE | restore::VERIFY) => {
             return finish(restore::main(&arguments));
@@ -93,7 +94,7 @@ fn ignores_sighup() -> bool {
 fn print_line(text: &str) -> Result<bool> {
     match writeln!(io::stdout(), "{text}") {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
-        printed => printed.context("the output can't be written").map(|()| true),
+        printed => printed.context("cannot write to standard output").map(|()| true),
     }
 }
 

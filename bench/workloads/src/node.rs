@@ -80,7 +80,7 @@ impl Archive {
         let server: Arc<S3Server> = s3_server()?;
         if server.kind() == ServerKind::InProcess {
             bail!(
-                "no MinIO can be had ({}); name a server by DURAMEN_TEST_S3_ENDPOINT, or leave the workloads with an archive out",
+                "MinIO is not available ({}); set DURAMEN_TEST_S3_ENDPOINT to an S3 server, or skip the workloads that need an archive",
                 duramen_tests::object_store_used()?
             );
         }
@@ -111,12 +111,11 @@ impl NodeFactory {
 
     /// Fails unless the disk has 1.5 times `bytes` free. Otherwise the workload would measure a full disk, which other processes use too.
     pub fn ensure_free_space(&self, bytes: u64) -> Result<()> {
-        let free = RealDisk.available(&self.directory).context("the disk's free space")?;
+        let free = RealDisk.available(&self.directory).context("cannot determine the free disk space")?;
         let needed = bytes / 2 * 3;
         anyhow::ensure!(
             free >= needed,
-            "{} has {} MiB free and the workload wants {} MiB: choose another --directory, or less by \
-             --local-bytes or --archive-bytes",
+            "{} has {} MiB free, but the workload needs {} MiB; choose another --directory, or lower --local-bytes or --archive-bytes",
             self.directory.display(),
             free >> 20,
             needed >> 20
@@ -127,8 +126,8 @@ impl NodeFactory {
     /// Creates a node with a new directory, without starting it.
     pub fn prepare(&self) -> Result<ManagedNode> {
         let directory = tempfile::Builder::new().prefix("duramen-bench-").tempdir_in(&self.directory);
-        let directory =
-            directory.with_context(|| format!("{} takes no directory", self.directory.display()))?;
+        let directory = directory
+            .with_context(|| format!("cannot create a directory in {}", self.directory.display()))?;
         Ok(ManagedNode {
             factory: self.clone(),
             settings: self.secure.iter().flat_map(|secure| secure.settings.clone()).collect(),
@@ -155,7 +154,7 @@ impl ManagedNode {
     pub fn start(&mut self) -> Result<Duration> {
         let mut command = match &self.factory.program {
             Some(program) => Command::new(program),
-            None => Command::new(std::env::current_exe().context("this program's own file")?),
+            None => Command::new(std::env::current_exe().context("cannot find this binary")?),
         };
         // Settings in the caller's environment must not affect the measurement.
         for (name, _) in std::env::vars_os() {
@@ -180,7 +179,7 @@ impl ManagedNode {
         let url = format!("http://{admin}/ready");
         while get(&url).is_err() {
             if deadline.has_passed() || !process.is_running() {
-                bail!("the node does not get ready:\n{}", process.output());
+                bail!("the node did not become ready:\n{}", process.output());
             }
             std::thread::sleep(READY_POLL_INTERVAL);
         }
@@ -199,7 +198,7 @@ impl ManagedNode {
         running.process.signal(Signal::Terminate)?;
         let status = running.process.wait(Deadline::after_secs(START_STOP_TIMEOUT_SECS))?;
         if !status.success() {
-            bail!("the node ended with {status}:\n{}", running.process.output());
+            bail!("the node exited with {status}:\n{}", running.process.output());
         }
         Ok(())
     }
@@ -266,7 +265,7 @@ impl Target {
     }
 
     fn admin_url(&self, path: &str) -> Result<String> {
-        Ok(format!("{}{path}", self.admin.as_ref().context("the operators' address is not known")?))
+        Ok(format!("{}{path}", self.admin.as_ref().context("the node's admin address is unknown")?))
     }
 
     fn admin_request(&self, method: Method, path: &str) -> Result<serde_json::Value> {

@@ -21,12 +21,12 @@ impl Pacer {
     /// Must be called within a tokio runtime.
     #[expect(
         deprecated,
-        reason = "its successor is unsafe: the caller vouches that the descriptor stays open, as one that is owned does"
+        reason = "the replacement is unsafe, because the caller must keep the descriptor open; an owned descriptor stays open"
     )]
     pub fn new(clock: SystemClock) -> Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
-        let timer = timerfd_create(TimerfdClockId::Monotonic, flags).context("a timer")?;
-        Ok(Self { timer: AsyncFd::new(timer).context("a timer")?, clock })
+        let timer = timerfd_create(TimerfdClockId::Monotonic, flags).context("the pacing timer failed")?;
+        Ok(Self { timer: AsyncFd::new(timer).context("the pacing timer failed")?, clock })
     }
 
     /// Waits until the clock reaches `moment`. Yields once if that time has already passed.
@@ -43,12 +43,13 @@ impl Pacer {
                 tv_nsec: left.subsec_nanos().into(),
             },
         };
-        timerfd_settime(self.timer.get_ref(), TimerfdTimerFlags::empty(), &spec).context("a timer")?;
+        timerfd_settime(self.timer.get_ref(), TimerfdTimerFlags::empty(), &spec)
+            .context("the pacing timer failed")?;
         loop {
-            let mut ready = self.timer.readable().await.context("a timer")?;
+            let mut ready = self.timer.readable().await.context("the pacing timer failed")?;
             let mut expirations = [0; 8];
             match ready.try_io(|timer| Ok(rustix::io::read(timer.get_ref(), &mut expirations)?)) {
-                Ok(read) => return read.map(drop).context("a timer"),
+                Ok(read) => return read.map(drop).context("the pacing timer failed"),
                 Err(_) => continue,
             }
         }

@@ -38,7 +38,7 @@ fn draw(to: &Path, title: &str, measured: &[&Measurement]) -> Result<(), Box<dyn
     chart
         .configure_mesh()
         .x_desc("records per second")
-        .y_desc("ms from the moment due to the acknowledgement")
+        .y_desc("ms from the scheduled send time to the acknowledgement")
         .x_label_formatter(&|rate| format!("{rate:.0}"))
         .y_label_formatter(&|latency| format!("{latency}"))
         .light_line_style(RGBColor(0xee, 0xee, 0xee))

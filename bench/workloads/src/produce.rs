@@ -22,7 +22,7 @@ pub const DUE_BYTES: usize = 8;
 /// An append in flight: its start time, its acknowledgement, and the permit that it holds until it is acknowledged.
 type PendingAppend = (Duration, AckFuture, Option<OwnedSemaphorePermit>);
 
-const RECEIVER_CLOSED: &str = "nobody waits for answers any more";
+const RECEIVER_CLOSED: &str = "the receiver of acknowledgements has stopped";
 
 /// Records the latency of each acknowledgement as it arrives, independently of the sender.
 async fn collect_latencies(
@@ -109,7 +109,7 @@ pub async fn one_at_a_time(target: &Target, workload: &str, how: Singles) -> Res
         latencies.add(&task.await??)?;
     }
     let setting = format!(
-        "{} connections, {count} {} and streams; {record_bytes} B records, one at a time each",
+        "{} connections, {count} {} and streams; {record_bytes} B records, one in flight each",
         connections.min(count),
         if as_calls { "callers" } else { "sessions" }
     );
@@ -206,7 +206,7 @@ pub async fn batches(target: &Target, workload: &str, how: Batches) -> Result<Me
         latencies.add(&task.await??)?;
     }
     let Batches { producers, records, record_bytes, in_flight, content, .. } = how;
-    let rate = how.rate.map_or(String::new(), |rate| format!(", {rate:.0} MiB/s asked for"));
+    let rate = how.rate.map_or(String::new(), |rate| format!(", target rate {rate:.0} MiB/s"));
     let setting = format!(
         "{producers} connections and streams; batches of {records} records of {record_bytes} B ({content:?}), \
          {in_flight} in flight each{rate}"

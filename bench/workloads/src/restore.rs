@@ -52,7 +52,7 @@ pub fn verify(archive: &Archive) -> Result<RestoreStats> {
 }
 
 fn run(archive: &Archive, arguments: &[&str]) -> Result<RestoreStats> {
-    let mut command = Command::new(std::env::current_exe().context("this program's own file")?);
+    let mut command = Command::new(std::env::current_exe().context("cannot find this binary")?);
     command.args(arguments).envs(archive.environment());
     let mut process = Process::start("a restore", &mut command)?;
     let deadline = Deadline::after_secs(RESTORE_TIMEOUT_SECS);
@@ -82,7 +82,7 @@ async fn restore(arguments: &[String]) -> Result<(Duration, duramen_restore::Rea
     let (parent, name) = (BranchName::parse(PARENT_BRANCH)?, BranchName::parse(name)?);
     if what == VERIFY {
         let report = duramen_restore::verify(&store, &name, &VerifyOptions::new(Depth::Full)).await?;
-        anyhow::ensure!(report.is_clean(), "the archive is damaged: {report:?}");
+        anyhow::ensure!(report.is_clean(), "the archive is corrupt: {report:?}");
         return Ok((clock.monotonic(), duramen_restore::Reach::default()));
     }
     let target = Target::LatestPerShard;

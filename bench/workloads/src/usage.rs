@@ -17,7 +17,7 @@ pub struct Memory {
 
 /// Returns the user and kernel CPU time of all of a process's threads.
 pub fn cpu(pid: u32) -> Result<Duration> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).context("the process is gone")?;
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).context("the process has exited")?;
     // The process name is in parentheses and may contain any character.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
     let mut ticks = fields.split_whitespace().skip(11).map_while(|field| field.parse::<u64>().ok());
@@ -28,7 +28,7 @@ pub fn cpu(pid: u32) -> Result<Duration> {
 }
 
 pub fn memory(pid: u32) -> Result<Memory> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).context("the process is gone")?;
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).context("the process has exited")?;
     let field = |name: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(name))?;
         let kib: u64 = line.trim_start_matches(':').split_whitespace().next()?.parse().ok()?;

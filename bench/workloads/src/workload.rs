@@ -28,64 +28,64 @@ pub const TAIL_RATE: f64 = 10_000.0;
 /// A workload. Workloads that start, stop or fill a managed node can't run against an external node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
-    /// One producer, one record at a time
+    /// 1 producer with one record in flight
     #[value(name = "append-1")]
     Append1,
-    /// Ten producers, each one record at a time
+    /// 10 producers, each with one record in flight
     #[value(name = "append-10")]
     Append10,
-    /// A hundred producers, each one record at a time
+    /// 100 producers, each with one record in flight
     #[value(name = "append-100")]
     Append100,
-    /// Batches, pipelined
+    /// Pipelined batches
     Batches,
-    /// 10 MiB/s of 8 KiB records on a schedule
+    /// 8 KiB records at a fixed rate of 10 MiB/s
     Steady,
-    /// Latency at growing rates, up to what the node can do; plotted
+    /// Latency at increasing rates, up to the node's maximum; see --svg
     Sweep,
-    /// From append to delivery at a reader that follows, at 10,000 records/s
+    /// End-to-end latency from append to a tailing reader, at 10,000 records/s
     Tail,
-    /// One reader from the beginning of 1 GiB in batches of 100, from page cache
+    /// One reader of a 1 GiB stream in the page cache, with 100 records per batch
     CatchUp,
-    /// The same of batches of one record
+    /// Like catch-up, with one record per batch
     CatchUpSingle,
-    /// What TLS and tokens cost single appends, in sessions and as calls, and batches: a node with them and one without, in turns
+    /// Overhead of TLS and tokens for single appends (sessions and unary calls) and batches, alternating between two nodes
     TlsAndTokens,
-    /// 1,000 records/s of one tenant, in turns: alone, beside a limited tenant's batches or single records, and beside one without a limit
+    /// One tenant at 1,000 records/s: alone, with a rate-limited tenant's batches or single records, and with an unlimited tenant
     NoisyTenant,
-    /// Starts with an empty directory, and with --local-bytes in it
+    /// Startup time with an empty data directory, and with --local-bytes of data
     Restart,
-    /// Memory and processor time of a node that does nothing
+    /// Memory and CPU time of an idle node
     Idle,
     /// Memory with 100,000 streams
     Streams,
     /// Memory with 10,000 idle connections
     Connections,
-    /// Batches with an archive for --sustained-seconds: 150 MiB/s of text, then 100 MiB/s of random records
+    /// Batches with an archive, for --sustained-seconds: 150 MiB/s of text, then 100 MiB/s of random records
     Sustained,
     /// 10 MiB/s of 8 KiB records with an archive
     SteadyArchive,
     /// One reader of a stream that is only in the archive
     Cold,
-    /// Branches an archive of --archive-bytes, three times, and starts a node on each branch
+    /// Time to branch an archive of --archive-bytes and start a node on the branch, three times
     Branch,
-    /// Rebuilds a node from --archive-bytes in the archive, and branches it
+    /// Time to rebuild a node from an archive of --archive-bytes, and to branch that archive
     Hydrate,
-    /// Rebuilds a node from --archive-bytes, then again once nine tenths of each stream are trimmed
+    /// Time to rebuild a node from --archive-bytes, before and after trimming 90% of each stream
     HydrateTrimmed,
-    /// The archiver alone, catching up --archive-bytes
+    /// Upload throughput for a backlog of --archive-bytes, without other load
     Archiver,
-    /// Mixed load with an archive for --soak-seconds, consumers at the tail and far behind: what grows is an error
+    /// Mixed load with an archive and tailing and lagging consumers, for --soak-seconds; fails if memory, lag or disk usage keeps growing
     Soak,
-    /// Three nodes, one producer; the leader is killed --kills times, and started again: the pauses of appends
+    /// Append pauses of one producer on three nodes, while the leader is killed and restarted --kills times
     Failover,
-    /// Memory and processor time of three nodes that do nothing
+    /// Memory and CPU time of three idle nodes
     IdleCluster,
-    /// Three nodes with --local-bytes of history; one is wiped, and comes back
+    /// Time for a wiped node to rejoin a three-node cluster with --local-bytes of history
     Rejoin,
-    /// Three nodes with a follower stopped, and three that are well, in turns: each gets 10 MiB/s of 8 KiB records for --sustained-seconds
+    /// Three nodes with a stopped follower, compared with three healthy nodes: 10 MiB/s of 8 KiB records for --sustained-seconds
     StoppedFollower,
-    /// Three nodes at 1,000 records/s over 8 streams; each is stopped and started in turn, ten times
+    /// Ten rolling restarts of three nodes, at 1,000 records/s over 8 streams
     RollingRestart,
 }
 
@@ -121,7 +121,7 @@ pub fn named(names: &[String]) -> Result<Vec<Workload>> {
     }
     let find = |name: &String| {
         Workload::from_str(name, false)
-            .map_err(|_| anyhow::anyhow!("there is no workload {name:?}; there are\n{}", list()))
+            .map_err(|_| anyhow::anyhow!("unknown workload {name:?}; the workloads are:\n{}", list()))
     };
     names.iter().map(find).collect()
 }

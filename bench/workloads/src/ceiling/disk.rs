@@ -17,12 +17,12 @@ const MIB: u64 = 1 << 20;
 /// Measures writes of `size` bytes, each followed by an fdatasync, for about `each`.
 #[expect(clippy::cast_precision_loss, reason = "a report has fewer digits than that")]
 pub fn measure(directory: &Path, size: usize, each: Duration) -> Result<Disk> {
-    let file = tempfile::tempfile_in(directory).context("a file for the disk's ceiling")?;
+    let file = tempfile::tempfile_in(directory).context("cannot create a file for the disk measurement")?;
     let zeros = vec![0_u8; MIB as usize];
     for at in (0..FILE_BYTES).step_by(MIB as usize) {
-        file.write_all_at(&zeros, at).context("writing ahead")?;
+        file.write_all_at(&zeros, at).context("cannot preallocate the file")?;
     }
-    file.sync_all().context("writing ahead")?;
+    file.sync_all().context("cannot preallocate the file")?;
 
     let data: Vec<u8> = (0..size).map(|at| (at * 31 % 251) as u8).collect();
     let clock = SystemClock::new();

@@ -80,7 +80,7 @@ pub struct Server {
 
 impl Server {
     pub fn start() -> Result<Self> {
-        let mut command = Command::new(std::env::current_exe().context("this program's own file")?);
+        let mut command = Command::new(std::env::current_exe().context("cannot find this binary")?);
         let mut process = Process::start("the echo server", command.arg(ARGUMENT))?;
         let address = process.wait_for_line(Deadline::after_secs(30), |line| {
             line.strip_prefix(LISTENING_PREFIX)?.parse().ok()
@@ -140,7 +140,10 @@ pub async fn measure_schedule(server: &Server, rate: f64, size: usize, each: Dur
     let send = async move {
         for number in 0..last {
             pacer.until(due(number)).await?;
-            requests.send(Ping { number, payload: payload.clone() }).await.context("the call has ended")?;
+            requests
+                .send(Ping { number, payload: payload.clone() })
+                .await
+                .context("the echo call ended early")?;
         }
         Ok::<_, anyhow::Error>(())
     };
@@ -182,7 +185,9 @@ async fn run_connection(
     let send = |sent: &mut VecDeque<Duration>, number: &mut u64| {
         *number += 1;
         sent.push_back(clock.monotonic());
-        requests.try_send(Ping { number: *number, payload: payload.clone() }).context("the call has ended")
+        requests
+            .try_send(Ping { number: *number, payload: payload.clone() })
+            .context("the echo call ended early")
     };
     for _ in 0..in_flight {
         send(&mut sent, &mut number)?;
@@ -190,7 +195,7 @@ async fn run_connection(
     let mut responses = client.echo(ReceiverStream::new(queued)).await?.into_inner();
     let mut latencies = Latencies::new()?;
     while let Some(begun) = sent.pop_front() {
-        responses.message().await?.context("an answer is missing")?;
+        responses.message().await?.context("an echo response is missing")?;
         let now = clock.monotonic();
         latencies.record(now.saturating_sub(begun));
         if now < until {

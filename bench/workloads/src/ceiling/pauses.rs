@@ -16,11 +16,11 @@ const MIN_DURATION: Duration = Duration::from_secs(5);
 
 pub fn measure(each: Duration) -> Result<Pauses> {
     let time = each.max(MIN_DURATION);
-    let cores = std::thread::available_parallelism().context("the number of cores")?.get();
+    let cores = std::thread::available_parallelism().context("cannot determine the number of cores")?.get();
     let threads: Vec<_> = (0..cores).map(|_| std::thread::spawn(move || spin(time))).collect();
     let mut all = Vec::new();
     for thread in threads {
-        all.extend(thread.join().ok().context("a thread that reads the clock ended")?);
+        all.extend(thread.join().ok().context("a thread that measures pauses panicked")?);
     }
     let seconds = time.as_secs_f64();
     let sum: Duration = all.iter().sum();

@@ -99,7 +99,7 @@ async fn filled(bench: &Bench, name: &str, content: Content) -> Result<(ManagedN
 fn branched(archive: &Archive, bytes: u64, name: &str) -> Result<Measurement> {
     let running = Meter::begin(None);
     let branched = restore::branch(archive, name)?;
-    let setting = format!("of an archive with {} MiB of values", bytes >> 20);
+    let setting = format!("archive with {} MiB of values", bytes >> 20);
     Ok(running.end("branch", setting, Totals::default()).with("ms", branched.took.as_secs_f64() * 1e3))
 }
 
@@ -191,7 +191,7 @@ fn rclone(bench: &Bench, archive: &Archive) -> Result<Option<Measurement>> {
         status => status.context("rclone")?,
     };
     if !status.success() {
-        eprintln!("rclone ended with {status}: there is nothing to compare with");
+        eprintln!("rclone exited with {status}, so the comparison is skipped");
         return Ok(None);
     }
     let bytes = bytes_under(directory.path())?;
@@ -249,7 +249,7 @@ pub async fn until_archived(target: &Target) -> Result<Duration> {
         if status.get("lag_entries").and_then(serde_json::Value::as_u64) == Some(0) {
             return Ok(clock.monotonic());
         }
-        anyhow::ensure!(clock.monotonic() < CATCH_UP_TIMEOUT, "the archive does not catch up: {status}");
+        anyhow::ensure!(clock.monotonic() < CATCH_UP_TIMEOUT, "the archive did not catch up: {status}");
         tokio::time::sleep(LAG_POLL_INTERVAL).await;
     }
 }

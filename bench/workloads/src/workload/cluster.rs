@@ -49,7 +49,7 @@ pub async fn failover(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
     let mut pauses = Vec::new();
     for _ in 0..bench.kills {
         tokio::time::sleep(SETTLE_TIME).await;
-        anyhow::ensure!(!producer.is_finished(), "the producer ended");
+        anyhow::ensure!(!producer.is_finished(), "the producer stopped early");
         let leader = leader(&nodes, &StreamName::parse(STREAM)?)?;
         let mut node = nodes.swap_remove(leader);
         progress.lock().longest = Duration::ZERO;
@@ -70,7 +70,7 @@ pub async fn failover(bench: &Bench, workload: Workload) -> Result<Vec<Measureme
     }
     if producer.is_finished() {
         producer.await??;
-        bail!("the producer ended");
+        bail!("the producer stopped early");
     }
     producer.abort();
     pauses.sort_by(f64::total_cmp);
@@ -168,7 +168,7 @@ pub async fn stopped_follower(bench: &Bench, workload: Workload) -> Result<Vec<M
         all.with("rss mib after a tenth", peak(turns.len() / 10)).with("after half", peak(turns.len() / 2))
     };
     Ok(vec![
-        row("all well", merge_turns(&with_all)?, &with_all),
+        row("all healthy", merge_turns(&with_all)?, &with_all),
         row("a follower stopped", compare_p99(&without_one, &with_all)?, &without_one),
     ])
 }

@@ -188,7 +188,7 @@ pub async fn read_all(
         first.get_or_insert_with(|| clock.monotonic());
         for record in &batch.decode()? {
             let record = record?;
-            anyhow::ensure!(record.offset == next, "offset {} came where {next} was due", record.offset);
+            anyhow::ensure!(record.offset == next, "received offset {}, expected {next}", record.offset);
             next = next.next();
             bytes += record.value.map_or(0, <[u8]>::len) as u64;
         }

@@ -72,16 +72,16 @@ pub async fn run(bench: &Bench, workload: Workload) -> Result<Vec<Measurement>> 
     let read_behind = behind.await??;
     let caught_up = until_archived(&target).await?;
     total.store(acknowledged, Ordering::Relaxed);
-    let late = "the consumer at the tail does not get what was acknowledged";
+    let late = "the tailing consumer did not receive all acknowledged records";
     tokio::time::timeout(TAIL_READER_TIMEOUT, tail).await.context(late)???;
     ensure!(
         measured.mib_per_second > 0.95 * BATCHES_MIB_PER_SECOND,
-        "the node took {:.1} MiB/s where {BATCHES_MIB_PER_SECOND} were sent",
+        "the node accepted only {:.1} MiB/s of the {BATCHES_MIB_PER_SECOND} that were offered",
         measured.mib_per_second
     );
     ensure_no_growth("resident memory", &seen, |seen| seen.resident)?;
-    ensure_no_growth("what is not archived", &seen, |seen| seen.lag)?;
-    ensure_no_growth("what is kept locally", &seen, |seen| seen.local)?;
+    ensure_no_growth("the archive lag", &seen, |seen| seen.lag)?;
+    ensure_no_growth("local disk usage", &seen, |seen| seen.local)?;
     node.stop()?;
     restore::verify(&archive)?;
 
@@ -135,14 +135,14 @@ async fn follow(target: Target, total: Arc<AtomicU64>) -> Result<()> {
     let (mut next, mut committed) = (0, 0);
     while next < total.load(Ordering::Relaxed) {
         let Ok(batch) = tokio::time::timeout(POLL_INTERVAL, reader.next_batch()).await else { continue };
-        let batch = batch?.context("a reader that follows does not end")?;
+        let batch = batch?.context("a tailing reader ended unexpectedly")?;
         for record in &batch.decode()? {
             let record = record?;
             let number = record
                 .value
                 .and_then(|value| value.first_chunk::<8>())
                 .map(|number| u64::from_le_bytes(*number));
-            ensure!(number == Some(next), "the consumer at the tail got {number:?} where {next} was due");
+            ensure!(number == Some(next), "the tailing consumer received {number:?}, expected {next}");
             next += 1;
         }
         // Commit the cursor and trim older records, as a real consumer would.
@@ -168,10 +168,14 @@ async fn far_behind(target: Target, name: String, seconds: Duration) -> Result<u
     let clock = SystemClock::new();
     let (mut next, mut bytes) = (Offset::ZERO, 0_u64);
     while clock.monotonic() < seconds - LAGGING_READER_DELAY.min(seconds / 4) {
-        let batch = reader.next_batch().await?.context("a reader that follows does not end")?;
+        let batch = reader.next_batch().await?.context("a tailing reader ended unexpectedly")?;
         for record in &batch.decode()? {
             let record = record?;
-            ensure!(record.offset == next, "far behind, offset {} came where {next} was due", record.offset);
+            ensure!(
+                record.offset == next,
+                "the lagging consumer received offset {}, expected {next}",
+                record.offset
+            );
             next = next.next();
             bytes += record.value.map_or(0, <[u8]>::len) as u64;
         }
@@ -180,7 +184,7 @@ async fn far_behind(target: Target, name: String, seconds: Duration) -> Result<u
     }
     ensure!(
         bytes as f64 > 0.9 * pace * clock.monotonic().as_secs_f64(),
-        "far behind, only {bytes} bytes came"
+        "the lagging consumer received only {bytes} bytes"
     );
     Ok(bytes)
 }
@@ -193,14 +197,14 @@ async fn watch(target: Target, data: std::path::PathBuf, seconds: Duration) -> R
         tokio::time::sleep(POLL_INTERVAL).await;
         let (target, log) = (target.clone(), data.join("wal"));
         let seen = tokio::task::spawn_blocking(move || {
-            let resident = target.memory().context("the node's memory")?.resident;
+            let resident = target.memory().context("cannot read the node's memory usage")?.resident;
             Ok::<_, anyhow::Error>(Sample { resident, lag: target.lag()?, local: bytes_in(&log) })
         });
         let seen = seen.await??;
         all.push(seen);
         if all.len() % 60 == 0 {
             eprintln!(
-                "soak: {} of {} s, resident {} MiB, not archived {} MiB, local {} MiB",
+                "soak: {} of {} s, resident {} MiB, unarchived {} MiB, local {} MiB",
                 clock.monotonic().as_secs(),
                 seconds.as_secs(),
                 seen.resident / MIB,
@@ -218,8 +222,8 @@ fn bytes_in(directory: &std::path::Path) -> u64 {
     files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
 }
 
-/// Fails if the median of the last third of the samples exceeds that of the middle third by more than 10% plus [`GROWTH_SLACK`]. Medians ignore
-/// the temporary peak of each archive cycle.
+/// Fails if the median of the last third of the samples exceeds that of the middle third by more than 10% plus [`GROWTH_SLACK`].
+/// Medians ignore the temporary peak of each archive cycle.
 fn ensure_no_growth(what: &str, seen: &[Sample], value: fn(&Sample) -> u64) -> Result<()> {
     let third = seen.len().div_ceil(3).max(1);
     let median = |from: usize| {
@@ -230,7 +234,7 @@ fn ensure_no_growth(what: &str, seen: &[Sample], value: fn(&Sample) -> u64) -> R
     let (middle, last) = (median(third), median(2 * third));
     ensure!(
         last <= middle + middle / 10 + GROWTH_SLACK,
-        "{what} grows: a median of {} MiB in the last third, {} MiB in the middle one",
+        "{what} keeps growing: the median was {} MiB in the last third of the run, and {} MiB in the middle third",
         last / MIB,
         middle / MIB
     );
