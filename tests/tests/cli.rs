@@ -4,4 +4,6 @@ mod bad_input;
 mod demo;
 mod error_messages;
 mod programs;
+mod reference;
+mod restore_conventions;
 mod unresponsive_node;
