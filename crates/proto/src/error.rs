@@ -109,10 +109,10 @@ codes! {
 }
 
 impl ErrorCode {
-    /// An alias of [`ErrorCode::FutureTime`] for programs written against 0.1.0, which used this name if a client's highest seen time was
+    /// An alias of [`ErrorCode::FutureTime`] for code written against 0.1.0, which used this name if a client's highest seen time was
     /// too far ahead.
     #[doc(hidden)]
-    #[expect(non_upper_case_globals, reason = "programs name it as a variant")]
+    #[expect(non_upper_case_globals, reason = "callers use it like a variant")]
     pub const ClockRefused: Self = Self::FutureTime;
 }
 
@@ -128,7 +128,7 @@ pub struct UnknownErrorCode;
 
 impl fmt::Display for UnknownErrorCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the error code is not known to this version")
+        f.write_str("this version does not recognise the error code")
     }
 }
 

@@ -42,7 +42,7 @@ fn generated_code_matches_the_proto_files() {
     for name in names(&committed) {
         assert!(
             std::fs::read(committed.join(&name)).unwrap() == std::fs::read(fresh.path().join(&name)).unwrap(),
-            "{} is not what proto/ gives: run `DURAMEN_REGENERATE_PROTO=1 cargo test -p duramen-proto`, and commit it",
+            "{} is out of date: run `DURAMEN_REGENERATE_PROTO=1 cargo test -p duramen-proto`, and commit it",
             name.display()
         );
     }
