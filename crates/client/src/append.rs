@@ -65,7 +65,7 @@ impl Client {
         self.append_batch(stream, builder.finish(finish)?, options).await
     }
 
-    /// Appends an encoded batch, like [`append`](Self::append). The batch keeps its own producer stamp and compression.
+    /// Appends an encoded batch, like [`append`](Self::append). The batch keeps its own producer fields and compression.
     pub async fn append_batch(
         &self,
         stream: &StreamName,

@@ -84,7 +84,7 @@ pub struct Appender {
 
 /// The future acknowledgement of an append. Dropping it does not cancel the append.
 #[derive(Debug)]
-#[must_use = "whether the records were appended is known when this is ready"]
+#[must_use = "await this future to find out whether the records were appended"]
 pub struct AckFuture {
     receiver: oneshot::Receiver<Result<Appended, Error>>,
 }
@@ -160,7 +160,7 @@ impl Future for AckFuture {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let result = ready!(Pin::new(&mut self.receiver).poll(context));
         Poll::Ready(result.unwrap_or_else(|_| {
-            Err(Error::lost(APPEND, Effect::Once, "the runtime that the appender ran on was shut down"))
+            Err(Error::lost(APPEND, Effect::Once, "the appender's runtime was shut down"))
         }))
     }
 }

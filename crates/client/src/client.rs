@@ -96,7 +96,7 @@ impl Client {
     ) -> Result<Self, Error> {
         let urls =
             url.split(',').map(|url| address(url.trim(), credentials)).collect::<Result<Vec<_>, _>>()?;
-        let first = endpoint(urls.first().expect("a split text has a part"), &options);
+        let first = endpoint(urls.first().expect("split returns at least one item"), &options);
         let nodes = Nodes::new(first, &urls, credentials, options.connect_timeout)?;
         let mut authorization = credentials
             .token()
@@ -120,7 +120,7 @@ impl Client {
             options,
             seen: AtomicU64::new(0),
         };
-        let tenant = TenantName::parse("default").expect("the default tenant's name keeps the rule");
+        let tenant = TenantName::parse("default").expect("the default tenant's name is valid");
         Ok(Self { tenant, shared: Arc::new(shared) })
     }
 
@@ -283,7 +283,7 @@ impl Client {
                 error.may_retry(effect) && elapsed < options.retry_for
             })
             .adjust(|error, delay| delay.map(|delay| delay.max(error.retry_after().unwrap_or_default())))
-            .notify(|error, delay| tracing::debug!(call = name, %error, ?delay, "trying again"))
+            .notify(|error, delay| tracing::debug!(call = name, %error, ?delay, "retrying the call"))
             .await
     }
 }
@@ -296,17 +296,20 @@ fn is_node_specific(error: &Error) -> bool {
 fn address(url: &str, credentials: &Credentials) -> Result<Uri, Error> {
     if !url.starts_with("http://") && !url.starts_with("https://") {
         return Err(Error::Invalid(format!(
-            "the endpoint {url:?} is not of the form http://HOST:PORT or https://HOST:PORT"
+            "invalid endpoint {url:?}: expected http://HOST:PORT or https://HOST:PORT"
         )));
     }
     credentials.token_for(url)?;
-    let parsed: Uri =
-        url.parse().map_err(|error| Error::Invalid(format!("the endpoint {url:?} is not a URL: {error}")))?;
+    let parsed: Uri = url
+        .parse()
+        .map_err(|error| Error::Invalid(format!("the endpoint {url:?} is not a valid URL: {error}")))?;
     // `Uri` accepts any port, and reports none if it is not a 16-bit number. The connection would then go to port 80 or 443.
     let after_host = parsed.authority().and_then(|authority| authority.as_str().rsplit([']', '@']).next());
     let port = after_host.and_then(|text| text.split_once(':')).map(|(_, port)| port);
     if port.is_some_and(|port| !port.is_empty()) && parsed.port_u16().is_none() {
-        return Err(Error::Invalid(format!("the port of the endpoint {url:?} is not a number up to 65535")));
+        return Err(Error::Invalid(format!(
+            "invalid endpoint {url:?}: the port must be a number up to 65535"
+        )));
     }
     Ok(parsed)
 }

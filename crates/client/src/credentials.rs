@@ -60,7 +60,8 @@ impl Credentials {
         let text = text::read(file).map_err(|error| unusable(file, &error))?;
         let found = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
         let found = found.ok().filter(|found| !found.is_empty());
-        self.trusted.extend(found.ok_or_else(|| unusable(file, &"it is not certificates in PEM"))?);
+        self.trusted
+            .extend(found.ok_or_else(|| unusable(file, &"it does not contain valid PEM certificates"))?);
         Ok(self)
     }
 
@@ -72,7 +73,7 @@ impl Credentials {
     pub fn token_for(&self, url: &str) -> Result<Option<&Secret>, Error> {
         if self.token.is_some() && !url.starts_with("https://") && !is_on_this_machine(url) {
             return Err(Error::Invalid(format!(
-                "no token is sent to {url}, as others could read it on the way: use https://"
+                "can't send a token to {url} because the connection is not encrypted; use https://"
             )));
         }
         Ok(self.token())
@@ -81,7 +82,7 @@ impl Credentials {
     /// Builds the TLS configuration for connections to a node.
     pub fn tls(&self) -> Result<ClientConfig, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let failed = |error: &dyn std::error::Error| Error::Invalid(format!("TLS can't be set up: {error}"));
+        let failed = |error: &dyn std::error::Error| Error::Invalid(format!("failed to set up TLS: {error}"));
         let builder =
             ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
         let verifier: Arc<dyn ServerCertVerifier> = if self.trusted.is_empty() {
@@ -104,7 +105,7 @@ impl Credentials {
 }
 
 fn unusable(file: &Path, reason: &dyn std::fmt::Display) -> Error {
-    Error::Invalid(redacted(&format!("the file {} can't be used: {reason}", file.display())))
+    Error::Invalid(redacted(&format!("can't use the file {}: {reason}", file.display())))
 }
 
 /// Whether the URL's host is `localhost` or a loopback address.

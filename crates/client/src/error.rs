@@ -17,25 +17,25 @@ pub enum Error {
     #[error("{}", .0.message)]
     Node(Box<NodeError>),
     /// No connection could be established, so nothing was sent.
-    #[error("no node answers at {}: {reason}", duramen_types::access::redacted(endpoint))]
+    #[error("can't connect to {}: {reason}", duramen_types::access::redacted(endpoint))]
     Unreachable { endpoint: String, reason: String },
     /// The response to a change was lost. The change may have been applied, or may still be.
-    #[error("{call} may or may not have been carried out: {reason}")]
+    #[error("{call} may or may not have taken effect: {reason}")]
     UnknownOutcome { call: &'static str, reason: String },
     /// The response to a read-only call was lost.
-    #[error("the answer to {call} was lost: {reason}")]
+    #[error("{call} got no response: {reason}")]
     Lost { call: &'static str, reason: String },
-    /// The arguments are invalid, so nothing was sent.
+    /// The arguments are invalid, or the endpoint is not a client port. The call had no effect.
     #[error("{0}")]
     Invalid(String),
     /// The records don't form a valid batch, so nothing was sent. A read also returns this for a corrupt batch.
     #[error(transparent)]
     Batch(#[from] batch::Error),
     /// The server's response violates the protocol.
-    #[error("the answer to {call} breaks the protocol: {reason}")]
+    #[error("{call} got an invalid response: {reason}")]
     Protocol { call: &'static str, reason: String, may_have_had_effect: bool },
     /// The appender is closed, or has halted at an earlier record. The record was not appended.
-    #[error("the appender is closed: make a new one")]
+    #[error("the appender is closed; create a new one")]
     Closed,
 }
 
@@ -171,9 +171,23 @@ impl Error {
             return Self::from_node(error);
         }
         let reason = reason_of(status);
-        if reason.contains("invalid compression flag") {
-            let reason = "it answers with a page, as the operators' port does: name the one for clients";
-            return Self::protocol(call, effect, reason);
+        match PlainHttpResponse::of(&reason) {
+            // The admin port rejects every gRPC call with a JSON error, so the call had no effect.
+            Some(PlainHttpResponse { is_json: true, status: 400..=405 }) => {
+                let endpoint = duramen_types::access::redacted(endpoint);
+                return Self::Invalid(format!(
+                    "{endpoint} looks like the admin port; use the client port (default 7700)"
+                ));
+            }
+            // A proxy may have sent this after it forwarded the call.
+            Some(PlainHttpResponse { status, .. }) => {
+                let reason = format!(
+                    "expected gRPC, but received plain HTTP with status {status}; check that the endpoint is \
+                     the client port (default 7700) and not the admin port"
+                );
+                return Self::protocol(call, effect, reason);
+            }
+            None => {}
         }
         if never_sent(status) {
             return Self::Unreachable { endpoint: endpoint.to_owned(), reason };
@@ -224,6 +238,24 @@ impl Error {
     }
 }
 
+/// A response to a gRPC call that is ordinary HTTP.
+struct PlainHttpResponse {
+    status: u16,
+    is_json: bool,
+}
+
+impl PlainHttpResponse {
+    /// Recognises such a response by tonic's error message, which is the only place where tonic reports it. The message contains the HTTP
+    /// status and the first byte of the body, which tonic has tried to read as a compression flag.
+    fn of(reason: &str) -> Option<Self> {
+        fn number_after(text: &str, label: &str) -> Option<u16> {
+            text.split_once(label)?.1.split(' ').next()?.parse().ok()
+        }
+        let first_byte = number_after(reason, "invalid compression flag: ")?;
+        Some(Self { status: number_after(reason, "with status: ")?, is_json: first_byte == u16::from(b'{') })
+    }
+}
+
 /// Whether the request can't have left this machine, because connecting failed or the connection closed while the request was queued.
 fn never_sent(status: &Status) -> bool {
     let mut source = std::error::Error::source(status);
@@ -261,6 +293,7 @@ pub(crate) fn chain(error: &(dyn std::error::Error + 'static)) -> String {
 
 #[cfg(test)]
 mod tests {
+    use duramen_proto::v1::log_client::LogClient;
     use hyper_util::rt::{TokioExecutor, TokioIo};
     use tonic::body::Body;
 
@@ -277,5 +310,33 @@ mod tests {
         let status = Status::from_error(response.await.unwrap_err().into());
         let error = Error::from_status("the append", Effect::Once, "http://node", &status);
         assert!(error.is_retryable() && !error.may_have_had_effect(), "{error}");
+    }
+
+    /// Returns the error for an append that gets a plain HTTP response, as tonic decodes it.
+    async fn error_for_http_response(status: u16, body: &'static str) -> Error {
+        let server = tower::service_fn(move |_: hyper::Request<Body>| async move {
+            hyper::Response::builder().status(status).body(body.to_owned())
+        });
+        let status = LogClient::new(server).append(v1::AppendRequest::default()).await.unwrap_err();
+        Error::from_status("the append", Effect::Once, "http://node:7702", &status)
+    }
+
+    #[tokio::test]
+    async fn admin_port_is_reported_as_an_invalid_argument() {
+        for status in [401, 403, 404] {
+            let error = error_for_http_response(status, r#"{"error":{}}"#).await;
+            assert_eq!(error.code(), ErrorCode::InvalidArgument, "{error}");
+            assert!(!error.is_retryable() && !error.may_have_had_effect(), "{error}");
+            let message = error.to_string();
+            assert!(message.contains("admin port") && message.contains("7700"), "{message}");
+        }
+    }
+
+    #[tokio::test]
+    async fn proxy_error_page_may_have_had_an_effect() {
+        for (status, body) in [(502, "<html></html>"), (504, r#"{"message":"timeout"}"#)] {
+            let error = error_for_http_response(status, body).await;
+            assert!(matches!(error, Error::Protocol { may_have_had_effect: true, .. }), "{error}");
+        }
     }
 }

@@ -40,7 +40,7 @@ pub use model::{ConfigChange, CursorInfo, Page, RestorePoint, StreamInfo, Tenant
 pub use past::Past;
 pub use reader::{ReadBatch, ReadFrom, ReadOptions, ReadRecord, Reader};
 
-// The check of the released API names this crate as an outside program does.
+// The check of the released API names this crate as an external crate would.
 #[cfg(test)]
 extern crate self as duramen_client;
 

@@ -117,8 +117,9 @@ impl StreamInfo {
         effect: Effect,
         info: v1::StreamInfo,
     ) -> Result<Self, Error> {
-        let shard = u16::try_from(info.shard)
-            .map_err(|_| Error::protocol(call, effect, format!("{} is no shard", info.shard)))?;
+        let shard = u16::try_from(info.shard).map_err(|_| {
+            Error::protocol(call, effect, format!("{} is not a valid shard number", info.shard))
+        })?;
         Ok(Self {
             tenant: info.tenant,
             name: info.name,

@@ -124,12 +124,15 @@ impl Nodes {
     }
 
     async fn connect_any(self) -> ConnectResult {
-        let (first, node_timeout, mut failed) =
-            (self.next.load(Ordering::Relaxed), self.node_timeout, io::Error::other("there is no address"));
+        let (first, node_timeout, mut failed) = (
+            self.next.load(Ordering::Relaxed),
+            self.node_timeout,
+            io::Error::other("no address to connect to"),
+        );
         for at in first..first + self.hosts.len() {
             let host = &self.hosts[at % self.hosts.len()];
             let late = |_| {
-                Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {node_timeout:?}")))
+                Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {node_timeout:?}")))
             };
             match tokio::time::timeout(node_timeout, host.connect()).await.unwrap_or_else(late) {
                 Ok(stream) => {

@@ -24,7 +24,9 @@ impl Client {
 impl Past<'_> {
     /// Describes the stream that had this name at that time.
     pub async fn describe_stream(&self, stream: &StreamName) -> Result<StreamInfo, Error> {
-        self.client.describe_stream_at("describing a stream as it was", Some(self.time), stream).await
+        self.client
+            .describe_stream_at("describing a stream at an earlier time", Some(self.time), stream)
+            .await
     }
 
     /// Lists the streams that existed at that time, like [`Client::list_streams`].
@@ -35,13 +37,15 @@ impl Past<'_> {
         page: Option<&str>,
     ) -> Result<Page<StreamInfo>, Error> {
         self.client
-            .list_streams_at("listing streams as they were", Some(self.time), prefix, page_size, page)
+            .list_streams_at("listing streams at an earlier time", Some(self.time), prefix, page_size, page)
             .await
     }
 
     /// Reads a cursor, with the lag that it had at that time.
     pub async fn get_cursor(&self, stream: &StreamName, cursor: &CursorName) -> Result<CursorInfo, Error> {
-        self.client.get_cursor_at("reading a cursor as it was", Some(self.time), stream, cursor).await
+        self.client
+            .get_cursor_at("reading a cursor at an earlier time", Some(self.time), stream, cursor)
+            .await
     }
 
     /// Lists the cursors that a stream had at that time, like [`Client::list_cursors`].
@@ -52,7 +56,7 @@ impl Past<'_> {
         page: Option<&str>,
     ) -> Result<Page<CursorInfo>, Error> {
         self.client
-            .list_cursors_at("listing cursors as they were", Some(self.time), stream, page_size, page)
+            .list_cursors_at("listing cursors at an earlier time", Some(self.time), stream, page_size, page)
             .await
     }
 }

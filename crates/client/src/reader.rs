@@ -202,7 +202,11 @@ impl Reader {
                 return Ok(position);
             }
             if !self.advance().await? {
-                return Err(Error::protocol(CALL, Effect::None, "it ended without an answer"));
+                return Err(Error::protocol(
+                    CALL,
+                    Effect::None,
+                    "the call ended before the node reported the start offset",
+                ));
             }
         }
     }
@@ -252,7 +256,11 @@ impl Reader {
                 Ok(false)
             }
             Ok(None) => {
-                self.try_again(Error::lost(CALL, Effect::None, "the node ended it too early"), began).await
+                self.try_again(
+                    Error::lost(CALL, Effect::None, "the node closed the call before the read was complete"),
+                    began,
+                )
+                .await
             }
             Err(error) => self.try_again(error, began).await,
         }
@@ -320,9 +328,7 @@ impl Reader {
         let reported_next = Offset::new(response.next_offset);
         let Some(mut next) = self.next else {
             if !response.batches.is_empty() {
-                return Err(protocol_error(
-                    "its first message must say where it begins, and hold no records",
-                ));
+                return Err(protocol_error("the first message must contain the start offset and no records"));
             }
             self.next = Some(reported_next);
             self.end = (!self.options.follow).then_some(self.tail);
@@ -335,7 +341,7 @@ impl Reader {
             let end = base.plus(u64::from(batch.count()));
             if !(base..end).contains(&sent) {
                 return Err(protocol_error(format!(
-                    "it holds a batch of offsets {base}..{end} where {sent} was due"
+                    "received a batch with offsets {base}..{end}, but expected offset {sent}"
                 )));
             }
             sent = end;
@@ -385,7 +391,7 @@ impl Reader {
         });
         let delay =
             retry_state.backoff.next().unwrap_or_default().max(error.retry_after().unwrap_or_default());
-        tracing::debug!(stream = %self.stream, %error, ?delay, "reading again");
+        tracing::debug!(stream = %self.stream, %error, ?delay, "retrying the read");
         tokio::time::sleep(delay).await;
         Ok(true)
     }
@@ -418,5 +424,5 @@ fn decode(data: Bytes) -> Result<(Offset, Batch), Error> {
 async fn within<T>(longest: Duration, future: impl Future<Output = T>) -> Result<T, Error> {
     tokio::time::timeout(longest, future)
         .await
-        .map_err(|_| Error::lost(CALL, Effect::None, format!("no answer for {longest:?}")))
+        .map_err(|_| Error::lost(CALL, Effect::None, format!("no response for {longest:?}")))
 }

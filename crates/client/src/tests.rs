@@ -144,7 +144,7 @@ async fn non_idempotent_lost_ack_is_unknown_and_not_retried() {
     let error = appender.append(&record(0)).await.unwrap().await.unwrap_err();
     assert_eq!((error.code(), error.may_have_had_effect()), (ErrorCode::UnknownOutcome, true));
     let next = appender.append(&record(1)).await.unwrap().await.unwrap();
-    assert_eq!(next.offsets.start, Offset::new(1), "the appender goes on");
+    assert_eq!(next.offsets.start, Offset::new(1), "the appender continues");
     assert_eq!(node.values(), in_order(2));
 }
 

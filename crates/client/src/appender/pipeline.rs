@@ -85,7 +85,7 @@ impl PendingBatch {
             Error::lost(
                 APPEND,
                 Effect::Once,
-                format!("an earlier attempt had no answer, and the last failed: {error}"),
+                format!("an earlier attempt got no response, and the last attempt failed: {error}"),
             )
         } else {
             error
@@ -294,7 +294,7 @@ impl Pipeline {
             }
             Ok(appended) => {
                 let found = appended.offsets.end.since(appended.offsets.start);
-                let reason = format!("it acknowledges {found} records of {}", batch.count);
+                let reason = format!("the node acknowledged {found} records, but {} were sent", batch.count);
                 self.halt(number);
                 return Ok(vec![batch.done(Err(Error::protocol(APPEND, Effect::Once, reason)))]);
             }

@@ -124,7 +124,7 @@ impl Task {
         let call = log.append_session(self.client.request(ReceiverStream::new(queued), None));
         let opened = match tokio::time::timeout(self.client.options().request_timeout, call).await {
             Ok(opened) => opened.map_err(|status| self.client.error(APPEND, Effect::Once, &status)),
-            Err(_) => Err(Error::lost(APPEND, Effect::Once, "the session was not opened in time")),
+            Err(_) => Err(Error::lost(APPEND, Effect::Once, "timed out opening the append session")),
         };
         let responses = match opened {
             Ok(response) => {
@@ -139,12 +139,14 @@ impl Task {
         };
         let end = self.work(Session { requests, responses }).await;
         let (may_have_arrived, reason) = match &end {
+            // The endpoint is not a client port, so no batch was processed.
+            SessionEnd::Broken(Error::Invalid(reason)) => (false, reason.clone()),
             // A node that shuts down gracefully ends the session with `unavailable` after its last response. It has not processed the
             // remaining batches.
             SessionEnd::Broken(error) => {
                 (error.node().is_none() || error.code() != ErrorCode::Unavailable, error.reason())
             }
-            SessionEnd::LeaderChanged => (true, "another node leads by now".to_owned()),
+            SessionEnd::LeaderChanged => (true, "the leader changed".to_owned()),
             SessionEnd::Finished | SessionEnd::Idle => return end,
         };
         let done = self.pipeline.disconnected(may_have_arrived, &reason);
@@ -187,7 +189,7 @@ impl Task {
                     }
                     Ok(None) if !self.pipeline.is_in_flight() => return SessionEnd::Idle,
                     Ok(None) => {
-                        return SessionEnd::Broken(Error::lost(APPEND, Effect::Once, "the node ended the session"));
+                        return SessionEnd::Broken(Error::lost(APPEND, Effect::Once, "the node closed the session"));
                     }
                     Err(_) if !self.pipeline.is_in_flight() => return SessionEnd::Idle,
                     Err(status) => return SessionEnd::Broken(self.client.error(APPEND, Effect::Once, &status)),
@@ -198,7 +200,7 @@ impl Task {
                 },
                 () = tokio::time::sleep(deadline.unwrap_or_default()), if deadline.is_some() => {
                     let longest = self.client.options().request_timeout;
-                    let reason = format!("no answer for {longest:?}");
+                    let reason = format!("no response for {longest:?}");
                     return SessionEnd::Broken(Error::lost(APPEND, Effect::Once, reason));
                 }
             }
@@ -236,7 +238,7 @@ impl Task {
         let result = match response.outcome {
             Some(Outcome::Ack(ack)) => Ok(Appended::from(ack)),
             Some(Outcome::Error(error)) => Err(Error::from_node(error)),
-            None => return Err(Error::lost(APPEND, Effect::Once, "an answer of the session is empty")),
+            None => return Err(Error::lost(APPEND, Effect::Once, "the node sent an empty response")),
         };
         if let Ok(appended) = &result {
             self.client.note_seen(appended.time);
@@ -253,8 +255,9 @@ impl Task {
                     tracing::warn!(
                         stream = %self.stream,
                         code = %error.code(),
-                        "the stream no longer knows this producer; continuing in a new epoch. If the cluster was \
-                         restored, records that were acknowledged earlier are missing: check the stream's tail"
+                        "the stream no longer knows this producer; continuing with a new epoch. If the \
+                         cluster was restored, previously acknowledged records may be missing, so check \
+                         the stream's tail"
                     );
                 }
                 self.fail_over_from_leader_after(error);
@@ -267,9 +270,10 @@ impl Task {
                 self.notify(done);
                 Ok(())
             }
-            Err(turn) => {
+            Err(mismatch) => {
                 let found = response.request;
-                let reason = format!("the answer to batch {found} came where {:?} was due", turn.expected);
+                let reason =
+                    format!("received the response to batch {found}, but expected {:?}", mismatch.expected);
                 Err(Error::lost(APPEND, Effect::Once, reason))
             }
         }
@@ -316,7 +320,7 @@ impl Task {
             self.give_up(&error);
             return;
         }
-        tracing::debug!(stream = %self.stream, %error, ?delay, "opening the append session again");
+        tracing::debug!(stream = %self.stream, %error, ?delay, "reopening the append session");
         tokio::time::sleep(delay).await;
     }
 

@@ -104,7 +104,7 @@ impl Model {
 
     fn respond(&mut self, number: u64, result: Result<Appended, Error>) {
         Self::notify(
-            self.pipeline.on_response(number, result, Duration::ZERO).expect("answers come in order"),
+            self.pipeline.on_response(number, result, Duration::ZERO).expect("responses arrive in order"),
         );
     }
 
